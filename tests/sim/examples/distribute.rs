@@ -22,7 +22,8 @@ const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --pieces N        Number of pieces (default 800)
   --piece-kib N     Size of a piece in KiB (default 128)
   --haves-us N      Microseconds for which a peer collects new pieces before it announces them (default 5000)
-  --incident LINE   For example '300 ms scheduler dies', '300 ms scheduler joins' or '300 ms node-1 stops'";
+  --client-waits N  Seconds after which a node without a sign of the content fails, as for containerd (default: never)
+  --incident LINE   For example '300 ms scheduler dies', '300 ms node-1 stops' or '0 ms origin fails'";
 
 fn main() -> ExitCode {
     let (until_started, arguments): (Vec<_>, Vec<_>) =
@@ -43,8 +44,12 @@ fn main() -> ExitCode {
         }
         let report = run(&settings);
         let copies = |bytes: u64| bytes as f64 / report.task_bytes as f64;
-        print!("{nodes} nodes: {:.3} of the bound ({:.0?})", report.ratio(), report.makespan);
+        print!("{nodes} nodes: {:.3} of the bound ({:.2?})", report.ratio(), report.makespan);
         print!("; copies: seeds {:.2}, origin {:.2}", copies(report.seed_bytes), copies(report.origin_bytes));
+        print!(" in {} requests", report.origin_requests);
+        if let Some(last) = report.last_failure {
+            print!("; {} nodes failed, the last after {last:.1?}", report.failed);
+        }
         if settings.sites.zones > 1 {
             let per_zone = copies(report.cross_zone_bytes) / (settings.sites.zones - 1) as f64;
             print!(", {per_zone:.2} into each other zone; {} zones known", report.zones);
@@ -77,6 +82,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<u
                 settings.piece_bytes = positive(arguments.next()?)?.checked_mul(1024)?.try_into().ok()?
             }
             "--haves-us" => settings.haves_every = Duration::from_micros(positive(arguments.next()?)? as u64),
+            "--client-waits" => {
+                settings.client_waits = Some(Duration::from_secs(arguments.next()?.parse().ok()?))
+            }
             "--download" => settings.reading = Reading::Download,
             "--reads" => settings.reads = arguments.next()?.parse().ok()?,
             "--pieces" => settings.pieces = positive(arguments.next()?)?.try_into().ok()?,

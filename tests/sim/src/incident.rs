@@ -1,5 +1,7 @@
 //! What befalls the members of a cluster, in the words of the event scripts. One line is one incident:
 //! `500 ms seed-0 dies`, `4000 ms seed-0 recovers`, `900 ms scheduler restarts`.
+//!
+//! The `origin` `dies` (no connection), `stops` (it stalls), `denies` (404), `fails`, `throttles` and `recovers`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -30,9 +32,13 @@ pub enum Condition {
     Apart,
     /// It has not joined yet.
     Absent,
+    /// The origin answers 503.
+    Failing,
+    /// The origin serves one request in five seconds, and answers the others with 429.
+    Throttling,
 }
 
-const WORDS: [(Condition, &str); 11] = [
+const WORDS: [(Condition, &str); 13] = [
     (Condition::Well, "recovers"),
     (Condition::Dead, "dies"),
     (Condition::Stopped, "stops"),
@@ -44,6 +50,8 @@ const WORDS: [(Condition, &str); 11] = [
     (Condition::CutOff, "is cut off"),
     (Condition::Apart, "is apart"),
     (Condition::Absent, "is absent"),
+    (Condition::Failing, "fails"),
+    (Condition::Throttling, "throttles"),
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use d7y_peer_core::{Bits, Core, ParentId, Policy, Relay, Stock};
+use d7y_peer_core::{Bits, Core, ParentId, Policy, Relay, Signs, Stock};
 use d7y_scheduler_core::{HoldState, PeerInfo};
-use d7y_types::{Moment, Role};
+use d7y_types::{Moment, OpenFailure, Role};
 
 use crate::incident::Condition;
 use crate::network::Pipe;
@@ -47,6 +47,8 @@ pub struct Peer {
     pub pieces: Bits,
     pub piece_count: u32,
     pub complete_at: Option<Moment>,
+    /// The moment at which its client got a failure, and stopped using it.
+    pub failed_at: Option<Moment>,
     /// Reads of its container that are still to come.
     pub reads_left: u32,
     /// Its openings at parents so far, in all lives.
@@ -70,6 +72,8 @@ pub struct Process {
     /// Pieces that followers have not heard of.
     pub haves: Vec<u32>,
     pub opening: Option<Opening>,
+    /// The failure of the last opening, and the moment until which it is the answer.
+    pub failure: Option<(OpenFailure, Moment)>,
     /// The number of pieces that have come ahead of the table.
     pub staged: u32,
     pub is_in_line: bool,
@@ -79,10 +83,10 @@ pub struct Process {
     pub reads_since: Option<Moment>,
     /// A preheat has waited for all since then.
     pub awaited_since: Option<Moment>,
-    /// Since the last hand-over.
+    /// Of the current read.
     pub origin_bytes: u64,
-    /// Reads that it has left to others.
-    pub handovers: u32,
+    /// Grows whenever a read of the origin, or the pause after one, ends early.
+    pub ended_reads: u32,
     pub wake_at: Option<Moment>,
     /// The core has had an event since its last tick.
     pub is_to_tick: bool,
@@ -95,6 +99,15 @@ pub struct Opening {
     pub askers: Vec<Asker>,
     pub following: Option<Following>,
     pub reads_origin: bool,
+    /// Since when the client has waited, and what it has heard.
+    pub began: Moment,
+    pub word: Signs,
+    /// The core repeats a read that fails, so the origin's client does not.
+    pub is_repeated: bool,
+    /// The origin sends at present.
+    pub is_flowing: bool,
+    /// Reports its followers between two reads.
+    pub counts_followers: bool,
     /// Grows while the origin is read, here or behind the parent that is followed.
     pub signs: u64,
     /// Another peer has asked that the origin is read again, once the table is here.
@@ -120,6 +133,7 @@ impl Process {
             followers: Vec::new(),
             haves: Vec::new(),
             opening: None,
+            failure: None,
             staged: 0,
             is_in_line: false,
             relay: Box::default(),
@@ -127,7 +141,7 @@ impl Process {
             reads_since: None,
             awaited_since: None,
             origin_bytes: 0,
-            handovers: 0,
+            ended_reads: 0,
             wake_at: None,
             is_to_tick: false,
         }
@@ -150,6 +164,7 @@ impl Peer {
             has_table: is_whole,
             piece_count: pieces.count(),
             complete_at: is_whole.then_some(Moment::START),
+            failed_at: None,
             reads_left: 0,
             asked: 0,
             process: Process::new(&info, policy),
@@ -180,7 +195,7 @@ impl Peer {
     /// True for a node that does something, and lacks something.
     pub fn is_at_work(&self) -> bool {
         let is_awake = self.is_there() && self.condition != Condition::Stopped;
-        self.info.role == Role::Node && is_awake && self.complete_at.is_none()
+        self.info.role == Role::Node && is_awake && self.complete_at.is_none() && self.failed_at.is_none()
     }
 
     pub fn stock(&self) -> Stock {

@@ -120,6 +120,9 @@ fn fault(settings: &Settings, report: &Report) -> Option<String> {
     if copies > first + if ill == 0 { 0.0 } else { 1.15 + ill as f64 } {
         return Some(format!("the origin gave {copies:.2} copies for {ill} illnesses"));
     }
+    if report.failed > 0 {
+        return Some(format!("{} nodes failed, although the origin was well", report.failed));
+    }
     if report.most_origin_bytes > report.task_bytes {
         return Some("a peer read more from the origin than a pull does".to_owned());
     }

@@ -30,6 +30,8 @@ pub struct Settings {
     pub haves_every: Duration,
     /// `fetch.originFallbackAfter`.
     pub patience: Duration,
+    /// The time that a node's client waits for a sign that the task comes, as the snapshotter does. Without it, it waits like a preheat.
+    pub client_waits: Option<Duration>,
     pub incidents: Vec<Incident>,
 }
 
@@ -63,6 +65,7 @@ impl Settings {
             origin_rate: GIGABIT,
             haves_every: Duration::from_millis(5),
             patience: Duration::from_secs(10),
+            client_waits: None,
             incidents: Vec::new(),
         }
     }
@@ -93,6 +96,11 @@ pub struct Report {
     pub median: Duration,
     /// What the links allow at best.
     pub bound: Duration,
+    /// The nodes whose client got a failure, and the time of the last one.
+    pub failed: usize,
+    pub last_failure: Option<Duration>,
+    /// Those that reached the origin, whatever it answered.
+    pub origin_requests: usize,
     pub origin_bytes: u64,
     /// Of the process that has read the most of it.
     pub most_origin_bytes: u64,

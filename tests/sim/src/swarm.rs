@@ -3,9 +3,10 @@
 mod actions;
 mod container;
 mod exchange;
+mod following;
 mod incidents;
 mod line;
-mod opening;
+mod orders;
 mod origin;
 mod schedulers;
 mod session;
@@ -26,12 +27,13 @@ use crate::peer::Peer;
 use crate::settings::{Report, Settings};
 use crate::sites::Labels;
 use crate::task::{Load, Task};
+use origin::Origin;
 use schedulers::Instance;
 
 /// One way between two hosts.
 const LATENCY: Duration = Duration::from_micros(250);
-/// Then a connection is given up that stands and on which nothing is said.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Bytes per second of a peer that drips.
+const DRIP: f64 = 10_000.0;
 const TASK: Sha256Digest = Sha256Digest([7; 32]);
 /// Peers without labels are connected for this long before the rollout begins.
 const WARM_UP: Duration = Duration::from_secs(5);
@@ -56,6 +58,7 @@ enum Happening {
 /// What is counted for the report.
 #[derive(Debug, Default)]
 struct Tally {
+    origin_requests: usize,
     origin_bytes: u64,
     most_origin_bytes: u64,
     seed_bytes: u64,
@@ -100,6 +103,7 @@ struct Swarm {
     /// The start of the rollout. Incidents and the report count from it.
     begins: Moment,
     schedulers: Vec<Instance>,
+    origin: Origin,
     peers: Vec<Peer>,
     numbers: HashMap<PeerId, usize>,
     /// Peers that are at work and do not have all.
@@ -112,7 +116,7 @@ struct Swarm {
 /// Distributes one task to all nodes.
 ///
 /// # Panics
-/// When a node never has all, or a core does what it never may: asks a parent for what that never had, lets a reader read a hole,
+/// When a node neither gets all nor fails, or a core does what it never may: asks a parent for what that never had, lets a reader read a hole,
 /// quarantines a peer that has never lied.
 pub fn run(settings: &Settings) -> Report {
     let mut swarm = Swarm::new(settings.clone());
@@ -153,6 +157,7 @@ impl Swarm {
             agenda: Agenda::new(),
             begins: Moment::START + if measures { WARM_UP } else { Duration::ZERO },
             schedulers: (0..settings.schedulers).map(scheduler).collect(),
+            origin: Origin::new(),
             peers: Vec::new(),
             numbers: HashMap::new(),
             unfinished: 0,
@@ -276,10 +281,12 @@ impl Swarm {
             Task::Opened(number, headway) => self.opened(peer, number, headway.map(|headway| *headway)),
             Task::Follow(number) => self.follow(peer, number),
             Task::AskedToRead { asker, life, first } => self.asked_to_read(peer, asker, life, first),
-            Task::Read { handovers, .. } | Task::Intake { handovers, .. }
-                if handovers != self.peers[peer].process.handovers => {}
-            Task::Read { piece, end, .. } => self.read(peer, piece..end),
+            Task::Read { read, .. } | Task::Intake { read, .. }
+                if read != self.peers[peer].process.ended_reads => {}
+            Task::Read { piece, end, attempt, .. } => self.read(peer, piece..end, attempt),
             Task::Intake { bytes, .. } => self.report_intake(peer, bytes),
+            Task::RideOut(read) => self.ride_out(peer, read),
+            Task::Impatient => self.hear_word(peer),
             Task::Touch => self.touch(peer),
         }
         self.tick(peer);
@@ -294,6 +301,14 @@ impl Swarm {
             makespan: done.last().copied().unwrap_or_default(),
             median: done.get(done.len() / 2).copied().unwrap_or_default(),
             bound: self.settings.bound(),
+            failed: self.peers.iter().filter(|peer| peer.failed_at.is_some()).count(),
+            last_failure: self
+                .peers
+                .iter()
+                .filter_map(|peer| peer.failed_at)
+                .max()
+                .map(|at| at.since(self.begins)),
+            origin_requests: self.tally.origin_requests,
             origin_bytes: self.tally.origin_bytes,
             most_origin_bytes: self.tally.most_origin_bytes,
             seed_bytes: self.tally.seed_bytes,

@@ -46,17 +46,23 @@ pub enum Task {
         life: u32,
         first: Option<u32>,
     },
-    /// The origin has sent this piece, and sends those before `end`, unless there has been another hand-over since.
+    /// The origin is to send this piece, and those before `end`, unless that read has ended. Requests are numbered from 1, and 0
+    /// continues a response.
     Read {
         piece: u32,
         end: u32,
-        handovers: u32,
+        attempt: u32,
+        read: u32,
     },
-    /// The core hears how a first read goes, of which so many bytes have come; as above.
+    /// The core hears how a first read goes, of which so many bytes have come.
     Intake {
         bytes: u64,
-        handovers: u32,
+        read: u32,
     },
+    /// A sign of life between that read and the next one.
+    RideOut(u32),
+    /// The client's wait for a sign ends.
+    Impatient,
     /// The container reads its next piece.
     Touch,
 }

@@ -173,3 +173,55 @@ fn an_origin_that_drips_for_all_costs_three_hand_overs_and_no_more() {
     assert!(report.origin_bytes * 10 <= report.task_bytes * 11, "{report:?}");
     assert!(report.makespan < one_read + Duration::from_secs(10), "{report:?}");
 }
+
+/// 20 MiB that no peer has, for nodes whose containerd pulls by itself after 15 s.
+fn first_pull(nodes: usize, script: &str) -> Report {
+    let (incidents, client_waits) = (Incident::script(script).unwrap(), Some(Duration::from_secs(15)));
+    let cold = Settings { is_seeded: false, incidents, client_waits, ..Settings::gigabit(nodes) };
+    run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold })
+}
+
+#[test]
+fn an_origin_that_recovers_in_time_sends_one_copy_and_no_node_fails() {
+    // The script, and the most requests and seconds.
+    for (script, requests, seconds) in [
+        ("0 ms origin fails\n2000 ms origin recovers", 4, 6),
+        ("0 ms origin fails\n10000 ms origin recovers", 8, 15),
+        ("0 ms origin throttles", 8, 15),
+        ("0 ms origin dies\n2500 ms origin recovers", 1, 6),
+        ("500 ms origin dies\n2500 ms origin recovers", 2, 6),
+    ] {
+        for nodes in [8, 40] {
+            let report = first_pull(nodes, script);
+            let what = format!("{nodes} nodes, {script}: {report:?}");
+            assert_eq!((report.failed, report.origin_bytes), (0, report.task_bytes), "{what}");
+            assert!(report.origin_requests <= requests && report.makespan.as_secs() < seconds, "{what}");
+        }
+    }
+}
+
+#[test]
+fn an_origin_that_stays_sick_fails_all_nodes_in_time_and_gets_few_requests() {
+    for (illness, requests, seconds) in
+        [("denies", 1, 0), ("fails", 8, 15), ("stops", 8, 15), ("dies", 0, 15)]
+    {
+        for nodes in [8, 200] {
+            let report = first_pull(nodes, &format!("0 ms origin {illness}"));
+            let what = format!("{nodes} nodes, {illness}: {report:?}");
+            assert!(report.failed == nodes && report.origin_requests <= requests, "{what}");
+            assert!(report.last_failure.unwrap().as_secs() <= seconds, "{what}");
+        }
+    }
+}
+
+/// The seed dies with the only copy of most pieces, while containers read them.
+#[test]
+fn containers_resume_soon_after_an_outage_of_the_origin_that_then_sends_one_copy() {
+    for ends in (5000..36_000).step_by(3100) {
+        let script = format!("0 ms origin dies\n20 ms seed-0 dies\n{ends} ms origin recovers");
+        let incidents = Incident::script(&script).unwrap();
+        let report = run(&Settings { pieces: 40, reads: 40, incidents, ..Settings::gigabit(8) });
+        assert!(report.makespan < Duration::from_millis(ends + 3000), "{script}: {report:?}");
+        assert!(report.failed == 0 && report.origin_bytes <= report.task_bytes, "{script}: {report:?}");
+    }
+}

@@ -91,9 +91,11 @@ impl Swarm {
                 self.later(peer, TaskEvent::Slot { has_waited: false, stock: self.peers[peer].stock() });
             }
             // A stream has no other beginning.
-            Action::ReadOrigin(_, pieces) => self.expect_piece(peer, LATENCY, 0..pieces.end),
+            Action::ReadOrigin(_, pieces) => self.expect_piece(peer, LATENCY, 0..pieces.end, 1),
+            Action::Resign(_) => self.resign(peer),
+            Action::Refuse(..) => self.fail_client(peer),
             Action::Blame(..) | Action::Errand(_, Errand::Recheck) => {}
-            other => unreachable!("with a stream whose origin never refuses: {other:?}"),
+            other => unreachable!("only for spans, frames and inquiries: {other:?}"),
         }
     }
 

@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use d7y_peer_core::policy::REDIALS;
+use d7y_peer_core::policy::{PARENT_GREETS, REDIALS};
 use d7y_peer_core::{Arrival, Event, LinkEvent, ParentId, TaskEvent};
 use d7y_types::Role;
 
 use super::line::LINE;
-use super::{CONNECT_TIMEOUT, LATENCY, Swarm, TASK};
+use super::{LATENCY, Swarm, TASK};
 use crate::incident::Condition;
 use crate::network::Pipe;
 use crate::peer::Uplink;
@@ -26,7 +26,7 @@ impl Swarm {
             let Some(pause) = REDIALS.get(tries) else {
                 return self.feed(child, Event::Link(id, LinkEvent::Unreachable));
             };
-            let silence = if self.peers[parent].is_there() { CONNECT_TIMEOUT } else { Duration::ZERO };
+            let silence = if self.peers[parent].is_there() { PARENT_GREETS } else { Duration::ZERO };
             return self.to(child, *pause + silence, Task::Dialled { id, parent, tries: tries + 1 });
         }
         let pipe = self.network.pipe(parent, child);

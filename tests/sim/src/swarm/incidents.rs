@@ -3,13 +3,11 @@
 use d7y_peer_core::{Event, LinkEvent, Refusal, Seeds};
 use d7y_types::Role;
 
-use super::{LATENCY, Swarm};
+use super::following::unavailable;
+use super::{DRIP, LATENCY, Swarm};
 use crate::incident::{Condition, What};
 use crate::peer::Process;
 use crate::task::Task;
-
-/// Bytes per second of a peer that drips.
-pub(super) const DRIP: f64 = 10_000.0;
 
 impl Swarm {
     pub(super) fn befall(&mut self, number: usize) {
@@ -24,6 +22,7 @@ impl Swarm {
                     None => self.kill_scheduler(owner),
                 }
             }
+            What::Becomes { peer, condition } if peer == "origin" => self.origin.becomes(condition, self.now),
             What::Becomes { peer, condition } => {
                 let peer = self.peers.iter().position(|known| known.info.id.as_str() == peer);
                 let peer = peer.expect("a script names peers of its cluster");
@@ -59,6 +58,7 @@ impl Swarm {
             }
             Condition::Dripping => self.network.set_up_rate(number, DRIP, self.now),
             Condition::Boasting => self.say_state(number),
+            Condition::Failing | Condition::Throttling => panic!("only the origin is {condition:?}"),
             Condition::Well | Condition::Lying | Condition::Withholding | Condition::Denying => {}
         }
         self.expect_parts();
@@ -86,7 +86,7 @@ impl Swarm {
         let uplinks: Vec<_> = self.peers[number].process.uplinks.keys().copied().collect();
         uplinks.into_iter().for_each(|id| self.hang_up(number, id));
         let askers = self.peers[number].process.opening.take().unwrap_or_default().askers;
-        askers.into_iter().for_each(|asker| self.answer(asker, LATENCY, Refusal::Broken));
+        askers.into_iter().for_each(|asker| self.answer(asker, LATENCY, Refusal::Broken(unavailable())));
         self.peers[number].held_back.clear();
         self.end_session(number);
         if let Some(hosted) = self.schedulers.iter().position(|instance| instance.host == Some(number)) {

@@ -1,17 +1,57 @@
-//! The origin, and the questions whether another peer reads it again.
+//! The origin and its client, and the questions whether another peer reads it again.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use d7y_peer_core::policy::INTAKE_EVERY;
+use d7y_peer_core::policy::{INTAKE_EVERY, PARENT_GREETS};
 use d7y_peer_core::{Action, Arrival, Consent, Event, Headway, Intake, TaskEvent};
-use d7y_types::Role;
+use d7y_types::{FailureCode, Moment, OpenFailure, Role};
 
 use super::actions::parent_of;
-use super::incidents::DRIP;
-use super::{CONNECT_TIMEOUT, Happening, LATENCY, Swarm, TASK};
+use super::following::unavailable;
+use super::{DRIP, Happening, LATENCY, Swarm, TASK};
 use crate::incident::Condition;
 use crate::task::Task;
+
+/// The requests after which the origin's client fails a read: the default of `origin.retry.attempts`.
+const ATTEMPTS: u32 = 6;
+const THROTTLED_FOR: Duration = Duration::from_secs(5);
+
+pub(super) struct Origin {
+    condition: Condition,
+    /// While it throttles, it serves no request before this moment.
+    serves_at: Moment,
+}
+
+impl Origin {
+    pub fn new() -> Self {
+        Self { condition: Condition::Well, serves_at: Moment::START }
+    }
+
+    pub fn becomes(&mut self, condition: Condition, now: Moment) {
+        (self.condition, self.serves_at) = (condition, now + THROTTLED_FOR);
+    }
+
+    /// The failure of a request, or of a response under way, and about the time that passes until the client's next request.
+    fn fault(&mut self, attempt: u32, now: Moment) -> Option<(OpenFailure, Duration)> {
+        let (passing, backoff) =
+            (OpenFailure { passing: true, ..unavailable() }, Duration::from_millis(75 << attempt));
+        match self.condition {
+            Condition::Dead => Some((unavailable(), Duration::from_secs(1))),
+            Condition::Stopped => Some((unavailable(), Duration::from_secs(20))),
+            _ if attempt == 0 => None,
+            Condition::Denying => Some((OpenFailure::new(FailureCode::NotFound, ""), Duration::ZERO)),
+            Condition::Failing => Some((passing, backoff)),
+            Condition::Throttling if now < self.serves_at => {
+                Some((passing, backoff.max(Duration::from_secs(1))))
+            }
+            _ => {
+                self.serves_at = now + THROTTLED_FOR;
+                None
+            }
+        }
+    }
+}
 
 impl Swarm {
     pub(super) fn ask_to_read(&mut self, asker: usize, other: usize, first: Option<u32>) {
@@ -22,7 +62,7 @@ impl Swarm {
                 Task::AskedToRead { asker, life: self.peers[asker].life, first },
             );
         }
-        let after = if self.peers[other].is_there() { CONNECT_TIMEOUT } else { LATENCY * 2 };
+        let after = if self.peers[other].is_there() { PARENT_GREETS } else { LATENCY * 2 };
         self.to(asker, after, self.answer_of(other, Consent::Silent));
     }
 
@@ -61,7 +101,21 @@ impl Swarm {
     }
 
     /// The first of these pieces has come. A first read keeps nothing before its end.
-    pub(super) fn read(&mut self, number: usize, pieces: Range<u32>) {
+    pub(super) fn read(&mut self, number: usize, pieces: Range<u32>, attempt: u32) {
+        self.tally.origin_requests += usize::from(attempt > 0 && self.origin.condition != Condition::Dead);
+        let fault = self.origin.fault(attempt, self.now);
+        let opening = self.peers[number].process.opening.as_mut();
+        let is_repeated = opening.is_some_and(|opening| {
+            opening.is_flowing = fault.is_none();
+            opening.is_repeated && pieces.start == 0
+        });
+        if let Some((failure, pause)) = fault {
+            return match attempt >= ATTEMPTS || failure.code.is_definite() || (failure.passing && is_repeated)
+            {
+                true => self.fail_read(number, failure),
+                false => self.expect_piece(number, pause, pieces, attempt + 1),
+            };
+        }
         let (bytes, process) = (u64::from(self.settings.piece_bytes), &mut self.peers[number].process);
         (self.tally.origin_bytes, process.origin_bytes) =
             (self.tally.origin_bytes + bytes, process.origin_bytes + bytes);
@@ -69,7 +123,7 @@ impl Swarm {
         self.note_progress();
         match &mut self.peers[number].process.opening {
             Some(opening) => {
-                opening.signs += 1;
+                (opening.signs, opening.word.supplied) = (opening.signs + 1, true);
                 if self.settings.streams_ahead {
                     self.stage(number, pieces.start);
                 }
@@ -79,7 +133,7 @@ impl Swarm {
         if pieces.len() > 1 && self.peers[number].complete_at.is_none() {
             let time =
                 Duration::from_secs_f64(f64::from(self.settings.piece_bytes) / self.origin_rate(number));
-            return self.expect_piece(number, time, pieces.start + 1..pieces.end);
+            return self.expect_piece(number, time, pieces.start + 1..pieces.end, 0);
         }
         if self.peers[number].has_table {
             return self.tell(number, TaskEvent::OriginRead(Ok(()), self.peers[number].stock()));
@@ -88,17 +142,35 @@ impl Swarm {
         self.has_table(number);
     }
 
-    pub(super) fn expect_piece(&mut self, peer: usize, after: Duration, pieces: Range<u32>) {
-        let handovers = self.peers[peer].process.handovers;
-        self.to(peer, after, Task::Read { piece: pieces.start, end: pieces.end, handovers });
+    pub(super) fn expect_piece(&mut self, peer: usize, after: Duration, pieces: Range<u32>, attempt: u32) {
+        let read = self.peers[peer].process.ended_reads;
+        self.to(peer, after, Task::Read { piece: pieces.start, end: pieces.end, attempt, read });
+    }
+
+    /// Drops what is still to come of a read, or of the pause after it. Returns the number of the next one.
+    pub(super) fn end_read(&mut self, peer: usize) -> u32 {
+        let process = &mut self.peers[peer].process;
+        (process.ended_reads, process.origin_bytes) = (process.ended_reads + 1, 0);
+        process.ended_reads
+    }
+
+    fn fail_read(&mut self, peer: usize, failure: OpenFailure) {
+        self.end_read(peer);
+        let event = match self.peers[peer].has_table {
+            false => TaskEvent::Opening(Headway::ReadFailed(failure)),
+            true if self.origin.condition == Condition::Dead => TaskEvent::OriginUnreachable(failure),
+            true => TaskEvent::OriginRead(Err(failure), self.peers[peer].stock()),
+        };
+        self.tell(peer, event);
     }
 
     pub(super) fn report_intake(&mut self, peer: usize, bytes: u64) {
-        let (process, more) = (&mut self.peers[peer].process, INTAKE_EVERY.as_secs_f64());
+        let more = (INTAKE_EVERY.as_secs_f64() * self.origin_rate(peer)) as u64;
+        let process = &mut self.peers[peer].process;
         let Some(opening) = &mut process.opening else { return };
         opening.signs += 1;
-        let handovers = process.handovers;
-        let next = Task::Intake { bytes: bytes + (more * self.origin_rate(peer)) as u64, handovers };
+        let next =
+            Task::Intake { bytes: bytes + more * u64::from(opening.is_flowing), read: process.ended_reads };
         self.to(peer, INTAKE_EVERY, next);
         let intake = Intake {
             bytes,

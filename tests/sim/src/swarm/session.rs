@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_peer_core::{self as peer, Offer, Plan, SessionState, TaskEvent};
-use d7y_scheduler_core::{Action, Assignment, Event, Grievance, IndexState, Lease, PeerInfo};
+use d7y_scheduler_core::{Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo};
 use d7y_types::PeerId;
 
 use super::actions::parent_of;
@@ -127,9 +127,21 @@ impl Swarm {
     }
 
     pub(super) fn say_state(&mut self, number: usize) {
+        self.say_inventory(number, self.peers[number].hold_state());
+    }
+
+    /// Gives the lease up.
+    pub(super) fn resign(&mut self, number: usize) {
+        self.say_inventory(number, HoldState::Failed);
+        if self.peers[number].has_table {
+            self.say_state(number);
+        }
+    }
+
+    fn say_inventory(&mut self, number: usize, state: HoldState) {
         let peer = &self.peers[number];
         if peer.in_session && peer.is_in_touch() {
-            let event = Event::Inventory { peer: peer.info.id.clone(), task: TASK, state: peer.hold_state() };
+            let event = Event::Inventory { peer: peer.info.id.clone(), task: TASK, state };
             peer.route
                 .clone()
                 .into_iter()
