@@ -170,7 +170,7 @@ impl FetchLoop {
             // Evicted meanwhile, perhaps opened again: the one that is here now has nothing of it.
             Command::Ended(..) | Command::Slot { .. } | Command::Spans(..) | Command::Settled { .. } => {}
             Command::Dialled { link, client } => self.dialled(link, client),
-            Command::Said { link, said } => self.said(link, said),
+            Command::Said { link, said, reservation } => self.said(link, said, reservation),
             Command::OriginFailure { task, since, reply } => {
                 drop(reply.send(self.core.origin_failure(task, since)))
             }

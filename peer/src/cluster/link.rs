@@ -21,7 +21,7 @@ use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
 use super::context::{Context, Order};
-use super::plan::plan_of;
+use super::plan::{is_oversized, plan_of};
 use super::roster::{LinkState, Phase};
 
 /// Messages to the scheduler between the topics and the socket.
@@ -244,7 +244,7 @@ impl OpenSession<'_> {
         let context = self.link.context;
         let cluster = &context.cluster;
         match message {
-            Heard::Assignment(assignment) => {
+            Heard::Assignment(assignment) if !is_oversized(&assignment) => {
                 if let Some(task) = digest(&assignment.task).filter(|task| cluster.is_owner(self.id, task)) {
                     let zone = assignment.zoning.as_ref().map(|zoning| zoning.zone.clone());
                     context.observed.services.overview.set_assigned_zone(zone);
@@ -266,7 +266,9 @@ impl OpenSession<'_> {
             }
             Heard::Measure(measure) => drop(self.measure.send_replace(measure)),
             Heard::Holders(holders) => cluster.hear_holders(&holders),
-            Heard::Quarantined(liar) => cluster.relay_quarantine(self.id, &liar.address),
+            Heard::Quarantined(liar) if d7y_types::is_address(&liar.address) => {
+                cluster.relay_quarantine(self.id, &liar.address)
+            }
             Heard::Inspect(_) => {
                 context.roster.inspectors.lock().insert(self.id, self.send.downgrade());
                 context.inspected.notify_one();

@@ -3,6 +3,22 @@
 use d7y_peer_core::{Lease, Parent, Plan, Zoning};
 use d7y_proto::scheduler::Assignment;
 
+/// The memory of a plan that waits for the fetch loop. A scheduler names fewer than 50 addresses of at most 259 bytes.
+const MAX_PLAN_BYTES: usize = 16 << 10;
+/// The memory of an address besides its text.
+const ADDRESS_BYTES: usize = 40;
+
+/// Thousands of plans can be queued, and in a gossip cluster any peer may be the scheduler that sends them.
+pub(super) fn is_oversized(assignment: &Assignment) -> bool {
+    let Assignment { parents, ingester, former_ingester, fallback, zoning, .. } = assignment;
+    let parents = parents.iter().chain(ingester).chain(former_ingester).chain(fallback);
+    let of_zone = zoning.iter().flat_map(|zoning| {
+        zoning.near.iter().chain(&zoning.importers).chain(&zoning.sources).chain([&zoning.zone])
+    });
+    let texts = parents.map(|parent| &parent.address).chain(of_zone);
+    texts.map(|text| ADDRESS_BYTES + text.len()).sum::<usize>() > MAX_PLAN_BYTES
+}
+
 /// The ingester first: while it reads the layer it is the only one that has anything.
 pub(super) fn plan_of(assignment: Assignment, me: &str) -> Plan {
     let mut plan = Plan { ingest: assignment.ingest_yourself, leased: true, ..Plan::default() };
@@ -43,4 +59,24 @@ fn zoning_of(zoning: d7y_proto::scheduler::Zoning) -> Zoning {
 
 fn parent_of(named: &d7y_proto::scheduler::Parent) -> Parent {
     Parent { address: named.address.as_str().into(), seed: named.role() == d7y_proto::scheduler::Role::Seed }
+}
+
+#[cfg(test)]
+mod tests {
+    use d7y_proto::scheduler;
+
+    use super::*;
+
+    #[test]
+    fn assignments_are_bounded_in_bytes() {
+        for (addresses, bytes, expected) in [(25, 259, false), (1, 1 << 20, true), (1000, 0, true)] {
+            let near = vec!["a".repeat(bytes); addresses];
+            let parent =
+                |address: &String| scheduler::Parent { address: address.clone(), ..Default::default() };
+            let parents = near.iter().map(parent).collect();
+            let zoning = Some(Box::new(scheduler::Zoning { near, ..Default::default() }));
+            let assignment = Assignment { parents, zoning, ..Default::default() };
+            assert_eq!(is_oversized(&assignment), expected, "{addresses} addresses of {bytes} bytes");
+        }
+    }
 }

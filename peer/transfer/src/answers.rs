@@ -46,6 +46,17 @@ pub enum Event {
     },
 }
 
+impl Event {
+    pub(crate) fn heap_bytes(&self) -> usize {
+        match self {
+            Self::Frame { frame, .. } => frame.len(),
+            Self::Holding { bits, .. } => bits.capacity(),
+            Self::Have { numbers, .. } => numbers.capacity() * size_of::<u32>(),
+            Self::Missing { .. } | Self::TakenBack => 0,
+        }
+    }
+}
+
 /// The open questions of a fetching connection; an answer to anything else ends the connection, so
 /// that a parent cannot fill this node's memory.
 #[derive(Debug)]

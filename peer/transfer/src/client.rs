@@ -5,7 +5,7 @@ use bytes::Bytes;
 use d7y_identity::{Component, Identity};
 use d7y_types::{Caller, Lane, PackId};
 use tokio::io::BufReader;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
@@ -25,6 +25,9 @@ use crate::wire::{Address, Greeted, Reader, Writer, certified_name, exporter};
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
+/// The events of one connection that the caller has not finished with. It is more than the largest frame, and more than a peer
+/// requests from a nearby parent at once, so only a flood or a stalled disk pauses the connection.
+const BACKLOG_BYTES: usize = 32 << 20;
 /// The read buffer of a plaintext connection. A TLS connection has its buffer below TLS, and needs one only for headers here.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 const HEADER_BUFFER_BYTES: usize = 1 << 10;
@@ -67,6 +70,12 @@ pub struct Connection {
     reader: Reader,
     writer: Writer,
     download: Throttle,
+}
+
+/// An event's part of its connection's backlog. Keep it for as long as the event's data is in memory.
+#[derive(Debug)]
+pub struct Reservation {
+    _bytes: OwnedSemaphorePermit,
 }
 
 impl Client {
@@ -162,7 +171,14 @@ impl Connection {
 
     /// Sends what the client asks and passes on what the parent says, until the client or the receiver of the events
     /// is gone, or with an error when the connection is.
-    pub async fn run<T>(self, events: &mpsc::Sender<T>, wrap: impl Fn(Event) -> T) -> Result<(), WireError> {
+    ///
+    /// Reading pauses while the reservations that the caller holds add up to 32 MiB. Requests are still sent meanwhile, and other
+    /// connections are not affected.
+    pub async fn run<T>(
+        self,
+        events: &mpsc::Sender<T>,
+        wrap: impl Fn(Event, Reservation) -> T,
+    ) -> Result<(), WireError> {
         let Self { mut queue, questions, mut reader, mut writer, download } = self;
         let sending = async {
             while let Some(bytes) = queue.recv().await {
@@ -170,15 +186,16 @@ impl Connection {
             }
             Ok(())
         };
+        let backlog = Arc::new(Semaphore::new(BACKLOG_BYTES));
         let receiving = async {
             loop {
                 let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
                 download.pay(payload.len()).await;
                 let (_, payload) = decode(header, payload)?;
-                let event = lock(&questions).answer(header, payload)?;
-                if let Some(event) = event
-                    && events.send(wrap(event)).await.is_err()
-                {
+                let Some(event) = lock(&questions).answer(header, payload)? else { continue };
+                let bytes = (size_of::<T>() + event.heap_bytes()).min(BACKLOG_BYTES) as u32;
+                let _bytes = backlog.clone().acquire_many_owned(bytes).await.expect("it is never closed");
+                if events.send(wrap(event, Reservation { _bytes })).await.is_err() {
                     return Ok(());
                 }
             }

@@ -16,6 +16,7 @@ use crate::compression::{MAX_DECODED_BYTES, compress};
 use crate::credit::{Credit, cost};
 use crate::provider::{Provider, Region, UnderWay};
 use crate::serving::Serving;
+use crate::table::HOST_TABLE_BYTES;
 use crate::zero_copy;
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
@@ -43,6 +44,8 @@ pub(crate) struct Memory {
     batches: Quotas,
     demanded: Quotas,
     paced: Quotas,
+    pub binds: Quotas,
+    pub cancellations: Quotas,
 }
 
 impl Default for Memory {
@@ -53,6 +56,8 @@ impl Default for Memory {
             batches,
             demanded,
             paced: Quotas::new(HOST_PACED_BYTES),
+            binds: Quotas::new(HOST_TABLE_BYTES),
+            cancellations: Quotas::new(HOST_TABLE_BYTES),
         }
     }
 }

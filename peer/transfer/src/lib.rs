@@ -64,8 +64,9 @@
 //!
 //! Memory: a server holds at most 1 MiB of answers per connection and one batch of frames (on a fast link, four for each lane), and stops reading requests
 //! when more would come, or when all connections of that host hold 32 MiB of answers and 64 MiB of batches;
-//! a client that takes no byte for [`ServerLimits::stall`] is cut off. A client accepts only
-//! chunks that it asked for.
+//! a client that takes no byte for [`ServerLimits::stall`] is cut off. Beyond 64 KiB each, the connections of a host share 32 MiB for
+//! their bound streams and 32 MiB for their cancellations. A client accepts only chunks that it asked for, and stops reading a fetching
+//! connection while its caller holds 32 MiB of that connection's events ([`Reservation`]).
 //!
 //! A server that stops ([`Stop`]) accepts no connection, goes on with those that it has until all that was asked for before
 //! has been handed to them, and then closes them between two frames. What a client has asked for and not received by then
@@ -91,6 +92,7 @@ mod round_trip;
 mod server;
 mod serving;
 mod silence;
+mod table;
 mod throttle;
 mod ticket;
 mod upload;
@@ -98,7 +100,7 @@ mod wire;
 mod zero_copy;
 
 pub use answers::Event;
-pub use client::{Client, ClientError, Connection, OpenStream, identify};
+pub use client::{Client, ClientError, Connection, OpenStream, Reservation, identify};
 pub use codec::{MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, Purpose, WireError};
 pub use d7y_types::{FailureCode, Lane};
 pub use have_log::{HaveGap, HaveLog, HaveReader};

@@ -4,19 +4,20 @@
 use std::collections::HashMap;
 
 use d7y_identity::Quota;
-use d7y_types::Lane;
+use d7y_types::{Lane, PackId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::lanes::{Lanes, Stored};
 use crate::throttle::Throttles;
 
-/// The lines of one connection, by stream and lane: a demand does not wait behind the background of its layer.
+/// The lines of one connection, by pack and lane: a demand does not wait behind the background of its layer. A line costs
+/// a task, and a client may bind one pack to thousands of streams, so those share a line.
 /// Only the first piece of each is paid for, so a client that leaves has used up little of a rate.
 #[derive(Default)]
 pub(crate) struct Paced {
     /// Bounded by the quota that each piece holds.
-    lines: HashMap<(u32, Lane), mpsc::UnboundedSender<Waiting>>,
+    lines: HashMap<(PackId, Lane), mpsc::UnboundedSender<Waiting>>,
     senders: JoinSet<()>,
 }
 
@@ -29,8 +30,14 @@ struct Waiting {
 
 impl Paced {
     /// As [`Lanes::send_stored`], once the piece is within these rates.
-    pub async fn send(&mut self, lanes: &Lanes, lane: Lane, stored: Stored, rates: &Throttles) -> bool {
-        let key = (stored.header.stream, lane);
+    pub async fn send(
+        &mut self,
+        lanes: &Lanes,
+        key: (PackId, Lane),
+        stored: Stored,
+        rates: &Throttles,
+    ) -> bool {
+        let (_, lane) = key;
         if rates.is_empty() && !self.lines.contains_key(&key) {
             return lanes.send_stored(lane, stored).await;
         }

@@ -10,6 +10,7 @@ use tokio::io::BufReader;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
+use crate::cancelled::Cancellation;
 use crate::codec::{Coding, Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
 use crate::connection::{Hello, Undecided, read_hello, send_hello};
 use crate::forward::forward;
@@ -19,6 +20,7 @@ use crate::paced::Paced;
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
+use crate::table::TableQuota;
 use crate::throttle::Throttle;
 use crate::ticket::{Channel, Ticket};
 use crate::upload::{Output, write_lanes};
@@ -162,6 +164,8 @@ impl<P: Provider> Server<P> {
         let connection = Connection {
             provider,
             asker: hello.name(),
+            binds_quota: TableQuota::of::<(u32, Bound)>(&memory.binds, &party),
+            cancellations_quota: TableQuota::of::<Cancellation>(&memory.cancellations, &party),
             party,
             channel,
             undecided,
@@ -257,6 +261,8 @@ struct Connection<P> {
     lanes: Lanes,
     paced: Paced,
     binds: HashMap<u32, Bound>,
+    binds_quota: TableQuota,
+    cancellations_quota: TableQuota,
     /// The task that sends the haves of a pack: on its newest stream alone.
     announcers: HashMap<PackId, AbortHandle>,
     /// Requests for chunks so far.
@@ -318,7 +324,7 @@ impl<P: Provider> Connection<P> {
                     false
                 }
                 Request::Cancel { stream, chunks } => {
-                    self.lanes.cancelled.note(stream, &chunks, self.requests);
+                    self.lanes.cancelled.note(stream, &chunks, self.requests, &mut self.cancellations_quota);
                     false
                 }
             };
@@ -371,7 +377,7 @@ impl<P: Provider> Connection<P> {
 
     async fn bind(&mut self, stream: u32, pack: PackId, ticket: Option<Ticket>) -> Result<bool, WireError> {
         match self.binds.get(&stream) {
-            None if self.binds.len() >= MAX_BINDS => {
+            None if self.binds.len() >= MAX_BINDS || !self.binds_quota.allows(self.binds.len() + 1) => {
                 return Err(WireError::Protocol("too many layers on one connection"));
             }
             Some(bound) if bound.known || bound.pack != pack => {
@@ -431,7 +437,7 @@ impl<P: Provider> Connection<P> {
                     let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
                     let (request, serving) = (self.requests, serving.clone());
                     let stored = Stored { header, prefix: Bytes::new(), region, request, serving };
-                    self.paced.send(&self.lanes, lane, stored, &rates).await
+                    self.paced.send(&self.lanes, (pack, lane), stored, &rates).await
                 }
                 None => {
                     let sent = self.missing(stream, pack, number).await;

@@ -125,6 +125,7 @@ pub(super) enum Command {
     Said {
         link: ParentId,
         said: d7y_transfer::Event,
+        reservation: d7y_transfer::Reservation,
     },
     OriginFailure {
         task: TaskId,

@@ -113,8 +113,8 @@ async fn attend(
     let (client, connection) = dial(&address, &me).await.unzip();
     let _ = commands.send(Command::Dialled { link, client }).await;
     let Some(connection) = connection else { return };
-    if let Err(error) = connection.within(download).run(&commands, |said| Command::Said { link, said }).await
-    {
+    let wrap = |said, reservation| Command::Said { link, said, reservation };
+    if let Err(error) = connection.within(download).run(&commands, wrap).await {
         tracing::debug!(%address, error = chain(&error), "the connection to a parent peer ended");
     }
     let _ = commands.send(Command::Event(Event::Link(link, LinkEvent::Lost))).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d7y_peer_core::{Arrival, Bits, Event, LinkEvent, ParentId, TaskEvent};
 use d7y_store::Layer;
-use d7y_transfer::{Client, Event as Said};
+use d7y_transfer::{Client, Event as Said, Reservation};
 use d7y_types::PackId;
 
 use super::handle::{Command, Giver, ReadKind};
@@ -17,6 +17,7 @@ use crate::pipeline::{self, Settled};
 struct Received {
     frame: Bytes,
     wire_bytes: u64,
+    reservation: Reservation,
 }
 
 impl FetchLoop {
@@ -25,10 +26,15 @@ impl FetchLoop {
         self.feed(Event::Link(link, event));
     }
 
-    pub(super) fn said(&mut self, link: ParentId, said: Said) {
+    pub(super) fn said(&mut self, link: ParentId, said: Said, reservation: Reservation) {
         let event = match said {
             Said::Frame { pack, number, frame, wire_bytes } => {
-                self.verify(link, pack, number, Received { frame, wire_bytes: wire_bytes.into() });
+                self.verify(
+                    link,
+                    pack,
+                    number,
+                    Received { frame, wire_bytes: wire_bytes.into(), reservation },
+                );
                 LinkEvent::Received(wire_bytes)
             }
             Said::Missing { pack, number } if self.entry_of(pack).is_some() => {
@@ -86,7 +92,7 @@ impl FetchLoop {
 
     /// Verifies and keeps a frame on the blocking pool; nobody sees it before.
     fn verify(&self, link: ParentId, pack: PackId, number: u32, received: Received) {
-        let Received { frame, wire_bytes } = received;
+        let Received { frame, wire_bytes, reservation } = received;
         let (Some(entry), Some(from)) = (self.entry_of(pack), self.links.get(link)) else { return };
         let Some(chunk) = entry.chunks.get(number as usize).copied() else { return };
         if self.core.is_present(pack.layer, number) {
@@ -100,6 +106,7 @@ impl FetchLoop {
         let (commands, is_far) = (self.commands.clone(), self.core.is_far(pack.layer, link));
         self.context.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
             let outcome = pipeline::keep(&store, &layer, number, &chunk, &frame);
+            drop((frame, reservation));
             match outcome {
                 Settled::Rejected => metrics.rejected(source),
                 _ => {

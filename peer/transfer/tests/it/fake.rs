@@ -174,7 +174,7 @@ impl Fetching {
     pub async fn connect(address: Endpoint) -> Self {
         let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
         let (send, events) = mpsc::channel(16);
-        let ended = tokio::spawn(async move { connection.run(&send, |event| event).await });
+        let ended = tokio::spawn(async move { connection.run(&send, |event, _| event).await });
         Self { client, events, ended }
     }
 

@@ -1,8 +1,8 @@
-use d7y_transfer::{Client, ClientError, Lane, OpenStream, ServerLimits, WireError};
-use tokio::io::AsyncWriteExt;
+use d7y_transfer::{Client, ClientError, Event, Lane, OpenStream, ServerLimits, WireError};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
-use crate::fake::{Fake, Fetching, LIMIT, PACK, PATIENCE, me, reference, start, within};
+use crate::fake::{Fake, Fetching, LIMIT, PACK, PATIENCE, UNKNOWN, me, reference, start, within};
 use crate::raw::{self, BIND, CREDIT, FOLLOWING, FRAME, GET, HAVE, HELLO, HOLDING, MISSING, OPEN, VERSION};
 use crate::wires::{Endpoint, Over, accept, on_both_wires};
 
@@ -193,10 +193,56 @@ async fn cve_2025_59351_parents_that_break_the_rules_are_left(over: Over) {
         // Asked twice, as when the first request is overdue.
         assert!(client.get(PACK, Lane::Demand, &[3]) && client.get(PACK, Lane::Demand, &[3]));
         let (events, mut received) = tokio::sync::mpsc::channel(16);
-        let ended = within(connection.run(&events, |event| event)).await;
+        let ended = within(connection.run(&events, |event, _| event)).await;
         assert!(matches!(ended, Err(WireError::Protocol(_))), "{what}: {ended:?}");
         received.close();
     }
+}
+
+/// The caller's queue has room for thousands of events, and their number says nothing about their size.
+#[tokio::test(start_paused = true)]
+async fn unprocessed_events_of_a_parent_are_bounded_in_bytes() {
+    let holding = |bytes| raw::message(HOLDING, 0, [0, 0], &vec![1; bytes]);
+    let cases = [
+        ("frames", raw::message(FRAME, 0, [0, 3], &vec![0; 17 << 20]), 3, 1),
+        ("bitmaps", [holding(1 << 20), holding(0)].concat(), 40, 31),
+        ("announcements", raw::have(&[[0, 1024]]), 10_000, 8192),
+    ];
+    for (what, message, sent, most) in cases {
+        let address = parent(Over::Memory, [raw::hello(), message.repeat(sent)].concat()).await;
+        let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
+        assert!(client.bind(PACK) && client.get(PACK, Lane::Demand, &[3; 3]));
+        let (events, mut received) = tokio::sync::mpsc::channel(sent);
+        tokio::spawn(async move { connection.run(&events, |event, reservation| (event, reservation)).await });
+        // The paused clock advances only when the connection can do no more.
+        tokio::time::sleep(LIMIT).await;
+        assert!((1..=most).contains(&received.len()), "{} {what} are queued", received.len());
+        for _ in 0..sent {
+            within(received.recv()).await.expect("the rest follows");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bound_streams_of_a_host_are_bounded_in_bytes() {
+    let fake = Fake::new(3);
+    let server = start(Over::Memory, &fake, ServerLimits::default()).await;
+    let unknown = raw::pack(UNKNOWN);
+    let binds: Vec<u8> = (0..4096).flat_map(|stream| raw::message(BIND, 0, [stream, 0], &unknown)).collect();
+    let mut served = Vec::new();
+    loop {
+        let mut socket = raw::greeted(&server.address).await;
+        let _ = socket.write_all(&binds).await;
+        if socket.read_exact(&mut vec![0; 4096 * 16]).await.is_err() {
+            break;
+        }
+        served.push(socket);
+        assert!(served.len() < 48, "each connection holds most of a MiB");
+    }
+    assert!(served.len() >= 32, "only {} connections were served", served.len());
+    let mut modest = Fetching::connect(server.at()).await;
+    assert!(modest.client.bind(PACK));
+    assert!(matches!(modest.event().await, Event::Holding { .. }));
 }
 
 async fn openings_that_break_the_rules_are_left(over: Over) {
