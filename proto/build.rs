@@ -17,5 +17,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".d7y.scheduler.v1.Assignment.zoning")
         .extern_path(".d7y.scheduler.v1.Heartbeat", "crate::heartbeat::Heartbeat")
         .compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .codec_path("crate::codec::SmallBuffers")
+        .build_server(false)
+        .skip_debug([".runtime.v1.AuthConfig"])
+        .compile_fds(protox::compile(["cri.proto"], ["protos"])?)?;
     Ok(())
 }

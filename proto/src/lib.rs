@@ -61,3 +61,8 @@ pub mod snapshots {
 pub mod dfdaemon {
     tonic::include_proto!("dfdaemon.v2");
 }
+
+/// The kubelet and containerd: `protos/cri.proto`.
+pub mod cri {
+    tonic::include_proto!("runtime.v1");
+}

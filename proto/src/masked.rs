@@ -1,5 +1,6 @@
 use std::fmt;
 
+use crate::cri::AuthConfig;
 use crate::local::PutLogin;
 use crate::manager::Token;
 use crate::scheduler::PullGrant;
@@ -24,6 +25,12 @@ impl fmt::Debug for PutLogin {
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Token").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for AuthConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_peer_client::LocalClient;
+use d7y_proto::cri::{AuthConfig, ImageFsInfoResponse, ImageRequest, ImageSpec, PullImageRequest};
 use d7y_proto::local::PutLogin;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
@@ -89,11 +90,11 @@ impl ImageService {
         let (head, body) = request.into_parts();
         let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
         let mut body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
-        let image = || message_of::<ImageStatusRequest>(&body).and_then(|status| status.image);
+        let image = || message_of::<ImageRequest>(&body).and_then(|status| status.image);
         if head.uri.path() == PULL_IMAGE {
             self.note_login(&body).await;
         } else if image().is_some_and(|spec| self.denied.take(&spec.image)) {
-            body = framed(&ImageStatusRequest { image: Some(ImageSpec { image: NO_IMAGE.into() }) });
+            body = framed(&ImageRequest { image: Some(ImageSpec { image: NO_IMAGE.into() }) });
         }
         Ok(Request::from_parts(head, Body::new(Full::new(body))))
     }
@@ -124,68 +125,6 @@ impl Service<Request<Body>> for ImageService {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let this = self.clone();
         Box::pin(async move { Ok(this.pass_on(request).await.unwrap_or_else(Status::into_http)) })
-    }
-}
-
-/// What is read of a pull: `PullImageRequest` of `api.proto` (k8s.io/cri-api), its fields by their numbers there.
-#[derive(Clone, PartialEq, Message)]
-struct PullImageRequest {
-    #[prost(message, optional, tag = "1")]
-    image: Option<ImageSpec>,
-    #[prost(message, optional, tag = "2")]
-    auth: Option<AuthConfig>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ImageStatusRequest {
-    #[prost(message, optional, tag = "1")]
-    image: Option<ImageSpec>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ImageFsInfoResponse {
-    #[prost(message, repeated, tag = "1")]
-    image_filesystems: Vec<FilesystemUsage>,
-    #[prost(bytes = "vec", repeated, tag = "2")]
-    container_filesystems: Vec<Vec<u8>>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct FilesystemUsage {
-    #[prost(int64, tag = "1")]
-    timestamp: i64,
-    #[prost(bytes = "vec", optional, tag = "2")]
-    fs_id: Option<Vec<u8>>,
-    #[prost(message, optional, tag = "3")]
-    used_bytes: Option<u64>,
-    #[prost(message, optional, tag = "4")]
-    inodes_used: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ImageSpec {
-    #[prost(string, tag = "1")]
-    image: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-#[prost(skip_debug)]
-struct AuthConfig {
-    #[prost(string, tag = "1")]
-    username: String,
-    #[prost(string, tag = "2")]
-    password: String,
-    #[prost(string, tag = "3")]
-    auth: String,
-    #[prost(string, tag = "4")]
-    server_address: String,
-    #[prost(string, tag = "5")]
-    identity_token: String,
-}
-
-impl std::fmt::Debug for AuthConfig {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("***")
     }
 }
 

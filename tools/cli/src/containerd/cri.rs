@@ -4,16 +4,16 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use http::uri::PathAndQuery;
-use prost::Message;
-use tonic::client::Grpc;
+use d7y_proto::cri::image_service_client::ImageServiceClient;
+use d7y_proto::cri::runtime_service_client::RuntimeServiceClient;
+use d7y_proto::cri::{
+    Image, LinuxPodSandboxConfig, LinuxSandboxSecurityContext, NamespaceMode, NamespaceOption,
+    PodSandboxConfig, PodSandboxMetadata, RunPodSandboxRequest,
+};
 use tonic::{Code, Status};
-use tonic_prost::ProstCodec;
 
 use super::api::{Api, unique_name};
 
-/// `NamespaceMode.NODE`. A pod in the node's network needs no CNI plugin.
-const NODE_NAMESPACE: i32 = 2;
 /// runc's systemd driver needs a slice, and its cgroupfs driver accepts one.
 const CGROUP_PARENT: &str = "system.slice";
 /// The kubelet removes sandboxes that it does not know, which can fail one attempt.
@@ -26,10 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub async fn image_names(api: &Api) -> Result<Option<HashSet<String>>> {
     let deadline = Instant::now() + START_DEADLINE;
     loop {
-        match call::<_, ImageList>(api, "/runtime.v1.ImageService/ListImages", ()).await {
+        match ImageServiceClient::new(api.client().channel()).list_images(api.request(())).await {
             Ok(list) => {
                 let names = |image: Image| [vec![image.id], image.repo_tags, image.repo_digests].concat();
-                return Ok(Some(list.images.into_iter().flat_map(names).collect()));
+                return Ok(Some(list.into_inner().images.into_iter().flat_map(names).collect()));
             }
             Err(status) if status.code() == Code::Unimplemented => return Ok(None),
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
@@ -52,98 +52,22 @@ pub async fn try_sandbox(api: &Api) -> Result<()> {
 
 async fn run_sandbox(api: &Api) -> Result<(), Status> {
     let name = unique_name("d7y-trial");
-    let namespace_options = Some(NamespaceOption { network: NODE_NAMESPACE });
-    let config = SandboxConfig {
-        metadata: Some(SandboxMetadata { name: name.clone(), uid: name, namespace: "d7y".into() }),
-        linux: Some(LinuxSandboxConfig {
+    // A pod in the node's network needs no CNI plugin.
+    let namespace_options =
+        Some(NamespaceOption { network: NamespaceMode::Node.into(), ..Default::default() });
+    let config = PodSandboxConfig {
+        metadata: Some(PodSandboxMetadata { name: name.clone(), uid: name, namespace: "d7y".into() }),
+        linux: Some(LinuxPodSandboxConfig {
             cgroup_parent: CGROUP_PARENT.into(),
-            security_context: Some(SecurityContext { namespace_options }),
+            security_context: Some(LinuxSandboxSecurityContext { namespace_options }),
         }),
+        ..Default::default()
     };
-    let run = RunSandbox { config: Some(config) };
-    let sandbox: SandboxId = call(api, "/runtime.v1.RuntimeService/RunPodSandbox", run).await?;
-    for method in ["/runtime.v1.RuntimeService/StopPodSandbox", "/runtime.v1.RuntimeService/RemovePodSandbox"]
-    {
-        // The kubelet may have been faster.
-        let _ = call::<_, ()>(api, method, sandbox.clone()).await;
-    }
+    let mut runtime = RuntimeServiceClient::new(api.client().channel());
+    let run = RunPodSandboxRequest { config: Some(config), ..Default::default() };
+    let sandbox = runtime.run_pod_sandbox(api.request(run)).await?.into_inner();
+    // The kubelet may have been faster.
+    let _ = runtime.stop_pod_sandbox(api.request(sandbox.clone())).await;
+    let _ = runtime.remove_pod_sandbox(api.request(sandbox)).await;
     Ok(())
-}
-
-async fn call<Q, A>(api: &Api, method: &'static str, message: Q) -> Result<A, Status>
-where
-    Q: Message + 'static,
-    A: Message + Default + 'static,
-{
-    let mut grpc = Grpc::new(api.client().channel());
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let (path, codec) = (PathAndQuery::from_static(method), ProstCodec::<Q, A>::default());
-    Ok(grpc.unary(api.request(message), path, codec).await?.into_inner())
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ImageList {
-    #[prost(message, repeated, tag = "1")]
-    images: Vec<Image>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Image {
-    #[prost(string, tag = "1")]
-    id: String,
-    #[prost(string, repeated, tag = "2")]
-    repo_tags: Vec<String>,
-    #[prost(string, repeated, tag = "3")]
-    repo_digests: Vec<String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct RunSandbox {
-    #[prost(message, optional, tag = "1")]
-    config: Option<SandboxConfig>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SandboxConfig {
-    #[prost(message, optional, tag = "1")]
-    metadata: Option<SandboxMetadata>,
-    #[prost(message, optional, tag = "8")]
-    linux: Option<LinuxSandboxConfig>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SandboxMetadata {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    uid: String,
-    #[prost(string, tag = "3")]
-    namespace: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct LinuxSandboxConfig {
-    #[prost(string, tag = "1")]
-    cgroup_parent: String,
-    #[prost(message, optional, tag = "2")]
-    security_context: Option<SecurityContext>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SecurityContext {
-    #[prost(message, optional, tag = "1")]
-    namespace_options: Option<NamespaceOption>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct NamespaceOption {
-    #[prost(int32, tag = "1")]
-    network: i32,
-}
-
-/// The answer to RunPodSandbox, and the request of StopPodSandbox and RemovePodSandbox.
-#[derive(Clone, PartialEq, Message)]
-struct SandboxId {
-    #[prost(string, tag = "1")]
-    id: String,
 }

@@ -2,8 +2,6 @@
 //!
 //! The pod's pause image ([`PAUSE`]) has to be in the lab's registry, and the node must know that registry.
 
-mod wire;
-
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -12,27 +10,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
-use http::uri::PathAndQuery;
-use tonic::client::Grpc;
+use d7y_proto::cri::image_service_client::ImageServiceClient;
+use d7y_proto::cri::runtime_service_client::RuntimeServiceClient;
+use d7y_proto::cri::{
+    AuthConfig, ContainerConfig, ContainerId, ContainerMetadata, CreateContainerRequest, IdMapping,
+    ImageRequest, ImageSpec, LinuxContainerConfig, LinuxContainerSecurityContext, LinuxPodSandboxConfig,
+    LinuxSandboxSecurityContext, Mount, NamespaceMode, NamespaceOption, PodSandboxConfig, PodSandboxId,
+    PodSandboxMetadata, PullImageRequest, RunPodSandboxRequest, UserNamespace,
+};
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
 
 use super::api::{block_on, connect};
 use super::{Client, Started, Wanted, lines_of};
 use crate::rig::daemon::LOOK_AGAIN;
 use crate::rig::node::{Node, Snapshotter};
-use wire::{
-    AuthConfig, Call, ContainerConfig, ContainerMetadata, CreateContainerRequest, IdMapping,
-    ImageFsInfoRequest, ImageSpec, ImageStatusRequest, LinuxContainerConfig, LinuxContainerSecurityContext,
-    LinuxPodSandboxConfig, LinuxSandboxSecurityContext, ListImagesRequest, Mount, NamespaceMode,
-    NamespaceOption, PodSandboxConfig, PodSandboxMetadata, PullImageRequest, RemoveImageRequest,
-    RemovePodSandboxRequest, RunPodSandboxRequest, StartContainerRequest, StatusRequest,
-    StopContainerRequest, StopPodSandboxRequest, UserNamespace,
-};
 
 pub use crate::rig::config::PAUSE;
-pub use wire::Image as CriImage;
+pub use d7y_proto::cri::Image as CriImage;
 
 /// In which the CRI plugin keeps all that it makes.
 pub const NAMESPACE: &str = "k8s.io";
@@ -118,7 +113,8 @@ impl Cri {
     /// The plugin's; so for all of these.
     pub fn images(&self, node: &Node) -> Result<Vec<CriImage>> {
         self.finish(async {
-            Ok(Runtime::connect(node.socket()).await?.call(ListImagesRequest {}).await?.images)
+            let mut images = Runtime::connect(node.socket()).await?.images;
+            Ok(images.list_images(()).await.context("ListImages")?.into_inner().images)
         })
     }
 
@@ -126,19 +122,21 @@ impl Cri {
     pub fn remove_image(&self, node: &Node, id: &str) -> Result<()> {
         let image = Some(ImageSpec { image: id.to_owned() });
         self.finish(async {
-            Runtime::connect(node.socket()).await?.call(RemoveImageRequest { image }).await.map(drop)
+            let mut images = Runtime::connect(node.socket()).await?.images;
+            images.remove_image(ImageRequest { image }).await.context("RemoveImage").map(drop)
         })
     }
 
     pub fn image_fs(&self, node: &Node) -> Result<ImageFs> {
         let info = block_on(async {
             Runtime::connect(node.socket()).await?;
-            self.image_service(node).await?.call(ImageFsInfoRequest {}).await
+            self.image_service(node).await?.image_fs_info(()).await.context("ImageFsInfo")
         })?;
-        let usage = info.image_filesystems.into_iter().next().context("no file system for images")?;
+        let usage =
+            info.into_inner().image_filesystems.into_iter().next().context("no file system for images")?;
         let mountpoint = usage.fs_id.context("a file system without mount point")?.mountpoint.into();
         let counted = SystemTime::UNIX_EPOCH + Duration::from_nanos(usage.timestamp.cast_unsigned());
-        Ok(ImageFs { mountpoint, used_bytes: usage.used_bytes.unwrap_or_default().value, counted })
+        Ok(ImageFs { mountpoint, used_bytes: usage.used_bytes.unwrap_or_default(), counted })
     }
 }
 
@@ -148,8 +146,10 @@ impl Cri {
     /// # Errors
     /// The plugin's.
     pub fn stop(&self, node: &Node, id: &str) -> Result<()> {
-        let stop = StopContainerRequest { container_id: id.to_owned() };
-        self.finish(async { Runtime::connect(node.socket()).await?.call(stop).await.map(drop) })
+        self.finish(async {
+            let mut pods = Runtime::connect(node.socket()).await?.pods;
+            pods.stop_container(ContainerId { id: id.to_owned() }).await.context("StopContainer").map(drop)
+        })
     }
 
     fn finish<T: Send>(&self, work: impl Future<Output = Result<T>> + Send) -> Result<T> {
@@ -160,27 +160,35 @@ impl Cri {
         })
     }
 
-    async fn image_service(&self, node: &Node) -> Result<Runtime> {
+    async fn image_service(&self, node: &Node) -> Result<ImageServiceClient<Channel>> {
         let socket = match self.secret {
             Some(_) => node.host.dir.join("images.sock"),
             None => node.socket().to_path_buf(),
         };
-        Ok(Runtime(Grpc::new(connect(&socket).await?.channel())))
+        Ok(ImageServiceClient::new(connect(&socket).await?.channel()))
     }
 
     async fn pull_at(&self, node: &Node, image: &Wanted) -> Result<()> {
-        let auth =
-            self.secret.map(|(user, word)| AuthConfig { username: user.into(), password: word.into() });
+        let auth = self.secret.map(|(user, word)| AuthConfig {
+            username: user.into(),
+            password: word.into(),
+            ..AuthConfig::default()
+        });
         let mut images = match image.snapshotter {
             Snapshotter::D7y => self.image_service(node).await?,
-            Snapshotter::Overlayfs => Runtime::connect(node.socket()).await?,
+            Snapshotter::Overlayfs => Runtime::connect(node.socket()).await?.images,
         };
+        let status = ImageRequest { image: Some(spec(image)) };
         if self.if_not_present
-            && images.call(ImageStatusRequest { image: Some(spec(image)) }).await?.image.is_some()
+            && images.image_status(status).await.context("ImageStatus")?.into_inner().image.is_some()
         {
             return Ok(());
         }
-        images.call(PullImageRequest { image: Some(spec(image)), auth }).await.map(drop)
+        images
+            .pull_image(PullImageRequest { image: Some(spec(image)), auth })
+            .await
+            .context("PullImage")
+            .map(drop)
     }
 
     /// As of a pod with `hostNetwork: true`: no CNI plugin is needed.
@@ -240,17 +248,21 @@ impl Read for Log {
     }
 }
 
-struct Runtime(Grpc<Channel>);
+struct Runtime {
+    pods: RuntimeServiceClient<Channel>,
+    images: ImageServiceClient<Channel>,
+}
 
 impl Runtime {
     /// containerd listens before its CRI plugin has found what an earlier one left: asked in vain until then, as by
     /// the kubelet.
     async fn connect(socket: &Path) -> Result<Self> {
-        let mut runtime = Self(Grpc::new(connect(socket).await?.channel()));
+        let channel = connect(socket).await?.channel();
+        let mut pods = RuntimeServiceClient::new(channel.clone());
         let deadline = Instant::now() + READY;
         loop {
-            match runtime.ask(StatusRequest {}).await {
-                Ok(_) => return Ok(runtime),
+            match pods.status(()).await {
+                Ok(_) => return Ok(Self { pods, images: ImageServiceClient::new(channel) }),
                 // containerd 1.6 says "not initialized yet" with the code Unknown.
                 Err(status)
                     if matches!(status.code(), Code::Unavailable | Code::Unknown)
@@ -271,16 +283,16 @@ impl Runtime {
         config: ContainerConfig,
     ) -> Result<(String, String)> {
         let run = RunPodSandboxRequest { config: Some(pod.clone()), runtime_handler: handler.to_owned() };
-        let pod_id = self.call(run).await?.pod_sandbox_id;
+        let pod_id = self.pods.run_pod_sandbox(run).await.context("RunPodSandbox")?.into_inner().id;
         let create = CreateContainerRequest {
             pod_sandbox_id: pod_id.clone(),
             config: Some(config),
             sandbox_config: Some(pod.clone()),
         };
         let started = async {
-            let container_id = self.call(create).await?.container_id;
-            self.call(StartContainerRequest { container_id: container_id.clone() }).await?;
-            Ok((pod_id.clone(), container_id))
+            let container = self.pods.create_container(create).await.context("CreateContainer")?.into_inner();
+            self.pods.start_container(container.clone()).await.context("StartContainer")?;
+            Ok((pod_id.clone(), container.id))
         };
         let started = started.await;
         if started.is_err() {
@@ -291,20 +303,9 @@ impl Runtime {
     }
 
     /// Kills and removes a pod with all that is in it.
-    async fn end(&mut self, pod: String) -> Result<()> {
-        self.call(StopPodSandboxRequest { pod_sandbox_id: pod.clone() }).await?;
-        self.call(RemovePodSandboxRequest { pod_sandbox_id: pod }).await.map(drop)
-    }
-
-    async fn call<C: Call>(&mut self, message: C) -> Result<C::Answer> {
-        self.ask(message).await.context(C::METHOD)
-    }
-
-    async fn ask<C: Call>(&mut self, message: C) -> Result<C::Answer, Status> {
-        self.0.ready().await.map_err(|error| Status::from_error(error.into()))?;
-        let codec = ProstCodec::<C, C::Answer>::default();
-        let answer = self.0.unary(Request::new(message), PathAndQuery::from_static(C::METHOD), codec).await;
-        answer.map(tonic::Response::into_inner)
+    async fn end(&mut self, id: String) -> Result<()> {
+        self.pods.stop_pod_sandbox(PodSandboxId { id: id.clone() }).await.context("StopPodSandbox")?;
+        self.pods.remove_pod_sandbox(PodSandboxId { id }).await.context("RemovePodSandbox").map(drop)
     }
 }
 
