@@ -3,10 +3,7 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use d7y_chassis::config::Origins;
-use d7y_chassis::{
-    DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, Secret, ShutdownConfig, TracingConfig, Validate,
-};
+use d7y_chassis::{Fault, HumanDuration, LogConfig, Secret, ShutdownConfig, TracingConfig, Validate};
 use d7y_identity::ClusterConfig;
 use d7y_manager_db::{Location, Vault};
 use d7y_origin::OriginConfig;
@@ -19,6 +16,8 @@ use crate::ldap::LdapConfig;
 const INTERVAL_LIMITS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(60));
 /// A certificate's end is said in whole seconds; and one that lives for longer is not short-lived.
 const LIFE_LIMITS: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(90 * 24 * 3600));
+/// The configuration key of the database's place.
+pub(crate) const DIRECTORY: &str = "directory";
 pub(crate) const MIN_PASSWORD_CHARS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
@@ -293,27 +292,6 @@ impl DatabaseConfig {
 /// With their keys as the configuration has them.
 pub(crate) fn origin_faults(faults: &[d7y_origin::ConfigFault]) -> Vec<Fault> {
     faults.iter().map(|fault| Fault::new(fault.key(), fault.problem()).within("origin")).collect()
-}
-
-impl DaemonConfig for Config {
-    fn log(&self) -> &LogConfig {
-        &self.log
-    }
-
-    fn shutdown(&self) -> &ShutdownConfig {
-        &self.shutdown
-    }
-
-    fn note_origins(&mut self, origins: &Origins) {
-        self.cluster.note_origins(origins);
-        // Release 75fd835 had neither key, and a manager with either one may have a secret without leaving evidence on this host.
-        self.cluster.is_explicit |=
-            self.database != DatabaseConfig::default() || !self.rest.certificate.as_os_str().is_empty();
-    }
-
-    fn preflight(&self, checks: &mut Preflight<'_>) {
-        crate::preflight::check(self, checks);
-    }
 }
 
 #[cfg(test)]

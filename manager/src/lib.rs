@@ -7,10 +7,12 @@
 //! steps, and the database is closed last.
 
 mod about;
+mod auth;
 mod changes;
 mod channels;
 mod clock;
 mod config;
+mod daemon;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod groups;
@@ -39,16 +41,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::config::ConfigError;
 use d7y_chassis::listen::{self, BindError};
-use d7y_chassis::obstacle::{self, Obstacle};
+use d7y_chassis::obstacle;
 use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::tasks::Starting;
-use d7y_chassis::{Action, Daemon, DaemonName, Health, OnEnd, Secret, Tasks};
-use d7y_identity::{Component, History, Identity};
+use d7y_chassis::{Health, OnEnd, Secret, Tasks};
+use d7y_identity::Component;
 pub use d7y_manager_db::Timestamp;
 use d7y_manager_db::{Database, DbError, Location};
-use d7y_origin::Origin;
 use d7y_proto::allowance::{Allowance, Long, STREAM_WINDOW_BYTES};
 use d7y_proto::gate::{GateLimits, Gated};
 use d7y_proto::manager::hosts_server::HostsServer;
@@ -60,10 +60,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
 pub use clock::Clock;
+use config::DIRECTORY;
 pub use config::{
     Config, DatabaseConfig, DiscoveryConfig, HostsConfig, HubConfig, JobsConfig, KeepAliveConfig,
     ListenConfig, PeersConfig, RestConfig, SecretsConfig,
 };
+pub use daemon::{COPY_FROM_SQLITE, DAEMON, RESET_ROOT_PASSWORD};
 pub use groups::GroupMapping;
 use hosts::Hosts;
 use issuing::Issuing;
@@ -75,26 +77,6 @@ pub use program::main;
 pub use rest::openapi;
 pub use secrets::{copy_from_sqlite, reset_root_password};
 
-pub const DAEMON: Daemon = Daemon {
-    name: DaemonName::new("d7y-manager"),
-    about: "Manages the clusters, users and preheat jobs of d7y",
-    version: env!("CARGO_PKG_VERSION"),
-    shorthands: &[],
-    actions: &[RESET_ROOT_PASSWORD, COPY_FROM_SQLITE],
-};
-
-pub const RESET_ROOT_PASSWORD: Action = Action {
-    flag: "reset-root-password",
-    help: "Give the user root a new password, print it once, and exit. A running manager accepts it immediately",
-};
-
-pub const COPY_FROM_SQLITE: Action = Action {
-    flag: "copy-from-sqlite",
-    help: "Copy all rows from the SQLite database in the manager's directory to the new PostgreSQL database of database.url, and exit",
-};
-
-/// The configuration key of the database's place.
-const DIRECTORY: &str = "directory";
 /// A scheduler's list of 131,072 peers with names of some 60 bytes.
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
 /// What `d7y cluster` asks: some names.
@@ -138,8 +120,8 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let (rest, rest_address) = open(config.rest.listen, "rest.listen").await?;
     let (grpc, grpc_address) = open(config.grpc.listen, "grpc.listen").await?;
     let (metrics_listener, metrics_address) = open(config.metrics.listen, "metrics.listen").await?;
-    let identity = open_identity(&config)?;
-    let (origin, location) = (open_origin(&config)?, secrets::database(&config)?);
+    let identity = secrets::open_identity(&config)?;
+    let (origin, location) = (secrets::open_origin(&config)?, secrets::database(&config)?);
     let kubernetes = kubernetes::Kubernetes::open(&config.hosts.kubernetes_service_account)?;
     let (web, vault) = (secrets::web(&config, &identity)?, secrets::vault(&config)?);
     let mut registry = d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version);
@@ -150,7 +132,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         Database::check(&location, Some(&vault)).await?;
     }
     // Last of all that can refuse the start: the previous release cannot open a migrated database.
-    let db = open_database(&location).await?;
+    let db = secrets::open_database(&location).await?;
     identity.record_history();
     identity.register(&mut registry);
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
@@ -175,7 +157,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         },
         metrics,
         health: health.clone(),
-        logins: rest::Logins::new(config.ldap.clone()),
+        logins: auth::Logins::new(config.ldap.clone()),
         searcher: searcher::Searcher::default(),
         new_job: Notify::new(),
         db: db.clone(),
@@ -210,36 +192,6 @@ async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
     let manager = manager.clone();
     keep(tasks, "pulse", tasks.shutdown().stopping(), async move { manager.keep_pulse().await });
     Ok(())
-}
-
-fn open_identity(config: &Config) -> Result<Identity, Obstacle> {
-    let history = History { directories: vec![config.directory.clone()], ..History::default() };
-    let (name, listens) = (DAEMON.name.as_str(), config.grpc.listen.ip());
-    Identity::open_daemon(&config.cluster, name, &[Component::Manager], listens, history)
-        .map_err(Obstacle::configured)
-}
-
-fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
-    Origin::guarded(config.origin.clone())
-        .map(Origin::remembering_manifests)
-        .map_err(|error| ConfigError::Faults(config::origin_faults(&error.0)))
-}
-
-async fn open_database(location: &Location) -> anyhow::Result<Database> {
-    if let Location::File(path) = location {
-        secrets::close_to_others(path);
-    }
-    Database::at(location).await.map_err(|error| database_error(error, location))
-}
-
-/// Gives a newer SQLite database the exit code for data of another version.
-fn database_error(error: DbError, location: &Location) -> anyhow::Error {
-    match (error, location) {
-        (DbError::Newer { found, .. }, Location::File(path)) => {
-            Obstacle::Version { path: path.clone(), found, expected: Database::version() }.into()
-        }
-        (other, _) => other.into(),
-    }
 }
 
 async fn open(address: SocketAddr, key: &'static str) -> Result<(TcpListener, SocketAddr), BindError> {

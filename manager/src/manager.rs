@@ -11,12 +11,12 @@ use d7y_origin::Origin;
 use tokio::sync::Notify;
 
 use crate::about::About;
+use crate::auth::Logins;
 use crate::changes::{Audience, Changes, Topic};
 use crate::clock::Clock;
 use crate::issuing::Issuing;
 use crate::metrics::Metrics;
 use crate::pulse::Pulse;
-use crate::rest::Logins;
 use crate::searcher::Searcher;
 use crate::survey::{self, Survey};
 

@@ -1,12 +1,34 @@
-//! The manager's part of `--check-config`: the steps of its start that can fail, without writing.
+//! What the chassis needs of the configuration. Most of that is `--check-config`: the steps of its start that can fail, without writing.
 
-use d7y_chassis::Preflight;
+use d7y_chassis::config::Origins;
+use d7y_chassis::{DaemonConfig, LogConfig, Preflight, ShutdownConfig};
 use d7y_manager_db::Database;
 
-use crate::config::Config;
-use crate::{DIRECTORY, database_error, open_identity, open_origin, secrets};
+use crate::config::{Config, DIRECTORY, DatabaseConfig};
+use crate::secrets::{self, database_error, open_identity, open_origin};
 
-pub(crate) fn check(config: &Config, checks: &mut Preflight<'_>) {
+impl DaemonConfig for Config {
+    fn log(&self) -> &LogConfig {
+        &self.log
+    }
+
+    fn shutdown(&self) -> &ShutdownConfig {
+        &self.shutdown
+    }
+
+    fn note_origins(&mut self, origins: &Origins) {
+        self.cluster.note_origins(origins);
+        // Release 75fd835 had neither key, and a manager with either one may have a secret without leaving evidence on this host.
+        self.cluster.is_explicit |=
+            self.database != DatabaseConfig::default() || !self.rest.certificate.as_os_str().is_empty();
+    }
+
+    fn preflight(&self, checks: &mut Preflight<'_>) {
+        check(self, checks);
+    }
+}
+
+fn check(config: &Config, checks: &mut Preflight<'_>) {
     let has_directory = checks.directory(&config.directory, DIRECTORY);
     checks.address(config.rest.listen, "rest.listen");
     checks.address(config.grpc.listen, "grpc.listen");

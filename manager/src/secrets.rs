@@ -1,4 +1,5 @@
-//! The key of stored secrets, the place of the database, the certificate for browsers, and the first user.
+//! Opens what the configuration names and what holds secrets: the identity, the registry client, the database and its key, the certificate for
+//! browsers, and the first user.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -10,11 +11,13 @@ use d7y_chassis::config::ConfigError;
 use d7y_chassis::durable::{self, Readers};
 use d7y_chassis::obstacle::Obstacle;
 use d7y_chassis::{Fault, Secret};
-use d7y_identity::{Component, Identity, Web};
+use d7y_identity::{Component, History, Identity, Web};
 use d7y_manager_db::entity::audit;
 use d7y_manager_db::{Database, DbError, Location, Timestamp, UserRole, Vault};
+use d7y_origin::Origin;
 
-use crate::config::{Config, DatabaseConfig};
+use crate::config::{Config, DIRECTORY, DatabaseConfig, origin_faults};
+use crate::daemon::{DAEMON, RESET_ROOT_PASSWORD};
 use crate::identity;
 use crate::manager::KEEP_AUDITS;
 
@@ -71,6 +74,36 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
     })
 }
 
+pub(crate) fn open_identity(config: &Config) -> Result<Identity, Obstacle> {
+    let history = History { directories: vec![config.directory.clone()], ..History::default() };
+    let (name, listens) = (DAEMON.name.as_str(), config.grpc.listen.ip());
+    Identity::open_daemon(&config.cluster, name, &[Component::Manager], listens, history)
+        .map_err(Obstacle::configured)
+}
+
+pub(crate) fn open_origin(config: &Config) -> Result<Origin, ConfigError> {
+    Origin::guarded(config.origin.clone())
+        .map(Origin::remembering_manifests)
+        .map_err(|error| ConfigError::Faults(origin_faults(&error.0)))
+}
+
+pub(crate) async fn open_database(location: &Location) -> anyhow::Result<Database> {
+    if let Location::File(path) = location {
+        close_to_others(path);
+    }
+    Database::at(location).await.map_err(|error| database_error(error, location))
+}
+
+/// Gives a newer SQLite database the exit code for data of another version.
+pub(crate) fn database_error(error: DbError, location: &Location) -> anyhow::Error {
+    match (error, location) {
+        (DbError::Newer { found, .. }, Location::File(path)) => {
+            Obstacle::Version { path: path.clone(), found, expected: Database::version() }.into()
+        }
+        (other, _) => other.into(),
+    }
+}
+
 /// The server of `database.url` or its file, else the file in the manager's directory.
 pub(crate) fn database(config: &Config) -> Result<Location, ConfigError> {
     let fault = |key, problem: String| ConfigError::Faults(vec![Fault::new(key, problem)]);
@@ -86,7 +119,7 @@ pub(crate) fn database(config: &Config) -> Result<Location, ConfigError> {
 }
 
 /// The database has hashes of passwords, and SQLite gives its journals the mode that it has. What is in the way here, its opening says.
-pub(crate) fn close_to_others(path: &Path) {
+fn close_to_others(path: &Path) {
     // One that is there is not opened: closing it would end this process's locks on it (fcntl(2)).
     let _ = File::options().write(true).create_new(true).mode(0o600).open(path);
     let _ = fs::set_permissions(path, Permissions::from_mode(0o600));
@@ -143,14 +176,14 @@ pub async fn reset_root_password(config: &Config) -> anyhow::Result<Secret> {
         "there is no database at {}: name the manager's configuration with --config, or start the manager once",
         path.display()
     );
-    let db = crate::open_database(&database(config)?).await?;
+    let db = open_database(&database(config)?).await?;
     let password = Secret::new(identity::random_password());
     let hash = identity::hash_password(password.clone()).await?;
     let record = audit::Model {
         created_at: Timestamp::now().0,
         credential: "the manager's configuration".to_owned(),
         method: "RUN".to_owned(),
-        path: format!("--{}", crate::RESET_ROOT_PASSWORD.flag),
+        path: format!("--{}", RESET_ROOT_PASSWORD.flag),
         status: 200,
         ..Default::default()
     };
@@ -162,7 +195,7 @@ pub async fn reset_root_password(config: &Config) -> anyhow::Result<Secret> {
 
 /// Copies the SQLite database to the configured server. Returns the number of rows.
 pub async fn copy_from_sqlite(config: &Config) -> anyhow::Result<u64> {
-    let lock = d7y_chassis::obstacle::lock(&config.directory, crate::DIRECTORY);
+    let lock = d7y_chassis::obstacle::lock(&config.directory, DIRECTORY);
     let rows = d7y_manager_db::copy_to_postgres(&config.directory.join(DATABASE), &database(config)?).await?;
     if matches!(lock, Err(Obstacle::Twice { .. })) {
         eprintln!(

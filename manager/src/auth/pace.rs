@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::error::ApiError;
+/// A refusal, with the time after which the next request is admitted.
+pub(crate) struct TooOften(pub Duration);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Cost {
+pub(crate) enum Cost {
     /// An audit record: a write, and room for months.
     Record,
     /// The same for a token that is not good, which anybody can send.
@@ -32,7 +32,7 @@ impl Cost {
 
 /// All tokens of a user count together, and apart from the user, who can always take back one that runs wild.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Payer {
+pub(crate) enum Payer {
     User(i64),
     TokensOf(i64),
     /// All who are not known, together.
@@ -44,16 +44,12 @@ pub(super) enum Payer {
 pub(crate) struct Pace(Mutex<HashMap<(Payer, Cost), Instant>>);
 
 impl Pace {
-    pub(super) fn admit(&self, payer: Payer, cost: Cost) -> Result<(), ApiError> {
+    pub(crate) fn admit(&self, payer: Payer, cost: Cost) -> Result<(), TooOften> {
         let ((burst, every), now, mut all) = (cost.allowance(), Instant::now(), self.0.lock());
         let paid = all.entry((payer, cost)).or_insert(now);
         let next = now.max(*paid) + every;
         if next > now + every * burst {
-            return Err(ApiError::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                "this user has sent too many requests; try again in a second",
-            )
-            .retry_after(every));
+            return Err(TooOften(every));
         }
         *paid = next;
         Ok(())

@@ -1,9 +1,6 @@
 //! Tenants: users for whom only some clusters are there.
 
 use d7y_manager_db::entity::user;
-use http::StatusCode;
-
-use super::error::ApiError;
 
 /// The clusters that a user's permissions hold in.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,17 +30,6 @@ impl Reach {
         match self {
             Self::Whole => true,
             Self::Only(ids) => ids.contains(&cluster),
-        }
-    }
-
-    /// Refuses a tenant who wants `to` do this.
-    pub(super) fn is_needed_whole(&self, to: &str) -> Result<(), ApiError> {
-        match self {
-            Self::Whole => Ok(()),
-            Self::Only(_) => Err(ApiError::new(
-                StatusCode::FORBIDDEN,
-                format!("a tenant may not {to}; ask a user with access to all clusters"),
-            )),
         }
     }
 }

@@ -2,15 +2,17 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use d7y_manager_db::entity::{role, user};
-use d7y_manager_db::{DbError, UserRole};
+use d7y_manager_db::{Database, DbError, Timestamp, UserRole};
 
 use super::permission::{Permission, Resource};
-use crate::manager::Manager;
 
 /// Far more than there are resources.
-pub(super) const MAX_RIGHTS: usize = 64;
+pub(crate) const MAX_RIGHTS: usize = 64;
+/// Tokens and schedules of a provider's user are good for so long after his last sign-in: the provider does not say when he has left.
+const VOUCHED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// One word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +23,12 @@ pub(crate) enum Right {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Rights(Vec<Permission>);
+
+/// True while tokens and schedules may act for this user.
+pub(crate) fn may_act_unattended(user: &user::Model, now: Timestamp) -> bool {
+    let is_vouched_for = user.vouched_at.is_some_and(|at| now < Timestamp(at).plus(VOUCHED_FOR));
+    !user.disabled && (user.provider.is_none() || is_vouched_for)
+}
 
 impl Right {
     /// Each once.
@@ -69,16 +77,16 @@ impl Rights {
         })
     }
 
-    pub(super) async fn of_role(app: &Manager, role: &UserRole) -> Result<Self, DbError> {
+    pub(crate) async fn of_role(db: &Database, role: &UserRole) -> Result<Self, DbError> {
         match Self::built_in(role) {
             Some(rights) => Ok(rights),
-            None => Ok(Self::of_row(&app.db.role_named(&role.to_string()).await?)),
+            None => Ok(Self::of_row(&db.role_named(&role.to_string()).await?)),
         }
     }
 
     /// Those of the role, less what a tenant cannot have.
-    pub(super) async fn of_user(app: &Manager, user: &user::Model) -> Result<Self, DbError> {
-        let rights = Self::of_role(app, &user.role).await?;
+    pub(crate) async fn of_user(db: &Database, user: &user::Model) -> Result<Self, DbError> {
+        let rights = Self::of_role(db, &user.role).await?;
         Ok(rights.only(|permission| user.clusters.is_none() || permission.is_for_tenants()))
     }
 

@@ -6,23 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use d7y_manager_db::entity::{job, peer};
 use d7y_manager_db::{DbError, JobState, PeerRole, Placement, PlacementState};
-use serde::{Deserialize, Serialize};
 
-use super::order::Terms;
+use super::order::{Missed, Terms};
 use super::request::{MAX_IPS, Scope};
 use crate::manager::Manager;
 
 /// Peers that one sentence names.
 const NAMED: usize = 10;
-
-/// A peer in a job's scope on which the job never began.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Missed {
-    pub cluster: i64,
-    pub name: String,
-    /// Unix milliseconds. None if the peer connected after the job had chosen its peers.
-    pub offline_since: Option<i64>,
-}
 
 /// The peers that the manager knows.
 struct Known {

@@ -8,10 +8,9 @@ use d7y_manager_db::{DbError, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_types::Content;
 use serde::{Deserialize, Serialize};
 
-use super::coverage::Missed;
 use super::request::PreheatArgs;
+use crate::auth::reach::Reach;
 use crate::manager::Manager;
-use crate::rest::Reach;
 
 /// As Dragonfly has it.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -32,6 +31,15 @@ pub(crate) struct Terms {
     /// Recorded when the job ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<Missed>,
+}
+
+/// A peer in a job's scope on which the job never began.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Missed {
+    pub cluster: i64,
+    pub name: String,
+    /// Unix milliseconds. None if the peer connected after the job had chosen its peers.
+    pub offline_since: Option<i64>,
 }
 
 /// The logins with which a registry may be asked.

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use croner::parser::{CronParser, Seconds, Year};
-use d7y_manager_db::entity::schedule;
+use d7y_manager_db::entity::{schedule, user};
 use d7y_manager_db::{DbError, JobState, NewJob, Timestamp};
 
 use super::order::{Unwished, Wish};
+use crate::auth::permission::{Permission, Resource};
+use crate::auth::reach::Reach;
+use crate::auth::rights::{Rights, may_act_unattended};
 use crate::channels::chain;
 use crate::manager::Manager;
-use crate::rest::{Reach, may_preheat};
 
 /// The most by which a job is late.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -87,11 +89,17 @@ impl Manager {
         }
     }
 
+    /// True if the REST API would let this user begin a job.
+    async fn may_preheat(&self, user: &user::Model) -> Result<bool, DbError> {
+        let rights = Rights::of_user(&self.db, user).await?;
+        Ok(may_act_unattended(user, self.clock.wall()) && rights.have(Permission::Write(Resource::Jobs)))
+    }
+
     /// With the rights that its user has now.
     async fn plan_of(&self, row: &schedule::Model) -> Result<NewJob, Unwished> {
         let conflict = |why: &str| Unwished::Conflict(why.to_owned());
         let user = match self.db.user(row.user_id).await? {
-            Some(user) if may_preheat(self, &user).await? => user,
+            Some(user) if self.may_preheat(&user).await? => user,
             _ => {
                 return Err(conflict(
                     "the schedule's user is disabled, or no longer has permission to preheat",

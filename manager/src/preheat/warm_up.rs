@@ -18,9 +18,9 @@ use tonic::{Request, Response, Status};
 
 use super::order::{Unwished, Wish, switched_off};
 use super::request::{MAX_PLATFORM_BYTES, PreheatArgs};
+use crate::auth::reach::Reach;
 use crate::manager::{App, Manager};
 use crate::members::{name, unavailable};
-use crate::rest::Reach;
 
 /// Between two waves of a cluster.
 const WAVE_EVERY: Duration = Duration::from_secs(5);

@@ -17,10 +17,10 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use super::audit::Record;
 use super::error::ApiError;
 use super::login;
-use super::pace::{Cost, Payer};
-use super::permission::Permission;
-use super::reach::Reach;
-use super::rights::{Right, Rights};
+use crate::auth::pace::{Cost, Payer};
+use crate::auth::permission::Permission;
+use crate::auth::reach::Reach;
+use crate::auth::rights::{Right, Rights, may_act_unattended};
 use crate::identity;
 use crate::manager::App;
 use crate::metrics::ByStatus;
@@ -31,8 +31,6 @@ const CSRF_TOKEN: &str = "x-csrf-token";
 const NOTE_USE_EVERY: Duration = Duration::from_secs(60);
 /// A request waits no longer for that note.
 const NOTE_USE_WITHIN: Duration = Duration::from_millis(500);
-/// Tokens and schedules of a provider's user are good for so long after his last sign-in: the provider does not say when he has left.
-const VOUCHED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// From where a request came.
 #[derive(Debug, Clone, Copy)]
@@ -59,12 +57,6 @@ impl fmt::Display for Credential {
 /// What is kept of a session's two secrets.
 pub(super) fn session_hash(cookie: &str, csrf_token: &str) -> String {
     identity::token_hash(&format!("{cookie};{csrf_token}"))
-}
-
-/// True while tokens and schedules may act for this user.
-pub(super) fn may_act_unattended(user: &user::Model, now: Timestamp) -> bool {
-    let is_vouched_for = user.vouched_at.is_some_and(|at| now < Timestamp(at).plus(VOUCHED_FOR));
-    !user.disabled && (user.provider.is_none() || is_vouched_for)
 }
 
 pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -99,7 +91,7 @@ impl Caller {
     ) -> Result<Self, ApiError> {
         Ok(Self {
             user_id: user.id,
-            rights: Rights::of_user(app, &user).await?,
+            rights: Rights::of_user(&app.db, &user).await?,
             reach: Reach::of(&user),
             name: user.name,
             scopes: Vec::new(),
@@ -130,6 +122,12 @@ impl Caller {
             }
         };
         Err(ApiError::new(StatusCode::FORBIDDEN, problem))
+    }
+
+    /// Refuses a tenant who wants `to` do this.
+    pub fn needs_all_clusters(&self, to: &str) -> Result<(), ApiError> {
+        let problem = || format!("a tenant may not {to}; ask a user with access to all clusters");
+        if self.reach == Reach::Whole { Ok(()) } else { Err(ApiError::new(StatusCode::FORBIDDEN, problem())) }
     }
 
     /// A token may revoke itself whatever its scopes are, so that `d7y logout` works.

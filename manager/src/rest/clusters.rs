@@ -136,7 +136,7 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Sent(new): Sent<NewCluster>,
 ) -> Changed<Tagged<ClusterView>> {
-    caller.reach.is_needed_whole("create a cluster")?;
+    caller.needs_all_clusters("create a cluster")?;
     let word = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if new.name.is_empty() || new.name.len() > MAX_NAME_CHARS || !new.name.chars().all(word) {
         return Err(ApiError::bad("a cluster's name must have 1 to 64 letters, digits, '.', '_' or '-'"));
@@ -157,12 +157,12 @@ pub(super) async fn change(
 ) -> Changed<Tagged<ClusterView>> {
     let before = find(&app, &caller, id).await?;
     if wanted.scopes.is_some() {
-        caller.reach.is_needed_whole("set scopes, because they can take nodes from other clusters")?;
+        caller.needs_all_clusters("set scopes, because they can take nodes from other clusters")?;
     }
     if wanted.warm_up.is_some() {
-        caller
-            .reach
-            .is_needed_whole("set warm_up, because its images are pulled with the stored registry logins")?;
+        caller.needs_all_clusters(
+            "set warm_up, because its images are pulled with the stored registry logins",
+        )?;
     }
     let change = wanted.check().map_err(ApiError::bad)?;
     let seen = version.seen(&before, &ClusterView::from(&before))?;
@@ -185,7 +185,7 @@ pub(super) async fn delete(
     version: IfMatch,
 ) -> Changed<StatusCode> {
     let before = find(&app, &caller, id).await?;
-    caller.reach.is_needed_whole("delete a cluster")?;
+    caller.needs_all_clusters("delete a cluster")?;
     if before.is_default {
         return Err(ApiError::new(
             StatusCode::CONFLICT,

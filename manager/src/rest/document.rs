@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::error::{PROBLEM, ProblemDetails};
 use super::openapi::{Operation, taken};
-use super::permission::Permission;
 use super::routes::Route;
+use crate::auth::permission::Permission;
 
 const TOKENS: &str = "A personal access token. Basic authentication with a user name and password also works, to create the first token; it is slow and throttled";
 

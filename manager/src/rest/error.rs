@@ -8,6 +8,7 @@ use http::{HeaderValue, StatusCode, header};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::auth::pace::TooOften;
 use crate::identity::IdentityError;
 
 pub(super) const PROBLEM: &str = "application/problem+json";
@@ -112,6 +113,13 @@ impl From<DbError> for ApiError {
             },
             other => internal(&other),
         }
+    }
+}
+
+impl From<TooOften> for ApiError {
+    fn from(TooOften(wait): TooOften) -> Self {
+        let problem = "this user has sent too many requests; try again in a second";
+        Self::new(StatusCode::TOO_MANY_REQUESTS, problem).retry_after(wait)
     }
 }
 

@@ -18,8 +18,8 @@ use tokio::sync::broadcast;
 use super::access::Caller;
 use super::error::ApiError;
 use super::openapi::{Input, Operation, Output};
-use super::reach::Reach;
 use super::serve::{Ending, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS};
+use crate::auth::reach::Reach;
 use crate::changes::{Audience, Notices, Topic};
 use crate::manager::App;
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
-use d7y_manager_db::entity::{job, user};
-use d7y_manager_db::{DbError, JobState, RegistryLogin};
+use d7y_manager_db::entity::job;
+use d7y_manager_db::{JobState, RegistryLogin};
 use d7y_types::FileRef;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::access::{Caller, may_act_unattended};
+use super::access::Caller;
 use super::audit::{self, Change, Changed};
 use super::body::Sent;
 use super::error::ApiError;
@@ -23,9 +23,7 @@ use super::files;
 use super::job_view::JobView;
 use super::listing::Listing;
 use super::pages::Page;
-use super::permission::{Permission, Resource};
-use super::rights::Rights;
-use crate::manager::{App, Manager};
+use crate::manager::App;
 use crate::preheat::{DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Terms, Unwished, Wish};
 
 pub(super) const MAX_BIO_CHARS: usize = 1024;
@@ -246,12 +244,6 @@ pub(super) async fn end(
 pub(super) async fn find(app: &App, caller: &Caller, id: i64) -> Result<job::Model, ApiError> {
     let job = app.db.job(id).await?.filter(|job| job.cluster_ids().iter().all(|id| caller.reach.has(*id)));
     job.ok_or_else(|| ApiError::not_found(format!("there is no job {id}")))
-}
-
-/// True while the door would let this user begin a job.
-pub(crate) async fn may_preheat(app: &Manager, user: &user::Model) -> Result<bool, DbError> {
-    let rights = Rights::of_user(app, user).await?;
-    Ok(may_act_unattended(user, app.clock.wall()) && rights.have(Permission::Write(Resource::Jobs)))
 }
 
 pub(super) fn made(job: &job::Model) -> Extension<Change> {

@@ -1,26 +1,23 @@
 //! A name and a password, looked at one after the other and not at any pace.
 
 use std::net::IpAddr;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use d7y_chassis::Secret;
 use d7y_manager_db::Vouched;
 use d7y_manager_db::entity::user;
 use http::StatusCode;
-use parking_lot::Mutex;
 use serde_json::json;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::audit::{self, Record};
 use super::error::{ApiError, internal};
-use super::pace::{Cost, Pace, Payer};
-use super::reach::Reach;
-use super::throttle::{Charge, Line, Throttle, Try};
+use crate::auth::pace::{Cost, Payer};
+use crate::auth::reach::Reach;
+use crate::auth::throttle::{Charge, Line, Try};
 use crate::groups::{GroupMapping, Person};
-use crate::identity::{Hashing, Lane};
-use crate::ldap::{LDAP, LdapConfig};
+use crate::identity::Lane;
+use crate::ldap::LDAP;
 use crate::manager::Manager;
 use crate::metrics::ByResult;
 use crate::oidc::Relying;
@@ -32,21 +29,8 @@ const NAME_CHARS: usize = 32;
 const UNKNOWN: &str = "an unknown user";
 /// When hashing is busy: it takes some 20 ms.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-/// Sign-ins that wait for a provider or the directory at once; one address has at most eleven.
-const ASKING: usize = 64;
 /// Of a refused person's groups in the record, from which an administrator sees what a mapping has to say.
 const GROUPS_RECORDED: usize = 32;
-
-/// What is remembered of logins, in memory only.
-#[derive(Debug)]
-pub(crate) struct Logins {
-    throttle: Mutex<Throttle>,
-    pub hashing: Hashing,
-    pub pace: Pace,
-    pub ldap: LdapConfig,
-    asking: Semaphore,
-    relying: OnceLock<Relying>,
-}
 
 /// A try that the throttle has let in. It counts as wrong unless it ends otherwise.
 pub(super) struct Attempt<'a> {
@@ -101,41 +85,18 @@ pub(super) fn wrong() -> ApiError {
     ApiError::unauthorized("user or password is wrong, or the user is disabled")
 }
 
-fn busy() -> ApiError {
+pub(super) fn busy() -> ApiError {
     let problem = "too many logins are in progress; try again in a second, or use a personal access token";
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, problem).retry_after(BUSY_FOR)
 }
 
-impl Logins {
-    pub fn new(ldap: LdapConfig) -> Self {
-        Self {
-            throttle: Mutex::default(),
-            hashing: Hashing::default(),
-            pace: Pace::default(),
-            ldap,
-            asking: Semaphore::new(ASKING),
-            relying: OnceLock::new(),
-        }
+/// The client for OpenID providers.
+pub(super) fn relying(app: &Manager) -> Result<&Relying, ApiError> {
+    if let Some(relying) = app.logins.relying.get() {
+        return Ok(relying);
     }
-
-    /// Made when it is first needed: it reads all authorities of the system.
-    pub(super) fn relying(&self, app: &Manager) -> Result<&Relying, ApiError> {
-        if let Some(relying) = self.relying.get() {
-            return Ok(relying);
-        }
-        let forwarder = app.origin.guarded_forwarder().map_err(|error| internal(&error))?;
-        Ok(self.relying.get_or_init(|| Relying(forwarder)))
-    }
-
-    pub(super) fn place_to_ask(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        self.asking.try_acquire().map_err(|_| busy())
-    }
-}
-
-impl Default for Logins {
-    fn default() -> Self {
-        Self::new(LdapConfig::default())
-    }
+    let forwarder = app.origin.guarded_forwarder().map_err(|error| internal(&error))?;
+    Ok(app.logins.relying.get_or_init(|| Relying(forwarder)))
 }
 
 impl<'a> Attempt<'a> {
@@ -200,7 +161,7 @@ impl<'a> Attempt<'a> {
 
     async fn at_directory(self, name: &str, password: &Secret) -> Result<Option<user::Model>, ApiError> {
         let logins = &self.app.logins;
-        let _place = logins.place_to_ask().map_err(|busy| self.given_up(busy))?;
+        let _place = logins.place_to_ask().ok_or_else(|| self.given_up(busy()))?;
         let person = logins.ldap.check(name, password).await.map_err(|error| {
             tracing::warn!("failed to query the LDAP directory at ldap.url: {error:#}");
             let problem =

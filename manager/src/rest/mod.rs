@@ -25,15 +25,11 @@ mod login;
 mod members;
 mod offline;
 mod openapi;
-mod pace;
 mod pages;
-mod permission;
 mod preheated;
 mod preheats;
 mod providers;
 mod pushes;
-mod reach;
-mod rights;
 mod roles;
 mod routes;
 mod schedules;
@@ -42,7 +38,6 @@ mod sessions;
 mod single_sign_on;
 mod support;
 mod tenure;
-mod throttle;
 mod tokens;
 mod users;
 mod versions;
@@ -54,17 +49,14 @@ use axum::response::Redirect;
 use axum::{Extension, Json, Router};
 use serde_json::Value;
 
-use crate::manager::Manager;
-#[cfg(feature = "fuzzing")]
-pub(crate) use jobs::exercise as exercise_job;
-pub(crate) use jobs::may_preheat;
-pub(crate) use login::Logins;
-use permission::Permission::{Open, Own, Read, Write};
-use permission::Resource::{
+use crate::auth::permission::Permission::{Open, Own, Read, Write};
+use crate::auth::permission::Resource::{
     Audits, Clusters, Credentials, Hosts, Jobs, Peers, Providers, Roles, Schedulers, SeedPeers, Support,
     Tasks, Tokens, Users,
 };
-pub(crate) use reach::Reach;
+use crate::manager::Manager;
+#[cfg(feature = "fuzzing")]
+pub(crate) use jobs::exercise as exercise_job;
 use routes::Routes;
 pub(crate) use serve::{Door, Limits, serve};
 

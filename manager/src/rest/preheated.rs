@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::access::Caller;
 use super::error::ApiError;
 use super::job_view;
-use super::pace::Cost;
 use super::pages::{Page, PageQuery, time};
 use super::tenure::{HolderReports, PeerTenure};
+use crate::auth::pace::Cost;
 use crate::manager::App;
 use crate::preheat::{PreheatArgs, Terms};
 

@@ -14,6 +14,7 @@ use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
+use super::login;
 use super::pages::{Page, time};
 use super::roles::{self, LABEL, MAX_TEXT_CHARS, check_label, check_text};
 use super::users::check_clusters;
@@ -239,7 +240,7 @@ fn check_needed(field: &str, text: &str) -> Result<(), ApiError> {
 }
 
 async fn authorization_url(app: &App, row: &provider::Model) -> Result<String, ApiError> {
-    let asked = app.logins.relying(app)?.authorization_url(&row.issuer).await;
+    let asked = login::relying(app)?.authorization_url(&row.issuer).await;
     asked.map(String::from).map_err(|error| {
         let why: String = format!("{error:#}").chars().take(2 * MAX_TEXT_CHARS).collect();
         ApiError::new(

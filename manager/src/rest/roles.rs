@@ -15,8 +15,8 @@ use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::Page;
-use super::rights::{MAX_RIGHTS, Right, Rights};
 use super::versions::{IfMatch, Tagged};
+use crate::auth::rights::{MAX_RIGHTS, Right, Rights};
 use crate::manager::App;
 
 /// Of roles and providers. In lower case, because some databases do not mind the case.
@@ -127,7 +127,7 @@ pub(super) async fn delete(
 pub(super) async fn to_give(app: &App, caller: &Caller, name: &str) -> Result<UserRole, ApiError> {
     check_label(name).map_err(|_| DbError::NoRole)?;
     let role = name.into();
-    caller.may_grant(&Rights::of_role(app, &role).await?)?;
+    caller.may_grant(&Rights::of_role(&app.db, &role).await?)?;
     Ok(role)
 }
 

@@ -9,7 +9,7 @@ use http::Method;
 use super::access::{Guard, Recorder, guard};
 use super::error::{ApiError, as_problem};
 use super::openapi::{Operation, Signature};
-use super::permission::Permission;
+use crate::auth::permission::Permission;
 use crate::manager::App;
 
 #[derive(Default)]

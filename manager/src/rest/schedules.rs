@@ -16,8 +16,8 @@ use super::error::ApiError;
 use super::jobs::{self, MAX_BIO_CHARS};
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
-use super::reach::Reach;
 use super::versions::{IfMatch, Tagged};
+use crate::auth::reach::Reach;
 use crate::manager::App;
 use crate::preheat::{DEFAULT_TIMEOUT, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time};
 
@@ -168,7 +168,7 @@ pub(super) async fn change(
     let (row, before) = find(&app, &caller, id).await?;
     // It runs with its user's logins.
     if row.user_id != caller.user_id && (wanted.cron.is_some() || wanted.paused == Some(false)) {
-        caller.reach.is_needed_whole("start another user's schedule")?;
+        caller.needs_all_clusters("start another user's schedule")?;
     }
     let (cron, bio) =
         (wanted.cron.unwrap_or_else(|| row.cron.clone()), wanted.bio.map(jobs::bio).transpose()?);

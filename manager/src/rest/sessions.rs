@@ -23,10 +23,10 @@ use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
 use super::openapi::Answered;
-use super::pace::{Cost, Payer};
 use super::pages::{Page, time};
-use super::permission::{Permission, Resource};
 use super::users;
+use crate::auth::pace::{Cost, Payer};
+use crate::auth::permission::{Permission, Resource};
 use crate::identity;
 use crate::manager::App;
 

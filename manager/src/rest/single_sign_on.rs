@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{Remote, cookie};
 use super::body::Sent;
 use super::error::{ApiError, internal};
-use super::login::{Attempt, Voucher};
+use super::login::{self, Attempt, Voucher};
 use super::openapi::Answered;
 use super::providers;
 use super::sessions::{self, Arrival, BegunSession};
@@ -83,8 +83,9 @@ pub(super) async fn finish(
     Sent(answer): Sent<ProviderAnswer>,
 ) -> Result<Answered<Json<BegunSession>>, ApiError> {
     let provider = named(&app, &answer.provider).await?;
-    let (client_secret, relying) = (provider.expose_secret(&app.vault)?, app.logins.relying(&app)?);
-    let (_place, credential) = (app.logins.place_to_ask()?, format!("provider {}", provider.name));
+    let (client_secret, relying) = (provider.expose_secret(&app.vault)?, login::relying(&app)?);
+    let (_place, credential) =
+        (app.logins.place_to_ask().ok_or_else(login::busy)?, format!("provider {}", provider.name));
     let attempt = Attempt::begin(&app, address, &credential)?;
     let flow = cookie(&headers, COOKIE).map(|secret| CodeFlow { provider: &provider, secret });
     let Some(flow) = flow.filter(|flow| flow.state() == answer.state) else {

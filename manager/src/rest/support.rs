@@ -21,8 +21,8 @@ use super::clusters::ClusterView;
 use super::error::{ApiError, internal};
 use super::live::{LiveMember, LivePeer, Overview};
 use super::openapi::Answered;
-use super::pace::Cost;
 use super::pages::time;
+use crate::auth::pace::Cost;
 use crate::manager::App;
 use crate::survey::{self, PeerOrder, Sample};
 

@@ -77,7 +77,7 @@ impl Api {
             settings,
             metrics: Metrics::default(),
             health: Health::new(),
-            logins: Logins::default(),
+            logins: crate::auth::Logins::new(crate::LdapConfig::default()),
             spans: Spans::default(),
             survey: crate::survey::Survey::new(Identity::unencrypted("manager")),
             changes: crate::changes::Changes::default(),

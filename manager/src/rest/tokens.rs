@@ -14,9 +14,9 @@ use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Page, time};
-use super::permission::{Permission, Resource};
-use super::rights::{MAX_RIGHTS, Right, Rights};
 use super::roles::check_text;
+use crate::auth::permission::{Permission, Resource};
+use crate::auth::rights::{MAX_RIGHTS, Right, Rights};
 use crate::identity;
 use crate::manager::App;
 

@@ -142,7 +142,7 @@ async fn cold_starts_are_summed_and_lead_to_the_slowest_node() {
 async fn the_overview_says_that_the_database_is_ill_and_does_without_it() {
     let api = Api::new().await;
     api.survey(vec![(1, vec![peer("a", 0, "")])]).await;
-    let overview = async || json!(live::Overview::of(&api.manager, &reach::Reach::Whole).await);
+    let overview = async || json!(live::Overview::of(&api.manager, &crate::auth::reach::Reach::Whole).await);
     assert_eq!(overview().await["problems"], json!([]));
     api.manager.db.clone().close().await.unwrap();
     assert_eq!(overview().await["problems"][0]["kind"], "unhealthy_manager");
