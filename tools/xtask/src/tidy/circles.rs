@@ -1,31 +1,40 @@
-//! Circles of files: files of one crate that import each other, directly or around corners. They may only shrink.
+//! Circles of files: files of one crate that name each other's items, directly or through other files. They may only shrink.
+//!
+//! Every path counts, in a `use` statement or in code, and leads through re-exports to the file that defines the item.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ratchet, sources::Tree};
+use super::{paths::Paths, ratchet::ratchet, sources::Tree};
 
 /// The largest circle of each source directory that has one.
 const LARGEST: &[(&str, usize)] = &[
-    ("manager", 2),
-    ("peer", 2),
+    ("peer", 18),
+    ("peer/core", 8),
     ("peer/engine", 2),
-    ("peer/origin", 7),
-    ("peer/store", 3),
-    ("proto/chassis", 6),
-    ("snapshotter", 2),
+    ("peer/origin", 8),
+    ("peer/store", 6),
+    ("proto/chassis", 7),
+    ("proto/identity", 2),
+    ("proto/image", 4),
+    ("scheduler", 8),
+    ("snapshotter", 4),
     ("snapshotter/fuse", 5),
-    ("proto/image", 2),
-    ("tools/bench", 7),
-    ("tools/cli", 2),
+    ("tests/sim", 2),
+    ("tools/bench", 16),
+    ("tools/cli", 17),
 ];
 const TABLE: &str = "LARGEST in tools/xtask/src/tidy/circles.rs";
+
+/// The imports that are followed for one path. `use anyhow::anyhow` would lead to itself for ever.
+const MAX_IMPORTS: u32 = 8;
 
 type Arrows<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 pub fn check(tree: &Tree) -> Vec<String> {
     let mut by_crate: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
     for (path, text) in tree.with_extension("rs") {
-        if let Some((place, file)) = path.split_once("/src/") {
+        let is_test = |file: &str| file.split(['/', '.']).any(|name| name == "tests");
+        if let Some((place, file)) = path.split_once("/src/").filter(|(_, file)| !is_test(file)) {
             by_crate.entry(place).or_default().push((file, text));
         }
     }
@@ -34,7 +43,7 @@ pub fn check(tree: &Tree) -> Vec<String> {
         let allowed = LARGEST.iter().find(|(known, _)| known == place).map_or(1, |(_, allowed)| *allowed);
         let names = circle.iter().copied().collect::<Vec<_>>().join(", ");
         ratchet(
-            &format!("files of {place} that import each other ({names})"),
+            &format!("files of {place} that depend on each other ({names})"),
             TABLE,
             (circle.len().max(1), allowed),
         )
@@ -42,96 +51,53 @@ pub fn check(tree: &Tree) -> Vec<String> {
     faults.collect()
 }
 
-/// Which files each file imports from, by `crate::`, `super::` and `self::` paths outside of its tests.
+/// The files whose items each file names outside of its tests.
 fn arrows<'a>(files: &[(&'a str, &'a str)]) -> Arrows<'a> {
-    let modules: BTreeMap<String, &str> = files.iter().map(|(file, _)| (module(file), *file)).collect();
-    let find = |path: &str| {
-        // The longest part of the path that is a file; of the crate's root nothing but itself is known.
-        let mut path = path;
-        loop {
-            if let Some(file) = modules.get(path) {
-                return Some(*file);
-            }
-            path = path.rsplit_once("::")?.0;
-        }
-    };
-    let imports = |(file, text): &(&'a str, &'a str)| {
-        let own = module(file);
-        let found = imported(&own, text).into_iter().filter_map(|path| find(&path));
+    let mut modules = Modules(BTreeMap::new());
+    for (file, text) in files {
+        // Where a package has both, `lib.rs` comes before `main.rs` and is the root.
+        modules.0.entry(module(file)).or_insert_with(|| (*file, Paths::of(text)));
+    }
+    let arrows = modules.0.iter().map(|(own, (file, paths))| {
+        let found = paths.used.iter().filter_map(|path| modules.file_of(own, path, MAX_IMPORTS));
         (*file, found.filter(|found| found != file).collect())
-    };
-    files.iter().map(imports).collect()
+    });
+    arrows.collect()
 }
 
 /// The module that a file is: `a::b` for `a/b.rs` and `a/b/mod.rs`, nothing for the root.
-fn module(file: &str) -> String {
+fn module(file: &str) -> Vec<&str> {
     let stem = file.strip_suffix(".rs").unwrap_or(file);
-    let stem = stem.strip_suffix("/mod").unwrap_or(stem);
-    if matches!(stem, "lib" | "main" | "mod") { String::new() } else { stem.replace('/', "::") }
+    let is_root = matches!(stem, "lib" | "main");
+    stem.split('/').filter(|name| !is_root && *name != "mod").collect()
 }
 
-/// Paths that are imported by `use`, resolved against the module that does.
-fn imported(own: &str, text: &str) -> Vec<String> {
-    let text = text.split("#[cfg(test)]\nmod ").next().unwrap_or(text);
-    let mut statements = Vec::new();
-    let mut rest = text;
-    while let Some(start) = rest.find("use ") {
-        let at_line_start = rest[..start].lines().last().is_none_or(|line| {
-            let line = line.trim();
-            line.is_empty() || line == "pub" || line.starts_with("pub(")
-        });
-        let (statement, after) = rest[start + 4..].split_once(';').unwrap_or((&rest[start + 4..], ""));
-        if at_line_start && !rest[..start].ends_with(char::is_alphanumeric) {
-            statements.extend(leaves(statement));
-            rest = after;
-        } else {
-            rest = &rest[start + 4..];
-        }
-    }
-    statements.iter().filter_map(|path| resolve(own, path)).collect()
-}
+/// The files of a crate and their paths, by module.
+struct Modules<'a>(BTreeMap<Vec<&'a str>, (&'a str, Paths<'a>)>);
 
-/// Each path of a `use` with its braces multiplied out.
-fn leaves(statement: &str) -> Vec<String> {
-    let statement = statement.trim();
-    let Some((prefix, inner)) = statement.split_once('{') else {
-        return vec![statement.split(" as ").next().unwrap_or(statement).trim().to_owned()];
-    };
-    let inner = inner.rsplit_once('}').map_or(inner, |(inner, _)| inner);
-    let (mut depth, mut start, mut parts) = (0_usize, 0, Vec::new());
-    for (at, character) in inner.char_indices() {
-        match character {
-            '{' => depth += 1,
-            '}' => depth = depth.saturating_sub(1),
-            ',' if depth == 0 => {
-                parts.push(&inner[start..at]);
-                start = at + 1;
+impl<'a> Modules<'a> {
+    /// The file that defines the item at `path`. `None` for a module, a local name and an item of another crate.
+    fn file_of(&self, from: &[&'a str], path: &[&'a str], imports_left: u32) -> Option<&'a str> {
+        let mut module = from.to_vec();
+        for (at, segment) in path.iter().enumerate() {
+            let (child, rest) = ([&module[..], &[*segment]].concat(), &path[at + 1..]);
+            match *segment {
+                "crate" => module.clear(),
+                "super" => _ = module.pop(),
+                "self" => {}
+                _ if !rest.is_empty() && self.0.contains_key(&child) => module = child,
+                _ => {
+                    let (file, paths) = self.0.get(&module)?;
+                    return match paths.imports.iter().find(|(name, _)| name == segment && *name != "*") {
+                        Some((_, import)) => {
+                            self.file_of(&module, &[import, rest].concat(), imports_left.checked_sub(1)?)
+                        }
+                        None => (at > 0 && !self.0.contains_key(&child)).then_some(*file),
+                    };
+                }
             }
-            _ => {}
         }
-    }
-    parts.push(&inner[start..]);
-    let parts = parts.into_iter().map(str::trim).filter(|part| !part.is_empty());
-    parts.flat_map(leaves).map(|leaf| format!("{}{leaf}", prefix.trim())).collect()
-}
-
-fn resolve(own: &str, path: &str) -> Option<String> {
-    if let Some(path) = path.strip_prefix("crate::") {
-        return Some(path.to_owned());
-    }
-    let (mut base, mut rest) = (own, path);
-    let mut relative = false;
-    while let Some(up) = rest.strip_prefix("super::") {
-        base = base.rsplit_once("::").map_or("", |(parent, _)| parent);
-        (rest, relative) = (up, true);
-    }
-    if let Some(within) = rest.strip_prefix("self::") {
-        (rest, relative) = (within, true);
-    }
-    match (relative, base) {
-        (false, _) => None,
-        (true, "") => Some(rest.to_owned()),
-        (true, base) => Some(format!("{base}::{rest}")),
+        None
     }
 }
 
@@ -160,15 +126,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn braces_are_multiplied_out() {
-        assert_eq!(leaves("crate::{a::{B, C as D}, e}"), ["crate::a::B", "crate::a::C", "crate::e"]);
-    }
-
-    #[test]
     fn circles_are_found_around_corners() {
         let files = [
             ("lib.rs", "mod a;\npub use a::A;"),
-            ("a.rs", "use crate::b::{B, c};\nuse std::fs;"),
+            ("a.rs", "use crate::b::{C, c};\nuse std::fs;"),
             ("b/mod.rs", "pub(crate) use self::c::C;"),
             ("b/c.rs", "use super::super::d::D;\n// we use crate::e;"),
             ("d.rs", "use crate::a::A;\n#[cfg(test)]\nmod tests { use crate::e::E; }"),
@@ -176,6 +137,22 @@ mod tests {
         ];
         let arrows = arrows(&files);
         assert_eq!(arrows["b/c.rs"], BTreeSet::from(["d.rs"]));
-        assert_eq!(largest(&arrows), BTreeSet::from(["a.rs", "b/c.rs", "b/mod.rs", "d.rs"]));
+        assert_eq!(largest(&arrows), BTreeSet::from(["a.rs", "b/c.rs", "d.rs"]));
+    }
+
+    #[test]
+    fn paths_in_code_and_re_exports_close_circles() {
+        let files = [
+            ("a.rs", "struct A { b: crate::b::C }"),
+            ("b/c.rs", "fn c() { super::f() }"),
+            ("b/d.rs", "use crate::e;\nfn g() { e::h() }"),
+            ("b/mod.rs", "mod c;\nmod d;\npub use c::C;\nfn f() { d::g() }"),
+            ("e.rs", "fn h(a: crate::A) {}"),
+            ("lib.rs", "mod a;\npub use a::A;"),
+        ];
+        assert_eq!(
+            largest(&arrows(&files)),
+            BTreeSet::from(["a.rs", "b/c.rs", "b/d.rs", "b/mod.rs", "e.rs"])
+        );
     }
 }

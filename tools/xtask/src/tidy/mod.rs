@@ -7,8 +7,10 @@ mod circles;
 mod crates;
 mod docs;
 mod features;
+mod paths;
 mod peer;
 mod promises;
+mod ratchet;
 mod rooms;
 mod sizes;
 mod sources;
@@ -44,28 +46,5 @@ pub fn run() -> Result<ExitCode> {
         0 => Ok(ExitCode::SUCCESS),
         1 => bail!("the house has 1 fault, named above"),
         n => bail!("the house has {n} faults, named above"),
-    }
-}
-
-/// Compares what there is with what is written down: more is a fault, and so is less, until it is written down.
-fn ratchet(what: &str, table: &str, (now, allowed): (usize, usize)) -> Option<String> {
-    match now.cmp(&allowed) {
-        std::cmp::Ordering::Equal => None,
-        std::cmp::Ordering::Greater => Some(format!("{what}: {now}, and not more than {allowed} ({table})")),
-        std::cmp::Ordering::Less => {
-            Some(format!("{what}: {now} by now; write that down instead of {allowed} in {table}"))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_has_shrunk_is_written_down() {
-        assert_eq!(ratchet("a", "t", (5, 5)), None);
-        assert!(ratchet("a", "t", (6, 5)).is_some_and(|fault| fault.contains("not more than 5")));
-        assert!(ratchet("a", "t", (4, 5)).is_some_and(|fault| fault.contains("write that down")));
     }
 }

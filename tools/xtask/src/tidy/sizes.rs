@@ -1,6 +1,6 @@
 //! How long files are. Functions are held by clippy (`too-many-lines-threshold` in clippy.toml).
 
-use super::{ratchet, sources::Tree};
+use super::{ratchet::ratchet, sources::Tree};
 
 /// Past this a file holds more than one thing.
 const MAX_LINES: usize = 500;
