@@ -44,23 +44,55 @@ impl Fixture {
     }
 
     async fn job(&self, login: Option<(String, RegistryLogin)>) -> i64 {
-        let new = NewJob {
-            resolved: None,
-            cause: None,
-            kind: "preheat".into(),
-            bio: String::new(),
-            args: "{}".into(),
-            clusters: vec![1],
-            deadline: T.plus(Duration::from_secs(3600)),
-            user_id: 1,
-            login,
-        };
+        let new = NewJob { deadline: T.plus(Duration::from_secs(3600)), login, ..new_job() };
         self.db.add_job(&self.vault, new, T).await.unwrap().id
     }
 }
 
 fn member(kind: Kind, name: &str, address: &str) -> NewMember {
     NewMember { kind, cluster_id: 1, name: name.into(), address: address.into(), version: "1".into() }
+}
+
+fn new_job() -> NewJob {
+    NewJob {
+        resolved: None,
+        cause: None,
+        kind: "preheat".into(),
+        bio: String::new(),
+        args: "{}".into(),
+        clusters: vec![1],
+        deadline: T,
+        user_id: 1,
+        login: None,
+    }
+}
+
+fn new_token(user_id: i64, hash: &str) -> NewToken {
+    let (name, scopes) = ("cli".into(), vec!["jobs".into()]);
+    NewToken {
+        user_id,
+        name,
+        hash: hash.into(),
+        prefix: hash.into(),
+        scopes,
+        expires_at: None,
+        made_with: None,
+    }
+}
+
+fn new_placement(job_id: i64, layer: i32, state: PlacementState, bytes_done: i64) -> Placement {
+    let (peer, error) = ("node".into(), String::new());
+    Placement {
+        job_id,
+        cluster_id: 1,
+        peer,
+        layer,
+        state,
+        bytes_done,
+        bytes_total: 9,
+        error,
+        updated_at: T.0,
+    }
 }
 
 fn lease(holder: &str) -> Lease {
@@ -205,15 +237,7 @@ async fn tokens_expire_and_can_be_taken_back() {
     let root = db.add_user("root", "$argon2id$x", UserRole::Root, T).await.unwrap();
     assert!(db.has_users().await.unwrap());
     assert!(!format!("{root:?}").contains("argon2"));
-    let token = |hash: &str, expires_at| NewToken {
-        user_id: root.id,
-        name: "cli".into(),
-        hash: hash.into(),
-        prefix: hash.into(),
-        scopes: vec!["jobs".into()],
-        expires_at,
-        made_with: None,
-    };
+    let token = |hash: &str, expires_at| NewToken { expires_at, ..new_token(root.id, hash) };
     let kept = db.add_token(token("aa", None), T).await.unwrap();
     db.add_token(token("bb", Some(T)), T).await.unwrap();
     let found = db.token("aa", T).await.unwrap().unwrap();
@@ -261,17 +285,7 @@ async fn ended_jobs_go_when_they_are_old_or_too_many() {
     for (job, ended) in [(0, 10), (2, 20), (3, 30), (4, 40), (5, 50)] {
         db.end_job(jobs[job], JobState::Success, "", (at(ended), at(ended))).await.unwrap();
     }
-    let placement = Placement {
-        job_id: jobs[0],
-        cluster_id: 1,
-        peer: "node".into(),
-        layer: 0,
-        state: PlacementState::Done,
-        bytes_done: 1,
-        bytes_total: 1,
-        error: String::new(),
-        updated_at: T.0,
-    };
+    let placement = new_placement(jobs[0], 0, PlacementState::Done, 9);
     db.keep_placements(vec![placement]).await.unwrap();
     let left = async || {
         let (rows, _) = db.jobs(None, &d7y_manager_db::Selection::page(1, 100)).await.unwrap();
@@ -327,17 +341,7 @@ async fn layers_and_placements_survive() {
     };
     let layers = [layer(1), layer(2)].map(d7y_types::Content::Layer);
     fixture.db.keep_layers(job, "sha256:x", &layers, T).await.unwrap();
-    let placement = |number, state, bytes_done| Placement {
-        job_id: job,
-        cluster_id: 1,
-        peer: "node".into(),
-        layer: number,
-        state,
-        bytes_done,
-        bytes_total: 9,
-        error: String::new(),
-        updated_at: T.0,
-    };
+    let placement = |number, state, bytes_done| new_placement(job, number, state, bytes_done);
     let first = vec![placement(0, PlacementState::Waiting, 0), placement(1, PlacementState::Waiting, 0)];
     fixture.db.keep_placements(first).await.unwrap();
     fixture.db.keep_placements(vec![placement(1, PlacementState::Done, 9)]).await.unwrap();
@@ -395,14 +399,7 @@ async fn a_name_is_free_once_its_host_is_gone_and_whoever_is_revoked_is_told_of(
     };
     assert!(joins("seed", "first", 0).await && !joins("seed", "second", 0).await);
     let cluster_id = db.default_cluster(T).await.unwrap().id;
-    let member = NewMember {
-        kind: Kind::Seed,
-        cluster_id,
-        name: "one".into(),
-        address: "a:1".into(),
-        version: String::new(),
-    };
-    db.register(member, T, T).await.unwrap();
+    db.register(NewMember { cluster_id, ..member(Kind::Seed, "one", "a:1") }, T, T).await.unwrap();
     assert!(!joins("node", "second", 2).await && joins("seed", "second", 2).await);
     assert_eq!(db.revoked_keys(day(2)).await.unwrap(), ["first"]);
     // It has kept its connections, and not renewed.

@@ -7,17 +7,7 @@ use d7y_types::{Content, FileRef, FileVersion};
 use super::*;
 
 async fn job(fixture: &Fixture, clusters: &[i64], cause: Option<&str>) -> Result<i64, DbError> {
-    let new = NewJob {
-        resolved: None,
-        kind: "preheat".into(),
-        bio: String::new(),
-        args: "{}".into(),
-        clusters: clusters.to_vec(),
-        deadline: T,
-        user_id: 1,
-        login: None,
-        cause: cause.map(str::to_owned),
-    };
+    let new = NewJob { clusters: clusters.to_vec(), cause: cause.map(str::to_owned), ..new_job() };
     Ok(fixture.db.add_job(&fixture.vault, new, T).await?.id)
 }
 
@@ -138,17 +128,7 @@ async fn signed_urls_are_stored_encrypted_until_their_job_ends() {
         ..FileRef::new("https://files.example/a?Expires=1&Signature=s3cret".into(), FileVersion::default())
     };
     let (signed, unsigned) = (vec![Content::File(file.clone())], vec![Content::File(file.unsigned())]);
-    let new = NewJob {
-        resolved: Some(("sha256:x".into(), signed.clone())),
-        kind: "preheat".into(),
-        bio: String::new(),
-        args: "{}".into(),
-        clusters: vec![1],
-        deadline: T,
-        user_id: 1,
-        login: None,
-        cause: None,
-    };
+    let new = NewJob { resolved: Some(("sha256:x".into(), signed.clone())), ..new_job() };
     let sealed = db.add_job(vault, new, T).await.unwrap().id;
     for entry in std::fs::read_dir(fixture.directory.path()).unwrap() {
         let stored = std::fs::read(entry.unwrap().path()).unwrap();
