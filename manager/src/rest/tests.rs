@@ -137,40 +137,40 @@ impl Api {
         (head, serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
+    /// The response to a request such as `POST jobs`, which must have this status. A relative path is below `/api/v1`.
+    async fn expect(&self, status: u16, request: &str, login: &str, body: Value) -> Value {
+        let (method, path) = request.split_once(' ').unwrap();
+        let path = if path.starts_with('/') { path.to_owned() } else { format!("/api/v1/{path}") };
+        let (found, answer) = self.ask(method.parse().unwrap(), &path, Some(login), &body).await;
+        assert_eq!(found, status, "{request} {body}: {answer}");
+        answer
+    }
+
+    /// The request must fail with status 400 and a message that contains `part`.
+    async fn refuses(&self, part: &str, request: &str, login: &str, body: Value) {
+        let answer = self.expect(400, request, login, body).await;
+        let message = answer["message"].as_str().unwrap();
+        assert!(message.contains(part) && answer["detail"] == message, "{request}: {answer}");
+    }
+
     async fn get(&self, path: &str, login: &str) -> Value {
-        let (status, body) = self.ask(Method::GET, path, Some(login), &Value::Null).await;
-        assert_eq!(status, StatusCode::OK, "{path}: {body}");
-        body
+        self.expect(200, &format!("GET {path}"), login, Value::Null).await
     }
 }
 
 #[tokio::test]
 async fn a_token_is_shown_once_and_gives_no_more_than_its_maker_has() {
     let api = Api::new().await;
-    let path = "/api/v1/personal-access-tokens";
-    let root = format!("Basic {}", base64_of(&format!("root:{PASSWORD}")));
-    let (status, made) = api
-        .ask(
-            Method::POST,
-            path,
-            Some(&root),
-            &json!({ "name": "cli", "scopes": ["job", "personal-access-token"] }),
-        )
-        .await;
-    assert_eq!(status, StatusCode::OK, "{made}");
-    let token = format!("Bearer {}", made["token"].as_str().unwrap());
+    let (root, create) = (basic("root", PASSWORD), "POST personal-access-tokens");
+    let new = json!({ "name": "cli", "scopes": ["job", "personal-access-token"] });
+    let made = api.expect(200, create, &root, new).await;
+    let token = bearer(&made);
     assert_eq!(made["scopes"], json!(["jobs", "personal-access-tokens"]));
-    api.get("/api/v1/jobs", &token).await;
-    let listed = api.get(path, &token).await;
+    api.get("jobs", &token).await;
+    let listed = api.get("personal-access-tokens", &token).await;
     assert!(listed[0].get("token").is_none() && listed[0].get("hash").is_none(), "{listed}");
-    for (scopes, expected) in [
-        (json!([]), StatusCode::FORBIDDEN),
-        (json!(["clusters"]), StatusCode::FORBIDDEN),
-        (json!(["jobs"]), StatusCode::OK),
-    ] {
-        let (status, _) =
-            api.ask(Method::POST, path, Some(&token), &json!({ "name": "x", "scopes": scopes })).await;
-        assert_eq!(status, expected, "{scopes}");
+    for (scopes, expected) in [(json!([]), 403), (json!(["clusters"]), 403), (json!(["jobs"]), 200)] {
+        api.expect(expected, create, &token, json!({ "name": "x", "scopes": scopes })).await;
     }
     let bad = [
         json!({ "name": "" }),
@@ -178,15 +178,10 @@ async fn a_token_is_shown_once_and_gives_no_more_than_its_maker_has() {
         json!({ "name": "x", "expired_at": "soon" }),
     ];
     for request in bad {
-        assert_eq!(
-            api.ask(Method::POST, path, Some(&root), &request).await.0,
-            StatusCode::BAD_REQUEST,
-            "{request}"
-        );
+        api.expect(400, create, &root, request).await;
     }
-    let gone = format!("{path}/{}", made["id"]);
-    assert_eq!(api.ask(Method::DELETE, &gone, Some(&root), &Value::Null).await.0, StatusCode::OK);
-    assert_eq!(api.ask(Method::GET, path, Some(&token), &Value::Null).await.0, StatusCode::UNAUTHORIZED);
+    api.expect(200, &format!("DELETE personal-access-tokens/{}", made["id"]), &root, Value::Null).await;
+    api.expect(401, "GET personal-access-tokens", &token, Value::Null).await;
 }
 
 #[tokio::test]
@@ -216,8 +211,7 @@ async fn harbor_asks(scope: &str, means: &str) {
         },
         "scheduler_cluster_ids": null,
     });
-    let (status, made) = api.ask(Method::POST, "/oapi/v1/jobs", Some(&token), &request).await;
-    assert_eq!(status, StatusCode::OK, "{made}");
+    let made = api.expect(200, "POST /oapi/v1/jobs", &token, request).await;
     assert_eq!(made["state"], "PENDING");
     assert!(made["id"].is_i64() && made["created_at"].as_str().unwrap().ends_with('Z'), "{made}");
     let job = api.get(&format!("/oapi/v1/jobs/{}", made["id"]), &token).await;
@@ -242,15 +236,13 @@ async fn an_older_harbor_preheats_as_with_dragonfly_1() {
         "image": "team/app",
         "tag": "1.2",
     });
-    let (status, made) = api.ask(Method::POST, "/preheats", Some(&token), &request).await;
-    assert_eq!((status, &made), (StatusCode::OK, &json!({ "ID": "1" })));
+    assert_eq!(api.expect(200, "POST /preheats", &token, request).await, json!({ "ID": "1" }));
     let login = api.manager.db.credential(&api.manager.vault, "harbor.example", 1).await.unwrap();
     assert_eq!(login.unwrap().expose_authorization(), Some("Bearer short-lived"));
     let job = api.get("/preheats/1", &token).await;
     assert!(job["status"] == "WAITING" && job["startTime"].is_string(), "{job}");
     assert!(job["finishTime"].is_null() && job["errorMsg"].is_null(), "{job}");
-    let (status, _) = api.ask(Method::GET, "/preheats/2", Some(&token), &Value::Null).await;
-    assert_eq!(status, StatusCode::NOT_FOUND);
+    api.expect(404, "GET /preheats/2", &token, Value::Null).await;
 }
 
 #[tokio::test]
@@ -280,86 +272,67 @@ async fn jobs_that_cannot_be_are_refused_with_a_sentence() {
         (job("preheat", json!({ "url": "app" }), json!({ "clusters": ["prod"] })), "no cluster \"prod\""),
     ];
     for (request, expected) in table {
-        let (status, answer) = api.ask(Method::POST, "/api/v1/jobs", Some(&token), &request).await;
-        assert_eq!(status, StatusCode::BAD_REQUEST, "{request}");
-        assert!(answer["message"].as_str().unwrap().contains(expected), "{answer}");
+        api.refuses(expected, "POST jobs", &token, request).await;
     }
 }
 
 #[tokio::test]
 async fn cve_2026_49254_credentials_go_in_and_never_come_out() {
     let api = Api::new().await;
-    let (root, path) = (api.token(1, &[]).await, "/api/v1/registry-credentials");
+    let root = api.token(1, &[]).await;
     let new = json!({ "registry": "Registry.example:5000", "username": "robot", "password": "hunter2" });
-    assert_eq!(api.ask(Method::POST, path, Some(&root), &new).await.0, StatusCode::OK);
-    let listed = api.get(path, &root).await;
+    api.expect(200, "POST registry-credentials", &root, new).await;
+    let listed = api.get("registry-credentials", &root).await;
     assert_eq!(listed[0]["registry"], "registry.example:5000");
     assert!(!listed.to_string().contains("robot") && !listed.to_string().contains("hunter2"));
     for registry in ["", "https://registry.example", "registry.example/app"] {
         let bad = json!({ "registry": registry, "username": "robot", "password": "x" });
-        assert_eq!(
-            api.ask(Method::POST, path, Some(&root), &bad).await.0,
-            StatusCode::BAD_REQUEST,
-            "{registry}"
-        );
+        api.expect(400, "POST registry-credentials", &root, bad).await;
     }
-    let one = format!("{path}/{}", listed[0]["id"]);
-    assert_eq!(api.ask(Method::DELETE, &one, Some(&root), &Value::Null).await.0, StatusCode::OK);
-    assert_eq!(api.ask(Method::DELETE, &one, Some(&root), &Value::Null).await.0, StatusCode::NOT_FOUND);
+    let delete = format!("DELETE registry-credentials/{}", listed[0]["id"]);
+    api.expect(200, &delete, &root, Value::Null).await;
+    api.expect(404, &delete, &root, Value::Null).await;
 }
 
 #[tokio::test]
 async fn users_are_made_changed_and_shut_out() {
     let api = Api::new().await;
-    let (root, path) = (api.token(1, &[]).await, "/api/v1/users");
-    let ask = async |method: Method, path: &str, login: &str, body: Value| {
-        api.ask(method, path, Some(login), &body).await
-    };
-    let (status, made) = ask(Method::POST, path, &root, json!({ "name": "ann", "role": "guest" })).await;
-    assert_eq!(status, StatusCode::OK, "{made}");
-    let (id, first) = (made["id"].as_i64().unwrap(), made["password"].as_str().unwrap().to_owned());
-    let ann = |password: &str| format!("Basic {}", base64_of(&format!("ann:{password}")));
-    assert!(!api.get(path, &root).await.to_string().contains(&first), "shown once");
-    for (body, expected) in [
-        (json!({ "name": "ann", "role": "guest", "password": "long enough" }), StatusCode::CONFLICT),
-        (json!({ "name": "a b", "role": "guest" }), StatusCode::BAD_REQUEST),
-        (json!({ "name": "bob", "role": "guest", "password": "short" }), StatusCode::BAD_REQUEST),
-        (json!({ "name": "bob", "role": "king" }), StatusCode::UNPROCESSABLE_ENTITY),
-    ] {
-        assert_eq!(ask(Method::POST, path, &root, body.clone()).await.0, expected, "{body}");
-    }
-
-    let (own, others) = (format!("{path}/{id}/reset_password"), format!("{path}/1/reset_password"));
+    let root = api.token(1, &[]).await;
+    let made = api.expect(200, "POST users", &root, json!({ "name": "ann", "role": "guest" })).await;
+    let (id, first) = (&made["id"], made["password"].as_str().unwrap());
+    assert!(!api.get("users", &root).await.to_string().contains(first), "shown once");
+    let (old, ann) = (basic("ann", first), basic("ann", "another one"));
+    let (own, others) = (format!("POST users/{id}/reset_password"), "POST users/1/reset_password");
     let reset = |old: &str, new: &str| json!({ "old_password": old, "new_password": new });
-    for (path, body, expected) in [
-        (&others, reset(PASSWORD, "another one"), StatusCode::FORBIDDEN),
-        (&own, reset("guessed it", "another one"), StatusCode::FORBIDDEN),
-        (&own, reset(&first, "short"), StatusCode::BAD_REQUEST),
-        (&own, reset(&first, "another one"), StatusCode::OK),
-    ] {
-        assert_eq!(ask(Method::POST, path, &ann(&first), body.clone()).await.0, expected, "{path} {body}");
-    }
-    let jobs = async |login: &str| ask(Method::GET, "/api/v1/jobs", login, Value::Null).await.0;
-    assert_eq!(jobs(&ann(&first)).await, StatusCode::UNAUTHORIZED);
-    assert_eq!(jobs(&ann("another one")).await, StatusCode::OK);
+    api.follow(&[
+        (&root, "POST users", json!({ "name": "ann", "role": "guest", "password": "long enough" }), 409),
+        (&root, "POST users", json!({ "name": "a b", "role": "guest" }), 400),
+        (&root, "POST users", json!({ "name": "bob", "role": "guest", "password": "short" }), 400),
+        (&root, "POST users", json!({ "name": "bob", "role": "king" }), 422),
+        (&old, others, reset(PASSWORD, "another one"), 403),
+        (&old, &own, reset("guessed it", "another one"), 403),
+        (&old, &own, reset(first, "short"), 400),
+        (&old, &own, reset(first, "another one"), 200),
+        (&old, "GET jobs", Value::Null, 401),
+        (&ann, "GET jobs", Value::Null, 200),
+    ])
+    .await;
 
-    let tokens = "/api/v1/personal-access-tokens";
-    let (status, token) = ask(Method::POST, tokens, &ann("another one"), json!({ "name": "cli" })).await;
-    assert_eq!(status, StatusCode::OK, "everybody has tokens of the own: {token}");
-    let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
-    let roots = ask(Method::POST, tokens, &root, json!({ "name": "x" })).await.1;
-    let foreign = format!("{tokens}/{}", roots["id"]);
-    assert_eq!(ask(Method::DELETE, &foreign, &bearer, Value::Null).await.0, StatusCode::NOT_FOUND);
-    let one = format!("{path}/{id}");
-    assert_eq!(ask(Method::PATCH, &one, &root, json!({ "state": "disable" })).await.1["state"], "disable");
-    for login in [&bearer, &ann("another one")] {
-        assert_eq!(jobs(login).await, StatusCode::UNAUTHORIZED);
-    }
-    ask(Method::PATCH, &one, &root, json!({ "state": "enable", "role": "root" })).await;
-    assert_eq!(ask(Method::GET, path, &bearer, Value::Null).await.0, StatusCode::OK, "root now");
-    ask(Method::PATCH, &one, &root, json!({ "role": "guest" })).await;
-    let (status, last) = ask(Method::PATCH, "/api/v1/users/1", &root, json!({ "state": "disable" })).await;
-    assert_eq!(status, StatusCode::CONFLICT);
+    // Every user may have tokens.
+    let token = bearer(&api.expect(200, "POST personal-access-tokens", &ann, json!({ "name": "cli" })).await);
+    let roots = api.expect(200, "POST personal-access-tokens", &root, json!({ "name": "x" })).await;
+    api.expect(404, &format!("DELETE personal-access-tokens/{}", roots["id"]), &token, Value::Null).await;
+    let change = format!("PATCH users/{id}");
+    assert_eq!(api.expect(200, &change, &root, json!({ "state": "disable" })).await["state"], "disable");
+    api.follow(&[
+        (&token, "GET jobs", Value::Null, 401),
+        (&ann, "GET jobs", Value::Null, 401),
+        (&root, &change, json!({ "state": "enable", "role": "root" }), 200),
+        (&token, "GET users", Value::Null, 200),
+        (&root, &change, json!({ "role": "guest" }), 200),
+    ])
+    .await;
+    let last = api.expect(409, "PATCH users/1", &root, json!({ "state": "disable" })).await;
     assert!(last["message"].as_str().unwrap().contains("create another root user first"), "{last}");
 }
 
@@ -369,50 +342,34 @@ async fn nobody_gives_more_than_they_have() {
     let all_of_a_guest =
         ["clusters", "schedulers", "seed-peers", "peers", "jobs", "tasks", "users", "personal-access-tokens"];
     let some = &all_of_a_guest[1..];
-    let make = |role: &str| (Method::POST, "/api/v1/users", json!({ "name": "new", "role": role }));
-    let change = |id: i64, body: Value| {
-        let path = if id == 1 { "/api/v1/users/1" } else { "/api/v1/users/2" };
-        (Method::PATCH, path, body)
-    };
-    let table: [(&[&str], _, StatusCode); 11] = [
-        (&["users"], make("root"), StatusCode::FORBIDDEN),
-        (&["users"], make("guest"), StatusCode::FORBIDDEN),
-        (some, make("guest"), StatusCode::FORBIDDEN),
-        (&all_of_a_guest, make("root"), StatusCode::FORBIDDEN),
-        (&all_of_a_guest, make("guest"), StatusCode::OK),
-        (&all_of_a_guest, change(2, json!({ "role": "root" })), StatusCode::FORBIDDEN),
-        (&["users"], change(2, json!({ "state": "enable" })), StatusCode::FORBIDDEN),
-        (&all_of_a_guest, change(2, json!({ "state": "enable" })), StatusCode::OK),
-        (&all_of_a_guest, change(1, json!({ "state": "enable" })), StatusCode::FORBIDDEN),
-        (&["users"], change(2, json!({ "state": "disable" })), StatusCode::OK),
-        (&[], make("root"), StatusCode::CONFLICT),
+    let make = |role: &str| ("POST users".to_owned(), json!({ "name": "new", "role": role }));
+    let change = |id: i64, body: Value| (format!("PATCH users/{id}"), body);
+    let table: [(&[&str], _, u16); 11] = [
+        (&["users"], make("root"), 403),
+        (&["users"], make("guest"), 403),
+        (some, make("guest"), 403),
+        (&all_of_a_guest, make("root"), 403),
+        (&all_of_a_guest, make("guest"), 200),
+        (&all_of_a_guest, change(2, json!({ "role": "root" })), 403),
+        (&["users"], change(2, json!({ "state": "enable" })), 403),
+        (&all_of_a_guest, change(2, json!({ "state": "enable" })), 200),
+        (&all_of_a_guest, change(1, json!({ "state": "enable" })), 403),
+        (&["users"], change(2, json!({ "state": "disable" })), 200),
+        (&[], make("root"), 409),
     ];
-    for (scopes, (method, path, body), expected) in table {
-        let token = api.token(1, scopes).await;
-        let (status, answer) = api.ask(method.clone(), path, Some(&token), &body).await;
-        assert_eq!(status, expected, "{scopes:?}: {method} {path} {body}: {answer}");
+    for (scopes, (request, body), expected) in table {
+        api.expect(expected, &request, &api.token(1, scopes).await, body).await;
     }
     // Nor for longer than they have it.
-    let path = "/api/v1/personal-access-tokens";
-    let ends = "2099-01-31T12:00:00Z";
+    let (create, ends) = ("POST personal-access-tokens", "2099-01-31T12:00:00Z");
     let root = api.token(1, &[]).await;
-    let short = json!({ "name": "short", "expired_at": ends });
-    let made = api.ask(Method::POST, path, Some(&root), &short).await.1;
-    let short = format!("Bearer {}", made["token"].as_str().unwrap());
-    for (until, expected) in [
-        (json!(null), StatusCode::FORBIDDEN),
-        (json!("2099-02-01T12:00:00Z"), StatusCode::FORBIDDEN),
-        (json!(ends), StatusCode::OK),
-    ] {
-        let body = json!({ "name": "more", "expired_at": until });
-        assert_eq!(api.ask(Method::POST, path, Some(&short), &body).await.0, expected, "{body}");
+    let short = bearer(&api.expect(200, create, &root, json!({ "name": "short", "expired_at": ends })).await);
+    for (until, expected) in [(json!(null), 403), (json!("2099-02-01T12:00:00Z"), 403), (json!(ends), 200)] {
+        api.expect(expected, create, &short, json!({ "name": "more", "expired_at": until })).await;
     }
-    let (method, path, body) = make("root");
-    assert_eq!(
-        api.ask(method, path, Some(&short), &body).await.0,
-        StatusCode::FORBIDDEN,
-        "a user is for good"
-    );
+    // A user does not expire.
+    let (request, body) = make("root");
+    api.expect(403, &request, &short, body).await;
 }
 
 #[tokio::test]
@@ -439,16 +396,22 @@ async fn pages_that_cannot_be_are_refused_with_a_sentence() {
     for (_, path, _) in lists.filter(|(_, path, _)| !no_lists.iter().any(|end| path.ends_with(end))) {
         for page in ["18446744073709551615", "9223372036854775807", "922337203685477581"] {
             for query in [format!("page={page}&per_page=10000"), format!("page={page}&per_page=10")] {
-                let uri = format!("{path}?{query}");
-                let (status, answer) = api.ask(Method::GET, &uri, Some(&root), &Value::Null).await;
-                assert_eq!(status, StatusCode::BAD_REQUEST, "{uri}");
-                assert!(answer["message"].as_str().unwrap().contains("page"), "{uri}: {answer}");
+                api.refuses("page", &format!("GET {path}?{query}"), &root, Value::Null).await;
             }
         }
         for query in ["page=0", "page=10000&per_page=10000", "per_page=18446744073709551615"] {
             api.get(&format!("{path}?{query}"), &root).await;
         }
     }
+}
+
+fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", base64_of(&format!("{user}:{password}")))
+}
+
+/// The Authorization header for a token that the API has just created.
+fn bearer(made: &Value) -> String {
+    format!("Bearer {}", made["token"].as_str().unwrap())
 }
 
 fn base64_of(text: &str) -> String {

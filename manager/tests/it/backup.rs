@@ -24,8 +24,7 @@ async fn an_older_database_learns_who_lives_and_takes_jobs() {
     let manager = Manager::start(directory.path()).await;
     let registry = FakeRegistry::start().await;
     let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()) });
-    let job = json!({ "type": "preheat", "args": args });
-    manager.post("/api/v1/jobs", &job).await;
+    manager.preheat(args.clone()).await;
     manager.post("/api/v1/clusters", &json!({ "name": "new" })).await;
     let seed = Member::join(manager.running.grpc, Kind::Seed, "new", "").await.unwrap();
     manager.stop().await;
@@ -40,8 +39,7 @@ async fn an_older_database_learns_who_lives_and_takes_jobs() {
     assert_eq!(manager.get("/api/v1/jobs").await, json!([]), "as it was");
     let _seed = Member::join(manager.running.grpc, Kind::Seed, "new", "").await.unwrap();
     manager.wait("/api/v1/seed-peers", |seeds| seeds[0]["host_name"] == "new" && seeds[1].is_null()).await;
-    let again = manager.post("/api/v1/jobs", &job).await;
-    let path = format!("/api/v1/jobs/{}", again["id"]);
+    let path = manager.preheat(args).await;
     manager.wait(&path, |job| job["state"] == "FAILURE" && job["note"] != "").await;
 }
 

@@ -49,8 +49,7 @@ async fn a_manager_continues_on_postgresql_with_the_rows_of_sqlite() {
         client.post("/api/v1/clusters", &json!({ "name": "deleted" })).await["id"].as_i64().unwrap();
     assert_eq!(client.ask("DELETE", &format!("/api/v1/clusters/{deleted}"), "").await.0 / 100, 2);
     let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()) });
-    let job = client.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
-    client.wait(&format!("/api/v1/jobs/{}", job["id"]), |job| job["state"] == "FAILURE").await;
+    client.wait(&client.preheat(args).await, |job| job["state"] == "FAILURE").await;
     let file = format!("sqlite://{}", directory.join("manager.db").display());
     execute(&file, MANY_AUDITS).await.unwrap();
     let before = lists(&client).await;

@@ -7,6 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
 use d7y_manager::{Clock, Config, ListenConfig, Running};
 use d7y_origin::RegistryConfig;
+use d7y_origin::testing::FakeRegistry;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -41,51 +42,31 @@ impl std::ops::Deref for Manager {
 
 impl Manager {
     pub async fn start(directory: &Path) -> Self {
-        let any = ListenConfig { listen: (Ipv4Addr::LOCALHOST, 0).into() };
-        Self::start_at(directory, [any.clone(), any], |_| {}).await
-    }
-
-    /// By the clock that `clock` makes.
-    pub async fn start_by(clock: impl FnOnce() -> Clock, directory: &Path) -> Self {
-        let any = ListenConfig { listen: (Ipv4Addr::LOCALHOST, 0).into() };
-        Self::start_in(directory, [any.clone(), any], |_| {}, clock()).await
-    }
-
-    /// On the ports that it had, by the clock that `clock` makes.
-    pub async fn again_by(self, clock: impl FnOnce() -> Clock, directory: &Path) -> Self {
-        let (rest, grpc) = (self.running.rest, self.running.grpc);
-        self.kill().await;
-        let at = |listen| ListenConfig { listen };
-        Self::start_in(directory, [at(rest), at(grpc)], |_| {}, clock()).await
+        Self::start_with(directory, |_| {}).await
     }
 
     pub async fn start_with(directory: &Path, change: impl FnOnce(&mut Config)) -> Self {
-        let any = ListenConfig { listen: (Ipv4Addr::LOCALHOST, 0).into() };
-        Self::start_at(directory, [any.clone(), any], change).await
+        Self::start_by(Clock::system, directory, change).await
     }
 
-    /// On the ports that it had.
-    pub async fn again(self, directory: &Path) -> Self {
-        let (rest, grpc) = (self.running.rest, self.running.grpc);
+    /// On the ports that it had, by the clock that `clock` makes.
+    pub async fn again(self, clock: impl FnOnce() -> Clock, directory: &Path) -> Self {
+        let Running { rest, grpc, .. } = self.running;
         self.kill().await;
-        let at = |listen| ListenConfig { listen };
-        Self::start_at(directory, [at(rest), at(grpc)], |_| {}).await
+        Self::start_by(clock, directory, |config| (config.rest.listen, config.grpc.listen) = (rest, grpc))
+            .await
     }
 
-    async fn start_at(directory: &Path, listen: [ListenConfig; 2], change: impl FnOnce(&mut Config)) -> Self {
-        Self::start_in(directory, listen, change, Clock::system()).await
-    }
-
-    async fn start_in(
+    pub async fn start_by(
+        clock: impl FnOnce() -> Clock,
         directory: &Path,
-        [rest, grpc]: [ListenConfig; 2],
         change: impl FnOnce(&mut Config),
-        clock: Clock,
     ) -> Self {
+        let (any, clock) = (ListenConfig { listen: (Ipv4Addr::LOCALHOST, 0).into() }, clock());
         let mut config = Config {
-            rest: rest.into(),
-            grpc,
-            metrics: ListenConfig { listen: (Ipv4Addr::LOCALHOST, 0).into() },
+            rest: any.clone().into(),
+            grpc: any.clone(),
+            metrics: any,
             directory: directory.to_owned(),
             initial_root_password: Secret::new(PASSWORD),
             ..Config::default()
@@ -148,6 +129,12 @@ impl Client {
         serde_json::from_str(&answer).unwrap_or_default()
     }
 
+    /// Creates a preheat job, and returns its path.
+    pub async fn preheat(&self, args: Value) -> String {
+        let job = self.post("/api/v1/jobs", &serde_json::json!({ "type": "preheat", "args": args })).await;
+        format!("/api/v1/jobs/{}", job["id"])
+    }
+
     pub async fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let login = &self.login;
         let head = format!(
@@ -186,6 +173,12 @@ impl Drop for Manager {
             runtime.shutdown_background();
         }
     }
+}
+
+/// Gives the registry the image `app:1`.
+pub fn with_image(registry: FakeRegistry) -> FakeRegistry {
+    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
+    registry
 }
 
 pub async fn http(address: SocketAddr, request: &str) -> String {

@@ -36,7 +36,7 @@ async fn cve_2026_49254_people_sign_in_at_a_real_provider_and_its_secret_never_c
         (script.stdin.take().unwrap(), BufReader::new(script.stdout.take().unwrap()).lines());
     while let Some(line) = said.next_line().await.unwrap() {
         if line == "kill the manager and start it" {
-            manager = manager.again(directory.path()).await;
+            manager = manager.again(d7y_manager::Clock::system, directory.path()).await;
             done.write_all(b"\n").await.unwrap();
         }
     }

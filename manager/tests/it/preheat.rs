@@ -11,13 +11,12 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::manager::Manager;
+use crate::manager::{Manager, with_image};
 
 async fn note_of(manager: &Manager, url: &str, more: Value) -> String {
     let mut args = json!({ "type": "image", "url": url, "scope": "all-peers" });
     args.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
-    let job = manager.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
-    let path = format!("/api/v1/jobs/{}", job["id"]);
+    let path = manager.preheat(args).await;
     let ended = manager.wait(&path, |job| job["note"] != "" || job["state"] != "PENDING").await;
     ended["note"].as_str().unwrap().to_owned()
 }
@@ -26,16 +25,14 @@ async fn note_of(manager: &Manager, url: &str, more: Value) -> String {
 async fn what_is_wrong_is_said_in_one_sentence() {
     let directory = tempfile::tempdir().unwrap();
     let manager = Manager::start(directory.path()).await;
-    let registry = FakeRegistry::start().await;
-    let layer = registry.add_blob("app", &b"layer"[..]);
-    registry.add_image("app", "1", &[layer]);
-    let private = FakeRegistry::start_with(
-        Access::Token { login: Login::Password("robot", "secret"), uses: 100 },
-        Ending::Orderly,
-    )
-    .await;
-    let layer = private.add_blob("app", &b"layer"[..]);
-    private.add_image("app", "1", &[layer]);
+    let registry = with_image(FakeRegistry::start().await);
+    let private = with_image(
+        FakeRegistry::start_with(
+            Access::Token { login: Login::Password("robot", "secret"), uses: 100 },
+            Ending::Orderly,
+        )
+        .await,
+    );
     let (open, closed) = (registry.host(), private.host());
     let login = json!({ "username": "robot", "password": "secret" });
     let wrong = json!({ "username": "robot", "password": "guess" });
@@ -66,13 +63,10 @@ async fn an_image_that_cannot_be_listed_ends_its_job_soon() {
     let mut jobs = Vec::new();
     let damaged = Turn::Status(200, vec![], r#"{"schemaVersion":"#.to_owned());
     for (turn, why) in [(Turn::RedirectToSelf, "redirects in a loop"), (damaged, "the manifest of")] {
-        let registry = FakeRegistry::start().await;
-        let layer = registry.add_blob("app", &b"layer"[..]);
-        registry.add_image("app", "1", &[layer]);
+        let registry = with_image(FakeRegistry::start().await);
         registry.always_manifests(turn);
         let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()) });
-        let job = manager.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
-        jobs.push((format!("/api/v1/jobs/{}", job["id"]), why, registry));
+        jobs.push((manager.preheat(args).await, why, registry));
     }
     for (job, why, _registry) in &jobs {
         let soon = Duration::from_secs(60);
@@ -87,10 +81,8 @@ async fn an_image_that_cannot_be_listed_ends_its_job_soon() {
 async fn a_killed_manager_goes_on_with_its_jobs() {
     let directory = tempfile::tempdir().unwrap();
     let manager = Manager::start(directory.path()).await;
-    let args = json!({ "type": "image", "url": "127.0.0.1:1/app:1" });
-    let job = manager.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
-    let manager = manager.again(directory.path()).await;
-    let path = format!("/api/v1/jobs/{}", job["id"]);
+    let path = manager.preheat(json!({ "type": "image", "url": "127.0.0.1:1/app:1" })).await;
+    let manager = manager.again(d7y_manager::Clock::system, directory.path()).await;
     manager.wait(&path, |job| job["note"].as_str().unwrap().contains("cannot be reached")).await;
 }
 
@@ -98,8 +90,7 @@ async fn a_killed_manager_goes_on_with_its_jobs() {
 async fn a_job_ends_with_its_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let manager = Manager::start(directory.path()).await;
-    let registry = FakeRegistry::start().await;
-    registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
+    let registry = with_image(FakeRegistry::start().await);
     manager.post("/api/v1/clusters", &json!({ "name": "east" })).await;
     let args = json!({ "url": format!("{}/app:1", registry.host()) });
     manager.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args, "clusters": ["east"] })).await;
@@ -118,7 +109,7 @@ async fn old_jobs_do_not_pile_up() {
     let registry = FakeRegistry::start().await;
     let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()) });
     for _ in 0..5 {
-        manager.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
+        manager.preheat(args.clone()).await;
     }
     let ids = |jobs: &Value| {
         jobs.as_array().unwrap().iter().map(|job| job["id"].as_i64().unwrap()).collect::<Vec<_>>()

@@ -91,8 +91,7 @@ impl Holding {
 async fn placed_job(client: &Client, registry: &FakeRegistry) -> String {
     registry.add_image("app", "1", &[registry.add_blob("app", &b"layer"[..])]);
     let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()), "scope": "all-peers" });
-    let job = client.post("/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
-    let job = format!("/api/v1/jobs/{}", job["id"]);
+    let job = client.preheat(args).await;
     client.wait(&job, |job| job.to_string().contains("\"node\"")).await;
     job
 }

@@ -32,7 +32,7 @@ async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
         ("clusters", json!({ "name": "second", "bio": pasted })),
     ] {
         let (status, made) = api.ask(Method::POST, &format!("/api/v1/{path}"), Some(&root), &body).await;
-        assert_eq!(status, StatusCode::OK, "{path}: {made}");
+        assert_eq!(status, 200, "{path}: {made}");
         secrets.extend(made["token"].as_str().map(String::from));
     }
     secrets.push(root.trim_start_matches("Bearer ").to_owned());
@@ -41,8 +41,8 @@ async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
     api.survey(vec![(1, vec![peer("node-7", 0, "s3://key:planted@bucket/a fails")])]).await;
     api.manager.health.fail("database", "postgres://d7y:planted@db.example/d7y is away");
 
-    let bundle = api.get("/api/v1/support/bundle", &root).await.to_string();
-    let settings = api.get("/api/v1/support/settings", &root).await.to_string();
+    let bundle = api.get("support/bundle", &root).await.to_string();
+    let settings = api.get("support/settings", &root).await.to_string();
     for secret in secrets {
         assert!(!bundle.contains(&secret) && !settings.contains(&secret), "{secret}: {bundle}");
     }
@@ -60,6 +60,6 @@ async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
     }
     for path in ["/api/v1/support/bundle", "/api/v1/support/settings", "/api/v1/hosts"] {
         let tenant = api.tenant(&[1]).await;
-        assert_eq!(api.ask(Method::GET, path, Some(&tenant), &Value::Null).await.0, StatusCode::FORBIDDEN);
+        assert_eq!(api.ask(Method::GET, path, Some(&tenant), &Value::Null).await.0, 403);
     }
 }

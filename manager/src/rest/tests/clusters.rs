@@ -13,9 +13,7 @@ async fn with_scopes() -> (Api, String) {
         ("gpu", json!({ "hostnames": ["^gpu-\\d+$"], "location": "eu|de|ber|a|b|c" })),
         ("twin", json!({ "hostnames": ["^gpu-"] })),
     ] {
-        let new = json!({ "name": name, "scopes": scopes });
-        let (status, made) = api.ask(Method::POST, CLUSTERS, Some(&root), &new).await;
-        assert_eq!(status, StatusCode::OK, "{made}");
+        api.expect(200, "POST clusters", &root, json!({ "name": name, "scopes": scopes })).await;
     }
     (api, root)
 }
@@ -44,7 +42,7 @@ async fn a_node_fits_the_cluster_with_the_highest_sum() {
         ("hostname=gpu-7&idc=e1", "gpu", 0.3),
         ("hostname=gpu-x", "twin", 0.3),
     ] {
-        let fits = api.get(&format!("/api/v1/cluster-scores?{}", node.replace('|', "%7C")), &root).await;
+        let fits = api.get(&format!("cluster-scores?{}", node.replace('|', "%7C")), &root).await;
         assert_eq!((&fits[0]["cluster"], &fits[0]["sum"]), (&json!(cluster), &json!(sum)), "{node}");
         assert_eq!(each(&fits, "chosen"), json!([true, false, false, false]));
     }
@@ -54,9 +52,7 @@ async fn a_node_fits_the_cluster_with_the_highest_sum() {
         (json!({ "hostnames": ["(\\w{100}){100}"] }), "size limit"),
         (json!({ "idc": "a".repeat(20_000) }), "16 KiB"),
     ] {
-        let change = json!({ "scopes": scopes });
-        let (status, answer) = api.ask(Method::PATCH, "/api/v1/clusters/2", Some(&root), &change).await;
-        assert!(status == 400 && answer["detail"].as_str().unwrap().contains(part), "{answer}");
+        api.refuses(part, "PATCH clusters/2", &root, json!({ "scopes": scopes })).await;
     }
 }
 
@@ -81,12 +77,10 @@ async fn lists_are_filtered_searched_and_sorted() {
         ("search=%25", json!([])),
         ("status=403", json!([])),
     ] {
-        assert_eq!(each(&api.get(&format!("/api/v1/audits?{query}"), &root).await, "id"), ids, "{query}");
+        assert_eq!(each(&api.get(&format!("audits?{query}"), &root).await, "id"), ids, "{query}");
     }
     for (query, part) in [("sort=scopes", "id, name"), ("id=x", "integer"), ("id=1&id=2", "twice")] {
-        let (status, answer) =
-            api.ask(Method::GET, &format!("{CLUSTERS}?{query}"), Some(&root), &Value::Null).await;
-        assert!(status == 400 && answer["detail"].as_str().unwrap().contains(part), "{answer}");
+        api.refuses(part, &format!("GET clusters?{query}"), &root, Value::Null).await;
     }
 }
 
@@ -117,9 +111,9 @@ async fn a_cluster_is_deleted_for_good_once_nobody_is_in_it() {
     let delete =
         async |id: i64| api.ask(Method::DELETE, &format!("{CLUSTERS}/{id}"), Some(&root), &Value::Null).await;
     let seed = register(&api, Kind::Seed, 4).await;
-    assert_eq!([delete(1).await.0, delete(4).await.0], [StatusCode::CONFLICT; 2]);
+    assert_eq!([delete(1).await.0, delete(4).await.0], [409; 2]);
     api.manager.db.silence(&seed).await.unwrap();
-    assert_eq!([delete(4).await.0, delete(4).await.0], [StatusCode::OK, StatusCode::NOT_FOUND]);
+    assert_eq!([delete(4).await.0, delete(4).await.0], [200, 404]);
     let again = api.ask(Method::POST, CLUSTERS, Some(&root), &json!({ "name": "twin" })).await.1;
     assert_eq!(again["id"], 5, "the tenants of the last one are not its tenants");
 }
@@ -142,7 +136,7 @@ async fn for_a_tenant_other_clusters_are_not_there() {
         ("seed-peers", "host_name", "member-2"),
         ("peers", "host_name", "member-2"),
     ] {
-        assert_eq!(each(&api.get(&format!("/api/v1/{list}"), &tenant).await, field), json!([only]), "{list}");
+        assert_eq!(each(&api.get(list, &tenant).await, field), json!([only]), "{list}");
     }
     for (method, path, body, expected) in [
         (Method::PATCH, "/2", json!({ "preheats": false }), 200),
@@ -153,20 +147,18 @@ async fn for_a_tenant_other_clusters_are_not_there() {
         (Method::PATCH, "/3", json!({}), 404),
         (Method::DELETE, "/3", json!({}), 404),
     ] {
-        let (status, _) = api.ask(method.clone(), &format!("{CLUSTERS}{path}"), Some(&tenant), &body).await;
-        assert_eq!(status, expected, "{method} {path} {body}");
+        api.expect(expected, &format!("{method} clusters{path}"), &tenant, body).await;
     }
-    assert_eq!(api.get("/api/v1/schedulers", &tenant).await[0]["features"], json!(["schedule"]));
+    assert_eq!(api.get("schedulers", &tenant).await[0]["features"], json!(["schedule"]));
 }
 
 #[tokio::test]
 async fn a_cluster_is_set_key_by_key_and_faulty_values_change_nothing() {
     let api = Api::new().await;
     let (root, path) = (api.token(1, &[]).await, "/api/v1/clusters/1");
-    let patch = async |body: Value| api.ask(Method::PATCH, path, Some(&root), &body).await;
+    let patch = async |body: Value| api.expect(200, "PATCH clusters/1", &root, body).await;
     let peers = |config: Value| json!({ "peer_cluster_config": config });
-    let (status, set) = patch(peers(json!({ "log.level": "debug", "store.limit": "50GiB" }))).await;
-    assert_eq!(status, StatusCode::OK, "{set}");
+    patch(peers(json!({ "log.level": "debug", "store.limit": "50GiB" }))).await;
     for (body, part) in [
         (peers(json!({ "log.level": "warn", "store.limit": "50KiB" })), "at least 1MiB"),
         (peers(json!({ "store.directory": "/tmp" })), "cannot be set through the manager"),
@@ -175,9 +167,7 @@ async fn a_cluster_is_set_key_by_key_and_faulty_values_change_nothing() {
             "the supported keys are log.level",
         ),
     ] {
-        let (status, answer) = patch(body).await;
-        assert_eq!(status, StatusCode::BAD_REQUEST);
-        assert!(answer["message"].as_str().unwrap().contains(part), "{answer}");
+        api.refuses(part, "PATCH clusters/1", &root, body).await;
     }
     let kept = json!({ "log.level": "debug", "store.limit": "50GiB" });
     assert_eq!(api.get(path, &root).await["peer_cluster_config"], kept);
@@ -189,6 +179,5 @@ async fn a_cluster_is_set_key_by_key_and_faulty_values_change_nothing() {
         (&now["scheduler_cluster_config"]["log.level"], &now["bio"]),
         (&json!("warn"), &json!("ours"))
     );
-    let missing = api.ask(Method::PATCH, "/api/v1/clusters/9", Some(&root), &json!({})).await;
-    assert_eq!(missing.0, StatusCode::NOT_FOUND);
+    api.expect(404, "PATCH clusters/9", &root, json!({})).await;
 }

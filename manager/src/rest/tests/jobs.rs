@@ -7,7 +7,6 @@ use d7y_proto::manager::warm_up_image::State;
 use super::*;
 use crate::preheat::Terms;
 
-const OK: StatusCode = StatusCode::OK;
 const DIGEST: &str = "sha256:0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a";
 
 /// The clusters default (1), east (2) and west (3), each with a scheduler and so many nodes; and a token of root.
@@ -34,21 +33,13 @@ pub(super) async fn site(nodes: u16) -> (Api, String) {
 }
 
 impl Api {
-    /// The answer, which has this status.
-    pub(super) async fn expect(&self, status: StatusCode, request: &str, login: &str, body: Value) -> Value {
-        let (method, path) = request.split_once(' ').unwrap();
-        let answer = self.ask(method.parse().unwrap(), path, Some(login), &body).await;
-        assert_eq!(answer.0, status, "{request} {body}: {}", answer.1);
-        answer.1
-    }
-
-    async fn preheat(&self, status: StatusCode, login: &str, clusters: &[&str], ips: &[&str]) -> Value {
+    async fn preheat(&self, status: u16, login: &str, clusters: &[&str], ips: &[&str]) -> Value {
         let job = json!({ "type": "preheat", "args": { "url": "app", "ips": ips }, "clusters": clusters });
-        self.expect(status, "POST /api/v1/jobs", login, job).await
+        self.expect(status, "POST jobs", login, job).await
     }
 
     async fn job_ids(&self, query: &str, login: &str) -> Vec<i64> {
-        let jobs = self.get(&format!("/api/v1/jobs?per_page=1000&{query}"), login).await;
+        let jobs = self.get(&format!("jobs?per_page=1000&{query}"), login).await;
         jobs.as_array().unwrap().iter().map(|job| job["id"].as_i64().unwrap()).collect()
     }
 
@@ -88,31 +79,27 @@ async fn a_tenant_has_the_jobs_of_his_clusters_and_hears_of_no_other() {
     let (api, root) = site(1).await;
     let tenant = api.tenant(&[2]).await;
     for clusters in [&["east"][..], &["west"], &["east", "west"]] {
-        api.preheat(OK, &root, clusters, &[]).await;
+        api.preheat(200, &root, clusters, &[]).await;
     }
-    api.preheat(OK, &tenant, &[], &[]).await;
+    api.preheat(200, &tenant, &[], &[]).await;
     assert_eq!(api.aim(4).await.0, [2]);
     assert_eq!(api.job_ids("", &tenant).await, [4, 1]);
     assert_eq!(api.job_ids("user_id=1&state=PENDING&search=library/app&sort=id", &root).await, [1, 2, 3]);
     for job in [2, 3] {
         api.end_job(job, JobState::Failure).await;
-        for request in
-            ["GET /api/v1/jobs/#", "GET /preheats/#", "DELETE /api/v1/jobs/#", "POST /api/v1/jobs/#/retry"]
-        {
-            api.expect(StatusCode::NOT_FOUND, &request.replace('#', &job.to_string()), &tenant, json!({}))
-                .await;
+        for request in ["GET jobs/#", "GET /preheats/#", "DELETE jobs/#", "POST jobs/#/retry"] {
+            api.expect(404, &request.replace('#', &job.to_string()), &tenant, json!({})).await;
         }
     }
     for job in 1..=3 {
         api.manager.db.keep_layers(job, DIGEST, &[], Timestamp::now()).await.unwrap();
     }
-    let stat = api.get("/api/v1/preheated", &tenant).await;
+    let stat = api.get("preheated", &tenant).await;
     assert!(stat[0]["job_id"] == 1 && stat[1].is_null(), "{stat}");
-    let refused = api.preheat(StatusCode::BAD_REQUEST, &tenant, &["west"], &[]).await;
+    let refused = api.preheat(400, &tenant, &["west"], &[]).await;
     assert_eq!(refused["message"], r#"there is no cluster "west" (known clusters: "east")"#);
-    api.preheat(StatusCode::BAD_REQUEST, &tenant, &[], &["node-3-0"]).await;
-    api.expect(StatusCode::FORBIDDEN, "PATCH /api/v1/clusters/2", &tenant, json!({ "warm_up": ["app"] }))
-        .await;
+    api.preheat(400, &tenant, &[], &["node-3-0"]).await;
+    api.expect(403, "PATCH clusters/2", &tenant, json!({ "warm_up": ["app"] })).await;
 }
 
 /// Neither a stored login nor one in the manager's own files, however the job comes about.
@@ -131,63 +118,60 @@ async fn a_tenant_reads_a_registry_with_his_own_login_alone() {
     Arc::get_mut(&mut api.manager).unwrap().origin = origin.unwrap();
     let (tenant, login) = (api.tenant(&[2]).await, json!({ "username": "robot", "password": "secret" }));
     let stored = json!({ "registry": host, "username": "robot", "password": "secret" });
-    api.expect(OK, "POST /api/v1/registry-credentials", &root, stored).await;
+    api.expect(200, "POST registry-credentials", &root, stored).await;
 
     let job = json!({ "type": "preheat", "args": { "url": image }, "clusters": ["east"] });
-    api.expect(OK, "POST /api/v1/jobs", &root, job.clone()).await;
-    api.expect(OK, "POST /api/v1/jobs", &tenant, job).await;
+    api.expect(200, "POST jobs", &root, job.clone()).await;
+    api.expect(200, "POST jobs", &tenant, job).await;
     api.end_job(1, JobState::Failure).await;
-    api.expect(OK, "POST /api/v1/jobs/1/retry", &tenant, json!({})).await;
-    api.expect(OK, "POST /api/v1/jobs/1/retry", &tenant, login).await;
-    api.expect(OK, "POST /api/v1/schedules", &tenant, json!({ "cron": "* * * * *", "image": image })).await;
+    api.expect(200, "POST jobs/1/retry", &tenant, json!({})).await;
+    api.expect(200, "POST jobs/1/retry", &tenant, login).await;
+    api.expect(200, "POST schedules", &tenant, json!({ "cron": "* * * * *", "image": image })).await;
     api.manager.run_schedules(Timestamp::now().plus(Duration::from_secs(61))).await.unwrap();
-    api.expect(OK, "POST /oapi/v1/pushes", &tenant, distribution("push", "1", DIGEST)).await;
+    api.expect(200, "POST /oapi/v1/pushes", &tenant, distribution("push", "1", DIGEST)).await;
     for (job, expected) in (1..).zip([true, false, false, true, false, false]) {
         let keyring = Terms::of(&api.manager.db.job(job).await.unwrap().unwrap()).unwrap().keyring;
         let (name, platform) = (image.parse().unwrap(), "linux/amd64".parse().unwrap());
         let read = api.manager.resolve(crate::preheat::Reader { job, keyring }, &name, &platform).await;
         assert_eq!(read.is_ok(), expected, "job {job}");
     }
-    let layers = format!("GET /api/v1/images?name={image}");
-    api.expect(OK, &layers, &root, Value::Null).await;
-    api.expect(StatusCode::FAILED_DEPENDENCY, &layers, &tenant, Value::Null).await;
+    let layers = format!("GET images?name={image}");
+    api.expect(200, &layers, &root, Value::Null).await;
+    api.expect(424, &layers, &tenant, Value::Null).await;
 }
 
 #[tokio::test]
 async fn a_cluster_whose_switch_is_off_is_refused_by_name_and_left_out_of_all() {
     let (api, root) = site(0).await;
-    api.expect(OK, "PATCH /api/v1/clusters/2", &root, json!({ "preheats": false })).await;
+    api.expect(200, "PATCH clusters/2", &root, json!({ "preheats": false })).await;
     for (login, clusters) in [(&root, &["east", "west"][..]), (&api.tenant(&[2]).await, &[][..])] {
-        let refused = api.preheat(StatusCode::CONFLICT, login, clusters, &[]).await;
+        let refused = api.preheat(409, login, clusters, &[]).await;
         assert!(says(&refused, "`preheats` of cluster east is off; `d7y cluster set east --preheats true`"));
     }
-    api.preheat(OK, &root, &[], &[]).await;
+    api.preheat(200, &root, &[], &[]).await;
     assert_eq!(api.aim(1).await.0, [1, 3]);
 
-    api.expect(OK, "PATCH /api/v1/clusters/3", &root, json!({ "schedule": false })).await;
-    let refused = api.preheat(StatusCode::CONFLICT, &root, &["west"], &[]).await;
+    api.expect(200, "PATCH clusters/3", &root, json!({ "schedule": false })).await;
+    let refused = api.preheat(409, &root, &["west"], &[]).await;
     assert!(says(&refused, "`schedule` of cluster west is off; `d7y cluster set west --schedule true`"));
-    assert_eq!(api.get("/api/v1/schedulers", &root).await[2]["features"], json!(["preheat"]));
+    assert_eq!(api.get("schedulers", &root).await[2]["features"], json!(["preheat"]));
 }
 
 #[tokio::test]
 async fn peers_are_named_and_a_retry_is_for_those_that_lack_something() {
     let (api, root) = site(3).await;
-    api.preheat(OK, &root, &[], &["10.2.0.1", "node-3-2", "::ffff:10.2.0.1"]).await;
+    api.preheat(200, &root, &[], &["10.2.0.1", "node-3-2", "::ffff:10.2.0.1"]).await;
     assert_eq!(api.aim(1).await, (vec![2, 3], vec!["node-2-1".into(), "node-3-2".into()]));
-    assert!(says(
-        &api.preheat(StatusCode::BAD_REQUEST, &root, &[], &["10.2.0.1", "10.9.9.9"]).await,
-        "10.9.9.9"
-    ));
+    assert!(says(&api.preheat(400, &root, &[], &["10.2.0.1", "10.9.9.9"]).await, "10.9.9.9"));
 
-    api.preheat(OK, &root, &[], &[]).await;
+    api.preheat(200, &root, &[], &[]).await;
     use PlacementState::{Done, Failed, Fetching};
     for (cluster, peer, state) in [(1, "a", Done), (2, "b", Done), (2, "c", Failed), (2, "d", Fetching)] {
         api.place(2, cluster, peer, state).await;
     }
-    api.expect(StatusCode::CONFLICT, "POST /api/v1/jobs/2/retry", &root, json!({})).await;
+    api.expect(409, "POST jobs/2/retry", &root, json!({})).await;
     api.end_job(2, JobState::Failure).await;
-    api.expect(OK, "POST /api/v1/jobs/2/retry", &root, json!({})).await;
+    api.expect(200, "POST jobs/2/retry", &root, json!({})).await;
     assert_eq!(api.aim(3).await, (vec![2, 3], vec!["c".into(), "d".into()]), "in west it never began");
 }
 
@@ -196,11 +180,10 @@ async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
     let (api, root) = site(0).await;
     let (tenant, other) = (api.tenant(&[2]).await, api.tenant(&[3]).await);
     let new = json!({ "cron": "0 3 * * *", "image": "app", "scope": "all-peers" });
-    let user =
-        api.expect(OK, "POST /api/v1/schedules", &tenant, new.clone()).await["user_id"].as_i64().unwrap();
-    assert_eq!(api.get("/api/v1/schedules", &other).await, json!([]));
+    let user = api.expect(200, "POST schedules", &tenant, new.clone()).await["user_id"].as_i64().unwrap();
+    assert_eq!(api.get("schedules", &other).await, json!([]));
     for method in ["GET", "PATCH", "DELETE"] {
-        api.expect(StatusCode::NOT_FOUND, &format!("{method} /api/v1/schedules/1"), &other, json!({})).await;
+        api.expect(404, &format!("{method} schedules/1"), &other, json!({})).await;
     }
     let began = Timestamp::now();
     // Two managers look; then the schedule's last job and note.
@@ -219,37 +202,33 @@ async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
     assert_eq!(on_day(7).await, (2, Some(2), String::new()));
     api.end_job(2, JobState::Success).await;
     let pause = async |paused: bool| {
-        api.expect(OK, "PATCH /api/v1/schedules/1", &root, json!({ "paused": paused, "cron": "0 4 * * *" }))
-            .await
+        api.expect(200, "PATCH schedules/1", &root, json!({ "paused": paused, "cron": "0 4 * * *" })).await
     };
     assert!(pause(true).await["next_at"].is_null());
     assert_eq!(on_day(8).await.0, 2);
     assert_eq!(pause(false).await["user_id"], user, "it does not get the rights of who changes it");
-    api.expect(OK, &format!("PATCH /api/v1/users/{user}"), &root, json!({ "state": "disable" })).await;
+    api.expect(200, &format!("PATCH users/{user}"), &root, json!({ "state": "disable" })).await;
     assert_eq!(
         on_day(9).await,
         (2, Some(2), "the schedule's user is disabled, or no longer has permission to preheat".into())
     );
 
-    api.expect(StatusCode::BAD_REQUEST, "PATCH /api/v1/schedules/1", &root, json!({ "cron": "often" })).await;
-    api.expect(OK, "DELETE /api/v1/schedules/1", &root, Value::Null).await;
+    api.expect(400, "PATCH schedules/1", &root, json!({ "cron": "often" })).await;
+    api.expect(200, "DELETE schedules/1", &root, Value::Null).await;
     let row = d7y_manager_db::entity::schedule::Model { user_id: 1, paused: true, ..Default::default() };
     while api.manager.db.add_schedule(row.clone()).await.unwrap().is_some() {}
-    assert!(says(
-        &api.expect(StatusCode::CONFLICT, "POST /api/v1/schedules", &root, new).await,
-        "limit of 100 schedules per user"
-    ));
+    assert!(says(&api.expect(409, "POST schedules", &root, new).await, "limit of 100 schedules per user"));
 }
 
 #[tokio::test]
 async fn a_tenant_may_pause_a_schedule_that_has_the_stored_logins_and_not_start_it() {
     let (api, root) = site(0).await;
     let new = json!({ "cron": "0 3 * * *", "image": "app", "clusters": ["east"] });
-    api.expect(OK, "POST /api/v1/schedules", &root, new).await;
-    let (tenant, set) = (api.tenant(&[2]).await, "PATCH /api/v1/schedules/1");
-    api.expect(OK, set, &tenant, json!({ "paused": true })).await;
+    api.expect(200, "POST schedules", &root, new).await;
+    let (tenant, set) = (api.tenant(&[2]).await, "PATCH schedules/1");
+    api.expect(200, set, &tenant, json!({ "paused": true })).await;
     for change in [json!({ "paused": false }), json!({ "cron": "* * * * *" })] {
-        api.expect(StatusCode::FORBIDDEN, set, &tenant, change).await;
+        api.expect(403, set, &tenant, change).await;
     }
 }
 
@@ -284,12 +263,12 @@ async fn only_a_new_push_of_a_wanted_tag_makes_a_job_and_an_audit_record() {
         (json!({}), None),
     ];
     for (event, expected) in table {
-        let answer = api.expect(OK, hook, &root, event.clone()).await;
+        let answer = api.expect(200, hook, &root, event.clone()).await;
         let Some(name) = expected else {
             assert_eq!(answer, json!({ "job_ids": [], "refused": [] }), "{event}");
             continue;
         };
-        let job = api.get(&format!("/api/v1/jobs/{}", answer["job_ids"][0]), &root).await;
+        let job = api.get(&format!("jobs/{}", answer["job_ids"][0]), &root).await;
         assert_eq!(
             (&job["url"], &job["args"]["scope"]),
             (&json!(format!("{name}@{DIGEST}")), &json!("all_peers"))
@@ -297,10 +276,10 @@ async fn only_a_new_push_of_a_wanted_tag_makes_a_job_and_an_audit_record() {
         assert_eq!(job["scheduler_clusters"], json!([{ "id": 2 }]));
     }
     let push = distribution("push", "v1", DIGEST);
-    let refused = api.expect(OK, "POST /oapi/v1/pushes?cluster=moon", &root, push.clone()).await;
+    let refused = api.expect(200, "POST /oapi/v1/pushes?cluster=moon", &root, push.clone()).await;
     assert!(refused["refused"][0].as_str().unwrap().contains("no cluster \"moon\""), "{refused}");
-    api.expect(StatusCode::BAD_REQUEST, "POST /oapi/v1/pushes?scope=moon", &root, push).await;
-    let audits = api.get("/api/v1/audits", &root).await;
+    api.expect(400, "POST /oapi/v1/pushes?scope=moon", &root, push).await;
+    let audits = api.get("audits", &root).await;
     assert_eq!(audits.as_array().unwrap().len(), 3, "{audits}");
     assert_eq!(audits[0]["after"], json!({ "job_ids": [3] }));
 }
@@ -308,7 +287,7 @@ async fn only_a_new_push_of_a_wanted_tag_makes_a_job_and_an_audit_record() {
 #[tokio::test]
 async fn five_hundred_nodes_warm_up_in_two_waves_and_one_cannot_make_many_jobs() {
     let (api, root) = site(500).await;
-    api.expect(OK, "PATCH /api/v1/clusters/2", &root, json!({ "warm_up": ["a", "b"] })).await;
+    api.expect(200, "PATCH clusters/2", &root, json!({ "warm_up": ["a", "b"] })).await;
     let cluster = api.manager.db.cluster(2).await.unwrap().unwrap();
     let ask = async |node: u16, attempt: i64, second: i64| {
         let (peer, platform) = (format!("node-2-{node}"), "linux/arm64".to_owned());

@@ -36,16 +36,16 @@ async fn a_host_joins_with_a_token_of_the_api_and_is_revoked_there() {
     assert!(api.lets_join("seed-1", 1, &made).await);
     let listed = api.get(TOKENS, &root).await;
     assert!(listed[0]["uses_left"] == 2 && listed[0].get("token").is_none(), "{listed}");
-    let hosts = api.get("/api/v1/hosts?search=SEED-&sort=-revoked_at", &root).await;
+    let hosts = api.get("hosts?search=SEED-&sort=-revoked_at", &root).await;
     assert!(hosts[0]["roles"] == "seed" && hosts[0]["revoked_at"].is_null(), "{hosts}");
     for path in ["/api/v1/hosts/seed-1", "/api/v1/join-tokens/1"] {
-        for expected in [StatusCode::OK, StatusCode::NOT_FOUND] {
-            assert_eq!(api.ask(Method::DELETE, path, Some(&root), &Value::Null).await.0, expected, "{path}");
+        for expected in [200, 404] {
+            api.expect(expected, &format!("DELETE {path}"), &root, Value::Null).await;
         }
     }
     assert_eq!(api.manager.identity.revoked().into_iter().collect::<Vec<_>>(), [PublicKey([1; 32])]);
     assert!(!api.lets_join("seed-2", 2, &made).await);
-    let audits = api.get("/api/v1/audits", &api.token(1, &[]).await).await.to_string();
+    let audits = api.get("audits", &api.token(1, &[]).await).await.to_string();
     assert!(audits.contains("uses") && !audits.contains(made["token"].as_str().unwrap()), "{audits}");
 }
 
@@ -53,20 +53,19 @@ async fn a_host_joins_with_a_token_of_the_api_and_is_revoked_there() {
 async fn join_tokens_that_cannot_be_are_refused() {
     let mut api = Api::new().await;
     let (root, tenant) = (api.token(1, &[]).await, api.tenant(&[1]).await);
-    assert_eq!(api.ask(Method::POST, TOKENS, Some(&root), &json!({})).await.0, StatusCode::CONFLICT);
+    assert_eq!(api.ask(Method::POST, TOKENS, Some(&root), &json!({})).await.0, 409);
     api.become_an_authority();
     let short = json!({ "name": "short", "expired_at": pages::time(Timestamp::now().0 + 7_200_000) });
-    let short = api.ask(Method::POST, "/api/v1/personal-access-tokens", Some(&root), &short).await.1;
-    let short = format!("Bearer {}", short["token"].as_str().unwrap());
+    let short = bearer(&api.expect(200, "POST personal-access-tokens", &root, short).await);
     for (by, body, expected) in [
-        (&root, json!({ "roles": ["manager"] }), StatusCode::BAD_REQUEST),
-        (&root, json!({ "name": "a", "uses": 2 }), StatusCode::BAD_REQUEST),
-        (&root, json!({ "ttl": "400days" }), StatusCode::BAD_REQUEST),
-        (&tenant, json!({}), StatusCode::FORBIDDEN),
-        (&short, json!({ "ttl": "3h" }), StatusCode::FORBIDDEN),
-        (&short, json!({}), StatusCode::OK),
+        (&root, json!({ "roles": ["manager"] }), 400),
+        (&root, json!({ "name": "a", "uses": 2 }), 400),
+        (&root, json!({ "ttl": "400days" }), 400),
+        (&tenant, json!({}), 403),
+        (&short, json!({ "ttl": "3h" }), 403),
+        (&short, json!({}), 200),
     ] {
-        assert_eq!(api.ask(Method::POST, TOKENS, Some(by), &body).await.0, expected, "{body}");
+        api.expect(expected, "POST join-tokens", by, body).await;
     }
 }
 

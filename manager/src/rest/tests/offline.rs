@@ -17,7 +17,7 @@ impl Api {
     }
 
     async fn offline(&self, login: &str) -> String {
-        let rows = self.get("/api/v1/peers/offline", login).await;
+        let rows = self.get("peers/offline", login).await;
         rows.as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap()).collect()
     }
 }
@@ -31,13 +31,13 @@ async fn a_node_is_offline_until_it_returns_or_is_forgotten() {
     api.report("one", "a", now).await;
     let two = api.report("two", "b", now).await;
     assert_eq!((api.offline(&root).await, api.offline(&tenant).await), ("cde".to_owned(), String::new()));
-    assert_eq!(api.get("/api/v1/peers", &root).await.as_array().unwrap().len(), 2);
-    assert_eq!(api.get("/api/v1/schedulers", &root).await.as_array().unwrap().len(), 2);
+    assert_eq!(api.get("peers", &root).await.as_array().unwrap().len(), 2);
+    assert_eq!(api.get("schedulers", &root).await.as_array().unwrap().len(), 2);
     assert!(!api.manager.db.has_peer(1, "c").await.unwrap(), "an offline node is in no warm-up");
 
     api.manager.survey_offline().await.unwrap();
     assert_eq!(api.offline(&root).await, "cd", "e has been offline for longer than `peers.forgetAfter`");
-    let cluster = &api.get("/api/v1/live/overview", &root).await["clusters"][0];
+    let cluster = &api.get("live/overview", &root).await["clusters"][0];
     assert!(
         cluster["offline"] == 2 && cluster["problems"].to_string().contains("peers_offline"),
         "{cluster}"
@@ -47,10 +47,10 @@ async fn a_node_is_offline_until_it_returns_or_is_forgotten() {
     assert_eq!(api.offline(&root).await, "bcd", "the nodes of a dead scheduler are offline");
     api.manager.survey_offline().await.unwrap();
     api.report("one", "ac", now).await;
-    for status in [StatusCode::OK, StatusCode::NOT_FOUND] {
-        api.expect(status, "DELETE /api/v1/peers/offline/b", &root, Value::Null).await;
+    for status in [200, 404] {
+        api.expect(status, "DELETE peers/offline/b", &root, Value::Null).await;
     }
-    api.expect(StatusCode::NOT_FOUND, "DELETE /api/v1/peers/offline/a", &root, Value::Null).await;
+    api.expect(404, "DELETE peers/offline/a", &root, Value::Null).await;
     assert_eq!(api.offline(&root).await, "d");
 }
 
@@ -59,12 +59,12 @@ async fn a_revoked_node_is_not_offline() {
     let mut api = Api::new().await;
     api.become_an_authority();
     let (root, now) = (api.token(1, &[]).await, Timestamp::now());
-    let token = api.expect(StatusCode::OK, "POST /api/v1/join-tokens", &root, json!({ "uses": 2 })).await;
+    let token = api.expect(200, "POST join-tokens", &root, json!({ "uses": 2 })).await;
     assert!(api.lets_join("a", 1, &token).await);
     api.report("one", "ab", now).await;
     api.report("one", "", now).await;
     assert_eq!(api.offline(&root).await, "ab");
-    api.expect(StatusCode::OK, "DELETE /api/v1/hosts/a", &root, Value::Null).await;
+    api.expect(200, "DELETE hosts/a", &root, Value::Null).await;
     assert_eq!(api.offline(&root).await, "b");
     assert!(api.lets_join("a", 2, &token).await);
     assert_eq!(api.offline(&root).await, "ab", "it has joined again");

@@ -8,22 +8,14 @@ impl Api {
     pub(super) async fn of_role(&self, name: &str, permissions: &[&str]) -> String {
         let root = self.token(1, &[]).await;
         let role = json!({ "name": name, "permissions": permissions });
-        assert_eq!(self.said(&root, "POST roles", role).await.0, 200);
+        self.expect(200, "POST roles", &root, role).await;
         let user = self.manager.db.add_user(name, "none", name.into(), Timestamp::now()).await.unwrap();
         self.token(user.id, &[]).await
     }
 
-    async fn said(&self, login: &str, request: &str, body: Value) -> (u16, Value) {
-        let (method, path) = request.split_once(' ').unwrap();
-        let (status, answer) =
-            self.ask(method.parse().unwrap(), &format!("/api/v1/{path}"), Some(login), &body).await;
-        (status.as_u16(), answer)
-    }
-
-    async fn follow(&self, script: &[(&String, &str, Value, u16)]) {
-        for (line, (login, request, body, expected)) in script.iter().enumerate() {
-            let (status, answer) = self.said(login, request, body.clone()).await;
-            assert_eq!(status, *expected, "line {line}: {request} {body}: {answer}");
+    pub(super) async fn follow(&self, script: &[(&String, &str, Value, u16)]) {
+        for (login, request, body, expected) in script {
+            self.expect(*expected, request, login, body.clone()).await;
         }
     }
 }
@@ -32,9 +24,9 @@ impl Api {
 async fn a_role_holds_at_once_and_stays_while_it_is_used() {
     let api = Api::new().await;
     let (root, ops) = (api.token(1, &[]).await, api.of_role("ops", &["job:read", "jobs:read"]).await);
-    assert_eq!(api.get("/api/v1/roles/3", &root).await["permissions"], json!(["jobs:read"]));
+    assert_eq!(api.get("roles/3", &root).await["permissions"], json!(["jobs:read"]));
     let own = json!(["read jobs", "keep own users", "keep own personal-access-tokens"]);
-    assert_eq!(api.get("/api/v1/user", &ops).await["permissions"], own);
+    assert_eq!(api.get("user", &ops).await["permissions"], own);
     api.follow(&[
         (&ops, "GET clusters", json!({}), 403),
         (&root, "PATCH roles/3", json!({ "permissions": ["clusters:read"] }), 200),
@@ -52,7 +44,7 @@ async fn a_role_holds_at_once_and_stays_while_it_is_used() {
         (&root, "PATCH users/2", json!({ "role": "ops" }), 422),
     ])
     .await;
-    assert_eq!(api.get("/api/v1/personal-access-tokens?user_id=3", &root).await, json!([]));
+    assert_eq!(api.get("personal-access-tokens?user_id=3", &root).await, json!([]));
 }
 
 #[tokio::test]
@@ -103,7 +95,7 @@ async fn the_last_root_of_all_clusters_with_a_password_stays() {
     ])
     .await;
     api.manager.db.restore_root("root", "new", Timestamp::now()).await.unwrap();
-    api.get("/api/v1/clusters/1", &root).await;
+    api.get("clusters/1", &root).await;
 }
 
 #[tokio::test]
@@ -129,7 +121,7 @@ async fn strangers_do_not_close_the_way_to_a_provider() {
     add_provider(&api).await;
     for _ in 0..30 {
         let junk = json!({ "provider": "corp", "code": "x", "state": "y" });
-        assert_eq!(api.said("", "POST sign-in/finish", junk).await.0, 401);
+        api.expect(401, "POST sign-in/finish", "", junk).await;
     }
 }
 
@@ -151,16 +143,16 @@ async fn the_tokens_of_a_providers_user_rest_a_month_after_his_last_sign_in() {
     let (db, days) =
         (&api.manager.db, |days: u64| Timestamp::now().minus(Duration::from_secs(days * 86_400)));
     let token = api.token(db.vouch(vouched(), days(31)).await.unwrap().id, &[]).await;
-    assert_eq!(api.said(&token, "GET jobs", json!({})).await.0, 401);
+    api.expect(401, "GET jobs", &token, json!({})).await;
     db.vouch(vouched(), days(29)).await.unwrap();
-    api.get("/api/v1/jobs", &token).await;
+    api.get("jobs", &token).await;
 }
 
 #[tokio::test]
 async fn a_token_shows_its_prefix_and_its_last_use_to_within_a_minute() {
     let api = Api::new().await;
     let (root, db) = (api.token(1, &[]).await, &api.manager.db);
-    let made = api.said(&root, "POST personal-access-tokens", json!({ "name": "ci" })).await.1;
+    let made = api.expect(200, "POST personal-access-tokens", &root, json!({ "name": "ci" })).await;
     let (secret, path) = (made["token"].as_str().unwrap(), "/api/v1/personal-access-tokens?name=ci");
     let listed = api.get(path, &root).await;
     assert_eq!((&listed[0]["prefix"], &listed[0]["last_used_at"]), (&json!(secret[..12]), &Value::Null));
@@ -170,7 +162,7 @@ async fn a_token_shows_its_prefix_and_its_last_use_to_within_a_minute() {
         db.note_use(&row().await, then).await.unwrap();
         // A note that a loaded machine has not written in time comes with a later request.
         for _ in 0..5 {
-            api.get("/api/v1/jobs", &format!("Bearer {secret}")).await;
+            api.get("jobs", &format!("Bearer {secret}")).await;
         }
         assert_eq!(row().await.last_used_at != Some(then.0), is_noted, "{ago} s ago");
     }
@@ -185,7 +177,7 @@ async fn an_administrator_ends_the_sessions_of_others() {
     db.add_session(&guest, "h".into(), "192.0.2.1".into(), now..now.plus(Duration::from_secs(900)))
         .await
         .unwrap();
-    assert_eq!(api.get("/api/v1/users/2/sessions", &root).await[0]["address"], "192.0.2.1");
+    assert_eq!(api.get("users/2/sessions", &root).await[0]["address"], "192.0.2.1");
     api.follow(&[
         (&tenant, "DELETE sessions/1", json!({}), 404),
         (&root, "DELETE sessions/1", json!({}), 200),
@@ -199,7 +191,7 @@ async fn the_export_has_every_record_once_with_its_outcome_and_strangers_cause_f
     let api = Api::new().await;
     let (root, db) = (api.token(1, &[]).await, &api.manager.db);
     let after = async |id: i64| -> Vec<i64> {
-        let records = api.get(&format!("/api/v1/audits/export?after={id}"), &root).await;
+        let records = api.get(&format!("audits/export?after={id}"), &root).await;
         records.as_array().unwrap().iter().map(|record| record["id"].as_i64().unwrap()).collect()
     };
     let now = Timestamp::now().0;
@@ -210,8 +202,8 @@ async fn the_export_has_every_record_once_with_its_outcome_and_strangers_cause_f
     db.finish_audit(3, 200, String::new()).await.unwrap();
     assert_eq!(after(2).await, [3, 4]);
     for _ in 0..60 {
-        assert_eq!(api.said("Bearer hunter2", "GET jobs", json!({})).await.0, 401);
+        api.expect(401, "GET jobs", "Bearer hunter2", json!({})).await;
     }
     assert!((20..25).contains(&after(4).await.len()));
-    assert_eq!(api.get("/api/v1/audits?search=hunter2", &root).await, json!([]));
+    assert_eq!(api.get("audits?search=hunter2", &root).await, json!([]));
 }

@@ -5,31 +5,17 @@ use super::*;
 type Headers = Vec<(&'static str, String)>;
 
 impl Api {
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        headers: &[(&str, String)],
-        body: Value,
-    ) -> http::Response<Value> {
-        let request =
-            Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
+    /// As a browser asks: with these headers in place of a login.
+    async fn send(&self, request: &str, headers: &[(&str, String)], body: Value) -> http::Response<Value> {
+        let (method, path) = request.split_once(' ').unwrap();
+        let request = Request::builder().method(method).uri(format!("/api/v1/{path}"));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
-        let (head, body) = router(self.manager.clone())
-            .oneshot(request.body(Body::from(body.to_string())).unwrap())
-            .await
-            .unwrap()
-            .into_parts();
-        http::Response::from_parts(
-            head,
-            serde_json::from_slice(&to_bytes(body, 1 << 20).await.unwrap()).unwrap_or_default(),
-        )
+        let (head, body) = self.exchange(request, &body.to_string()).await;
+        http::Response::from_parts(head, body)
     }
 
     async fn sign_in(&self, name: &str) -> Headers {
-        let answer = self
-            .send(Method::POST, "/api/v1/sessions", &[], json!({ "name": name, "password": PASSWORD }))
-            .await;
+        let answer = self.send("POST sessions", &[], json!({ "name": name, "password": PASSWORD })).await;
         let (cookie, attributes) =
             answer.headers()[header::SET_COOKIE].to_str().unwrap().split_once(';').unwrap();
         assert!(attributes.ends_with("HttpOnly; SameSite=Strict; Secure"), "{attributes}");
@@ -40,7 +26,7 @@ impl Api {
     }
 
     async fn knows(&self, headers: &[(&str, String)]) -> bool {
-        self.send(Method::GET, "/api/v1/user", headers, Value::Null).await.status().is_success()
+        self.send("GET user", headers, Value::Null).await.status().is_success()
     }
 }
 
@@ -59,28 +45,19 @@ async fn neither_half_of_a_session_is_of_use_alone() {
 async fn a_session_ends_with_signing_out_a_new_password_and_its_user() {
     let api = Api::new().await;
     let root = api.sign_in("root").await;
-    api.send(
-        Method::POST,
-        "/api/v1/users",
-        &root,
-        json!({ "name": "ann", "password": PASSWORD, "role": "guest" }),
-    )
-    .await;
+    api.send("POST users", &root, json!({ "name": "ann", "password": PASSWORD, "role": "guest" })).await;
     let reset = json!({ "old_password": PASSWORD, "new_password": PASSWORD });
-    for (method, path, body) in [
-        (Method::DELETE, "sessions/2", Value::Null),
-        (Method::POST, "users/3/reset_password", reset),
-        (Method::PATCH, "users/3", json!({ "state": "disable" })),
+    for (request, body) in [
+        ("DELETE sessions/2", Value::Null),
+        ("POST users/3/reset_password", reset),
+        ("PATCH users/3", json!({ "state": "disable" })),
     ] {
         let ann = api.sign_in("ann").await;
-        assert_eq!(
-            api.send(Method::DELETE, "/api/v1/sessions/1", &ann, Value::Null).await.status(),
-            StatusCode::NOT_FOUND
-        );
-        let by = if method == Method::PATCH { &root } else { &ann };
-        api.send(method, &format!("/api/v1/{path}"), by, body).await;
-        api.send(Method::PATCH, "/api/v1/users/3", &root, json!({ "state": "enable" })).await;
-        assert!(!api.knows(&ann).await && api.knows(&root).await, "{path}");
+        assert_eq!(api.send("DELETE sessions/1", &ann, Value::Null).await.status(), 404);
+        let by = if request.starts_with("PATCH") { &root } else { &ann };
+        api.send(request, by, body).await;
+        api.send("PATCH users/3", &root, json!({ "state": "enable" })).await;
+        assert!(!api.knows(&ann).await && api.knows(&root).await, "{request}");
     }
     let (db, now) = (&api.manager.db, Timestamp::now());
     let checked = db.user(1).await.unwrap().unwrap();
@@ -111,7 +88,7 @@ async fn every_change_and_refusal_has_a_record_and_none_has_a_secret() {
         secrets.extend(["token", "password"].iter().filter_map(|key| answer[key].as_str().map(String::from)));
     }
     api.ask(Method::PATCH, "/api/v1/users/3", Some(&root), &json!({ "role": "root" })).await;
-    let records = api.get("/api/v1/audits", &root).await;
+    let records = api.get("audits", &root).await;
     let said: Vec<_> = records
         .as_array()
         .unwrap()
@@ -127,9 +104,7 @@ async fn every_change_and_refusal_has_a_record_and_none_has_a_secret() {
         secrets.len() == 3 && secrets.iter().all(|secret| !records.to_string().contains(secret)),
         "{records}"
     );
-    let found = api
-        .send(Method::GET, "/api/v1/audits?per_page=1&search=ann", &[("authorization", root)], Value::Null)
-        .await;
+    let found = api.send("GET audits?per_page=1&search=ann", &[("authorization", root)], Value::Null).await;
     assert_eq!(found.headers()["x-total-count"], "2");
     assert!(
         found.headers()[header::LINK]

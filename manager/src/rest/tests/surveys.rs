@@ -66,10 +66,9 @@ async fn a_tenant_sees_nothing_of_what_goes_on_elsewhere() {
         assert!(api.get(&path, &root).await.to_string().contains(of_theirs), "{path}");
         assert!(!api.get(&path, &tenant).await.to_string().contains(of_theirs), "{path}");
     }
-    assert_eq!(api.get("/api/v1/live/throughput", &tenant).await, json!([[7, 1, 0, 0]]));
-    assert!(api.get("/api/v1/live/peers/1/ours", &tenant).await["silent"].is_string());
-    let theirs = api.ask(Method::GET, "/api/v1/live/peers/2/secret", Some(&tenant), &Value::Null).await;
-    assert_eq!(theirs.0, StatusCode::NOT_FOUND);
+    assert_eq!(api.get("live/throughput", &tenant).await, json!([[7, 1, 0, 0]]));
+    assert!(api.get("live/peers/1/ours", &tenant).await["silent"].is_string());
+    api.expect(404, "GET live/peers/2/secret", &tenant, Value::Null).await;
 }
 
 #[tokio::test]
@@ -82,7 +81,7 @@ async fn a_tenant_does_not_look_into_images_with_the_managers_logins() {
     let only_root_sees = async |api: &Api| {
         assert_eq!(api.get(&path, &root).await["layers"][0]["size"], 5);
         let refused = api.ask(Method::GET, &path, Some(&tenant), &Value::Null).await;
-        assert_eq!(refused.0, StatusCode::FAILED_DEPENDENCY, "{refused:?}");
+        assert_eq!(refused.0, 424, "{refused:?}");
     };
     let file = tempfile::NamedTempFile::new().unwrap();
     let auths = json!({ "auths": { registry.host(): { "auth": base64_of("robot:secret") } } });
@@ -113,13 +112,13 @@ async fn peers_are_sorted_once_for_each_survey() {
         ("sort=name&per_page=3&page=2", "d"),
         ("search=c", "c"),
     ] {
-        assert_eq!(names(&api.get(&format!("/api/v1/live/peers?{query}"), &root).await).concat(), expected);
+        assert_eq!(names(&api.get(&format!("live/peers?{query}"), &root).await).concat(), expected);
     }
     let surveyed = api.manager.survey.clusters();
     assert!(std::ptr::eq(surveyed.order(PeerOrder::Name), surveyed.order(PeerOrder::Name)));
     api.manager.db.remove_cluster(2, None).await.unwrap();
     api.survey(vec![(1, vec![peer("e", 0, "")])]).await;
-    assert_eq!(names(&api.get("/api/v1/live/peers", &root).await), ["e"]);
+    assert_eq!(names(&api.get("live/peers", &root).await), ["e"]);
     assert!(!api.manager.survey.clusters().contains_key(&2), "it would lack a scheduler for ever");
 }
 
@@ -133,9 +132,9 @@ async fn cold_starts_are_summed_and_lead_to_the_slowest_node() {
         ..Peer::default()
     };
     api.survey(vec![(1, vec![node("a", &[]), node("b", &[7, 0, 0]), node("c", &[1, 0, 2])])]).await;
-    let overview = api.get("/api/v1/live/overview", &root).await;
+    let overview = api.get("live/overview", &root).await;
     assert_eq!(overview["clusters"][0]["nodes"]["cold_starts"], json!([8, 0, 2, 0, 0, 0, 0, 0, 0, 0]));
-    assert_eq!(names(&api.get("/api/v1/live/peers?sort=cold_start", &root).await), ["c", "b", "a"]);
+    assert_eq!(names(&api.get("live/peers?sort=cold_start", &root).await), ["c", "b", "a"]);
 }
 
 #[tokio::test]
