@@ -93,7 +93,24 @@ fn start(directory: &Path) -> Running {
     Running { path, peer, closing, stop, under_way, task }
 }
 
+fn connected() -> (tempfile::TempDir, Running, LocalClient) {
+    let directory = tempfile::tempdir().unwrap();
+    let running = start(directory.path());
+    let client = LocalClient::new(&running.path);
+    (directory, running, client)
+}
+
 impl Running {
+    /// Waits until all calls from before the close are answered.
+    async fn answered(&self) {
+        let answered = async {
+            while self.under_way.strong_count() > 0 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(LONG, answered).await.unwrap();
+    }
+
     async fn kill(self) {
         self.closing.cancel();
         self.stop.cancel();
@@ -104,6 +121,11 @@ impl Running {
 async fn range(client: &LocalClient, offset: u64, length: u64) -> Result<Vec<u8>, ClientError> {
     let range = ByteRange::new(offset, length);
     client.ensure_range(Sha256Digest([0; 32]), range, LONG).await.map(|bytes| bytes.to_vec())
+}
+
+fn spawn_range(client: &LocalClient, offset: u64, length: u64) -> JoinHandle<Result<Vec<u8>, ClientError>> {
+    let client = client.clone();
+    tokio::spawn(async move { range(&client, offset, length).await })
 }
 
 /// It may only say that its work has ended with the process.
@@ -135,13 +157,8 @@ async fn an_answer_that_is_made_at_the_very_end_is_left_to_the_successor() {
 
 #[tokio::test]
 async fn calls_are_answered_out_of_order_and_in_any_size() {
-    let directory = tempfile::tempdir().unwrap();
-    let running = start(directory.path());
-    let client = LocalClient::new(&running.path);
-    let held = tokio::spawn({
-        let client = client.clone();
-        async move { range(&client, HELD, 3).await }
-    });
+    let (_directory, running, client) = connected();
+    let held = spawn_range(&client, HELD, 3);
     for length in [0, 1, 4096, 100_000, 1 << 20, 8 << 20] {
         assert_eq!(range(&client, 7, length).await.unwrap(), vec![7; length as usize]);
     }
@@ -152,17 +169,10 @@ async fn calls_are_answered_out_of_order_and_in_any_size() {
 
 #[tokio::test]
 async fn many_calls_at_once() {
-    let directory = tempfile::tempdir().unwrap();
-    let running = start(directory.path());
-    let client = LocalClient::new(&running.path);
-    let calls = (0..3000u64).map(|n| {
-        let client = client.clone();
-        tokio::spawn(
-            async move { assert_eq!(range(&client, n, n).await.unwrap(), vec![n as u8; n as usize]) },
-        )
-    });
-    for call in calls.collect::<Vec<_>>() {
-        call.await.unwrap();
+    let (_directory, _running, client) = connected();
+    let calls: Vec<_> = (0..3000).map(|n| spawn_range(&client, n, n)).collect();
+    for (n, call) in calls.into_iter().enumerate() {
+        assert_eq!(call.await.unwrap().unwrap(), vec![n as u8; n]);
     }
 }
 
@@ -178,34 +188,23 @@ async fn descriptors_are_parked_and_taken_by_another_client() {
     drop((first, file));
     let second = LocalClient::new(&running.path);
     for _ in 0..2 {
-        let noise = (0..50).map(|n| {
-            tokio::spawn({
-                let client = second.clone();
-                async move { range(&client, n, 100_000).await.unwrap() }
-            })
-        });
-        let noise: Vec<_> = noise.collect();
+        let noise: Vec<_> = (0..50).map(|n| spawn_range(&second, n, 100_000)).collect();
         let taken = second.take_descriptor("fuse", LONG).await.unwrap().unwrap();
         let (mut file, mut text) = (File::from(taken), String::new());
         file.rewind().unwrap();
         file.read_to_string(&mut text).unwrap();
         assert_eq!(text, "parked");
         for call in noise {
-            call.await.unwrap();
+            call.await.unwrap().unwrap();
         }
     }
 }
 
 #[tokio::test]
 async fn a_call_survives_the_peers_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let running = start(directory.path());
-    let client = LocalClient::new(&running.path);
+    let (directory, running, client) = connected();
     let mut link = client.link();
-    let held = tokio::spawn({
-        let client = client.clone();
-        async move { range(&client, HELD, 5).await }
-    });
+    let held = spawn_range(&client, HELD, 5);
     running.peer.arrived.notified().await;
     assert_eq!(*link.borrow_and_update(), LinkState::Up(1));
     running.kill().await;
@@ -229,9 +228,7 @@ async fn an_absent_peer_costs_the_deadline_and_no_more() {
 
 #[tokio::test]
 async fn requests_that_do_not_fit_are_refused_before_they_are_sent() {
-    let directory = tempfile::tempdir().unwrap();
-    let running = start(directory.path());
-    let client = LocalClient::new(&running.path);
+    let (_directory, _running, client) = connected();
     let reference = "x".repeat(MAX_FRAME_BYTES);
     let image = local::OpenImage { reference, ..Default::default() };
     assert!(matches!(client.open_image(image, LONG).await, Err(ClientError::Request(_))));
@@ -282,13 +279,8 @@ async fn a_garbage_answer_makes_the_client_connect_again() {
 
 #[tokio::test]
 async fn what_is_under_way_is_answered_before_the_end_and_so_is_what_comes_meanwhile() {
-    let directory = tempfile::tempdir().unwrap();
-    let running = start(directory.path());
-    let client = LocalClient::new(&running.path);
-    let held = tokio::spawn({
-        let client = client.clone();
-        async move { range(&client, HELD, 8 << 20).await }
-    });
+    let (_directory, running, client) = connected();
+    let held = spawn_range(&client, HELD, 8 << 20);
     running.peer.arrived.notified().await;
     running.closing.cancel();
     tokio::time::timeout(LONG, async {
@@ -301,13 +293,7 @@ async fn what_is_under_way_is_answered_before_the_end_and_so_is_what_comes_meanw
     assert_eq!(range(&client, 7, 5).await.unwrap(), vec![7; 5]);
     assert!(running.under_way.strong_count() > 0);
     running.peer.release.notify_one();
-    tokio::time::timeout(LONG, async {
-        while running.under_way.strong_count() > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await
-    .unwrap();
+    running.answered().await;
     let calls = Arc::clone(&running.peer);
     running.kill().await;
     assert_eq!(held.await.unwrap().unwrap(), vec![0; 8 << 20]);
@@ -316,24 +302,13 @@ async fn what_is_under_way_is_answered_before_the_end_and_so_is_what_comes_meanw
 
 #[tokio::test]
 async fn what_is_asked_for_during_the_end_does_not_hold_it_up() {
-    let directory = tempfile::tempdir().unwrap();
-    let running = start(directory.path());
-    let client = LocalClient::new(&running.path);
+    let (directory, running, client) = connected();
     assert_eq!(range(&client, 7, 5).await.unwrap(), vec![7; 5]);
     running.peer.arrived.notified().await;
     running.closing.cancel();
-    let held = tokio::spawn({
-        let client = client.clone();
-        async move { range(&client, HELD, 3).await }
-    });
+    let held = spawn_range(&client, HELD, 3);
     running.peer.arrived.notified().await;
-    tokio::time::timeout(LONG, async {
-        while running.under_way.strong_count() > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await
-    .unwrap();
+    running.answered().await;
     running.kill().await;
     let successor = start(directory.path());
     successor.peer.release.notify_one();

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use d7y_transfer::{Event, Lane, OpenStream, Opened, Opening, ServerLimits};
+use d7y_transfer::{Event, Lane, Opened, Opening};
 use tokio::io::AsyncWriteExt;
 
-use crate::fake::{FRAME_BYTES, Fake, Fetching, PACK, PATIENCE, me, reference, start};
+use crate::fake::{FRAME_BYTES, PACK, PATIENCE, serving};
 use crate::raw;
 use crate::wires::{Over, on_both_wires};
 
@@ -22,11 +22,8 @@ fn content(number: u32) -> Vec<u8> {
 }
 
 async fn only_compressible_frames_shrink_on_the_wire(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.at()).await;
-    fetching.client.bind(PACK);
-    fetching.event().await;
+    let (fake, server) = serving(over, 3).await;
+    let mut fetching = server.bound().await;
     for (is_compressible, expected) in [(false, FRAME_BYTES..=FRAME_BYTES), (true, 1..=100)] {
         fake.is_compressible.store(is_compressible, Ordering::Relaxed);
         fetching.client.get(PACK, Lane::Demand, &[2, 3, 1]);
@@ -44,9 +41,8 @@ async fn only_compressible_frames_shrink_on_the_wire(over: Over) {
 
 /// As release 7c55f28 does.
 async fn a_client_that_does_not_ask_gets_the_stored_frame(over: Over) {
-    let fake = Fake::new(3);
+    let (fake, server) = serving(over, 3).await;
     fake.is_compressible.store(true, Ordering::Relaxed);
-    let server = start(over, &fake, ServerLimits::default()).await;
     let mut wire = raw::greeted(&server.at()).await;
     let requests = [raw::message(raw::BIND, 0, [0, 0], &raw::pack(PACK)), raw::get(0, [2])];
     wire.write_all(&requests.concat()).await.unwrap();
@@ -59,10 +55,10 @@ async fn a_client_that_does_not_ask_gets_the_stored_frame(over: Over) {
 
 /// Many times the first credit: a client that granted only the compressed bytes would stall.
 async fn staged_chunks_use_credit_by_their_decoded_length(over: Over) {
-    let fake = Fake::new(64);
+    let (fake, server) = serving(over, 64).await;
     fake.is_compressible.store(true, Ordering::Relaxed);
-    let (openings, server) = (fake.will_open(), start(over, &fake, ServerLimits::default()).await);
-    let mut stream = OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap();
+    let openings = fake.will_open();
+    let mut stream = server.open().await;
     for number in 0..64 {
         let sent = [number as u8; 40];
         openings.send(Opening::Staged { number, record: sent, frame: fake.region(number) }).await.unwrap();

@@ -8,7 +8,7 @@ use d7y_transfer::{FailureCode, Feeder, OpenStream, Opened, Opening, Region, Ser
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use crate::fake::{FRAME_BYTES, Fake, LIMIT, PATIENCE, Server, me, reference, start, within};
+use crate::fake::{FRAME_BYTES, Fake, LIMIT, PATIENCE, Server, me, reference, serving, start, within};
 use crate::raw::{self, FAILED, INDEX, OPEN, SEAL, STAGED, WORKING};
 use crate::wires::{Over, on_both_wires};
 
@@ -52,9 +52,8 @@ async fn offer(fake: &Fake, feeder: &Feeder) {
 }
 
 async fn pieces_wait_for_credit_and_a_seal_for_its_pieces(over: Over) {
-    let fake = Fake::new(1);
+    let (fake, server) = serving(over, 1).await;
     let feeder = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
     let mut wire = opened(&server).await;
     for number in 0..FIRST + 2 {
         feeder.send(piece(&fake, number)).await.unwrap();
@@ -72,8 +71,7 @@ async fn pieces_wait_for_credit_and_a_seal_for_its_pieces(over: Over) {
 }
 
 async fn the_outcome_passes_any_number_of_pieces_without_credit(over: Over) {
-    let fake = Fake::new(1);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 1).await;
     let code = FailureCode::NotFound;
     let outcomes = [
         (Opening::Index(Bytes::from_static(b"index")), INDEX, 0),
@@ -95,10 +93,9 @@ async fn the_outcome_passes_any_number_of_pieces_without_credit(over: Over) {
 }
 
 async fn pieces_larger_than_the_window_come(over: Over) {
-    let fake = Fake::new(32);
+    let (fake, server) = serving(over, 32).await;
     let feeder = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut stream = OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap();
+    let mut stream = server.open().await;
     for number in 0..3 {
         let frame = Region { length: 32 * FRAME_BYTES, ..fake.region(0) };
         feeder.send(Opening::Staged { number, record: [0; 40], frame }).await.unwrap();
@@ -107,10 +104,9 @@ async fn pieces_larger_than_the_window_come(over: Over) {
 }
 
 async fn pieces_that_the_disk_lost_use_up_no_credit(over: Over) {
-    let fake = Fake::new(1);
+    let (fake, server) = serving(over, 1).await;
     let feeder = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut stream = OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap();
+    let mut stream = server.open().await;
     for number in 0..2 * FIRST {
         feeder.send(Opening::Staged { number, record: [0; 40], frame: fake.region(1) }).await.unwrap();
     }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_transfer::{OpenStream, Opened, Opening, ServerLimits, Wire};
+use d7y_transfer::{Opened, Opening, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::fake::{FRAME_BYTES, Fake, PACK, PATIENCE, Server, me, reference, start, within};
+use crate::fake::{FRAME_BYTES, Fake, PACK, PATIENCE, Server, serving, within};
 use crate::raw::{self, BIND, FRAME, HOLDING};
 use crate::wires::{Over, on_both_wires};
 
@@ -45,8 +45,7 @@ async fn frames(socket: &mut Box<dyn Wire>) -> u32 {
 }
 
 async fn what_a_client_waits_for_holds_the_end_up_and_nobody_is_let_in_any_more(over: Over) {
-    let fake = Fake::new(PER_LANE);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, PER_LANE).await;
     let (mut idle, mut socket) = (raw::greeted(&server.address).await, slow(&fake, &server).await);
     server.closing.cancel();
     let refused = within(async {
@@ -64,8 +63,7 @@ async fn what_a_client_waits_for_holds_the_end_up_and_nobody_is_let_in_any_more(
 }
 
 async fn who_is_connected_is_served_until_the_last(over: Over) {
-    let fake = Fake::new(PER_LANE);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, PER_LANE).await;
     let (mut other, mut socket) = (raw::greeted(&server.address).await, slow(&fake, &server).await);
     server.closing.cancel();
     other.write_all(&raw::message(BIND, 0, [0, 0], &raw::pack(PACK))).await.unwrap();
@@ -80,8 +78,7 @@ async fn who_is_connected_is_served_until_the_last(over: Over) {
 
 /// A question that nobody reads any more must not take back what is written: the kernel would, if it were closed on.
 async fn what_is_written_at_the_end_comes_whole(over: Over) {
-    let fake = Fake::new(PER_LANE);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, PER_LANE).await;
     let mut socket = slow(&fake, &server).await;
     server.closing.cancel();
     server.stop.cancel();
@@ -97,8 +94,7 @@ async fn what_is_written_at_the_end_comes_whole(over: Over) {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_takes_nothing_does_not_hold_the_end_up_for_ever() {
-    let fake = Fake::new(PER_LANE);
-    let server = start(Over::Memory, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(Over::Memory, PER_LANE).await;
     let _socket = slow(&fake, &server).await;
     server.closing.cancel();
     server.stop.cancel();
@@ -106,10 +102,9 @@ async fn a_client_that_takes_nothing_does_not_hold_the_end_up_for_ever() {
 }
 
 async fn a_layer_that_is_being_opened_is_under_way_until_its_index_is(over: Over) {
-    let fake = Fake::new(4);
+    let (fake, server) = serving(over, 4).await;
     let openings = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut stream = OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap();
+    let mut stream = server.open().await;
     within(fake.opened.subscribe().wait_for(Option::is_some)).await.unwrap();
     server.closing.cancel();
     let index = async {

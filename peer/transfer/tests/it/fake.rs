@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use d7y_identity::Identity;
 use d7y_transfer::{
-    Asker, Client, Event, Feed, Feeder, Holding, Open, Provider, Region, Served, ServerLimits, Stop,
-    UnderWay, WireError, serve,
+    Asker, Client, Event, Feed, Feeder, Holding, Open, OpenStream, Provider, Region, Served, ServerLimits,
+    Stop, UnderWay, WireError, serve,
 };
 use d7y_types::{Compression, LayerRef, PackId, Sha256Digest, TableHash};
 use tokio::sync::{mpsc, watch};
@@ -145,7 +145,26 @@ pub async fn start(over: Over, fake: &Arc<Fake>, limits: ServerLimits) -> Server
     Server { address, closing, stop, under_way, ended }
 }
 
+/// A server with the default limits, for a pack of so many chunks.
+pub async fn serving(over: Over, chunks: u32) -> (Arc<Fake>, Server) {
+    let fake = Fake::new(chunks);
+    let server = start(over, &fake, ServerLimits::default()).await;
+    (fake, server)
+}
+
 impl Server {
+    pub async fn open(&self) -> OpenStream {
+        OpenStream::connect(self.at(), &me(), &reference(), PATIENCE).await.unwrap()
+    }
+
+    /// A client that has bound [`PACK`] and received its bitmap.
+    pub async fn bound(&self) -> Fetching {
+        let mut fetching = Fetching::connect(self.at()).await;
+        assert!(fetching.client.bind(PACK));
+        assert!(matches!(fetching.event().await, Event::Holding { .. }));
+        fetching
+    }
+
     pub fn at(&self) -> Endpoint {
         self.address.clone()
     }
@@ -153,12 +172,7 @@ impl Server {
     /// As a daemon stops: first it closes, and when nothing is under way any more it ends.
     pub async fn drain(&self) {
         self.closing.cancel();
-        within(async {
-            while self.under_way.strong_count() > 0 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        until(|| self.under_way.strong_count() == 0).await;
         self.stop.cancel();
     }
 }
@@ -189,6 +203,15 @@ impl Fetching {
 
 pub async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("it happens in time")
+}
+
+pub async fn until(holds: impl Fn() -> bool) {
+    within(async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
 }
 
 /// The layer that clients open.

@@ -1,10 +1,10 @@
 use std::sync::atomic::Ordering;
 
-use d7y_transfer::{Event, Lane, ServerLimits, WireError};
+use d7y_transfer::{Event, Lane, WireError};
 use d7y_types::{Caller, PackId, RequestId, Sha256Digest, SpanId};
 use tokio::io::AsyncWriteExt;
 
-use crate::fake::{FRAME_BYTES, Fake, Fetching, PACK, UNKNOWN, start, within};
+use crate::fake::{FRAME_BYTES, Fetching, PACK, UNKNOWN, serving, until, within};
 use crate::raw;
 use crate::wires::{Over, on_both_wires};
 
@@ -25,8 +25,7 @@ on_both_wires!(
 );
 
 async fn chunks_come_as_asked_and_what_is_not_here_is_missing(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 3).await;
     let mut fetching = Fetching::connect(server.at()).await;
     assert_eq!(fetching.client.peer_id(), "seed-1");
     assert!(!fetching.client.get(PACK, Lane::Demand, &[0]), "not bound yet");
@@ -52,11 +51,8 @@ async fn chunks_come_as_asked_and_what_is_not_here_is_missing(over: Over) {
 }
 
 async fn more_chunks_than_one_message_takes_are_asked_for_in_several(over: Over) {
-    let fake = Fake::new(8);
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.at()).await;
-    fetching.client.bind(PACK);
-    fetching.event().await;
+    let (_, server) = serving(over, 8).await;
+    let mut fetching = server.bound().await;
     let chunks: Vec<u32> = (0..2500).map(|n| n + 100).collect();
     assert!(fetching.client.get(PACK, Lane::Background, &chunks));
     for expected in chunks {
@@ -66,10 +62,9 @@ async fn more_chunks_than_one_message_takes_are_asked_for_in_several(over: Over)
 }
 
 async fn bits_of_a_huge_layer_come_whole(over: Over) {
-    let fake = Fake::new(8);
+    let (fake, server) = serving(over, 8).await;
     let bits: Vec<u8> = (0..600_000_u32).map(|n| n as u8).collect();
     fake.held.lock().unwrap().insert(PACK, bits.clone());
-    let server = start(over, &fake, ServerLimits::default()).await;
     let mut fetching = Fetching::connect(server.at()).await;
     fetching.client.bind(PACK);
     match fetching.event().await {
@@ -79,8 +74,7 @@ async fn bits_of_a_huge_layer_come_whole(over: Over) {
 }
 
 async fn a_layer_that_was_unbound_is_asked_about_anew(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 3).await;
     let mut fetching = Fetching::connect(server.at()).await;
     for _ in 0..2 {
         assert!(fetching.client.bind(PACK));
@@ -92,8 +86,7 @@ async fn a_layer_that_was_unbound_is_asked_about_anew(over: Over) {
 }
 
 async fn a_layer_that_was_unknown_can_be_bound_again(over: Over) {
-    let fake = Fake::new(8);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 8).await;
     let mut fetching = Fetching::connect(server.at()).await;
     for known in [false, false, true] {
         if known {
@@ -111,8 +104,7 @@ async fn a_layer_that_was_unknown_can_be_bound_again(over: Over) {
 }
 
 async fn a_client_refuses_more_layers_than_a_connection_may_have(over: Over) {
-    let fake = Fake::new(1);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 1).await;
     let mut fetching = Fetching::connect(server.at()).await;
     let pack = |n: u32| {
         let mut raw = [0; 32];
@@ -128,17 +120,9 @@ async fn a_client_refuses_more_layers_than_a_connection_may_have(over: Over) {
 }
 
 async fn haves_follow_what_was_held_and_a_laggard_is_told_everything(over: Over) {
-    let fake = Fake::new(64);
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.at()).await;
-    fetching.client.bind(PACK);
-    fetching.event().await;
-    within(async {
-        while fake.haves.reader_count() == 0 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    let (fake, server) = serving(over, 64).await;
+    let mut fetching = server.bound().await;
+    until(|| fake.haves.reader_count() > 0).await;
     for number in [2, 0, 7, 1] {
         fake.haves.write(number);
     }
@@ -161,18 +145,10 @@ async fn haves_follow_what_was_held_and_a_laggard_is_told_everything(over: Over)
 
 /// A client that hears of the arrival first, and then that the chunk is missing, never asks for it again.
 async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said_to_be_missing(over: Over) {
-    let fake = Fake::new(64);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 64).await;
     for lane in [Lane::Background, Lane::Demand] {
-        let mut fetching = Fetching::connect(server.at()).await;
-        fetching.client.bind(PACK);
-        fetching.event().await;
-        within(async {
-            while fake.haves.reader_count() == 0 {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await;
+        let mut fetching = server.bound().await;
+        until(|| fake.haves.reader_count() > 0).await;
         *fake.arrives.lock().unwrap() = Some(63);
         // Frames stand in the lane before the answer.
         let chunks: Vec<u32> = (0..64).collect();
@@ -197,8 +173,7 @@ async fn lanes_overtake_each_other_within_a_bound(over: Over) {
     const PER_LANE: u32 = 150;
     /// The unsent bytes and one more segment, TLS's queue, a batch and its last frame, the receive buffer.
     const BOUND_BYTES: usize = (192 << 10) + (64 << 10) + (256 << 10) + (64 << 10) + (64 << 10);
-    let fake = Fake::new(3 * PER_LANE);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 3 * PER_LANE).await;
     let mut socket = raw::greeted(&server.address).await;
     let bind = raw::message(raw::BIND, 0, [0, 0], &raw::pack(PACK));
     socket.write_all(&bind).await.unwrap();
@@ -231,11 +206,8 @@ async fn lanes_overtake_each_other_within_a_bound(over: Over) {
 
 async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again(over: Over) {
     const CHUNKS: u32 = 200;
-    let fake = Fake::new(CHUNKS);
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.at()).await;
-    fetching.client.bind(PACK);
-    fetching.event().await;
+    let (fake, server) = serving(over, CHUNKS).await;
+    let mut fetching = server.bound().await;
     let all: Vec<u32> = (0..CHUNKS).collect();
     assert!(fetching.client.get(PACK, Lane::Background, &all));
     let mut asked = fake.asked_frames.subscribe();
@@ -262,8 +234,7 @@ async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again(over: Over)
 }
 
 async fn a_server_that_stops_cuts_its_clients(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 3).await;
     let fetching = Fetching::connect(server.at()).await;
     server.drain().await;
     within(server.ended).await.unwrap();
@@ -271,8 +242,7 @@ async fn a_server_that_stops_cuts_its_clients(over: Over) {
 }
 
 async fn the_last_client_closes_the_connection(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 3).await;
     let Fetching { client, events: _events, ended } = Fetching::connect(server.at()).await;
     let clone = client.clone();
     drop(client);
@@ -286,11 +256,8 @@ fn caller() -> Caller {
 }
 
 async fn a_parent_is_told_for_whom_it_is_asked(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut fetching = Fetching::connect(server.at()).await;
-    fetching.client.bind(PACK);
-    fetching.event().await;
+    let (fake, server) = serving(over, 3).await;
+    let mut fetching = server.bound().await;
     assert!(fetching.client.get(PACK, Lane::Demand, &[1]));
     // Chunk 3 is claimed, but the disk does not give it; nobody has chunk 9.
     for asked in [&[0, 3, 2, 9][..], &[9]] {
@@ -299,12 +266,7 @@ async fn a_parent_is_told_for_whom_it_is_asked(over: Over) {
     for _ in 0..6 {
         fetching.event().await;
     }
-    within(async {
-        while fake.served.lock().unwrap().len() < 2 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    until(|| fake.served.lock().unwrap().len() >= 2).await;
     let mut served = fake.served.lock().unwrap().clone();
     served.sort_by_key(|served| served.chunks);
     let told: Vec<_> = served.iter().map(|served| (served.chunks, served.missing, served.bytes)).collect();

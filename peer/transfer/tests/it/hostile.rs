@@ -1,8 +1,10 @@
-use d7y_transfer::{Client, ClientError, Event, Lane, OpenStream, ServerLimits, WireError};
+use d7y_transfer::{Client, ClientError, Lane, OpenStream, ServerLimits, WireError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
-use crate::fake::{Fake, Fetching, LIMIT, PACK, PATIENCE, UNKNOWN, me, reference, start, within};
+use crate::fake::{
+    Fake, Fetching, LIMIT, PACK, PATIENCE, UNKNOWN, me, reference, serving, start, until, within,
+};
 use crate::raw::{self, BIND, CREDIT, FOLLOWING, FRAME, GET, HAVE, HELLO, HOLDING, MISSING, OPEN, VERSION};
 use crate::wires::{Endpoint, Over, accept, on_both_wires};
 
@@ -42,8 +44,7 @@ async fn clients_that_break_the_rules_are_cut_off(over: Over) {
         ("two opens", [open.clone(), open.clone()].concat()),
         ("a bind after an open", [open.clone(), bind.clone()].concat()),
     ];
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 3).await;
     for (what, bytes) in cases {
         let mut socket = raw::greeted(&server.address).await;
         socket.write_all(bytes).await.unwrap();
@@ -59,8 +60,7 @@ async fn a_connection_begins_with_a_hello(over: Over) {
         ("a bind", raw::message(BIND, 0, [0, 0], &raw::pack(PACK))),
         ("a hello over the limit", raw::header(HELLO, 0, [0, 1, 1 << 20])),
     ];
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 3).await;
     for (what, bytes) in cases {
         let mut socket = server.address.narrow().await.unwrap();
         socket.write_all(bytes).await.unwrap();
@@ -85,8 +85,7 @@ async fn a_hello_that_does_not_come_is_not_waited_for() {
 }
 
 async fn a_client_of_another_version_is_told_this_one(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(over, 3).await;
     let mut socket = server.address.narrow().await.unwrap();
     socket.write_all(&raw::message(HELLO, 0, [0, VERSION + 1], b"newer")).await.unwrap();
     let answer = raw::read(&mut socket).await;
@@ -225,8 +224,7 @@ async fn unprocessed_events_of_a_parent_are_bounded_in_bytes() {
 
 #[tokio::test(start_paused = true)]
 async fn bound_streams_of_a_host_are_bounded_in_bytes() {
-    let fake = Fake::new(3);
-    let server = start(Over::Memory, &fake, ServerLimits::default()).await;
+    let (_, server) = serving(Over::Memory, 3).await;
     let unknown = raw::pack(UNKNOWN);
     let binds: Vec<u8> = (0..4096).flat_map(|stream| raw::message(BIND, 0, [stream, 0], &unknown)).collect();
     let mut served = Vec::new();
@@ -240,9 +238,7 @@ async fn bound_streams_of_a_host_are_bounded_in_bytes() {
         assert!(served.len() < 48, "each connection holds most of a MiB");
     }
     assert!(served.len() >= 32, "only {} connections were served", served.len());
-    let mut modest = Fetching::connect(server.at()).await;
-    assert!(modest.client.bind(PACK));
-    assert!(matches!(modest.event().await, Event::Holding { .. }));
+    server.bound().await;
 }
 
 async fn openings_that_break_the_rules_are_left(over: Over) {
@@ -312,17 +308,11 @@ async fn frames_that_complete_nothing_are_no_sign_of_life() {
 }
 
 async fn a_pack_that_is_bound_again_is_announced_once(over: Over) {
-    let fake = Fake::new(3);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 3).await;
     let mut socket = raw::greeted(&server.address).await;
     for stream in 0..50 {
         socket.write_all(&raw::message(BIND, 0, [stream, 0], &raw::pack(PACK))).await.unwrap();
     }
     within(fake.asked_holdings.subscribe().wait_for(|asked| *asked == 50)).await.unwrap();
-    within(async {
-        while fake.haves.reader_count() > 1 {
-            tokio::time::sleep(LIMIT / 1000).await;
-        }
-    })
-    .await;
+    until(|| fake.haves.reader_count() <= 1).await;
 }

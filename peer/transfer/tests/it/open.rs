@@ -1,7 +1,7 @@
 use bytes::Bytes;
-use d7y_transfer::{Asker, FailureCode, OpenStream, Opened, Opening, ServerLimits};
+use d7y_transfer::{Asker, FailureCode, Opened, Opening};
 
-use crate::fake::{FRAME_BYTES, Fake, PATIENCE, Server, me, reference, start, within};
+use crate::fake::{FRAME_BYTES, Fake, PATIENCE, reference, serving, within};
 use crate::wires::{Over, on_both_wires};
 
 on_both_wires!(
@@ -13,19 +13,14 @@ on_both_wires!(
     an_asker_that_leaves_ends_the_opening,
 );
 
-async fn open(server: &Server) -> OpenStream {
-    OpenStream::connect(server.at(), &me(), &reference(), PATIENCE).await.unwrap()
-}
-
 fn staged(fake: &Fake, number: u32) -> Opening {
     Opening::Staged { number, record: [number as u8; 40], frame: fake.region(number) }
 }
 
 async fn an_opening_yields_chunks_in_order_and_then_the_index(over: Over) {
-    let fake = Fake::new(4);
+    let (fake, server) = serving(over, 4).await;
     let openings = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut stream = open(&server).await;
+    let mut stream = server.open().await;
     for number in 0..4 {
         openings.send(staged(&fake, number)).await.unwrap();
         match stream.next(PATIENCE).await.unwrap() {
@@ -52,10 +47,9 @@ async fn an_opening_yields_chunks_in_order_and_then_the_index(over: Over) {
 }
 
 async fn a_staged_chunk_that_the_disk_lost_is_left_out(over: Over) {
-    let fake = Fake::new(2);
+    let (fake, server) = serving(over, 2).await;
     let openings = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut stream = open(&server).await;
+    let mut stream = server.open().await;
     for number in [0, 2, 1] {
         openings.send(staged(&fake, number)).await.unwrap();
     }
@@ -68,10 +62,9 @@ async fn a_staged_chunk_that_the_disk_lost_is_left_out(over: Over) {
 }
 
 async fn who_has_nothing_to_send_can_say_that_it_is_at_work_or_whom_it_follows(over: Over) {
-    let fake = Fake::new(1);
+    let (fake, server) = serving(over, 1).await;
     let openings = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let mut stream = open(&server).await;
+    let mut stream = server.open().await;
     for _ in 0..2 {
         openings.send(Opening::Working).await.unwrap();
         let opened = stream.next(PATIENCE).await.unwrap();
@@ -94,12 +87,11 @@ async fn failures_arrive_with_their_code(over: Over) {
         FailureCode::BadReply,
         FailureCode::NotTaken,
     ];
-    let fake = Fake::new(1);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 1).await;
     for code in codes {
         let openings = fake.will_open();
         openings.send(Opening::Failed { code, message: "no é".repeat(2000) }).await.unwrap();
-        match open(&server).await.next(PATIENCE).await.unwrap() {
+        match server.open().await.next(PATIENCE).await.unwrap() {
             Opened::Failed { code: told, message } => {
                 assert_eq!(told, code);
                 assert!(message.starts_with("no é") && message.len() < 5000);
@@ -110,18 +102,16 @@ async fn failures_arrive_with_their_code(over: Over) {
 }
 
 async fn an_opening_that_ends_without_an_outcome_has_failed(over: Over) {
-    let fake = Fake::new(1);
-    let server = start(over, &fake, ServerLimits::default()).await;
+    let (fake, server) = serving(over, 1).await;
     drop(fake.will_open());
-    let opened = open(&server).await.next(PATIENCE).await.unwrap();
+    let opened = server.open().await.next(PATIENCE).await.unwrap();
     assert!(matches!(opened, Opened::Failed { code: FailureCode::Unavailable, .. }), "{opened:?}");
 }
 
 async fn an_asker_that_leaves_ends_the_opening(over: Over) {
-    let fake = Fake::new(1);
+    let (fake, server) = serving(over, 1).await;
     let openings = fake.will_open();
-    let server = start(over, &fake, ServerLimits::default()).await;
-    let stream = open(&server).await;
+    let stream = server.open().await;
     within(fake.opened.subscribe().wait_for(Option::is_some)).await.unwrap();
     drop(stream);
     within(openings.closed()).await;
