@@ -8,53 +8,30 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use crate::daemon::DAEMON;
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct ByKind {
-    pub kind: &'static str,
+/// Declares a set of one label, with all values that it can have.
+macro_rules! label {
+    ($set:ident, $label:ident, $values:expr) => {
+        #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+        pub(crate) struct $set {
+            pub $label: &'static str,
+        }
+
+        impl Labels for $set {
+            fn sets() -> Vec<Self> {
+                $values.map(|$label| Self { $label }).into()
+            }
+        }
+    };
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct ByResult {
-    pub result: &'static str,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct ByState {
-    pub state: &'static str,
-}
+label!(ByKind, kind, ["scheduler", "seed"]);
+label!(ByResult, result, ["right", "wrong", "throttled", "busy"]);
+label!(ByState, state, ["pending", "success", "failure"]);
+label!(ByOutcome, outcome, ["joined", "renewed", "refused"]);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct ByStatus {
     pub status: u16,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct ByOutcome {
-    pub outcome: &'static str,
-}
-
-impl Labels for ByOutcome {
-    fn sets() -> Vec<Self> {
-        ["joined", "renewed", "refused"].map(|outcome| Self { outcome }).into()
-    }
-}
-
-impl Labels for ByKind {
-    fn sets() -> Vec<Self> {
-        ["scheduler", "seed"].map(|kind| Self { kind }).into()
-    }
-}
-
-impl Labels for ByResult {
-    fn sets() -> Vec<Self> {
-        ["right", "wrong", "throttled", "busy"].map(|result| Self { result }).into()
-    }
-}
-
-impl Labels for ByState {
-    fn sets() -> Vec<Self> {
-        ["pending", "success", "failure"].map(|state| Self { state }).into()
-    }
 }
 
 impl Labels for ByStatus {

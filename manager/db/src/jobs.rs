@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use d7y_types::Content;
 use sea_orm::sea_query::{Expr, OnConflict};
 use sea_orm::{
-    ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, PaginatorTrait, QueryFilter, QueryOrder,
-    QuerySelect,
+    ActiveModelTrait, ActiveValue::Set, ColumnTrait, ConnectionTrait, EntityTrait, IntoActiveModel,
+    PaginatorTrait, QueryFilter, QueryOrder, QuerySelect,
 };
 use serde::{Deserialize, Serialize};
 
@@ -281,7 +281,7 @@ impl Database {
         let same = OnConflict::columns([P::JobId, P::ClusterId, P::Peer, P::Layer])
             .update_columns([P::State, P::BytesDone, P::BytesTotal, P::Error, P::UpdatedAt])
             .to_owned();
-        let rows: Vec<placement::ActiveModel> = changed.into_iter().map(all_set).collect();
+        let rows: Vec<_> = changed.into_iter().map(|row| row.into_active_model().reset_all()).collect();
         let transaction = self.begin().await?;
         for rows in rows.chunks(ROWS_PER_INSERT) {
             let insert = placement::Entity::insert_many(rows.iter().cloned()).on_conflict(same.clone());
@@ -345,18 +345,4 @@ fn sealed_row(
 /// Bound into the encryption, so that a URL opens only in its own row.
 fn place(job: i64, number: i32) -> String {
     format!("job {job} file {number}")
-}
-
-fn all_set(row: Placement) -> placement::ActiveModel {
-    placement::ActiveModel {
-        job_id: Set(row.job_id),
-        cluster_id: Set(row.cluster_id),
-        peer: Set(row.peer),
-        layer: Set(row.layer),
-        state: Set(row.state),
-        bytes_done: Set(row.bytes_done),
-        bytes_total: Set(row.bytes_total),
-        error: Set(row.error),
-        updated_at: Set(row.updated_at),
-    }
 }

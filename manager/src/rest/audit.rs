@@ -38,6 +38,11 @@ pub(super) fn made(what: impl Serialize) -> Extension<Change> {
     changed((), what)
 }
 
+/// The response to a deletion.
+pub(super) fn deleted(what: impl Serialize) -> (Extension<Change>, StatusCode) {
+    (changed(what, ()), StatusCode::OK)
+}
+
 /// A record that is not written yet.
 #[derive(Clone)]
 pub(super) struct Record(audit::Model);

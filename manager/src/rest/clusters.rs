@@ -198,10 +198,8 @@ pub(super) async fn delete(
             format!("{} is still in this cluster; stop it, or give it another manager.cluster", member.name);
         return Err(ApiError::new(StatusCode::CONFLICT, problem));
     }
-    match app.db.remove_cluster(id, version.seen(&before, &ClusterView::from(&before))?).await? {
-        true => Ok((audit::changed(audited(&before), ()), StatusCode::OK)),
-        false => Err(missing(id)),
-    }
+    let was_there = app.db.remove_cluster(id, version.seen(&before, &ClusterView::from(&before))?).await?;
+    was_there.then(|| audit::deleted(audited(&before))).ok_or_else(|| missing(id))
 }
 
 pub(super) async fn keys() -> Json<ClusterKeys> {

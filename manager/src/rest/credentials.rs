@@ -69,8 +69,8 @@ pub(super) async fn keep(State(app): State<App>, Sent(new): Sent<NewCredential>)
 pub(super) async fn delete(State(app): State<App>, Path(id): Path<i64>) -> Changed<StatusCode> {
     let registry =
         app.db.credentials().await?.into_iter().find(|name| name.id == id).map(|name| name.registry);
-    match app.db.remove_credential(id).await? {
-        true => Ok((audit::changed(json!({ "registry": registry }), ()), StatusCode::OK)),
-        false => Err(ApiError::not_found(format!("there is no registry credential {id}"))),
-    }
+    let was_there = app.db.remove_credential(id).await?;
+    was_there
+        .then(|| audit::deleted(json!({ "registry": registry })))
+        .ok_or_else(|| ApiError::not_found(format!("there is no registry credential {id}")))
 }

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::auth::pace::TooOften;
+use crate::channels::chain;
 use crate::identity::IdentityError;
 
 pub(super) const PROBLEM: &str = "application/problem+json";
@@ -134,8 +135,6 @@ impl From<IdentityError> for ApiError {
 }
 
 pub(super) fn internal(error: &dyn std::error::Error) -> ApiError {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let chain = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
-    tracing::error!("a request failed: {chain}");
+    tracing::error!("a request failed: {}", chain(error));
     ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "the manager failed; see its log")
 }

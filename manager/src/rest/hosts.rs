@@ -102,7 +102,7 @@ pub(super) async fn list(
 pub(super) async fn revoke(State(app): State<App>, Path(name): Path<String>) -> Changed<StatusCode> {
     let missing = "there is no such host, or it is already revoked; to remove a host that has the cluster secret, change the secret";
     let host = Hosts(app).revoke_named(&name).await?.ok_or_else(|| ApiError::not_found(missing))?;
-    Ok((audit::changed(audited_host(&host), ()), StatusCode::OK))
+    Ok(audit::deleted(audited_host(&host)))
 }
 
 pub(super) async fn tokens(
@@ -136,10 +136,10 @@ pub(super) async fn create_token(
 }
 
 pub(super) async fn delete_token(State(app): State<App>, Path(id): Path<i64>) -> Changed<StatusCode> {
-    match app.db.remove_join_token(id).await? {
-        true => Ok((audit::changed(json!({ "token": id }), ()), StatusCode::OK)),
-        false => Err(ApiError::not_found(format!("there is no join token {id}"))),
-    }
+    let was_there = app.db.remove_join_token(id).await?;
+    was_there
+        .then(|| audit::deleted(json!({ "token": id })))
+        .ok_or_else(|| ApiError::not_found(format!("there is no join token {id}")))
 }
 
 impl From<join_token::Model> for JoinTokenView {

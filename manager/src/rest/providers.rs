@@ -165,10 +165,8 @@ pub(super) async fn delete(
     version: IfMatch,
 ) -> Changed<StatusCode> {
     let before = to_change(&app, &caller, id).await?;
-    match app.db.remove_provider(id, version.seen(&before, &view(&before))?).await? {
-        true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
-        false => Err(missing(id)),
-    }
+    let was_there = app.db.remove_provider(id, version.seen(&before, &view(&before))?).await?;
+    was_there.then(|| audit::deleted(view(&before))).ok_or_else(|| missing(id))
 }
 
 /// Who changes anything of a provider decides who gets its roles, and so has to have them all.

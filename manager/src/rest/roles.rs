@@ -117,10 +117,8 @@ pub(super) async fn delete(
     if app.logins.ldap.mappings.iter().any(|mapping| mapping.role == before.name) {
         return Err(DbError::RoleInUse("ldap.mappings of the configuration".to_owned()).into());
     }
-    match app.db.remove_role(id, version.seen(&before, &view(&before))?).await? {
-        true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
-        false => Err(missing(id)),
-    }
+    let was_there = app.db.remove_role(id, version.seen(&before, &view(&before))?).await?;
+    was_there.then(|| audit::deleted(view(&before))).ok_or_else(|| missing(id))
 }
 
 /// The role of this name, if the caller may give it to somebody.

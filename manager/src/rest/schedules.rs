@@ -193,10 +193,8 @@ pub(super) async fn delete(
     version: IfMatch,
 ) -> Changed<StatusCode> {
     let (row, before) = find(&app, &caller, id).await?;
-    match app.db.remove_schedule(id, version.seen(&row, &before)?).await? {
-        true => Ok((audit::changed(before, ()), StatusCode::OK)),
-        false => Err(missing(id)),
-    }
+    let was_there = app.db.remove_schedule(id, version.seen(&row, &before)?).await?;
+    was_there.then(|| audit::deleted(before)).ok_or_else(|| missing(id))
 }
 
 async fn find(app: &App, caller: &Caller, id: i64) -> Result<(schedule::Model, ScheduleView), ApiError> {

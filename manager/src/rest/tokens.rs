@@ -131,10 +131,10 @@ pub(super) async fn delete(
 ) -> Changed<StatusCode> {
     let of = (!caller.rights.have(Permission::Write(Resource::Tokens))).then_some(caller.user_id);
     let before = app.db.token_by_id(id).await?.as_ref().map(audited);
-    match app.db.remove_token(id, of).await? {
-        true => Ok((audit::changed(before, ()), StatusCode::OK)),
-        false => Err(ApiError::not_found(format!("there is no personal access token {id}"))),
-    }
+    let was_there = app.db.remove_token(id, of).await?;
+    was_there
+        .then(|| audit::deleted(before))
+        .ok_or_else(|| ApiError::not_found(format!("there is no personal access token {id}")))
 }
 
 fn expiry(text: &str) -> Result<Timestamp, ApiError> {

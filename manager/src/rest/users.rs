@@ -196,10 +196,8 @@ pub(super) async fn delete(
     if before.disabled && before.provider.is_some() {
         roles::to_give(&app, &caller, &before.role.to_string()).await?;
     }
-    match app.db.remove_user(id, Some(&before)).await? {
-        true => Ok((audit::changed(view(&before), ()), StatusCode::OK)),
-        false => Err(missing(id)),
-    }
+    let was_there = app.db.remove_user(id, Some(&before)).await?;
+    was_there.then(|| audit::deleted(view(&before))).ok_or_else(|| missing(id))
 }
 
 /// One's own, knowing the old one. Sessions end; tokens stay good.

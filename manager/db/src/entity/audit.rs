@@ -1,7 +1,7 @@
 use sea_orm::entity::prelude::*;
 
 /// A change that somebody asked for, or a refusal.
-#[derive(Debug, Clone, Default, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "audit")]
 pub struct Model {
     #[sea_orm(primary_key)]
@@ -22,5 +22,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}

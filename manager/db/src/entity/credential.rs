@@ -1,7 +1,7 @@
 use sea_orm::entity::prelude::*;
 
 /// How to log in to a registry, sealed: see `vault`.
-#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "registry_credential")]
 pub struct Model {
     #[sea_orm(primary_key)]
@@ -17,5 +17,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}

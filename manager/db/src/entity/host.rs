@@ -1,7 +1,7 @@
 use sea_orm::entity::prelude::*;
 
 /// A host that has joined with a token.
-#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "host")]
 pub struct Model {
     #[sea_orm(primary_key)]
@@ -23,5 +23,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}

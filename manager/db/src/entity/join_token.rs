@@ -1,7 +1,7 @@
 use sea_orm::entity::prelude::*;
 
 /// A token with which hosts join.
-#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "join_token")]
 pub struct Model {
     #[sea_orm(primary_key)]
@@ -20,5 +20,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}

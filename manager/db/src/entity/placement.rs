@@ -14,7 +14,7 @@ pub enum State {
 }
 
 /// How far one layer of a job is on one peer. That rows exist for a job in a cluster says that its peers are chosen.
-#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "job_placement")]
 pub struct Model {
     #[sea_orm(primary_key, auto_increment = false)]
@@ -37,5 +37,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}

@@ -1,7 +1,7 @@
 use sea_orm::entity::prelude::*;
 
 /// An OpenID provider at which people sign in.
-#[derive(Debug, Clone, Default, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "oidc_provider")]
 pub struct Model {
     #[sea_orm(primary_key)]
@@ -28,5 +28,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}

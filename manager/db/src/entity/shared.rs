@@ -4,7 +4,7 @@ use sea_orm::entity::prelude::*;
 pub const ROW: i64 = 1;
 
 /// The state that replicas have in common. Its lock is the writer's.
-#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel)]
+#[derive(Debug, Clone, PartialEq, Eq, DeriveEntityModel, DeriveActiveModelBehavior)]
 #[sea_orm(table_name = "shared")]
 pub struct Model {
     #[sea_orm(primary_key, auto_increment = false)]
@@ -17,5 +17,3 @@ pub struct Model {
 
 #[derive(Debug, Clone, Copy, EnumIter, DeriveRelation)]
 pub enum Relation {}
-
-impl ActiveModelBehavior for ActiveModel {}
