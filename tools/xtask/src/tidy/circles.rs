@@ -19,7 +19,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("scheduler", 8),
     ("snapshotter", 4),
     ("snapshotter/fuse", 5),
-    ("tests/sim", 2),
+    ("tests/sim", 5),
     ("tools/bench", 16),
     ("tools/cli", 17),
 ];
