@@ -2,7 +2,7 @@ use d7y_origin::Origin;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Seen, Turn};
 use tempfile::TempDir;
 
-use crate::{config, content, everything, impatient, kind, read};
+use crate::{assert_reads, config, content, everything, impatient, kind, read, serving};
 
 const USER: &str = "user";
 const PASSWORD: &str = "hunter2";
@@ -87,13 +87,10 @@ async fn who_may_read() {
 
 #[tokio::test]
 async fn a_token_that_ends_in_the_middle_of_a_read_is_renewed() {
-    let registry = FakeRegistry::start_with(token(Login::Anybody, 1), Ending::Orderly).await;
-    let blob = content(1 << 20);
-    let layer = registry.add_blob("app", blob.clone());
+    let (registry, layer) = serving(token(Login::Anybody, 1), 1 << 20).await;
     registry.then([Turn::Cut(100 << 10), Turn::Cut(200 << 10)]);
     let (_dir, origin) = logged_in("{}");
-    let (received, outcome) = read(&origin, &layer, 0).await;
-    assert_eq!((kind(&outcome), received == blob), ("ok".into(), true), "{outcome:?}");
+    assert_reads(&origin, &layer, &content(1 << 20)).await;
     let requests: Vec<_> = registry.seen().iter().map(|seen| (seen.is_blob(), seen.range.clone())).collect();
     let range = |first: usize| (true, Some(format!("bytes={first}-")));
     let (whole, token) = ((true, None), (false, None));
@@ -130,8 +127,7 @@ async fn many_reads_of_a_repository_cost_one_token_or_one_refusal() {
 
 #[tokio::test]
 async fn probes() {
-    let registry = FakeRegistry::start().await;
-    let layer = registry.add_blob("app", content(10));
+    let (registry, layer) = serving(Access::Open, 10).await;
     let other = d7y_types::LayerRef { repository: "other".into(), ..layer.clone() };
     let (_dir, origin) = logged_in("");
     assert_eq!(kind(&origin.probe(&layer).await), "ok");
@@ -146,8 +142,7 @@ async fn credentials_that_were_refused_are_not_sent_again_at_once() {
         [(Access::Basic(USER, "hunter3"), 1), (Access::Refused(401), 3), (Access::Refused(403), 1)]
     {
         let basic = matches!(access, Access::Basic(..));
-        let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
-        let layer = registry.add_blob("app", content(10));
+        let (registry, layer) = serving(access, 10).await;
         let entry = if basic { r#"{"username":"user","password":"hunter2"}"# } else { "{}" };
         let (_dir, origin) = logged_in(&format!(r#"{{"auths":{{"{}":{entry}}}}}"#, registry.host()));
         let outcomes = [origin.probe(&layer).await, origin.probe(&layer).await, origin.probe(&layer).await];
@@ -160,8 +155,7 @@ async fn credentials_that_were_refused_are_not_sent_again_at_once() {
 
 #[tokio::test]
 async fn a_login_between_two_reads_is_noticed() {
-    let registry = FakeRegistry::start_with(Access::Basic(USER, PASSWORD), Ending::Orderly).await;
-    let layer = registry.add_blob("app", content(10));
+    let (registry, layer) = serving(Access::Basic(USER, PASSWORD), 10).await;
     let (dir, origin) = docker_config(&registry.host(), USER, "hunter3");
     assert_eq!(kind(&origin.probe(&layer).await), "unauthorized 401");
     let text = format!(r#"{{"auths":{{"{}":{{"auth":"dXNlcjpodW50ZXIy"}}}}}}"#, registry.host());
@@ -172,9 +166,7 @@ async fn a_login_between_two_reads_is_noticed() {
 /// Replicas of a registry learn late of the key that a token is signed with; what has come by then is kept.
 #[tokio::test]
 async fn a_token_that_is_refused_at_once_is_made_anew_and_the_read_goes_on() {
-    let registry = FakeRegistry::start_with(token(Login::Anybody, 1), Ending::Orderly).await;
-    let blob = content(1 << 20);
-    let layer = registry.add_blob("app", blob.clone());
+    let (registry, layer) = serving(token(Login::Anybody, 1), 1 << 20).await;
     registry.then([Turn::Cut(700 << 10)]);
     let (_dir, origin) = logged_in("{}");
     let mut stream = origin.open_blob(&layer, 0).await.unwrap();
@@ -183,7 +175,7 @@ async fn a_token_that_is_refused_at_once_is_made_anew_and_the_read_goes_on() {
     while let Some(bytes) = stream.next().await {
         received.extend_from_slice(&bytes.unwrap());
     }
-    assert!(received == blob);
+    assert!(received == content(1 << 20));
     let tokens = registry.seen().iter().filter(|seen| !seen.is_blob()).count();
     assert_eq!(tokens, 4, "the first, two that are refused, and the last");
     let ranges = registry.seen().into_iter().rev().take(2).filter_map(|seen| seen.range);
@@ -193,9 +185,7 @@ async fn a_token_that_is_refused_at_once_is_made_anew_and_the_read_goes_on() {
 /// ECR answers 403 to a password that has ended; whoever renews it writes the file.
 #[tokio::test]
 async fn a_403_to_what_was_good_has_the_file_read_again_at_once() {
-    let registry = FakeRegistry::start_with(Access::Expiring(USER, "hunter1"), Ending::Orderly).await;
-    let blob = content(1 << 20);
-    let layer = registry.add_blob("app", blob.clone());
+    let (registry, layer) = serving(Access::Expiring(USER, "hunter1"), 1 << 20).await;
     let (dir, origin) = docker_config(&registry.host(), USER, "hunter1");
     registry.then([Turn::Cut(300 << 10)]);
     let mut stream = origin.open_blob(&layer, 0).await.unwrap();
@@ -206,7 +196,7 @@ async fn a_403_to_what_was_good_has_the_file_read_again_at_once() {
     while let Some(bytes) = stream.next().await {
         received.extend_from_slice(&bytes.unwrap());
     }
-    assert!(received == blob);
+    assert!(received == content(1 << 20));
     registry.change_access(Access::Expiring(USER, "hunter4"));
     let before = registry.seen().len();
     assert_eq!(kind(&origin.probe(&layer).await), "unauthorized 403", "the file says nothing new");
@@ -217,8 +207,7 @@ async fn a_403_to_what_was_good_has_the_file_read_again_at_once() {
 async fn a_token_service_that_hangs_is_left() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let realm = format!("http://{}/token", silent.local_addr().unwrap());
-    let registry = FakeRegistry::start_with(Access::Realm(realm), Ending::Orderly).await;
-    let layer = registry.add_blob("app", content(10));
+    let (_registry, layer) = serving(Access::Realm(realm), 10).await;
     let outcome = Origin::new(impatient()).unwrap().probe(&layer).await;
     assert_eq!(kind(&outcome), "timeout Response");
 }

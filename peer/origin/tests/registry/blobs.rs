@@ -2,7 +2,8 @@ use d7y_origin::Origin;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use futures_util::future::join_all;
 
-use crate::{content, everything, impatient, kind, origin, read};
+use crate::scripted::NOBODY;
+use crate::{assert_reads, content, everything, impatient, kind, origin, read, serving};
 
 const SIZE: usize = 1 << 20;
 const ALL: usize = usize::MAX;
@@ -180,13 +181,10 @@ async fn stalls() {
 /// At 20 kB/s the blob would take 50 s. Another connection goes on where the first one stood.
 #[tokio::test]
 async fn a_connection_that_drips_is_left_for_another_one() {
-    let registry = FakeRegistry::start().await;
-    let blob = content(SIZE);
-    let layer = registry.add_blob("app", blob.clone());
+    let (registry, layer) = serving(Access::Open, SIZE).await;
     registry.then([Turn::Drip(2000)]);
     let start = std::time::Instant::now();
-    let (received, outcome) = read(&origin(), &layer, 0).await;
-    assert_eq!((kind(&outcome), received == blob), ("ok".into(), true));
+    assert_reads(&origin(), &layer, &content(SIZE)).await;
     assert!(start.elapsed() < std::time::Duration::from_secs(20), "{:?}", start.elapsed());
     let seen = registry.seen();
     assert_eq!(seen.len(), 2);
@@ -197,8 +195,7 @@ async fn a_connection_that_drips_is_left_for_another_one() {
 /// A host that always answered at once, and is silent: another connection is tried long before `timeouts.response`.
 #[tokio::test]
 async fn silence_that_is_unusual_for_a_host_costs_seconds() {
-    let registry = FakeRegistry::start().await;
-    let layer = registry.add_blob("app", content(SIZE));
+    let (registry, layer) = serving(Access::Open, SIZE).await;
     let origin = origin();
     assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok");
     registry.then([Turn::StallHead]);
@@ -274,11 +271,9 @@ async fn a_registry_with_an_ipv6_address() {
 
 #[tokio::test]
 async fn nobody_there() {
-    let registry = FakeRegistry::start().await;
-    let mut layer = registry.add_blob("app", content(10));
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let (registry, mut layer) = serving(Access::Open, 10).await;
     let cases = [
-        (closed.to_string(), "app", 0, "connect"),
+        (NOBODY.to_owned(), "app", 0, "connect"),
         ("a registry".to_owned(), "app", 0, "name"),
         (registry.host(), "../app", 0, "name"),
         (registry.host(), "app", 11, "beyond-end"),
@@ -293,9 +288,7 @@ async fn nobody_there() {
 
 #[tokio::test]
 async fn a_read_that_is_dropped_while_it_waits_loses_nothing() {
-    let registry = FakeRegistry::start().await;
-    let blob = content(SIZE);
-    let layer = registry.add_blob("app", blob.clone());
+    let (registry, layer) = serving(Access::Open, SIZE).await;
     registry.then([Turn::Stall(1000), Turn::Stall(1000)]);
     let mut config = impatient();
     config.retry.attempts = 99.try_into().unwrap(); // one that is dropped before the head has come counts
@@ -313,13 +306,12 @@ async fn a_read_that_is_dropped_while_it_waits_loses_nothing() {
             assert!(tokio::time::timeout(nap, stream.next()).await.is_err(), "the registry does not stall");
         }
     }
-    assert!(received == blob);
+    assert!(received == content(SIZE));
 }
 
 #[tokio::test]
 async fn blobs_share_the_connections_of_a_host_and_probes_do_not_wait_for_them() {
-    let registry = FakeRegistry::start().await;
-    let layer = registry.add_blob("app", content(SIZE));
+    let (registry, layer) = serving(Access::Open, SIZE).await;
     let mut config = crate::config();
     config.max_connections_per_host = 1.try_into().unwrap();
     config.timeouts.queue = std::time::Duration::from_millis(50);

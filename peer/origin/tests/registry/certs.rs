@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
+use d7y_origin::testing::{Access, FakeRegistry, Login, Turn};
 use d7y_origin::{Origin, OriginConfig, PassthroughRequest, RegistryConfig};
 use d7y_types::LayerRef;
 use tempfile::TempDir;
 
 use crate::tls::{make_certificate, make_client_certificate, terminate, terminate_for};
-use crate::{config, content, kind, read};
+use crate::{assert_reads, config, content, kind, read, serving};
 
 fn write(directory: &Path, registry: &str, text: &str) {
     let directory = directory.join(registry);
@@ -32,7 +32,7 @@ async fn mirrors_with_paths_and_certificates_go_first_in_their_order() {
     let layer = registry.add_blob("app", blob.clone());
     harbor.add_blob("hub/app", blob.clone());
     plain.add_blob("app", blob.clone());
-    let (encrypted, _tls) = terminate(dir.path(), &harbor).await;
+    let (encrypted, _tls) = terminate(dir.path(), &harbor);
     let ca = dir.path().join("cert.pem");
     let text = |trust: &str| {
         format!(
@@ -50,8 +50,7 @@ async fn mirrors_with_paths_and_certificates_go_first_in_their_order() {
         let origin = origin(certs.path(), vec![]);
         let layer = LayerRef { registry: name.to_owned(), ..layer.clone() };
         let before = [harbor.seen().len(), plain.seen().len(), registry.seen().len()];
-        let (received, outcome) = read(&origin, &layer, 0).await;
-        assert_eq!((kind(&outcome), received == blob), ("ok".into(), true), "{outcome:?}");
+        assert_reads(&origin, &layer, &blob).await;
         let asked = harbor.seen().pop().unwrap().target;
         assert!(
             asked.starts_with("/v2/hub/app/blobs/sha256:") && asked.contains("ns=registry.test"),
@@ -59,8 +58,7 @@ async fn mirrors_with_paths_and_certificates_go_first_in_their_order() {
         );
         harbor.then([Turn::status(404)]);
         plain.then([Turn::status(500)]);
-        let (received, outcome) = read(&origin, &layer, 0).await;
-        assert_eq!((kind(&outcome), received == blob), ("ok".into(), true), "{outcome:?}");
+        assert_reads(&origin, &layer, &blob).await;
         let after = [harbor.seen().len(), plain.seen().len(), registry.seen().len()];
         assert_eq!([0, 1, 2].map(|at| after[at] - before[at]), [2, 1, 1]);
     }
@@ -73,9 +71,8 @@ async fn client_certificates_and_headers_are_sent() {
     make_certificate(server.path());
     make_client_certificate(client.path());
     make_client_certificate(other.path());
-    let registry = FakeRegistry::start().await;
-    let layer = registry.add_blob("app", content(10_000));
-    let (encrypted, _tls) = terminate_for(Some(client.path()), server.path(), &registry).await;
+    let (registry, layer) = serving(Access::Open, 10_000).await;
+    let (encrypted, _tls) = terminate_for(Some(client.path()), server.path(), &registry);
     let layer = LayerRef { registry: encrypted.to_string(), ..layer };
     let pair = |dir: &TempDir| {
         format!("client = [[{0:?}, {1:?}]]", dir.path().join("cert.pem"), dir.path().join("key.pem"))
@@ -100,8 +97,7 @@ async fn client_certificates_and_headers_are_sent() {
 #[tokio::test]
 async fn the_token_service_is_sent_the_headers_too() {
     let access = Access::Token { login: Login::Anybody, uses: 99 };
-    let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
-    let layer = registry.add_blob("app", content(10));
+    let (registry, layer) = serving(access, 10).await;
     let certs = TempDir::new().unwrap();
     let server = format!("server = \"http://{}\"\n[header]\nx-tenant = \"blue\"\n", registry.host());
     write(certs.path(), "_default", &server);

@@ -74,7 +74,7 @@ async fn the_version_is_what_a_head_says() {
         ),
     ];
     for (what, script, expected) in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         let found = origin().find_file(&server.url("/file"), &FileAccess::default()).await;
         assert_eq!(found.unwrap(), expected, "{what}");
         assert!(server.asked().iter().all(|asked| asked.method == "HEAD"), "{what}");
@@ -94,7 +94,7 @@ async fn where_a_head_is_refused_one_byte_tells_the_version() {
     ];
     for (status, get, bytes) in table {
         let server =
-            Server::start(move |it| if it.method == "HEAD" { Reply::status(status) } else { get(it) }).await;
+            Server::start(move |it| if it.method == "HEAD" { Reply::status(status) } else { get(it) });
         let found = origin().find_file(&server.url("/file"), &FileAccess::default()).await;
         assert_eq!(found.unwrap(), version(bytes), "{status}");
         assert_eq!(server.seen("range"), ["-", "bytes=0-0"], "{status}");
@@ -112,7 +112,7 @@ async fn refusals_are_told_apart_repeated_only_where_that_may_help_and_show_no_q
         (429, "rate-limited", 3),
         (500, "refused 500", 6),
     ] {
-        let server = Server::start(move |_| Reply::status(status)).await;
+        let server = Server::start(move |_| Reply::status(status));
         let found =
             origin().find_file(&server.url("/file?key=secret"), &FileAccess::default()).await.map(drop);
         assert_eq!((kind(&found).as_str(), server.asked().len()), (expected, requests), "{status}");
@@ -137,7 +137,7 @@ async fn a_read_begins_at_any_byte_whatever_the_origin_makes_of_ranges() {
     ];
     for (what, script) in table {
         for (bytes, from) in [(Some(BYTES), 0), (Some(BYTES), BYTES - 1), (None, 0), (None, 50_001)] {
-            let server = Server::start(script).await;
+            let server = Server::start(script);
             let read = drain(open(&server, bytes, from), &FILE).await;
             assert_eq!(read, (BYTES - from, "ok".into()), "{what}, {from} of {bytes:?}");
             let range = if from == 0 { "-".to_owned() } else { format!("bytes={from}-") };
@@ -151,7 +151,7 @@ async fn a_read_begins_at_any_byte_whatever_the_origin_makes_of_ranges() {
 
 #[tokio::test]
 async fn nobody_is_asked_for_what_lies_behind_the_last_byte() {
-    let server = Server::start(file).await;
+    let server = Server::start(file);
     assert_eq!(drain(open(&server, Some(BYTES), BYTES), &FILE).await, (0, "ok".into()));
     assert!(server.asked().is_empty());
 }
@@ -169,7 +169,7 @@ async fn a_read_that_breaks_off_goes_on_where_it_stood() {
     ];
     for (what, script) in table {
         for bytes in [Some(BYTES), None] {
-            let server = Server::start(script).await;
+            let server = Server::start(script);
             assert_eq!(
                 drain(open(&server, bytes, 0), &FILE).await,
                 (BYTES, "ok".into()),
@@ -195,8 +195,7 @@ async fn a_file_of_unknown_length_ends_where_the_next_part_is_refused() {
         let server = Server::start(move |it| match it.range(BYTES).map_or(0, |range| range.start) {
             BYTES => at_the_end(it),
             from => open_ended(from),
-        })
-        .await;
+        });
         assert_eq!(drain(open(&server, None, 0), &FILE).await, (BYTES, expected.into()), "{what}");
     }
 }
@@ -222,7 +221,7 @@ async fn nothing_is_joined_to_what_came_but_the_rest_of_the_same_version() {
         ("never more", |it| file(it).cut(0), "truncated", 3),
     ];
     for (what, then, expected, attempts) in table {
-        let server = Server::start(move |it| broken_then(it, then(it))).await;
+        let server = Server::start(move |it| broken_then(it, then(it)));
         assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (30_000, expected.into()), "{what}");
         assert_eq!(server.asked().len(), 1 + attempts, "{what}");
     }
@@ -237,7 +236,7 @@ async fn a_plain_get_resumes_only_with_a_strong_validator() {
     ];
     for (script, bytes, end) in table {
         let server =
-            Server::start(move |it| if it.number == 0 { script(it).cut(30_000) } else { script(it) }).await;
+            Server::start(move |it| if it.number == 0 { script(it).cut(30_000) } else { script(it) });
         let stream = origin().open_url(&server.url("/file"), &FileAccess::default()).unwrap();
         assert_eq!(drain(stream, &FILE).await, (bytes, end.into()));
         assert_eq!(server.asked().len(), if end == "ok" { 2 } else { 1 });
@@ -246,7 +245,7 @@ async fn a_plain_get_resumes_only_with_a_strong_validator() {
 
 #[tokio::test]
 async fn a_body_without_a_length_of_its_own_is_held_to_that_of_the_version() {
-    let server = Server::start(|_| Reply::whole(&FILE).chunked()).await;
+    let server = Server::start(|_| Reply::whole(&FILE).chunked());
     let (received, end) = drain(open(&server, Some(BYTES - 1), 0), &FILE).await;
     assert!(received < BYTES && end == "too-long", "{received} bytes, {end}");
     assert_eq!(drain(open(&server, Some(BYTES + 1), 0), &FILE).await, (BYTES, "truncated".into()));
@@ -259,8 +258,7 @@ async fn a_large_file_comes_in_order_over_several_connections() {
         start if start == 7 + 2 * SPAN => Reply::file(it, &LARGE).after(7),
         start if start == 7 + 3 * SPAN => Reply::file(it, &LARGE).cut(100),
         _ => Reply::file(it, &LARGE),
-    })
-    .await;
+    });
     assert_eq!(drain(open(&server, Some(LARGE.len()), 7), &LARGE).await, (LARGE.len() - 7, "ok".into()));
     let mut ranges: Vec<_> = server.asked().iter().map(|it| it.range(usize::MAX).unwrap()).collect();
     ranges.sort_by_key(|range| range.start);
@@ -281,8 +279,7 @@ async fn a_span_that_is_not_given_as_asked() {
         let server = Server::start(move |it| match it.range(LARGE.len()) {
             Some(range) if range.start == 3 * SPAN => fourth(it),
             _ => Reply::file(it, &LARGE),
-        })
-        .await;
+        });
         assert_eq!(drain(open(&server, Some(LARGE.len()), 0), &LARGE).await, (bytes, end.into()), "{what}");
     }
 }
@@ -297,8 +294,7 @@ async fn a_part_is_these_bytes_or_an_error() {
         ("beyond its end", file, BYTES - 1..BYTES + 1, "changed"),
     ];
     for (what, script, range, expected) in table {
-        let (server, part) =
-            (Server::start(script).await, ByteRange::new(range.start as u64, range.len() as u64));
+        let (server, part) = (Server::start(script), ByteRange::new(range.start as u64, range.len() as u64));
         let (url, access) = (server.url("/file"), FileAccess::default());
         let read = origin().read_file_part(&url, version(Some(BYTES)), &access, part).await;
         assert_eq!(kind(&read.map(|bytes| assert!(bytes == FILE[range], "{what}"))), expected, "{what}");
@@ -310,14 +306,13 @@ async fn a_part_is_these_bytes_or_an_error() {
 async fn the_callers_headers_follow_redirects_until_one_leaves_the_origin() {
     for status in [301, 302, 303, 307, 308] {
         let storage =
-            Server::start(move |it| Reply::redirect(status, it.target.split_once("?to=").unwrap().1)).await;
+            Server::start(move |it| Reply::redirect(status, it.target.split_once("?to=").unwrap().1));
         let away = storage.url("/signed?to=");
         let server = Server::start(move |it| match it.target.as_str() {
             "/old/file" => Reply::redirect(status, "../new"),
             "/new" => Reply::redirect(status, &format!("{away}http://{}/back", it.header("host").unwrap())),
             _ => file(it),
-        })
-        .await;
+        });
         let access = FileAccess::with_headers([("Authorization", "Bearer a"), ("X-Key", "b")]).unwrap();
         let file = FileRef::new(server.url("/old/file"), version(Some(BYTES)));
         assert_eq!(
@@ -335,9 +330,9 @@ async fn the_callers_headers_follow_redirects_until_one_leaves_the_origin() {
 
 #[tokio::test]
 async fn a_signed_url_that_has_expired_is_asked_for_anew() {
-    let storage = Server::start(|it| if it.target == "/0" { Reply::status(403) } else { file(it) }).await;
+    let storage = Server::start(|it| if it.target == "/0" { Reply::status(403) } else { file(it) });
     let signed = storage.url("/");
-    let server = Server::start(move |it| Reply::redirect(302, &format!("{signed}{}", it.number))).await;
+    let server = Server::start(move |it| Reply::redirect(302, &format!("{signed}{}", it.number)));
     assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (BYTES, "ok".into()));
 }
 
@@ -350,10 +345,9 @@ async fn the_target_of_a_redirect_is_kept_until_it_is_refused() {
         let storage = Server::start(move |it| match it.target == "/0" && it.number >= 4 {
             true => expired(it),
             false => file(it).cut(15_000),
-        })
-        .await;
+        });
         let signed = storage.url("/");
-        let server = Server::start(move |it| Reply::redirect(302, &format!("{signed}{}", it.number))).await;
+        let server = Server::start(move |it| Reply::redirect(302, &format!("{signed}{}", it.number)));
         assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (BYTES, "ok".into()));
         assert_eq!((server.asked().len(), storage.asked().len()), (2, 8));
     }
@@ -362,7 +356,7 @@ async fn the_target_of_a_redirect_is_kept_until_it_is_refused() {
 #[tokio::test]
 async fn retry_after_of_a_files_origin_is_obeyed() {
     for status in [429, 503] {
-        let server = Server::start(move |_| Reply::status(status).with("retry-after", "3600")).await;
+        let server = Server::start(move |_| Reply::status(status).with("retry-after", "3600"));
         // A pause longer than `origin.timeouts.noProgress` ends the read without another request.
         let mut config = config();
         config.retry.max_retry_after = std::time::Duration::from_secs(3600);
@@ -397,7 +391,7 @@ async fn errors_about_files_name_the_cause_and_no_registry() {
     };
     let mut errors = vec![(failure(format!("http://{NOBODY}/file")).await, "check the URL and the network")];
     for (script, words) in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         errors.push((failure(server.url("/file")).await, words));
     }
     for (said, words) in errors {
@@ -415,7 +409,7 @@ async fn redirects_that_are_not_followed() {
         (|_| Reply::redirect(302, "http://me:secret@127.0.0.1/"), "redirect Credentials", 1),
     ];
     for (script, expected, requests) in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         assert_eq!(drain(open(&server, Some(BYTES), 0), &FILE).await, (0, expected.into()));
         assert_eq!(server.asked().len(), requests, "{expected}");
     }
@@ -423,10 +417,10 @@ async fn redirects_that_are_not_followed() {
 
 #[tokio::test]
 async fn cve_2025_59346_a_strangers_url_reaches_nothing_of_this_machine_but_what_is_named() {
-    let inner = Server::start(file).await;
+    let inner = Server::start(file);
     let to = inner.url("/file");
     let named =
-        Server::start(move |it| if it.target == "/on" { Reply::redirect(302, &to) } else { file(it) }).await;
+        Server::start(move |it| if it.target == "/on" { Reply::redirect(302, &to) } else { file(it) });
     let origin = naming(&named);
     for (url, expected) in [
         (named.url("/file"), "ok"),
@@ -454,7 +448,7 @@ async fn a_file_of_the_proxy_is_taken_only_from_its_url_and_under_its_name() {
     ];
     let access = FileAccess::with_headers([("Cookie", "a")]).unwrap();
     for (what, script, expected) in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         let file = FileRef { is_proxied: true, ..FileRef::new(server.url("/file"), version(Some(BYTES))) };
         assert_eq!(drain(origin().open_file(&file, &access, 0).unwrap(), &FILE).await.1, "address");
         assert_eq!(

@@ -47,7 +47,7 @@ async fn read(forwarder: &Forwarder, file: &FileRef, range: ByteRange) -> Option
 async fn a_request_is_sent_once_as_it_is_and_its_answer_is_the_callers() {
     let forwarder = forwarder();
     for status in [201, 307, 401, 503] {
-        let server = Server::start(move |_| Reply::new(status, "said").with("location", "/elsewhere")).await;
+        let server = Server::start(move |_| Reply::new(status, "said").with("location", "/elsewhere"));
         let body: StreamedBody =
             Full::new(Bytes::from("sent")).map_err(|never| match never {}).boxed_unsync();
         let request = Request::put(server.url("/a%2Fb/../c?x=%20")).header("x-own", "1");
@@ -72,7 +72,7 @@ async fn a_request_is_sent_once_as_it_is_and_its_answer_is_the_callers() {
 
 #[tokio::test]
 async fn a_guarded_forwarder_reaches_this_machine_only_where_that_is_named() {
-    let (named, other) = (Server::start(file).await, Server::start(file).await);
+    let (named, other) = (Server::start(file), Server::start(file));
     let guarded = naming(&named).guarded_forwarder().unwrap();
     let port = other.host.split_once(':').unwrap().1;
     for (host, expected) in [
@@ -91,7 +91,7 @@ async fn a_guarded_forwarder_reaches_this_machine_only_where_that_is_named() {
 
 #[tokio::test]
 async fn a_tunnel_carries_the_callers_bytes_and_no_others() {
-    let server = Server::start(|it| Reply::new(200, it.target.clone())).await;
+    let server = Server::start(|it| Reply::new(200, it.target.clone()));
     let mut tunnel = forwarder().tunnel(format!("https://{}", server.host).parse().unwrap()).await.unwrap();
     tunnel.write_all(b"GET /own HTTP/1.1\r\n\r\n").await.unwrap();
     let mut answer = String::new();
@@ -101,7 +101,7 @@ async fn a_tunnel_carries_the_callers_bytes_and_no_others() {
 
 #[tokio::test]
 async fn the_login_of_a_proxy_goes_to_that_proxy_alone() {
-    let (proxy, direct) = (Server::start(|_| Reply::status(200)).await, Server::start(file).await);
+    let (proxy, direct) = (Server::start(|_| Reply::status(200)), Server::start(file));
     let variable = |name: &str| {
         ["HTTP_PROXY", "HTTPS_PROXY"].contains(&name).then(|| format!("http://me:secret@{}", proxy.host))
     };
@@ -130,7 +130,7 @@ async fn a_range_comes_with_its_place_and_ends_well_only_when_it_is_whole() {
     ];
     let forwarder = forwarder();
     for (what, script, expected) in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         let file = FileRef::new(server.url("/file"), version(Some(BYTES)));
         assert_eq!(read(&forwarder, &file, PART).await, expected, "{what}");
         assert_eq!(
@@ -150,7 +150,7 @@ async fn a_file_without_a_name_is_known_by_its_length() {
     let (forwarder, unnamed) =
         (forwarder(), FileVersion { bytes: Some(BYTES as u64), ..FileVersion::default() });
     for (what, script, is_taken) in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         let file = FileRef::new(server.url("/file"), unnamed.clone());
         let came = read(&forwarder, &file, ByteRange::new(0, BYTES as u64)).await;
         assert_eq!(
@@ -165,10 +165,10 @@ async fn a_file_without_a_name_is_known_by_its_length() {
 async fn silence_ends_with_an_error() {
     let with = |timeouts| Origin::new(OriginConfig { timeouts, ..config() }).unwrap().forwarder().unwrap();
     let short = Duration::from_millis(50);
-    let no_head = Server::start(|it| file(it).after(usize::MAX)).await;
+    let no_head = Server::start(|it| file(it).after(usize::MAX));
     let impatient = with(Timeouts { response: short, ..Timeouts::default() });
     assert_eq!(get(&impatient, &no_head.url("/file")).await, "timeout Response");
-    let no_body = Server::start(|it| file(it).stalled(10)).await;
+    let no_body = Server::start(|it| file(it).stalled(10));
     let (impatient, file) = (
         with(Timeouts { idle: short, ..Timeouts::default() }),
         FileRef::new(no_body.url("/"), version(Some(BYTES))),
@@ -193,7 +193,7 @@ async fn ask_store(url: &str) -> Result<HttpResponse, HttpError> {
 
 #[tokio::test]
 async fn a_store_is_asked_as_its_client_signed_and_its_refusal_is_an_answer() {
-    let server = Server::start(|_| Reply::new(403, "<Error/>").with("x-amz-request-id", "7").chunked()).await;
+    let server = Server::start(|_| Reply::new(403, "<Error/>").with("x-amz-request-id", "7").chunked());
     let answer = ask_store(&server.url("/bucket?list-type=2")).await.unwrap();
     assert_eq!((answer.status().as_u16(), answer.headers()["x-amz-request-id"].as_bytes()), (403, &b"7"[..]));
     assert_eq!(answer.into_body().bytes().await.unwrap(), "<Error/>");
@@ -207,7 +207,7 @@ async fn a_store_is_asked_as_its_client_signed_and_its_refusal_is_an_answer() {
 async fn a_page_of_a_store_that_is_cut_or_endless_is_no_page() {
     let table: [Script; 2] = [|it| file(it).cut(100), |_| Reply::new(200, vec![0; (32 << 20) + 1])];
     for script in table {
-        let server = Server::start(script).await;
+        let server = Server::start(script);
         assert_eq!(
             ask_store(&server.url("/")).await.err().map(|it| it.kind()),
             Some(HttpErrorKind::Interrupted)

@@ -41,8 +41,7 @@ async fn a_large_file_is_its_signed_url_and_its_digest_without_the_token() {
     let server = Server::start(|it| match it.target.as_str() {
         PATH => Reply::redirect(307, "/renamed/model/resolve/main/dir/weights.bin"),
         _ => large(SIGNED).with("x-xet-hash", "cd"),
-    })
-    .await;
+    });
     let found = resolve(&server, Some(&TOKEN)).await.unwrap();
     let HubFile { file, access, xet_hash, .. } = &found;
     assert_eq!((&*file.url, file.digest, file.version.bytes), (SIGNED, Some(DIGEST), Some(5_000_000_000)));
@@ -58,7 +57,7 @@ async fn a_large_file_is_its_signed_url_and_its_digest_without_the_token() {
 #[tokio::test]
 async fn a_small_file_is_read_at_the_hub_and_private_where_a_token_was_shown() {
     for (token, sent) in [(Some(&TOKEN), "Bearer token"), (None, "-")] {
-        let server = Server::start(|it| file(it).with("x-repo-commit", COMMIT)).await;
+        let server = Server::start(|it| file(it).with("x-repo-commit", COMMIT));
         let HubFile { file, access, .. } = resolve(&server, token).await.unwrap();
         assert_eq!((&file.url, &file.version), (&server.url(PATH), &version(Some(BYTES))));
         assert_eq!((file.digest, file.is_private), (None, token.is_some()));
@@ -73,21 +72,21 @@ async fn a_large_file_on_the_hubs_own_host_keeps_the_commit_and_digest_of_its_re
     let serving = |first: fn() -> Reply| {
         Server::start(move |it| if it.target == PATH { first() } else { Reply::new(200, "weights") })
     };
-    let server = serving(|| large("/storage/ab")).await;
+    let server = serving(|| large("/storage/ab"));
     let found = resolve(&server, Some(&TOKEN)).await.unwrap();
     assert_eq!((&*found.file.url, found.file.digest), (&*server.url("/storage/ab"), Some(DIGEST)));
     assert!(found.pin(PATH).unwrap().contains(COMMIT) && found.access.has_headers());
 
     // Without a digest, nothing shows that the target is the file.
-    let server = serving(|| Reply::redirect(302, "/login").with("x-repo-commit", COMMIT)).await;
+    let server = serving(|| Reply::redirect(302, "/login").with("x-repo-commit", COMMIT));
     assert_eq!(resolve(&server, None).await.err(), Some(200));
 }
 
 #[tokio::test]
 async fn a_hub_cannot_have_this_machine_read() {
-    let inner = Server::start(file).await;
+    let inner = Server::start(file);
     let to = inner.url("/secret");
-    let server = Server::start(move |_| large(&to)).await;
+    let server = Server::start(move |_| large(&to));
     let HubFile { file, access, .. } = resolve(&server, Some(&TOKEN)).await.unwrap();
     let read = origin().open_file(&file, &access, 0).unwrap().next().await.unwrap();
     assert_eq!((kind(&read.map(drop)), inner.asked().len()), ("address".into(), 0));
@@ -106,14 +105,13 @@ async fn what_is_not_surely_a_file_is_left_to_the_client() {
         ("empty", |_| Reply::whole(&FILE.slice(..0)).with("x-repo-commit", COMMIT), 200),
     ];
     for (what, script, status) in table {
-        assert_eq!(resolve(&Server::start(script).await, None).await.err(), Some(status), "{what}");
+        assert_eq!(resolve(&Server::start(script), None).await.err(), Some(status), "{what}");
     }
 }
 
 #[tokio::test]
 async fn a_commit_that_is_a_path_pins_nothing() {
-    let server =
-        Server::start(|_| large(SIGNED).with("x-repo-commit", "../../../other/model/resolve/main")).await;
+    let server = Server::start(|_| large(SIGNED).with("x-repo-commit", "../../../other/model/resolve/main"));
     assert_eq!(resolve(&server, None).await.unwrap().pin(PATH), None);
 }
 
@@ -125,7 +123,7 @@ async fn the_token_follows_redirects_below_the_endpoint_only_and_not_for_ever() 
         ("//storage.test/hub/a", "ok", 1),
         ("/hub/a", "redirect TooMany", 6),
     ] {
-        let server = Server::start(move |_| Reply::redirect(302, to)).await;
+        let server = Server::start(move |_| Reply::redirect(302, to));
         let hub = hub(&server.url("/hub"));
         let answer = hub.ask(Method::GET, hub.url("/a").unwrap(), Some(&TOKEN)).await;
         let left = answer.map(|(url, answer)| assert_eq!(hub.storage_of(&url, &answer), url.join(to).ok()));
@@ -181,7 +179,7 @@ async fn a_storage_is_believed_where_one_byte_tells_digest_and_length() {
     ];
     let hub = hub("https://hub.test");
     for (what, script, is_believed) in table {
-        let storage = Server::start(script).await;
+        let storage = Server::start(script);
         let found = hub.stored(storage.url("/ab").parse().unwrap()).await;
         let expected = (Some(DIGEST), Some(BYTES as u64), "https://hub.test".to_owned());
         assert_eq!(

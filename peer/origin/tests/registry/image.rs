@@ -209,8 +209,7 @@ async fn a_remembered_manifest_is_read_again_only_after_it_changed() {
         let body = serde_json::json!({"schemaVersion": 2, "config": blob, "layers": [blob]}).to_string();
         let digest = Sha256Digest(Sha256::digest(&body).into()).to_string();
         Reply::new(if size == 0 { 403 } else { 200 }, body).with("docker-content-digest", digest)
-    })
-    .await;
+    });
     let (origin, name) =
         (origin().remembering_manifests(), format!("{}/app:1", server.host).parse().unwrap());
     for (published, methods) in [(1, "GET"), (1, "HEAD"), (2, "HEAD GET"), (2, "HEAD"), (0, "HEAD GET")] {

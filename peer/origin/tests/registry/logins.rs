@@ -8,7 +8,7 @@ use d7y_types::ByteRange;
 use futures_util::future::try_join_all;
 
 use crate::access::docker_config;
-use crate::{config, content, everything, kind, origin, read};
+use crate::{config, content, everything, kind, origin, read, serving};
 
 fn private() -> Access {
     Access::Token { login: Login::Password("robot", "hunter2"), uses: 99 }
@@ -21,8 +21,7 @@ fn password(password: &str) -> Given {
 #[tokio::test]
 async fn a_refused_login_of_a_pull_is_dropped_and_the_configured_one_is_used() {
     for access in [private(), Access::Basic("robot", "hunter2"), Access::Expiring("robot", "hunter2")] {
-        let registry = FakeRegistry::start_with(access.clone(), Ending::Orderly).await;
-        let layer = registry.add_blob("app", content(10));
+        let (registry, layer) = serving(access.clone(), 10).await;
         let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
         origin.log_in(&registry.host(), "app", password("old"));
         for _ in 0..2 {
@@ -36,8 +35,7 @@ async fn a_refused_login_of_a_pull_is_dropped_and_the_configured_one_is_used() {
 
 #[tokio::test]
 async fn a_token_for_a_seed_comes_from_the_configured_login_when_that_of_a_pull_is_refused() {
-    let registry = FakeRegistry::start_with(private(), Ending::Orderly).await;
-    let layer = registry.add_blob("app", content(10));
+    let (registry, layer) = serving(private(), 10).await;
     let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
     origin.log_in(&registry.host(), "app", password("old"));
     assert!(matches!(origin.pull_access_to(&layer).await, Ok(PullAccess::Token(_))));
@@ -49,8 +47,7 @@ async fn a_failing_helper_leaves_public_blobs_readable_and_is_blamed_for_private
     for (access, expected) in
         [(public, "ok"), (private(), "credentials"), (Access::Refused(401), "credentials")]
     {
-        let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
-        let layer = registry.add_blob("app", content(10));
+        let (_registry, layer) = serving(access, 10).await;
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, r#"{"credsStore":"d7y-test-absent"}"#).unwrap();
         let origin =
@@ -64,8 +61,7 @@ async fn a_failing_helper_leaves_public_blobs_readable_and_is_blamed_for_private
 #[tokio::test]
 async fn the_token_field_that_is_not_empty_is_used() {
     for answer in [r#"{"token":"","access_token":"GOOD"}"#, r#"{"token":"GOOD","access_token":""}"#] {
-        let registry = FakeRegistry::start_with(Access::Refused(403), Ending::Orderly).await;
-        let layer = registry.add_blob("app", content(10));
+        let (registry, layer) = serving(Access::Refused(403), 10).await;
         registry.always_tokens(Turn::Status(200, Vec::new(), answer.into()));
         origin().probe(&layer).await.unwrap_err();
         assert_eq!(registry.seen().pop().unwrap().authorization.as_deref(), Some("Bearer GOOD"), "{answer}");
@@ -112,8 +108,7 @@ async fn proofs_in_further_repositories_cost_no_challenge() {
 
 #[tokio::test]
 async fn a_rate_limit_on_a_manifest_does_not_pause_blobs() {
-    let registry = FakeRegistry::start().await;
-    let layer = registry.add_blob("app", content(10));
+    let (registry, layer) = serving(Access::Open, 10).await;
     registry.add_image("app", "1", &[]);
     registry.manifests_then([Turn::Status(429, vec![("retry-after", "3600".into())], String::new())]);
     // A pause that is longer than a read may wait fails that read at once.

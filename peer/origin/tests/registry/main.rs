@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_origin::testing::{Access, Ending, FakeRegistry};
 use d7y_origin::{Origin, OriginConfig, OriginError, RetryConfig, Timeouts};
 use d7y_types::LayerRef;
 
@@ -77,6 +78,19 @@ async fn read(origin: &Origin, layer: &LayerRef, offset: u64) -> (Vec<u8>, Resul
     }
     assert!(stream.next().await.is_none(), "a stream went on after its end");
     (received, Ok(()))
+}
+
+/// Reads all of a blob, which has to be `expected`.
+async fn assert_reads(origin: &Origin, layer: &LayerRef, expected: &[u8]) {
+    let (received, outcome) = read(origin, layer, 0).await;
+    assert_eq!((kind(&outcome), received == expected), ("ok".into(), true), "{outcome:?}");
+}
+
+/// A registry whose repository `app` has one blob, [`content`] of this length.
+async fn serving(access: Access, bytes: usize) -> (FakeRegistry, LayerRef) {
+    let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
+    let layer = registry.add_blob("app", content(bytes));
+    (registry, layer)
 }
 
 /// The kind of an outcome, for tables.

@@ -8,26 +8,19 @@ use d7y_types::LayerRef;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use crate::scripted::listen;
 use crate::tls::{make_certificate, terminate};
-use crate::{config, content, everything, kind, read};
+use crate::{assert_reads, config, content, everything, read};
 
 /// An HTTP proxy that leads to `target` whatever name is asked for, and the first lines of what it was asked.
-async fn proxy(target: String) -> (String, Arc<Mutex<Vec<String>>>, JoinSet<()>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+fn proxy(target: String) -> (String, Arc<Mutex<Vec<String>>>, JoinSet<()>) {
     let asked: Arc<Mutex<Vec<String>>> = Arc::default();
-    let (mut tasks, seen) = (JoinSet::new(), asked.clone());
-    tasks.spawn(async move {
-        let mut connections = JoinSet::new();
-        loop {
-            let (client, _) = listener.accept().await.unwrap();
-            connections.spawn(pass_on(client, target.clone(), seen.clone()));
-        }
-    });
-    (address, asked, tasks)
+    let seen = asked.clone();
+    let (address, tasks) = listen(move |client| pass_on(client, target.clone(), seen.clone()));
+    (address.to_string(), asked, tasks)
 }
 
 async fn pass_on(mut client: TcpStream, target: String, seen: Arc<Mutex<Vec<String>>>) {
@@ -68,16 +61,15 @@ async fn https_through_a_tunnel_and_http_in_absolute_form() {
     let registry = FakeRegistry::start().await;
     let blob = content(100_000);
     let layer = LayerRef { registry: NAME.to_owned(), ..registry.add_blob("app", blob.clone()) };
-    let (encrypted, _tls) = terminate(dir.path(), &registry).await;
+    let (encrypted, _tls) = terminate(dir.path(), &registry);
     for (scheme, target, asked) in [
         (Scheme::Https, encrypted.to_string(), "CONNECT registry.test:5000 HTTP/1.1"),
         (Scheme::Http, registry.host(), "GET http://registry.test:5000/v2/app/blobs/"),
     ] {
-        let (address, seen, _tasks) = proxy(target).await;
+        let (address, seen, _tasks) = proxy(target);
         let ca_file = Some(dir.path().join("cert.pem"));
         let entry = RegistryConfig { scheme: Some(scheme), ca_file, ..RegistryConfig::new(NAME) };
-        let (received, outcome) = read(&through(&address, entry.clone()), &layer, 0).await;
-        assert_eq!((kind(&outcome), received == blob), ("ok".into(), true), "{outcome:?}");
+        assert_reads(&through(&address, entry.clone()), &layer, &blob).await;
         assert!(seen.lock().iter().all(|line| line.starts_with(asked)), "{:?}", seen.lock());
         assert!(!seen.lock().is_empty());
         let places = through(&address, entry).places(NAME).await.unwrap();
@@ -94,7 +86,7 @@ async fn https_through_a_tunnel_and_http_in_absolute_form() {
 async fn a_proxy_that_refuses_is_named() {
     let registry = FakeRegistry::start().await;
     let layer = LayerRef { registry: NAME.to_owned(), ..registry.add_blob("app", content(10)) };
-    let (address, _seen, _tasks) = proxy(String::new()).await;
+    let (address, _seen, _tasks) = proxy(String::new());
     let (_, outcome) = read(&through(&address, RegistryConfig::new(NAME)), &layer, 0).await;
     let text = everything(&outcome.unwrap_err());
     assert!(text.contains(&address) && text.contains("407"), "{text}");

@@ -18,7 +18,7 @@ const PACK: &str = "application/vnd.d7y.pack.v1";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// A registry that takes pushes of who is logged in, unless `instead` answers.
-async fn registry(instead: impl Fn(&Asked) -> Option<Reply> + Send + Sync + 'static) -> Server {
+fn registry(instead: impl Fn(&Asked) -> Option<Reply> + Send + Sync + 'static) -> Server {
     let kept = Mutex::new(HashMap::<String, Bytes>::new());
     Server::start(move |asked| {
         if let Some(reply) = instead(asked) {
@@ -44,7 +44,6 @@ async fn registry(instead: impl Fn(&Asked) -> Option<Reply> + Send + Sync + 'sta
         kept.lock().insert(name, asked.body.clone().into());
         Reply::status(201)
     })
-    .await
 }
 
 fn challenge() -> Reply {
@@ -75,7 +74,7 @@ fn publisher(registry: &Server) -> (Origin, LayerRef) {
 
 #[tokio::test]
 async fn what_is_published_is_the_documented_artifact_and_is_found_by_its_layer() {
-    let registry = registry(|_| None).await;
+    let registry = registry(|_| None);
     let (origin, layer) = publisher(&registry);
     assert_eq!(origin.published_index(&layer, 100).await.unwrap(), None);
     let first = origin.push_blob(&layer, b"first".into()).await.unwrap();
@@ -108,8 +107,7 @@ async fn whatever_else_has_the_tag_is_no_index_and_none_of_its_blobs_is_read() {
         let text = document.to_string();
         let registry = Server::start(move |it| {
             Reply::new(200, if it.number == 0 { text.clone() } else { "index".into() })
-        })
-        .await;
+        });
         let (origin, layer) = publisher(&registry);
         let found = origin.published_index(&layer, 100).await.unwrap();
         assert_eq!((found.is_some(), registry.asked().len()), (requests == 2, requests), "{document}");
@@ -118,7 +116,7 @@ async fn whatever_else_has_the_tag_is_no_index_and_none_of_its_blobs_is_read() {
 
 #[tokio::test]
 async fn a_registry_that_fails_is_not_one_without_an_index() {
-    let registry = Server::start(|_| Reply::status(500)).await;
+    let registry = Server::start(|_| Reply::status(500));
     let (origin, layer) = publisher(&registry);
     assert_eq!(kind(&origin.published_index(&layer, 100).await.map(drop)), "refused 500");
 }
@@ -127,10 +125,9 @@ async fn a_registry_that_fails_is_not_one_without_an_index() {
 async fn an_upload_at_another_host_is_shown_no_login_even_when_it_asks() {
     let table: [(Script, bool); 2] = [(|_| Reply::status(201), true), (|_| challenge(), false)];
     for (script, is_taken) in table {
-        let storage = Server::start(script).await;
+        let storage = Server::start(script);
         let to = storage.url("/upload");
-        let registry =
-            registry(move |it| it.header("authorization").map(|_| Reply::redirect(202, &to))).await;
+        let registry = registry(move |it| it.header("authorization").map(|_| Reply::redirect(202, &to)));
         let (origin, layer) = publisher(&registry);
         assert_eq!(origin.push_blob(&layer, b"blob".into()).await.is_ok(), is_taken);
         assert_eq!(
@@ -152,7 +149,7 @@ async fn no_manifest_names_a_blob_that_was_not_taken() {
         (|_| Some(Reply::status(202)), "redirect Location", 1),
     ];
     for (instead, expected, requests) in table {
-        let registry = registry(instead).await;
+        let registry = registry(instead);
         let (origin, layer) = publisher(&registry);
         let end = kind(&origin.publish(&layer, b"index".into(), &[]).await);
         let has_manifest = registry.asked().iter().any(|asked| asked.target.contains("/manifests/"));

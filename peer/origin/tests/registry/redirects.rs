@@ -2,7 +2,8 @@ use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_origin::{Origin, RegistryConfig};
 
 use crate::access::docker_config;
-use crate::{config, content, everything, kind, origin, read};
+use crate::scripted::NOBODY;
+use crate::{assert_reads, config, content, everything, kind, origin, read, serving};
 
 const PASSWORD: &str = "hunter2";
 
@@ -20,8 +21,7 @@ async fn storage_never_sees_an_authorization() {
     registry.always(Turn::Redirect(url(&storage, &layer)));
     storage.then([Turn::Cut(5000)]);
     let (_dir, origin) = docker_config(&registry.host(), "user", PASSWORD);
-    let (received, outcome) = read(&origin, &layer, 0).await;
-    assert_eq!((kind(&outcome), received == blob), ("ok".into(), true), "{outcome:?}");
+    assert_reads(&origin, &layer, &blob).await;
     let authorizations: Vec<_> = storage.seen().into_iter().map(|seen| seen.authorization).collect();
     assert_eq!(authorizations, [None, None]);
     assert_eq!(storage.seen()[1].range.as_deref(), Some("bytes=5000-"));
@@ -63,7 +63,6 @@ async fn storage_sees_who_sent_us() {
 
 #[tokio::test]
 async fn where_a_redirect_may_not_lead() {
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let to = |url: &str| Turn::Redirect(url.to_owned());
     let cases = [
         (Turn::RedirectToSelf, "redirect TooMany", 2),
@@ -72,12 +71,11 @@ async fn where_a_redirect_may_not_lead() {
         (to("file:///etc/passwd"), "redirect Location", 1),
         (to("http://"), "redirect Location", 1),
         (to("http://user:s3cret@storage.example/"), "redirect Credentials", 1),
-        (to(&format!("http://{closed}/?sig=s3cret")), "connect", 3),
+        (to(&format!("http://{NOBODY}/?sig=s3cret")), "connect", 3),
         (Turn::status(304), "protocol Status(304)", 3),
     ];
     for (turn, expected, requests) in cases {
-        let registry = FakeRegistry::start().await;
-        let layer = registry.add_blob("app", content(10));
+        let (registry, layer) = serving(Access::Open, 10).await;
         registry.always(turn.clone());
         let (_, outcome) = read(&origin(), &layer, 0).await;
         assert_eq!(kind(&outcome), expected, "{turn:?}");
@@ -123,8 +121,7 @@ async fn mirrors_go_first_and_are_left_at_their_first_failure() {
         let entry = RegistryConfig { mirrors: vec![mirror.host()], ..RegistryConfig::new(registry.host()) };
         let mut config = config();
         config.registries.push(entry);
-        let (received, outcome) = read(&Origin::new(config).unwrap(), &layer, 0).await;
-        assert_eq!((kind(&outcome), received == blob), ("ok".into(), true), "{outcome:?}");
+        assert_reads(&Origin::new(config).unwrap(), &layer, &blob).await;
         assert_eq!([mirror.seen().len(), registry.seen().len()], requests);
         let namespace = format!("ns={}", registry.host().replace(':', "%3A"));
         assert!(mirror.seen()[0].target.ends_with(&namespace), "{:?}", mirror.seen());

@@ -1,11 +1,12 @@
 //! An HTTP/1.1 server that says what a test has it say, byte for byte, and notes what it was asked.
 
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -43,17 +44,11 @@ pub struct Reply {
 }
 
 impl Server {
-    pub async fn start(script: impl Fn(&Asked) -> Reply + Send + Sync + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (host, asked) = (listener.local_addr().unwrap().to_string(), watch::Sender::default());
-        let (mut tasks, script, log) = (JoinSet::new(), Arc::new(script), asked.clone());
-        tasks.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                connections.spawn(answer(listener.accept().await.unwrap().0, script.clone(), log.clone()));
-            }
-        });
-        Self { host, asked, _tasks: tasks }
+    pub fn start(script: impl Fn(&Asked) -> Reply + Send + Sync + 'static) -> Self {
+        let (asked, script) = (watch::Sender::default(), Arc::new(script));
+        let log = asked.clone();
+        let (address, tasks) = listen(move |stream| answer(stream, script.clone(), log.clone()));
+        Self { host: address.to_string(), asked, _tasks: tasks }
     }
 
     pub fn url(&self, path: &str) -> String {
@@ -179,6 +174,23 @@ impl Reply {
         }
         out
     }
+}
+
+/// Serves each connection to a free port of loopback, until the tasks are dropped.
+pub fn listen<F>(serve: impl Fn(TcpStream) -> F + Send + 'static) -> (SocketAddr, JoinSet<()>)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let socket = TcpSocket::new_v4().unwrap();
+    let listener = socket.bind(([127, 0, 0, 1], 0).into()).and_then(|()| socket.listen(1024)).unwrap();
+    let (address, mut tasks) = (listener.local_addr().unwrap(), JoinSet::new());
+    tasks.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            connections.spawn(serve(stream));
+        }
+    });
+    (address, tasks)
 }
 
 async fn answer(stream: TcpStream, script: Arc<impl Fn(&Asked) -> Reply>, log: watch::Sender<Vec<Asked>>) {

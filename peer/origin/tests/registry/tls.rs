@@ -9,10 +9,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use crate::scripted::listen;
 use crate::{config, content, kind, read};
 
 /// Makes `cert.pem` and `key.pem` for 127.0.0.1 and registry.test.
@@ -39,12 +40,12 @@ fn make(dir: &Path, more: &[&str]) {
 }
 
 /// Takes TLS off in front of `registry`; the address to ask.
-pub async fn terminate(dir: &Path, registry: &FakeRegistry) -> (SocketAddr, JoinSet<()>) {
-    terminate_for(None, dir, registry).await
+pub fn terminate(dir: &Path, registry: &FakeRegistry) -> (SocketAddr, JoinSet<()>) {
+    terminate_for(None, dir, registry)
 }
 
 /// The same for those only who show the certificate in this directory, if one is named.
-pub async fn terminate_for(
+pub fn terminate_for(
     client: Option<&Path>,
     dir: &Path,
     registry: &FakeRegistry,
@@ -65,23 +66,15 @@ pub async fn terminate_for(
     };
     let tls = builder.with_single_cert(vec![certificate(dir)], key).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(tls));
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
     let plain = registry.host();
-    let mut tasks = JoinSet::new();
-    tasks.spawn(async move {
-        let mut connections = JoinSet::new();
-        loop {
-            let (stream, _) = listener.accept().await.unwrap();
-            let (acceptor, plain) = (acceptor.clone(), plain.clone());
-            connections.spawn(async move {
-                let Ok(mut encrypted) = acceptor.accept(stream).await else { return };
-                let mut plain = TcpStream::connect(plain).await.unwrap();
-                let _ = tokio::io::copy_bidirectional(&mut encrypted, &mut plain).await;
-            });
+    listen(move |stream| {
+        let (acceptor, plain) = (acceptor.clone(), plain.clone());
+        async move {
+            let Ok(mut encrypted) = acceptor.accept(stream).await else { return };
+            let mut plain = TcpStream::connect(plain).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut encrypted, &mut plain).await;
         }
-    });
-    (address, tasks)
+    })
 }
 
 #[tokio::test]
@@ -91,7 +84,7 @@ async fn cve_2025_59347_certificates_and_schemes() {
     let ca = Some(dir.path().join("cert.pem"));
     let (https, http) = (Some(Scheme::Https), Some(Scheme::Http));
     let registry = FakeRegistry::start().await;
-    let (encrypted, _tasks) = terminate(dir.path(), &registry).await;
+    let (encrypted, _tasks) = terminate(dir.path(), &registry);
     let other_name = format!("localhost:{}", encrypted.port());
     let encrypted = encrypted.to_string();
     let other_dir = TempDir::new().unwrap();
@@ -125,7 +118,7 @@ async fn https_is_not_left_for_http() {
     for (access, expected) in [(Access::Open, "redirect Downgrade"), (plain_token_service, "protocol Realm")]
     {
         let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
-        let (encrypted, _tasks) = terminate(dir.path(), &registry).await;
+        let (encrypted, _tasks) = terminate(dir.path(), &registry);
         let mut layer = registry.add_blob("app", content(10));
         registry.always(Turn::RedirectToSelf);
         layer.registry = encrypted.to_string();
