@@ -8,9 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use d7y_store::{Layer, Recovered, Store, StoreOptions};
+use d7y_store::{Layer, Recovered, Store};
 
-use fixture::{CHUNK_BYTES, Fixture, commit, layer_of, open};
+use fixture::{CHUNK_BYTES, Fixture, commit, layer_of, open, options, read};
 
 /// A chunk that compresses to about half.
 fn chunk(seed: u32) -> Vec<u8> {
@@ -42,12 +42,6 @@ fn overlapping(directory: &Path) -> (Store, Arc<Layer>, Arc<Layer>, Fixture) {
     let source = commit(&store, &first, 4);
     let layer = commit(&store, &second, 0);
     (store, source, layer, second)
-}
-
-fn read(layer: &Layer, number: u32) -> Vec<u8> {
-    let mut data = vec![0; CHUNK_BYTES];
-    layer.read_device(&mut data, u64::from(number) * CHUNK_BYTES as u64).unwrap();
-    data
 }
 
 fn flip(layer: &Layer, file: &str, at: u64) {
@@ -145,9 +139,7 @@ fn an_evicted_layer_gives_nothing_and_a_foreign_frame_is_not_passed_on() {
 #[test]
 fn a_store_without_devices_takes_frames_alone() {
     let directory = tempfile::tempdir().unwrap();
-    let options =
-        StoreOptions { directory: directory.path().to_owned(), limit_bytes: 1 << 30, devices: false };
-    let store = Store::open(options).unwrap();
+    let store = Store::open(options(directory.path(), 1 << 30, false)).unwrap();
     let (first, second) = versions();
     commit(&store, &first, 4);
     let layer = commit(&store, &second, 0);
@@ -184,10 +176,7 @@ mod privileged {
     /// The second version of 200 chunks of which 10 differ: blocks of the file system that it takes.
     #[test]
     fn xfs_holds_what_two_layers_share_once() {
-        if !nix::unistd::geteuid().is_root() {
-            return d7y_skip::test("root");
-        }
-        let scratch = Scratch::new(&["mkfs.xfs", "-q", "-m", "reflink=1"], 1 << 30);
+        let Some(scratch) = Scratch::new(&["mkfs.xfs", "-q", "-m", "reflink=1"], 1 << 30) else { return };
         let mounted = &scratch.mounted;
         let used = || {
             rustix::fs::syncfs(fs::File::open(mounted).unwrap()).unwrap();

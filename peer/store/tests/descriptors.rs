@@ -6,13 +6,12 @@ mod fixture;
 use d7y_store::{Store, StoreError, StoreOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use fixture::{commit, fixture, open};
+use fixture::{commit, fixture, new_store, open};
 
 #[test]
 fn a_lack_of_descriptors_costs_no_layer() {
-    let directory = tempfile::tempdir().unwrap();
     let fixtures = [1, 20, 40, 60].map(fixture);
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     fixtures.iter().for_each(|fixture| drop(commit(&store, fixture, 4)));
     drop(store);
 

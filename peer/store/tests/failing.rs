@@ -10,7 +10,10 @@ use std::os::unix::fs::FileExt;
 use d7y_image::{Chunk, Codec};
 use d7y_store::{RESERVE_BYTES, Shortage, StoreError};
 use d7y_types::{ChunkHash, Content, FileRef, FileVersion};
-use fixture::{CHUNK_BYTES, commit, fixture, open};
+use fixture::scratch::{Scratch, run};
+use fixture::{CHUNK_BYTES, commit, fixture, new_store, open};
+
+const EXT4_WITHOUT_JOURNAL: &[&str] = &["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"];
 
 /// A write or two that failed are told once, and over when the disk takes something again.
 #[test]
@@ -32,11 +35,7 @@ fn a_refused_write_is_told_and_over_when_the_next_one_succeeds() {
 /// Whoever fills the disk: layers that nobody uses go first, under any limit.
 #[test]
 fn a_disk_that_is_short_evicts_idle_layers() {
-    if !nix::unistd::geteuid().is_root() {
-        return d7y_skip::test("root");
-    }
-    let scratch =
-        fixture::scratch::Scratch::new(&["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"], 400 << 20);
+    let Some(scratch) = Scratch::new(EXT4_WITHOUT_JOURNAL, 400 << 20) else { return };
     let store = open(&scratch.mounted.join("store"), 100 << 30);
     let (idle, used) = (fixture(1), fixture(2));
     let (idle, pinned) = (commit(&store, &idle, 4), commit(&store, &used, 4));
@@ -72,8 +71,7 @@ fn a_disk_that_is_short_evicts_idle_layers() {
 /// Images went from nodes whose disks had room, and did not start any more once their registry had gone.
 #[test]
 fn what_images_have_stays_while_the_disk_has_room() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     let [of_image, preheated] = [1, 2].map(|name| commit(&store, &fixture(name), 4));
     store.set_images([of_image.digest()]);
     store.spare_images(true);
@@ -90,12 +88,8 @@ fn what_images_have_stays_while_the_disk_has_room() {
 /// The kubelet evicts pods when less than 15 % is free, and can remove neither preheated layers nor files.
 #[test]
 fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
-    if !nix::unistd::geteuid().is_root() {
-        return d7y_skip::test("root");
-    }
     for has_limit in [false, true] {
-        let scratch =
-            fixture::scratch::Scratch::new(&["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"], 2 << 30);
+        let Some(scratch) = Scratch::new(EXT4_WITHOUT_JOURNAL, 2 << 30) else { return };
         let store = open(&scratch.mounted.join("store"), 100 << 30);
         // More than the 10 MiB that are never given up on this disk.
         let large =
@@ -150,8 +144,7 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
 
 #[test]
 fn eviction_takes_the_cache_first_then_what_peers_lack_then_images() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     let layers = [1, 2, 3].map(|name| commit(&store, &fixture(name), 4));
     store.set_images([layers[0].digest()]);
     store.set_lacked([layers[1].digest()]);
@@ -180,8 +173,7 @@ fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
 /// The floor is above the free space of any disk here.
 #[test]
 fn a_small_cache_stays_on_a_disk_that_is_below_the_floor() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     store.keep_free(100);
     store.spare_for(std::time::Duration::ZERO);
     let layers = [1, 2].map(|name| commit(&store, &fixture(name), 4));
@@ -192,11 +184,8 @@ fn a_small_cache_stays_on_a_disk_that_is_below_the_floor() {
 /// A disk takes what is written into the page cache, and says half a minute later that it cannot.
 #[test]
 fn what_the_disk_refuses_later_is_found_and_not_believed() {
-    if !nix::unistd::geteuid().is_root() {
-        return d7y_skip::test("root");
-    }
     let mkfs = ["mkfs.ext4", "-q", "-N", "64", "-O", "^has_journal"];
-    let scratch = fixture::scratch::Scratch::thin(&mkfs, 400 << 20, 16 << 20);
+    let Some(scratch) = Scratch::thin(&mkfs, 400 << 20, 16 << 20) else { return };
     let store = std::sync::Arc::new(open(&scratch.mounted.join("store"), 1 << 30));
     let fixture = fixture(1);
     let layer = commit(&store, &fixture, 1);
@@ -221,14 +210,11 @@ fn what_the_disk_refuses_later_is_found_and_not_believed() {
 /// As under a backup of the machine: what changes names waits for the disk, and what only looks does not.
 #[test]
 fn a_frozen_disk_holds_up_nobody_who_only_looks() {
-    if !nix::unistd::geteuid().is_root() {
-        return d7y_skip::test("root");
-    }
-    let scratch = fixture::scratch::Scratch::new(&["mkfs.ext4", "-q"], 400 << 20);
+    let Some(scratch) = Scratch::new(&["mkfs.ext4", "-q"], 400 << 20) else { return };
     let store = open(&scratch.mounted.join("store"), 1 << 30);
     let [oldest, other] = [1, 2].map(|name| commit(&store, &fixture(name), 4).digest());
     let freeze = |how: &str| {
-        fixture::scratch::run(std::process::Command::new("fsfreeze").arg(how).arg(&scratch.mounted));
+        run(std::process::Command::new("fsfreeze").arg(how).arg(&scratch.mounted));
     };
     freeze("-f");
     let (say, said) = std::sync::mpsc::channel();
@@ -262,10 +248,7 @@ mod privileged {
     /// As after an error of the disk: what is open for writing stays so, and whoever asks may write.
     #[test]
     fn a_file_system_that_has_shut_itself_down_is_an_alarm_although_access_is_granted() {
-        if !nix::unistd::geteuid().is_root() {
-            return d7y_skip::test("root");
-        }
-        let scratch = Scratch::new(&["mkfs.ext4", "-q"], 512 << 20);
+        let Some(scratch) = Scratch::new(&["mkfs.ext4", "-q"], 512 << 20) else { return };
         let mounted = &scratch.mounted;
         let (fixture, store) = (fixture(1), open(&mounted.join("store"), 1 << 30));
         let layer = commit(&store, &fixture, 1);
@@ -284,8 +267,7 @@ mod privileged {
 /// At its start a peer does not know yet what is mounted and what images have: it threw out what containers were running on.
 #[test]
 fn a_start_counts_and_evicts_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let first = open(directory.path(), 1 << 30);
+    let (directory, first) = new_store(1 << 30);
     let layer = commit(&first, &fixture(1), 4);
     let digest = layer.digest();
     drop((layer, first));
@@ -321,8 +303,7 @@ fn a_file_is_gone_on_with_from_the_pieces_that_are_still_as_they_were() {
 
 #[test]
 fn a_flood_of_small_tasks_leaves_large_and_retained_ones_also_after_a_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     commit(&store, &fixture::layer_of(1, vec![vec![1; CHUNK_BYTES]; 20], 3), 20);
     commit(&store, &fixture(2), 0).retain().unwrap();
     drop(store);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use d7y_store::Store;
 use d7y_types::{Content, FileRef};
 use fixture::pieces::{PIECE_BYTES, Task};
-use fixture::{open, small};
+use fixture::{new_store, small};
 
 /// Two files of ten pieces fit, with their indexes.
 const QUOTA: u64 = 25 * PIECE_BYTES;
@@ -37,8 +37,7 @@ fn held<const N: usize>(store: &Store, tasks: &[Task; N]) -> [bool; N] {
 
 #[test]
 fn a_new_file_pushes_out_the_oldest_of_its_own_that_is_whole() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     store.set_quotas([("a".to_owned(), QUOTA)]);
     let tasks = [file(1, "b", 10), file(2, "a", 10), file(3, "a", 10)];
     tasks.iter().zip([10, 9, 10]).for_each(|(task, pieces)| keep(&store, task, pieces));
@@ -54,8 +53,7 @@ fn a_new_file_pushes_out_the_oldest_of_its_own_that_is_whole() {
 
 #[test]
 fn what_is_beyond_a_quota_goes_once_it_is_idle_and_one_file_that_is_too_large_costs_no_other() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     let tasks = [file(1, "a", 10), file(2, "a", 10), file(3, "a", 10), file(4, "a", 30)];
     tasks.iter().for_each(|task| keep(&store, task, task.pieces.len()));
     store.set_quotas([("a".to_owned(), QUOTA)]);

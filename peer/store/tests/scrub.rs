@@ -8,11 +8,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d7y_image::{Codec, IndexSigner};
-use d7y_store::{Layer, Scrub, Scrubbed, Store, StoreOptions};
+use d7y_store::{Layer, Scrub, Scrubbed, Store};
 use d7y_types::{ChunkHash, Content};
 
-use fixture::{CHUNK_BYTES, Fixture, commit, fixture, layer_of, open};
+use fixture::{CHUNK_BYTES, Fixture, commit, fixture, layer_of, new_store, open, options, read, seal};
 
 const FILES: [&str; 7] = ["index", "device", "device.bits", "pack", "pack.bits", "reference.json", "boot"];
 
@@ -135,9 +134,7 @@ impl Rig {
             let (frame, data) = (&self.fixture.frames[n], &self.fixture.data[n]);
             assert!(layer.readable().get(n as u32) && layer.frame(n as u32).is_some(), "{case}: chunk {n}");
             assert_eq!(&layer.read_frame(n as u32).unwrap(), frame, "{case}: frame {n}");
-            let mut read = vec![1; CHUNK_BYTES];
-            layer.read_device(&mut read, (n * CHUNK_BYTES) as u64).unwrap();
-            let zeros = vec![0; CHUNK_BYTES];
+            let (read, zeros) = (read(&layer, n as u32), vec![0; CHUNK_BYTES]);
             assert!(&read == if data.is_empty() { &zeros } else { data }, "{case}: chunk {n}");
         }
         assert_eq!(layer.sealed_index().unwrap(), self.fixture.sealed, "{case}");
@@ -272,18 +269,7 @@ fn a_chunk_without_a_frame_is_given_up_and_written_anew_in_its_place() {
 
 #[test]
 fn a_raw_frame_is_mended_from_its_data() {
-    let mut fixture = noise();
-    let mut pack_offset = 0;
-    for (chunk, data) in fixture.index.chunks.iter_mut().zip(&fixture.data) {
-        chunk.pack_offset = pack_offset;
-        if !data.is_empty() {
-            (chunk.codec, chunk.frame_bytes) = (Codec::Raw, data.len() as u32);
-        }
-        pack_offset += u64::from(chunk.frame_bytes);
-    }
-    fixture.frames = fixture.data.clone();
-    fixture.sealed = IndexSigner::from_hex(&"11".repeat(32)).unwrap().seal(&fixture.index).unwrap();
-    let rig = Rig::new(fixture, 4);
+    let rig = Rig::new(noise().with_raw(&[0, 1, 3]), 4);
     flip(&rig.file("pack"), 5);
     let mut scrub = Scrub::begin(&rig.store, &rig.layer().unwrap()).unwrap();
     let look = scrub.check(0).unwrap();
@@ -304,7 +290,7 @@ fn a_mounted_layer_keeps_its_place_and_takes_its_index_from_a_peer() {
 
     let mut other = fixture(1);
     other.index.chunks[1].hash = ChunkHash([9; 32]);
-    let other = IndexSigner::from_hex(&"11".repeat(32)).unwrap().seal(&other.index).unwrap();
+    let other = seal(&other.index);
     rig.store.mend_index(&layer, &other).unwrap_err();
     rig.store.mend_index(&layer, &rig.fixture.sealed).unwrap();
     rig.assert_whole("mended");
@@ -313,9 +299,7 @@ fn a_mounted_layer_keeps_its_place_and_takes_its_index_from_a_peer() {
 #[test]
 fn a_seed_has_frames_only() {
     let (directory, fixture) = (tempfile::tempdir().unwrap(), noise());
-    let options =
-        StoreOptions { directory: directory.path().to_owned(), limit_bytes: 1 << 30, devices: false };
-    let store = Arc::new(Store::open(options).unwrap());
+    let store = Arc::new(Store::open(options(directory.path(), 1 << 30, false)).unwrap());
     let layer = commit(&store, &fixture, 4);
     flip(&layer.paths().device.with_file_name("pack"), 10);
     let mut scrub = Scrub::begin(&store, &layer).unwrap();
@@ -327,8 +311,7 @@ fn a_seed_has_frames_only() {
 /// The snapshotter was given its path again and again, and no container of the image started until the peer was restarted.
 #[test]
 fn a_bad_sector_under_an_index_costs_the_layer_and_not_its_image() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     let layer = commit(&store, &fixture(1), 4);
     let index = layer.paths().index;
     fs::remove_file(&index).unwrap();

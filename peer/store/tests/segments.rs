@@ -13,7 +13,7 @@ use std::time::Duration;
 use d7y_store::{Scrub, Scrubbed, Store, StoreError};
 use d7y_types::{Content, FileRef, FileVersion};
 use fixture::small::{Small, content, small};
-use fixture::{commit, fixture, open};
+use fixture::{commit, fixture, new_store, open};
 
 const ROOMY: u64 = 1 << 30;
 const TABLE_BYTES: usize = 64 << 10;
@@ -42,8 +42,7 @@ fn entries(store: &Path, name: &str) -> Vec<PathBuf> {
 
 #[test]
 fn small_files_share_a_segment_also_after_a_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), ROOMY);
+    let (directory, store) = new_store(ROOMY);
     let mut files: Vec<_> = (0..).zip([0, 1, 4096, 65_536]).map(|(n, bytes)| small(n, bytes)).collect();
     let no_length = FileRef::new("https://files.example/chunked".into(), FileVersion::default());
     files.push(Small::of(Content::File(no_length), b"ends with zeros\0\0".to_vec()));
@@ -152,8 +151,7 @@ fn a_removed_file_is_gone_from_the_disk_also_where_it_lay_twice() {
 #[test]
 fn the_oldest_segment_goes_but_for_what_is_pinned_or_was_used() {
     const LIMIT: u64 = 512 << 10;
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), LIMIT);
+    let (directory, store) = new_store(LIMIT);
     let files = put(&store, 0..4);
     store.layer(files[0].content.task()).unwrap().retain().unwrap();
     drop(store);
@@ -185,8 +183,7 @@ fn the_oldest_segment_goes_but_for_what_is_pinned_or_was_used() {
 
 #[test]
 fn segments_and_layers_go_in_the_order_of_their_use() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), ROOMY);
+    let (_directory, store) = new_store(ROOMY);
     let older = commit(&store, &fixture(1), 4);
     let task = put(&store, 0..1)[0].content.task();
     let newer = commit(&store, &fixture(2), 4);
@@ -199,8 +196,7 @@ fn segments_and_layers_go_in_the_order_of_their_use() {
 
 #[test]
 fn many_files_are_few_in_memory_listed_page_by_page_and_bounded() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 8 << 20);
+    let (_directory, store) = new_store(8 << 20);
     let files = put(&store, 0..300);
     assert_eq!(store.layers().len(), 256);
     let (mut listed, mut next, mut pages) = (Vec::new(), Some(u64::MAX), 0);

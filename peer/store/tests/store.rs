@@ -14,7 +14,7 @@ use d7y_image::{Chunk, Codec};
 use d7y_store::{Layer, Recovered, Store, StoreError, StoreOptions, decode_chunk};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content};
 
-use fixture::{CHUNK_BYTES, commit, fixture, open};
+use fixture::{CHUNK_BYTES, commit, fixture, new_store, open, options, read};
 
 #[test]
 fn only_the_owner_enters_the_store() {
@@ -28,9 +28,8 @@ fn only_the_owner_enters_the_store() {
 
 #[test]
 fn chunks_survive_a_restart_and_missing_ones_stay_missing() {
-    let directory = tempfile::tempdir().unwrap();
     let fixture = fixture(1);
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     let layer = commit(&store, &fixture, 1);
     store.keep(&layer, 3, &fixture.frames[3], &fixture.data[3]).unwrap();
     drop((layer, store));
@@ -41,9 +40,7 @@ fn chunks_survive_a_restart_and_missing_ones_stay_missing() {
     assert_eq!(readable, [true, false, true, true], "chunk 2 is a hole and always readable");
     assert!(layer.frame(1).is_none());
     assert_eq!(layer.read_frame(3).unwrap(), fixture.frames[3]);
-    let mut read = vec![0; CHUNK_BYTES];
-    layer.read_device(&mut read, 3 * CHUNK_BYTES as u64).unwrap();
-    assert_eq!(read, fixture.data[3]);
+    assert_eq!(read(&layer, 3), fixture.data[3]);
     assert_eq!(layer.chunks_in(ByteRange::new(CHUNK_BYTES as u64 - 1, 2)).unwrap(), 0..2);
     assert_eq!(layer.reference(), &Content::from(&fixture.reference));
 }
@@ -127,9 +124,7 @@ fn staged_bytes_do_not_show_where_the_index_says_zeros() {
     let layer = store.commit(&staging, &fixture.index, &fixture.sealed).unwrap();
     let readable: Vec<bool> = (0..4).map(|n| layer.readable().get(n)).collect();
     assert_eq!(readable, [true, false, true, false]);
-    let mut read = vec![1; CHUNK_BYTES];
-    layer.read_device(&mut read, 2 * CHUNK_BYTES as u64).unwrap();
-    assert!(read.iter().all(|byte| *byte == 0), "staged bytes lie in the hole");
+    assert!(read(&layer, 2).iter().all(|byte| *byte == 0), "staged bytes lie in the hole");
     assert_eq!(layer.read_frame(0).unwrap(), fixture.frames[0]);
 }
 
@@ -155,9 +150,7 @@ fn bits_do_not_outlive_their_data() {
         let store = open(directory.path(), 1 << 30);
         assert!(store.layer(fixture.reference.digest).is_none(), "damage {n} went unseen");
         let layer = commit(&store, &fixture, 4);
-        let mut read = vec![0; CHUNK_BYTES];
-        layer.read_device(&mut read, 0).unwrap();
-        assert_eq!(read, fixture.data[0]);
+        assert_eq!(read(&layer, 0), fixture.data[0]);
     }
 }
 
@@ -184,9 +177,8 @@ fn bits(layer: &Layer) -> [Vec<bool>; 2] {
 /// Opening hashes nothing: a chunk counts again once somebody asked for it to be confirmed.
 #[test]
 fn a_new_boot_withdraws_what_the_disk_lost() {
-    let directory = tempfile::tempdir().unwrap();
     let fixture = fixture(1);
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     let layer = commit(&store, &fixture, 4);
     let (paths, kept) = (layer.paths(), layer.kept_bytes());
     drop((layer, store));
@@ -214,9 +206,8 @@ fn a_new_boot_withdraws_what_the_disk_lost() {
 
 #[test]
 fn claims_outlive_kills_and_crashes_until_they_are_settled() {
-    let directory = tempfile::tempdir().unwrap();
     let fixture = fixture(1);
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     let path = commit(&store, &fixture, 4).paths().device.parent().unwrap().to_owned();
     drop(store);
     crash(&path, "another boot");
@@ -245,9 +236,7 @@ fn claims_outlive_kills_and_crashes_until_they_are_settled() {
 fn a_damaged_frame_is_given_to_nobody_and_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = fixture(1);
-    let options =
-        StoreOptions { directory: directory.path().to_owned(), limit_bytes: 1 << 30, devices: false };
-    let store = Store::open(options).unwrap();
+    let store = Store::open(options(directory.path(), 1 << 30, false)).unwrap();
     let layer = commit(&store, &fixture, 4);
     let kept = layer.kept_bytes();
     let pack = fs::OpenOptions::new().write(true).open(layer.paths().device.with_file_name("pack")).unwrap();
@@ -263,9 +252,8 @@ fn a_damaged_frame_is_given_to_nobody_and_replaced() {
 /// What comes from the swarm before its turn is kept, counted once, and not hashed again.
 #[test]
 fn a_claimed_chunk_that_is_fetched_is_counted_once() {
-    let directory = tempfile::tempdir().unwrap();
     let fixture = fixture(1);
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     let layer = commit(&store, &fixture, 4);
     let (path, kept) = (layer.paths().device.parent().unwrap().to_owned(), layer.kept_bytes());
     drop((layer, store));
@@ -279,9 +267,8 @@ fn a_claimed_chunk_that_is_fetched_is_counted_once() {
 
 #[test]
 fn the_limit_evicts_idle_layers_and_spares_pinned_ones() {
-    let directory = tempfile::tempdir().unwrap();
     let (old, pinned, new) = (fixture(1), fixture(20), fixture(40));
-    let store = open(directory.path(), (CHUNK_BYTES * 8) as u64);
+    let (_directory, store) = new_store((CHUNK_BYTES * 8) as u64);
     drop(commit(&store, &old, 4));
     drop(commit(&store, &pinned, 4));
     store.pin([pinned.reference.digest]);
@@ -303,9 +290,8 @@ fn the_limit_evicts_idle_layers_and_spares_pinned_ones() {
 /// A container did not start for want of a few KiB, although other peers had its layer.
 #[test]
 fn an_index_is_kept_where_all_room_is_in_use() {
-    let directory = tempfile::tempdir().unwrap();
     let (mounted, new) = (fixture(1), fixture(20));
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     commit(&store, &mounted, 4);
     store.pin([mounted.reference.digest]);
     store.set_limit(store.usage().kept_bytes);
@@ -338,8 +324,7 @@ fn what_is_not_the_chunk_is_refused() {
 
 #[test]
 fn a_store_in_use_or_of_another_version_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (directory, store) = new_store(1 << 30);
     let again = StoreOptions { directory: directory.path().to_owned(), limit_bytes: 1, devices: true };
     assert!(matches!(Store::open(again.clone()), Err(StoreError::Locked(_))));
     drop(store);
@@ -354,8 +339,7 @@ fn a_layer_with_a_damaged_index_is_dropped_and_the_rest_kept() {
     let bad = fixture(20);
     let places = [0, 150, bad.sealed.len() - 200, bad.sealed.len() - 97, bad.sealed.len() - 1];
     for at in places {
-        let directory = tempfile::tempdir().unwrap();
-        let store = open(directory.path(), 1 << 30);
+        let (directory, store) = new_store(1 << 30);
         commit(&store, &good, 4);
         let broken = commit(&store, &bad, 4).paths().index;
         drop(store);
@@ -392,9 +376,8 @@ fn on_disk(path: &Path) -> u64 {
 /// The smallest layers, so that what is not chunks weighs most.
 #[test]
 fn the_limit_counts_all_that_layers_take_on_disk() {
-    let directory = tempfile::tempdir().unwrap();
     let limit_bytes = 1 << 20;
-    let store = open(directory.path(), limit_bytes);
+    let (directory, store) = new_store(limit_bytes);
     for name in 0..40 {
         drop(commit(&store, &fixture(name), 0));
         let (used, kept) = (on_disk(&directory.path().join("layers")), store.usage().kept_bytes);
@@ -405,12 +388,11 @@ fn the_limit_counts_all_that_layers_take_on_disk() {
 
 #[test]
 fn the_index_has_room_before_chunks_and_others_before_nothing() {
-    let directory = tempfile::tempdir().unwrap();
     let fixture = fixture(1);
     // What the layer's chunks take, and no more.
     let frames: usize = fixture.frames.iter().map(Vec::len).sum();
     let limit_bytes = (3 * CHUNK_BYTES + frames) as u64;
-    let store = open(directory.path(), limit_bytes);
+    let (_directory, store) = new_store(limit_bytes);
     let layer = commit(&store, &fixture, 4);
     assert_eq!(bits(&layer)[0], [true, true, true, false]);
     let kept = store.usage().kept_bytes;
@@ -469,8 +451,7 @@ fn a_store_that_was_deleted_evicts_nothing_of_the_peer_that_came_after() {
 
 #[test]
 fn the_running_total_is_the_sum_of_the_layers() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 20);
+    let (directory, store) = new_store(1 << 20);
     let check = |store: &Store| {
         let sum: u64 = store.layers().iter().map(|layer| layer.kept_bytes()).sum();
         assert_eq!(store.usage().kept_bytes, sum);
@@ -489,8 +470,7 @@ fn the_running_total_is_the_sum_of_the_layers() {
 
 #[test]
 fn many_small_tasks_push_the_oldest_out() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = new_store(1 << 30);
     store.set_most_tasks(3);
     let layers: Vec<_> = (1..=5).map(|name| commit(&store, &fixture(name), 0)).collect();
     assert_eq!(

@@ -3,31 +3,18 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use d7y_image::{Codec, IndexSigner};
-use d7y_store::{Layer, Store, StoreOptions};
+use d7y_store::{Layer, Store};
 
-use crate::fixture::{CHUNK_BYTES, Fixture, commit, layer_of};
+use crate::fixture::{CHUNK_BYTES, Fixture, commit, layer_of, options};
 
 /// Chunks 1 and 2 are zeros, and those in `raw` are not compressed.
 fn layer(name: u8, raw: &[usize]) -> Fixture {
     let data = [1, 0, 0, 2, 3].map(|byte| vec![byte; if byte == 0 { 0 } else { CHUNK_BYTES }]);
-    let mut layer = layer_of(name, data.to_vec(), 3);
-    let mut pack_offset = 0;
-    for (n, chunk) in layer.index.chunks.iter_mut().enumerate() {
-        if raw.contains(&n) {
-            (chunk.codec, chunk.frame_bytes) = (Codec::Raw, CHUNK_BYTES as u32);
-            layer.frames[n] = layer.data[n].clone();
-        }
-        chunk.pack_offset = pack_offset;
-        pack_offset += u64::from(chunk.frame_bytes);
-    }
-    layer.sealed = IndexSigner::from_hex(&"11".repeat(32)).unwrap().seal(&layer.index).unwrap();
-    layer
+    layer_of(name, data.to_vec(), 3).with_raw(raw)
 }
 
 fn open(directory: &Path, devices: bool, uncompressed_from: u64) -> Store {
-    let store =
-        Store::open(StoreOptions { directory: directory.into(), limit_bytes: 1 << 30, devices }).unwrap();
+    let store = Store::open(options(directory, 1 << 30, devices)).unwrap();
     store.set_uncompressed_from(uncompressed_from);
     store
 }

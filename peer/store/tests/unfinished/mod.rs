@@ -8,8 +8,8 @@ use d7y_image::CHUNK_RECORD_BYTES;
 use d7y_store::{Shortage, Store, StoreError};
 use d7y_types::{Content, FileRef, FileVersion, Sha256Digest};
 
-use crate::fixture::open;
 use crate::fixture::pieces::{PIECE_BYTES, Piece, Task};
+use crate::fixture::{new_store, open};
 
 const ROOMY: u64 = 1 << 30;
 
@@ -177,8 +177,7 @@ fn the_limit_gives_way_to_a_layer_that_somebody_waits_for_but_idle_tasks_do_firs
 
 #[test]
 fn scratch_counts_towards_the_limit_while_it_lives_and_has_no_name() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), 10_000);
+    let (directory, store) = new_store(10_000);
     let scratch = store.scratch(Sha256Digest([1; 32])).unwrap();
     scratch.write_all_at(&[7; 6000], 0).unwrap();
     scratch.write_all_at(&[8; 4001], 6000).unwrap_err();
@@ -200,8 +199,7 @@ fn device_version_changes_only_when_a_piece_is_replaced() {
         ("truncated and read again", &file, true, false),
         ("the index has another piece", &other, false, false),
     ] {
-        let directory = tempfile::tempdir().unwrap();
-        let store = open(directory.path(), ROOMY);
+        let (_directory, store) = new_store(ROOMY);
         let staging = store.stage(&file.content).unwrap();
         let first = staging.device_version();
         staged.pieces[0].push(&store, &staging).unwrap();
