@@ -1,6 +1,8 @@
 //! Bounds, shares and stability with many peers.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod stage;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,16 +11,14 @@ use d7y_scheduler_core::{
     MAX_TRACE_BYTES, PeerInfo, Refusal, Scheduler, Settings, choice::MAX_PARENTS,
 };
 use d7y_types::rendezvous::{self, NameHash};
-use d7y_types::{PeerId, Role, Sha256Digest};
+use d7y_types::{Role, Sha256Digest};
+
+use stage::{id, peer};
 
 fn task(number: usize) -> Sha256Digest {
     let mut raw = [0; 32];
     raw[..8].copy_from_slice(&(number as u64).to_le_bytes());
     Sha256Digest(raw)
-}
-
-fn id(name: &str) -> PeerId {
-    PeerId::new(name).unwrap()
 }
 
 struct Crowd(Scheduler);
@@ -33,13 +33,7 @@ impl Crowd {
     }
 
     fn join(&mut self, name: &str, role: Role) {
-        self.apply(Event::PeerAnnounced(PeerInfo {
-            id: id(name),
-            role,
-            address: "a:1".to_owned(),
-            host: None,
-            is_certified: false,
-        }));
+        self.apply(Event::PeerAnnounced(PeerInfo { address: "a:1".to_owned(), ..peer(name, role) }));
     }
 
     fn holds(&mut self, name: &str, state: HoldState) {
@@ -170,21 +164,12 @@ fn what_a_peer_can_make_the_scheduler_remember_is_bounded_and_forgotten() {
 
 #[test]
 fn failures_are_forgotten_with_time_and_no_task_is_left() {
-    let mut scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
-    let peer = id("n1");
-    let info = PeerInfo {
-        id: peer.clone(),
-        role: Role::Node,
-        address: "a:1".to_owned(),
-        host: None,
-        is_certified: false,
-    };
-    scheduler.apply(Event::PeerAnnounced(info), Duration::ZERO);
-    let failed = Event::Inventory { peer, task: task(0), state: HoldState::Failed };
-    scheduler.apply(failed, Duration::ZERO);
-    assert_eq!(scheduler.stats().tasks, 1);
-    scheduler.apply(Event::Tick, Duration::from_secs(60));
-    assert_eq!(scheduler.stats().tasks, 0);
+    let mut crowd = Crowd::new();
+    crowd.join("n1", Role::Node);
+    crowd.holds("n1", HoldState::Failed);
+    assert_eq!(crowd.0.stats().tasks, 1);
+    crowd.0.apply(Event::Tick, Duration::from_secs(60));
+    assert_eq!(crowd.0.stats().tasks, 0);
 }
 
 #[test]

@@ -8,29 +8,23 @@
 //! - `NAME hears nothing`
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
-use std::collections::BTreeMap;
+mod stage;
+
 use std::time::Duration;
 
-use d7y_scheduler_core::{
-    Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, PeerInfo, Scheduler, Settings, TICK,
-};
-use d7y_types::{PeerId, Role, Sha256Digest};
+use d7y_scheduler_core::{Assignment, Event, Grievance, HoldState, IndexState, Lease, TICK};
+use d7y_types::{Role, Sha256Digest};
+
+use stage::{Cluster, id, parents, peer};
 
 const TASK: Sha256Digest = Sha256Digest([7; 32]);
-
-struct Play {
-    scheduler: Scheduler,
-    now: Duration,
-    heard: BTreeMap<String, Vec<Assignment>>,
-}
 
 fn play(title: &str, script: &str) {
     play_with(title, Duration::ZERO, script);
 }
 
 fn play_with(title: &str, settle: Duration, script: &str) {
-    let mut play =
-        Play { scheduler: Scheduler::new(Settings { settle }), now: Duration::ZERO, heard: BTreeMap::new() };
+    let mut play = Cluster::settling(settle);
     for (number, line) in script.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty()) {
         let words: Vec<_> = line.split_whitespace().collect();
         match words.as_slice() {
@@ -40,33 +34,16 @@ fn play_with(title: &str, settle: Duration, script: &str) {
                 let expected = line.split_once(" hears ").unwrap().1;
                 assert_eq!(play.listen(name), expected, "{title}, line {number}: {line}");
             }
-            [name, "distrusts", other] => play.apply(Event::Complained {
-                peer: PeerId::new(name).unwrap(),
-                task: TASK,
-                address: format!("{other}:4000"),
-                grievance: Grievance::GivesNothing,
-            }),
+            [name, "distrusts", other] => play.complain(name, other, TASK, Grievance::GivesNothing),
             [name, what] => play.act(name, what),
             _ => panic!("{title}, line {number}: what is {line:?}?"),
         }
     }
 }
 
-impl Play {
-    fn wait(&mut self, time: Duration) {
-        self.now += time;
-        self.apply(Event::Tick);
-    }
-
+impl Cluster {
     fn act(&mut self, name: &str, what: &str) {
-        let peer = PeerId::new(name).unwrap();
-        let info = |role| PeerInfo {
-            id: peer.clone(),
-            role,
-            address: format!("{name}:4000"),
-            host: None,
-            is_certified: false,
-        };
+        let (info, peer) = (|role| peer(name, role), id(name));
         let inventory = |state| Event::Inventory { peer: peer.clone(), task: TASK, state };
         self.apply(match what {
             "seed" => Event::PeerAnnounced(info(Role::Seed)),
@@ -83,19 +60,9 @@ impl Play {
         });
     }
 
-    fn apply(&mut self, event: Event) {
-        for action in self.scheduler.apply(event, self.now) {
-            match action {
-                Action::Assign { to, assignment } => {
-                    self.heard.entry(to.to_string()).or_default().push(assignment);
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-    }
-
     fn listen(&mut self, name: &str) -> String {
-        let heard = self.heard.remove(name).unwrap_or_default();
+        let heard = self.told.extract_if(.., |(to, _)| to.as_str() == name);
+        let heard: Vec<_> = heard.map(|(_, assignment)| assignment).collect();
         assert!(heard.len() <= 2, "{name} is told too often: {heard:?}");
         heard.last().map_or("nothing".to_owned(), describe)
     }
@@ -112,9 +79,7 @@ fn describe(assignment: &Assignment) -> String {
         Lease::Yourself(_) => "yourself",
         Lease::Peer(peer) => peer.id.as_str(),
     };
-    let mut parents: Vec<_> = assignment.parents.iter().map(|parent| parent.id.as_str()).collect();
-    parents.sort_unstable();
-    format!("{index} {lease} [{}]", parents.join(" "))
+    format!("{index} {lease} [{}]", parents(assignment))
 }
 
 #[test]

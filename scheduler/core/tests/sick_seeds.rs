@@ -1,56 +1,29 @@
 //! A seed that peers get nothing from, and the leases of tasks other than those that they complained about.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
-use std::collections::HashMap;
+mod stage;
+
 use std::time::Duration;
 
-use d7y_scheduler_core::{
-    Action, Event, Grievance, HoldState, Lease, PeerInfo, SICK_FIRST, SICK_MEMORY, SICK_MOST, Scheduler,
-    Settings, TICK,
-};
+use d7y_scheduler_core::Grievance::GivesNothing;
+use d7y_scheduler_core::{Event, HoldState, SICK_FIRST, SICK_MEMORY, SICK_MOST, TICK};
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{PeerId, Role, Sha256Digest};
+use d7y_types::{Role, Sha256Digest};
 
-/// Two seeds, `sick` and `well`, and three nodes. All tasks are the sick one's by rendezvous.
-struct Cluster {
-    scheduler: Scheduler,
-    now: Duration,
-    tasks: u64,
-    /// The holder of each lease, as the last peer was told.
-    leases: HashMap<Sha256Digest, String>,
-    /// The former holder that each peer was told last.
-    formers: HashMap<PeerId, Option<String>>,
-}
+use stage::{Cluster, holder, id, peer};
 
 impl Cluster {
+    /// Two seeds, `sick` and `well`, and three nodes. All tasks are the sick one's by rendezvous.
     fn new() -> Self {
-        let scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
-        let mut cluster = Self {
-            scheduler,
-            now: Duration::ZERO,
-            tasks: 0,
-            leases: HashMap::new(),
-            formers: HashMap::new(),
-        };
-        ["sick", "well"].into_iter().for_each(|name| cluster.join(name, Role::Seed));
-        ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.join(name, Role::Node));
+        let mut cluster = Self::settling(Duration::ZERO);
+        ["sick", "well"].into_iter().for_each(|name| cluster.join(peer(name, Role::Seed)));
+        ["n1", "n2", "n3"].into_iter().for_each(|name| cluster.join(peer(name, Role::Node)));
         cluster
-    }
-
-    fn join(&mut self, name: &str, role: Role) {
-        self.apply(Event::PeerAnnounced(PeerInfo {
-            id: id(name),
-            role,
-            address: format!("{name}:4000"),
-            host: None,
-            is_certified: false,
-        }));
     }
 
     fn new_task(&mut self, openers: &[&str]) -> Sha256Digest {
         loop {
-            self.tasks += 1;
-            let task = Sha256Digest::of_fields([self.tasks.to_string()]);
+            let task = self.next_task();
             if NameHash::of("sick").score(&task) > NameHash::of("well").score(&task) {
                 openers.iter().for_each(|name| self.apply(Event::TaskOpened { peer: id(name), task }));
                 return task;
@@ -58,38 +31,34 @@ impl Cluster {
         }
     }
 
-    fn complain(&mut self, by: &str, of: &str, task: Sha256Digest) {
-        self.apply(Event::Complained {
-            peer: id(by),
-            task,
-            address: format!("{of}:4000"),
-            grievance: Grievance::GivesNothing,
-        });
+    /// The holder of the lease, as the last peer was told.
+    fn lease(&self, task: Sha256Digest) -> String {
+        holder(&self.told.iter().rfind(|(_, told)| told.task == task).unwrap().1)
     }
 
     /// These nodes open a task, complain of the sick seed, and give the task up.
     fn get_nothing(&mut self, nodes: &[&str]) {
         let task = self.new_task(nodes);
-        nodes.iter().for_each(|node| self.complain(node, "sick", task));
+        nodes.iter().for_each(|node| self.complain(node, "sick", task, GivesNothing));
         nodes.iter().for_each(|node| self.apply(Event::TaskClosed { peer: id(node), task }));
     }
 
     /// The holder after this peer has begun to read and offered the lease.
     fn offer(&mut self, by: &str, task: Sha256Digest, drips: bool) -> String {
         self.apply(Event::TaskOpened { peer: id(by), task });
-        if self.leases[&task] == by {
-            self.apply(Event::Inventory { peer: id(by), task, state: HoldState::Ingesting });
+        if self.lease(task) == by {
+            self.hold(by, task, HoldState::Ingesting);
         }
         self.apply(Event::LeaseOffered { peer: id(by), task, drips });
         self.wait(TICK);
-        self.leases[&task].clone()
+        self.lease(task)
     }
 
     /// The holder of a new task's lease.
     fn next_holder(&mut self) -> String {
         let task = self.new_task(&["n3"]);
         self.apply(Event::TaskClosed { peer: id("n3"), task });
-        self.leases[&task].clone()
+        self.lease(task)
     }
 
     #[track_caller]
@@ -99,27 +68,6 @@ impl Cluster {
         self.wait(TICK);
         assert_eq!(self.next_holder(), "sick", "after {pause:?}");
     }
-
-    fn wait(&mut self, time: Duration) {
-        self.now += time;
-        self.apply(Event::Tick);
-    }
-
-    fn apply(&mut self, event: Event) {
-        for action in self.scheduler.apply(event, self.now) {
-            let Action::Assign { assignment, to } = action else { panic!("{action:?}") };
-            self.formers.insert(to, assignment.former.map(|peer| peer.id.to_string()));
-            let holder = match assignment.lease {
-                Lease::Yourself(peer) | Lease::Peer(peer) => peer.id.to_string(),
-                other => format!("{other:?}"),
-            };
-            self.leases.insert(assignment.task, holder);
-        }
-    }
-}
-
-fn id(name: &str) -> PeerId {
-    PeerId::new(name).unwrap()
 }
 
 #[test]
@@ -139,11 +87,11 @@ fn a_sick_seed_keeps_the_tasks_that_it_has_begun_and_loses_the_others() {
     let mut cluster = Cluster::new();
     let [ingested, supplied, not_begun] = [(); 3].map(|()| cluster.new_task(&["n3"]));
     for (task, state) in [(ingested, HoldState::Ingesting), (supplied, HoldState::Partial)] {
-        cluster.apply(Event::Inventory { peer: id("sick"), task, state });
+        cluster.hold("sick", task, state);
     }
     cluster.get_nothing(&["n1", "n2"]);
     cluster.wait(TICK);
-    let holders = [ingested, supplied, not_begun].map(|task| cluster.leases[&task].as_str());
+    let holders = [ingested, supplied, not_begun].map(|task| cluster.lease(task));
     assert_eq!(holders, ["sick", "sick", "well"]);
 }
 
@@ -164,10 +112,10 @@ fn complaints_about_all_layers_of_an_image_are_one_sickness() {
     let mut cluster = Cluster::new();
     let layers = [(); 5].map(|()| cluster.new_task(&["n1", "n2"]));
     for task in layers {
-        cluster.apply(Event::Inventory { peer: id("sick"), task, state: HoldState::Ingesting });
+        cluster.hold("sick", task, HoldState::Ingesting);
     }
     for task in layers {
-        ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "sick", task));
+        ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "sick", task, GivesNothing));
     }
     cluster.assert_passed_over_for(SICK_FIRST);
 }
@@ -177,7 +125,7 @@ fn a_sick_seed_is_not_cured_by_connecting_again() {
     let mut cluster = Cluster::new();
     cluster.get_nothing(&["n1", "n2"]);
     cluster.apply(Event::PeerGone { peer: id("sick") });
-    cluster.join("sick", Role::Seed);
+    cluster.join(peer("sick", Role::Seed));
     cluster.assert_passed_over_for(SICK_FIRST);
 }
 
@@ -186,13 +134,13 @@ fn the_last_able_seed_gets_leases_however_sick_it_is() {
     let mut cluster = Cluster::new();
     cluster.get_nothing(&["n1", "n2"]);
     let task = cluster.new_task(&["n3"]);
-    assert_eq!(cluster.leases[&task], "well");
-    cluster.apply(Event::Inventory { peer: id("well"), task, state: HoldState::Failed });
+    assert_eq!(cluster.lease(task), "well");
+    cluster.hold("well", task, HoldState::Failed);
     cluster.wait(TICK);
-    assert_eq!(cluster.leases[&task], "sick", "the other one has failed at this task");
+    assert_eq!(cluster.lease(task), "sick", "the other one has failed at this task");
 
     let task = cluster.new_task(&["n1", "n2"]);
-    ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "well", task));
+    ["n1", "n2"].into_iter().for_each(|node| cluster.complain(node, "well", task, GivesNothing));
     assert_eq!(cluster.next_holder(), "sick", "both are sick");
 
     let mut cluster = Cluster::new();
@@ -208,14 +156,14 @@ fn one_peer_cannot_make_a_seed_sick() {
     assert_eq!(cluster.next_holder(), "sick", "about many tasks");
 
     let task = cluster.new_task(&["n1", "n2"]);
-    cluster.complain("n1", "sick", task);
-    cluster.join("n1", Role::Node);
+    cluster.complain("n1", "sick", task, GivesNothing);
+    cluster.join(peer("n1", Role::Node));
     cluster.apply(Event::TaskOpened { peer: id("n1"), task });
-    cluster.complain("n1", "sick", task);
+    cluster.complain("n1", "sick", task, GivesNothing);
     assert_eq!(cluster.next_holder(), "sick", "in two sessions");
 
     let task = cluster.new_task(&["n2", "n3"]);
-    cluster.complain("n2", "sick", task);
+    cluster.complain("n2", "sick", task, GivesNothing);
     assert_eq!(cluster.next_holder(), "sick", "beside one who was not believed");
 
     cluster.wait(SICK_FIRST);
@@ -253,10 +201,13 @@ fn all_hear_of_the_former_holder_until_it_reads_again() {
     let mut cluster = Cluster::new();
     let task = cluster.new_task(&["n1"]);
     cluster.offer("sick", task, false);
-    assert_eq!(["sick", "n1"].map(|name| cluster.formers[&id(name)].as_deref()), [Some("sick"); 2]);
+    assert_eq!(
+        ["sick", "n1"].map(|name| cluster.last(name, task).former.as_ref().map(|it| it.id.clone())),
+        [Some(id("sick")), Some(id("sick"))]
+    );
     cluster.apply(Event::PeerGone { peer: id("well") });
     cluster.wait(TICK);
-    assert_eq!((&*cluster.leases[&task], &cluster.formers[&id("n1")]), ("sick", &None));
+    assert_eq!((&*cluster.lease(task), &cluster.last("n1", task).former), ("sick", &None));
 }
 
 #[test]
@@ -275,7 +226,7 @@ fn a_seed_is_sick_once_others_have_read_two_tasks_that_it_could_not() {
         for holder in holders {
             let task = cluster.new_task(&["n1"]);
             cluster.offer("sick", task, false);
-            cluster.apply(Event::Inventory { peer: id("well"), task, state: outcome });
+            cluster.hold("well", task, outcome);
             assert_eq!(cluster.next_holder(), holder, "{outcome:?}");
         }
     }
@@ -287,8 +238,8 @@ fn a_seed_that_reads_what_its_heir_could_not_is_no_witness_against_itself() {
     for _ in 0..2 {
         let task = cluster.new_task(&["n1"]);
         cluster.offer("sick", task, false);
-        cluster.apply(Event::Inventory { peer: id("well"), task, state: HoldState::Failed });
-        cluster.apply(Event::Inventory { peer: id("sick"), task, state: HoldState::Complete });
+        cluster.hold("well", task, HoldState::Failed);
+        cluster.hold("sick", task, HoldState::Complete);
     }
     assert_eq!(cluster.next_holder(), "sick");
 }

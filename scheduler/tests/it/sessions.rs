@@ -260,7 +260,8 @@ async fn after_a_restart_peers_say_again_what_they_hold() {
     drop(node);
     first.stop().await.unwrap();
 
-    let second = Cluster::start_with(|config| config.settle = HumanDuration::from_millis(500)).await;
+    // It is still settling when the test ends.
+    let second = Cluster::start_with(|config| config.settle = HumanDuration::from_secs(60)).await;
     let mut asker = second.join("asker", Role::Node).await;
     asker.say(open(&TASK)).await;
     let told = asker.assigned().await;

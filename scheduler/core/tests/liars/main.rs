@@ -3,34 +3,26 @@
 
 mod claims;
 mod names;
+#[path = "../stage/mod.rs"]
+mod stage;
 
-use std::collections::HashMap;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use d7y_scheduler_core::{
-    Action, Assignment, Event, Grievance, HoldState, IndexState, Lease, MAX_REPORTS, PeerInfo,
-    QUARANTINE_FIRST, QUARANTINE_MEMORY, QUARANTINE_MOST, QUARANTINES_OF_HOST, REPORT_MEMORY, Scheduler,
-    Settings, TICK,
+    Event, Grievance, HoldState, IndexState, MAX_REPORTS, PeerInfo, QUARANTINE_FIRST, QUARANTINE_MEMORY,
+    QUARANTINE_MOST, QUARANTINES_OF_HOST, REPORT_MEMORY, TICK,
 };
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{PeerId, Role, TaskId};
+use d7y_types::{Role, TaskId};
 
-/// `seed`, `liar`, and the nodes `n0` and so on, each on a host of its own.
-struct Cluster {
-    scheduler: Scheduler,
-    now: Duration,
-    tasks: u64,
-    told: HashMap<(PeerId, TaskId), Assignment>,
-    /// All that have begun: the peer, and the time.
-    quarantines: Vec<(String, Duration)>,
-}
+use stage::{Cluster, holder, id, parents, peer};
 
 impl Cluster {
+    /// `seed`, `liar`, and the nodes `n0` and so on, each on a host of its own.
     fn new(nodes: usize) -> Self {
-        let scheduler = Scheduler::new(Settings { settle: Duration::ZERO });
-        let mut cluster =
-            Self { scheduler, now: Duration::ZERO, tasks: 0, told: HashMap::new(), quarantines: Vec::new() };
+        let mut cluster = Self::settling(Duration::ZERO);
+        cluster.has_liars = true;
         ["seed", "liar"].into_iter().for_each(|name| cluster.join(info(name)));
         (0..nodes).for_each(|number| cluster.join(info(&format!("n{number}"))));
         cluster
@@ -44,19 +36,10 @@ impl Cluster {
         cluster
     }
 
-    fn join(&mut self, info: PeerInfo) {
-        self.apply(Event::PeerAnnounced(info));
-    }
-
     fn task(&mut self, holders: &[(&str, HoldState)]) -> TaskId {
-        self.tasks += 1;
-        let task = TaskId::of_fields([self.tasks.to_string()]);
+        let task = self.next_task();
         holders.iter().for_each(|(name, state)| self.hold(name, task, *state));
         task
-    }
-
-    fn hold(&mut self, name: &str, task: TaskId, state: HoldState) {
-        self.apply(Event::Inventory { peer: id(name), task, state });
     }
 
     fn open(&mut self, name: &str, task: TaskId) -> String {
@@ -67,18 +50,8 @@ impl Cluster {
     /// The holder of the lease, and the parents.
     fn heard(&mut self, name: &str, task: TaskId) -> String {
         self.wait(Duration::ZERO);
-        let told = &self.told[&(id(name), task)];
-        let lease = match &told.lease {
-            Lease::Yourself(peer) | Lease::Peer(peer) => peer.id.to_string(),
-            other => format!("{other:?}"),
-        };
-        let mut parents: Vec<_> = told.parents.iter().map(|parent| parent.id.as_str()).collect();
-        parents.sort_unstable();
-        format!("{lease} [{}]", parents.join(" "))
-    }
-
-    fn complain(&mut self, by: &str, of: &str, task: TaskId, grievance: Grievance) {
-        self.apply(Event::Complained { peer: id(by), task, address: info(of).address, grievance });
+        let told = self.last(name, task);
+        format!("{} [{}]", holder(told), parents(told))
     }
 
     /// Each of them has a task of its own from that peer, and complains.
@@ -100,33 +73,12 @@ impl Cluster {
         let task = self.task(&[(name, HoldState::Complete), ("n3", HoldState::Complete)]);
         !self.open("n2", task).contains(name)
     }
-
-    fn wait(&mut self, time: Duration) {
-        self.now += time;
-        self.apply(Event::Tick);
-    }
-
-    fn apply(&mut self, event: Event) {
-        for action in self.scheduler.apply(event, self.now) {
-            match action {
-                Action::Assign { to, assignment } => {
-                    drop(self.told.insert((to, assignment.task), assignment))
-                }
-                Action::Quarantined { peer, lasts, .. } => self.quarantines.push((peer.to_string(), lasts)),
-                other => panic!("{other:?}"),
-            }
-        }
-    }
-}
-
-fn id(name: &str) -> PeerId {
-    PeerId::new(name).unwrap()
 }
 
 fn info(name: &str) -> PeerInfo {
     let role = if name == "seed" { Role::Seed } else { Role::Node };
     let host = Some(Ipv6Addr::from(u128::from(NameHash::of(name).raw())).into());
-    PeerInfo { id: id(name), role, address: format!("{name}:4000"), host, is_certified: false }
+    PeerInfo { host, ..peer(name, role) }
 }
 
 fn on_host_of(other: &str, name: &str) -> PeerInfo {
@@ -298,10 +250,10 @@ fn a_forged_inventory_or_completion_keeps_the_origin_from_being_read_until_it_is
         let mut cluster = Cluster::new(4);
         let task = cluster.task(&[("liar", state)]);
         ["liar", "n0"].into_iter().for_each(|name| drop(cluster.open(name, task)));
-        assert_eq!(cluster.told[&(id("n0"), task)].index, IndexState::Known);
+        assert_eq!(cluster.last("n0", task).index, IndexState::Known);
         cluster.complain("n0", "liar", task, Grievance::Denies);
         assert_eq!(cluster.heard("n0", task), "seed []");
-        assert_eq!(cluster.told[&(id("n0"), task)].index, IndexState::Absent);
+        assert_eq!(cluster.last("n0", task).index, IndexState::Absent);
         cluster.complain("n0", "seed", task, Grievance::Denies);
         cluster.complain("liar", "seed", task, Grievance::Denies);
         assert_eq!(cluster.heard("n0", task), "seed []", "it has not said that it has any");
