@@ -46,6 +46,11 @@ mod nightly {
     }
 
     #[test]
+    fn image_at_risk_is_reported_as_an_event() {
+        run("at-risk.sh", &[("NODES", "n1")]);
+    }
+
+    #[test]
     fn examples_of_endpoints_and_preheat_hook() {
         run("examples.sh", &[("NODES", "n1")]);
     }

@@ -133,3 +133,14 @@ fn alerts_use_metrics_that_exist() {
         assert!(reference.contains(&format!("`{metric}`")), "{metric}");
     }
 }
+
+#[test]
+fn alert_fires_while_an_image_stays_at_risk() {
+    let promtool = d7y_skip::tools().join("prometheus/usr/bin/promtool");
+    if !promtool.exists() {
+        return d7y_skip::test("Debian's prometheus");
+    }
+    let cases = Path::new(ROOT).join("tests/kubernetes/alerts.yaml");
+    let output = Command::new(promtool).args(["test", "rules"]).arg(cases).output().expect("promtool starts");
+    assert!(output.status.success(), "{output:?}");
+}

@@ -187,6 +187,7 @@ pub fn judges() {
     let _ = python();
     // Not installed: the machine may have a Docker of its own.
     let _ = packages::unpack("docker.io", &run::tools_dir().join("docker"));
+    let _ = packages::unpack("prometheus", &run::tools_dir().join("prometheus"));
     let _ = packages::ensure(packages::FOR_SLAPD)
         .and_then(|()| packages::unpack("slapd", &run::tools_dir().join("slapd")));
     of_conda();
