@@ -45,6 +45,7 @@ pub struct FakePeer {
     pub pinned: watch::Sender<BTreeSet<Sha256Digest>>,
     /// The layers that images have.
     pub image_layers: watch::Sender<BTreeSet<Sha256Digest>>,
+    pub announced: Mutex<BTreeSet<Sha256Digest>>,
     pub parked: watch::Sender<u64>,
     /// Request id and span of every range asked for.
     pub callers: Mutex<Vec<(u64, u64)>>,
@@ -209,7 +210,10 @@ impl Handler for FakePeer {
     async fn handle(&self, request: Request, descriptor: Option<OwnedFd>) -> Answer {
         let done = || Answer::of(response::Kind::Done(Done {}));
         match request.kind.unwrap() {
-            request::Kind::OpenImage(_) => {
+            request::Kind::OpenImage(image) => {
+                self.announced
+                    .lock()
+                    .extend(image.layers.into_iter().map(|it| layer_from_wire(it).unwrap().digest));
                 let has_trace = self.has_trace.load(Ordering::Relaxed);
                 Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace }))
             }

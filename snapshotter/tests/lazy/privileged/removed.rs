@@ -22,3 +22,14 @@ async fn the_peer_knows_which_layers_images_have() {
     // Whoever removes images looks at the disk when containerd has answered.
     assert!(names.borrow().is_empty() && setting.peer.pinned.borrow().is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_layer_that_containerd_has_unpacked_is_not_announced() {
+    let setting = Setting::new("auto", &[]).await;
+    let base = setting.chain_ids[0].to_string();
+    setting.containerd.prepare("extract-loaded", "", &[]).await.unwrap();
+    setting.containerd.commit("extract-loaded", &base).await.unwrap();
+    let lazy = setting.containerd.pull_layer(setting.chain_ids[1], &base).await.unwrap_err();
+    assert_eq!(lazy.code(), Code::AlreadyExists);
+    assert_eq!(*setting.peer.announced.lock(), image()[1..].iter().map(|it| it.layer.digest).collect());
+}
