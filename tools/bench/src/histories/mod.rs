@@ -143,7 +143,10 @@ fn check(places: &Places, options: &Options, seed: u64) -> Result<bool> {
 
 fn play_in_new_lab(places: &Places, setting: &Setting, history: &[Step]) -> Result<Option<Difference>> {
     let lab = Lab::open(places.clone())?;
-    let mut found = lab.keep_logs(play(&lab, setting, history))?;
+    let found = play(&lab, setting, history);
+    // A step that fails because Ctrl-C has ended the lab is no difference.
+    crate::rig::interrupt::wait_if_interrupted();
+    let mut found = lab.keep_logs(found)?;
     if let Some(found) = &mut found {
         found.details += &format!("\nThe logs are in {}", lab.save_logs().display());
     }
