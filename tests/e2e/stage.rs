@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_bench::dice::Dice;
-use d7y_bench::rig::client::{Api, Client, Nerdctl, Started, Wanted};
+use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra, Peer};
 use d7y_bench::rig::command::tail;
 use d7y_bench::rig::host::Link;
@@ -106,9 +106,9 @@ pub fn push(cluster: &Cluster, image: &Image) -> Result<Wanted> {
     Ok(Wanted { reference, snapshotter: Snapshotter::D7y })
 }
 
-/// Starts a container as a CRI would, and returns it with the first line that it prints.
+/// Starts a container of an image that the CRI plugin pulls, and returns it with the first line that it prints.
 pub fn start(node: &D7yNode, wanted: &Wanted, container: &str) -> Result<(Started, String)> {
-    start_with(&Api, node, wanted, container)
+    start_with(&Ctr, node, wanted, container)
 }
 
 /// As [`start`], with another client.
@@ -183,7 +183,7 @@ pub fn warm_with(lab: &Lab, image: &Image, snapshotter: &[&str]) -> Result<(Clus
     Ok((cluster, wanted, warm))
 }
 
-/// containerd's own client, on a node.
+/// containerd's own client, in the namespace of the containers of [`start`].
 pub fn ctr(node: &D7yNode, words: &[&str]) -> Command {
-    node.node.ctr(words)
+    node.node.of_pods().ctr(words)
 }

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_bench::rig::client::{Api, Client, Nerdctl, Started, Wanted};
+use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::command::{output, run};
 use d7y_bench::rig::compare::{self, Tree};
 use d7y_bench::rig::counter::{Answer, Rule};
 use d7y_bench::rig::image::{Content, Image, assemble, busybox};
@@ -135,7 +136,7 @@ fn a_layer_that_turns_out_late_not_to_be_taken_is_unpacked_by_containerd_too() -
         ensure!(prepares(&node, "Lazy")? == 3, "the verdict was in time");
         let unpacked = metric(&node.snapshotter, "d7y_snapshotter_unpacked_layers_total", &[])?;
         ensure!(unpacked == 1, "{unpacked} layers were unpacked late");
-        is_as_without_d7y(&Api, &node, &wanted, &lazy)
+        is_as_without_d7y(&Ctr, &node, &wanted, &lazy)
     })
 }
 
@@ -147,7 +148,7 @@ fn left_to_containerd(lab: &Lab, image: &Image, tag: &str, files: &[&str]) -> Re
     if nerdctl.is_none() {
         d7y_skip::part("nerdctl, which needs Go");
     }
-    let clients = nerdctl.iter().map(|client| client as &dyn Client).chain([&Api as &dyn Client]);
+    let clients = nerdctl.iter().map(|client| client as &dyn Client).chain([&Ctr as &dyn Client]);
     for (number, client) in clients.enumerate() {
         let node = node(&cluster, lab, &format!("node{number}"), &[], &["prepareWait=20s"])?;
         let (lazy, line) = start_with(client, &node, &wanted, tag)?;
@@ -192,14 +193,19 @@ fn refused(lab: &Lab, layer: Content<'_>, spoil: impl FnOnce(&Cluster, &Image) -
     } else {
         d7y_skip::part("nerdctl, which needs Go");
     }
-    fails(&Api, &node, &wanted)?;
+    fails(&Ctr, &node, &wanted)?;
     let bad = Image { layers: vec![image.layers[1].clone()], ..image };
     for peer in [&node.peer, &cluster.seed] {
         let kept = peer.share_present(&bad)?;
         ensure!(kept == 0.0, "{} keeps {kept} of the bad layer", peer.host.name);
     }
     // nerdctl may end before it has removed the snapshot that it unpacks to.
-    Api.end_leases(&node.node)?;
+    for client in [node.node.clone(), node.node.of_pods()] {
+        for lease in output(&mut client.ctr(&["leases", "ls", "-q"]))?.lines() {
+            run(&mut client.ctr(&["leases", "delete", "--sync", lease]))?;
+        }
+    }
+    node.node.collect_garbage()?;
     let session = node.node.host.dir.join("run/fuse");
     wait_until("nothing but the FUSE session is mounted", || {
         Ok(mounts_below(&node.node.host.dir).iter().all(|point| *point == session))

@@ -4,8 +4,9 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
+use d7y_bench::rig::client::Cri;
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{output, run};
+use d7y_bench::rig::command::output;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
 
@@ -26,7 +27,7 @@ fn removed_containers_and_images_leave_nothing() -> Result<()> {
             ensure!(line == data.sum(), "{round}: the container read {line}");
             ensure!(mounts_below(dir).len() > before.len(), "{round}: no layer is mounted");
             started.end();
-            run(&mut ctr(&node, &["images", "rm", "--sync", &wanted.reference.to_string()]))?;
+            Cri::default().remove_image(&node.node, &wanted.reference.to_string())?;
             wait_until("no snapshot is left", || {
                 let listed = output(&mut ctr(&node, &["snapshots", "--snapshotter", "d7y", "ls"]))?;
                 Ok(listed.lines().count() <= 1)

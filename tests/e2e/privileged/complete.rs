@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client, Wanted};
+use d7y_bench::rig::client::{Client, Ctr, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::counter::{Answer, Rule};
@@ -33,7 +33,7 @@ fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted)
     let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
     cluster.registry.counter.set_rule(for_data_layer(data, stall));
     let node = node(cluster, lab, "node", &[IMPATIENT], &[])?;
-    Api.pull(&node.node, wanted)?;
+    Ctr.pull(&node.node, wanted)?;
     ensure!(metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])? == 2);
     cluster.registry.counter.set_rule(for_data_layer(data, not_found));
     cluster.seed.service.daemon.kill()?;
@@ -56,9 +56,9 @@ fn layers_at_risk(node: &D7yNode) -> Result<u64> {
 /// Exports the image from a node without d7y.
 fn archive(lab: &Lab, wanted: &Wanted) -> Result<PathBuf> {
     let plain = Node::start(lab, lab.host("plain", UNLIMITED)?, None)?;
-    Api.pull(&plain, &Wanted { snapshotter: Snapshotter::Overlayfs, ..wanted.clone() })?;
+    Ctr.pull(&plain, &Wanted { snapshotter: Snapshotter::Overlayfs, ..wanted.clone() })?;
     let file = lab.dir().join("image.tar");
-    run(plain.ctr(&["images", "export"]).arg(&file).arg(wanted.reference.to_string()))?;
+    run(plain.of_pods().ctr(&["images", "export"]).arg(&file).arg(wanted.reference.to_string()))?;
     Ok(file)
 }
 
@@ -109,7 +109,7 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
         let reference = cluster.registry.push_as(&data.image, "other", "1")?.parse()?;
         let second = Wanted { reference, ..first.clone() };
         let node = pull_and_lose(lab, &mut cluster, &idle, &first)?;
-        Api.pull(&node.node, &second)?;
+        Ctr.pull(&node.node, &second)?;
         cluster.registry.counter.set_rule(Some(Arc::new(|asked| {
             if asked.path.starts_with("/v2/app/") { not_found() } else { Answer::Pass }
         })));
@@ -130,7 +130,7 @@ fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
         let refused = start(&node, &wanted, "before").err().context("it started without its layer")?;
         ensure!(format!("{refused:#}").contains("no such blob"), "{refused:#}");
 
-        output(node.node.ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
+        output(node.node.of_pods().ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
         let (_started, line) = start(&node, &wanted, "after")?;
         ensure!(line == data.sum(), "the container read {line}");
         wait_complete(&node.peer, &data.image)
@@ -145,13 +145,13 @@ fn loaded_archive_completes_a_layer_under_a_running_container() -> Result<()> {
         let wanted = push(&cluster, &data.image)?;
         let archive = archive(lab, &wanted)?;
         let mut node = node(&cluster, lab, "node", &["fetch.background=false"], &[])?;
-        let held = Api.hold(&node.node, &wanted, "held")?;
+        let held = Ctr.hold(&node.node, &wanted, "held")?;
         cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
         cluster.seed.service.daemon.kill()?;
         node.peer.service.restart_with(lab, &options(&["fetch.background=true"]))?;
         ensure!(node.peer.share_present(&data.image)? < 1.0, "nothing is missing");
 
-        output(node.node.ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
+        output(node.node.of_pods().ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
         Readers::start(&held.rootfs, data.files()).finish(SOON)
     })
 }

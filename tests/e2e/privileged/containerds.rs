@@ -3,7 +3,7 @@
 //! umoci unpacks.
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Cri, Nerdctl, PAUSE, Started, VOLUME, Wanted};
+use d7y_bench::rig::client::{Cri, Ctr, Nerdctl, PAUSE, Started, VOLUME, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::compare::{self, Tree};
@@ -19,7 +19,7 @@ use super::bad::stopping_in;
 use super::doctor::Found;
 use super::kubelet;
 use crate::images::{Data, Files, STAY, everything};
-use crate::stage::{SOON, UNLIMITED, in_lab, options, push, start, start_with};
+use crate::stage::{SOON, UNLIMITED, in_lab, options, push, start_with};
 
 const NODE: &str = "node";
 
@@ -88,7 +88,8 @@ fn by_transfer_service(_lab: &Lab, node: &D7yNode, wanted: &Wanted) -> Result<(S
     let reference = wanted.reference.to_string();
     let words = ["images", "pull", "--snapshotter", Snapshotter::D7y.name(), "--plain-http", &reference];
     output(&mut node.node.ctr(&words))?;
-    start(node, wanted, "app")
+    let started = Ctr.start_pulled(&node.node, wanted, "app")?;
+    started.first_output(SOON).map(|first| (started, first.line))
 }
 
 fn starts_lazily(lab: &Lab, containerd: Containerd, start: Start) -> Result<(Site, D7yNode)> {

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Api, Client};
+use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::host::Link;
 
 use crate::images::Data;
@@ -21,7 +21,7 @@ fn containers_read_on_when_the_cache_is_deleted() -> Result<()> {
         let (cluster, wanted, _warm) = warm(lab, &data.image)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
         node.node.host.limit(SLOW)?;
-        let first = Api.start(&node.node, &wanted, "first")?;
+        let first = Ctr.start(&node.node, &wanted, "first")?;
         let readers = Readers::start(&first.rootfs, data.files());
         wait_until("reads are under way", || Ok(readers.read() >= 4))?;
         fs::remove_dir_all(node.peer.store().join("layers")).context("the cache")?;

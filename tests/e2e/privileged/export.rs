@@ -94,6 +94,7 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         let mut lazy = node(&cluster, lab, "node", &[], &[])?;
         let (_running, line) = start(&lazy, &wanted, "first")?;
         ensure!(line == data.sum(), "the container read {line}");
+        lazy.node = lazy.node.of_pods();
         let (image, namespace) = (wanted.reference.to_string(), lazy.node.namespace.clone());
         fails_with(run(&mut export(&lazy.node, &image)?), "not found")?;
         fails_with(fetch(lab, &lazy, "other", &image), "no image")?;
@@ -114,7 +115,7 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
             .registry
             .counter
             .set_rule(Some(Arc::new(|_| Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()))));
-        collect_garbage(&lazy.node)?;
+        lazy.node.collect_garbage()?;
         leaves(lab, &lazy.node, &image, &data.image)?;
         is_mounted(&lazy.node, &image)?;
         let other = Node::start(lab, lab.host("other", Link(None))?, None)?;
@@ -124,11 +125,6 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         ensure!(images.lines().any(|line| line == image), "{image} is not in {images}");
         Ok(())
     })
-}
-
-fn collect_garbage(node: &Node) -> Result<()> {
-    run(&mut node.ctr(&["leases", "create", "--id", "collect"]))?;
-    run(&mut node.ctr(&["leases", "delete", "--sync", "collect"]))
 }
 
 /// `ctr` of 1.6 unpacks it for overlayfs, whatever it is told.
@@ -165,7 +161,7 @@ fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
         let sent = layer_bytes(&cluster, &data.image);
         ensure!(sent == data.image.blob_bytes(), "the registry has sent {sent} bytes");
 
-        collect_garbage(&second.node)?;
+        second.node.collect_garbage()?;
         leaves(lab, &second.node, &image, &data.image)?;
         by_nerdctl(lab, &cluster, &second, &wanted)?;
         let names = output(&mut second.node.ctr(&["images", "ls", "-q"]))?;

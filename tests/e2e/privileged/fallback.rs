@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client};
+use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::run;
 use d7y_bench::rig::compare;
@@ -15,7 +15,7 @@ use http::StatusCode;
 
 use crate::images::{Data, everything, tar, with_media_type};
 use crate::stage::{
-    UNLIMITED, ctr, in_lab, layer_bytes, metric, node, push, start, start_with, with_nerdctl,
+    SOON, UNLIMITED, in_lab, layer_bytes, metric, node, push, start, start_with, with_nerdctl,
 };
 use crate::tar::Tar;
 
@@ -88,9 +88,10 @@ fn a_client_without_labels_gets_an_overlay_snapshotter() -> Result<()> {
         let wanted = push(&cluster, &image)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         let reference = wanted.reference.to_string();
-        run(&mut ctr(&node, &["images", "pull", "--plain-http", "--snapshotter", "d7y", &reference]))?;
+        run(&mut node.node.ctr(&["images", "pull", "--plain-http", "--snapshotter", "d7y", &reference]))?;
         ensure!(prepares(&node, "Lazy")? == 0, "ctr of containerd 1.6 sends no labels");
-        let (first, line) = start(&node, &wanted, "first")?;
+        let first = Ctr.start_pulled(&node.node, &wanted, "first")?;
+        let line = first.first_output(SOON)?.line;
         ensure!(line == "up", "the container said {line}");
         let kept = fs::read_to_string(first.rootfs.join("kept"))?;
         ensure!(kept == "kept" && !first.rootfs.join("gone").exists(), "whiteouts do not work");
@@ -106,7 +107,7 @@ fn nerdctl_pulls_as_ever_from_a_registry_that_only_it_reaches() -> Result<()> {
 
 #[test]
 fn a_cri_pulls_as_ever_from_a_registry_that_only_it_reaches() -> Result<()> {
-    in_lab(|lab| pulls_from_an_odd_port(lab, &Api))
+    in_lab(|lab| pulls_from_an_odd_port(lab, &Ctr))
 }
 
 /// With nerdctl the peers know a host without its port, at which nobody listens; with a CRI they know the port, and take
@@ -116,6 +117,7 @@ fn pulls_from_an_odd_port(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -
     let cluster = Cluster::with_registry_at(lab, ODD_PORT)?;
     let wanted = push(&cluster, &data.image)?;
     let node = node(&cluster, lab, "node", &[], &[])?;
+    node.node.allow_plain_http(&cluster.registry.name())?;
     let began = Instant::now();
     let (_first, line) = start_with(client, &node, &wanted, "first")?;
     let took = began.elapsed();

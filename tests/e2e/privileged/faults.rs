@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client, Started, usual};
+use d7y_bench::rig::client::{Client, Ctr, Started, usual};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::daemon::Daemon;
@@ -71,7 +71,7 @@ impl Reads {
         let data = data(lab)?;
         let wanted = push(cluster, &data.image)?;
         node.node.host.limit(SLOW)?;
-        let container = Api.start(&node.node, &wanted, "app")?;
+        let container = Ctr.start(&node.node, &wanted, "app")?;
         let readers = Readers::start(&container.rootfs, data.files());
         Ok(Self { data, container, readers })
     }
@@ -174,7 +174,7 @@ fn each_daemon_does_its_work_in_64_mebibytes() -> Result<()> {
         groups.extend(confine_node(lab, share, &mut node)?);
         manager.wait_for(Member::Scheduler)?;
         Jobs::of(manager).preheat_on("all-seeds", &wanted.reference, Instant::now() + SOON, |_| ())?;
-        let container = Api.start(&node.node, &wanted, "app")?;
+        let container = Ctr.start(&node.node, &wanted, "app")?;
         Readers::start(&container.rootfs, data.files()).finish(SOON)?;
         let line = container.first_output(SOON)?.line;
         ensure!(line == data.sum(), "the container read {line}");
@@ -243,7 +243,7 @@ fn without_one_more_thread_all_is_read() -> Result<()> {
         let mut node = node(&cluster, lab, "node", &[], &[])?;
         let groups = confine_node(lab, Share::Threads(1000), &mut node)?;
         node.node.host.limit(SLOW)?;
-        let container = Api.start(&node.node, &wanted, "app")?;
+        let container = Ctr.start(&node.node, &wanted, "app")?;
         let readers = Readers::start(&container.rootfs, data.files());
         groups.iter().try_for_each(|(_, group)| group.allow_no_more_threads())?;
         node.node.host.limit(UNLIMITED)?;

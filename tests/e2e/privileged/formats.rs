@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client, Nerdctl, Reference, Wanted};
+use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Reference, Wanted};
 use d7y_bench::rig::cluster::{Cluster, Extra};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare;
@@ -65,7 +65,7 @@ fn each_format_shows_the_tree_of_umoci_with_both_drivers() -> Result<()> {
                 continue;
             }
             let wanted = lazily(converter.convert(&plain, name, how)?);
-            for (client, node) in [(nerdctl as &dyn Client, &erofs), (&Api, &fuse)] {
+            for (client, node) in [(nerdctl as &dyn Client, &erofs), (&Ctr, &fuse)] {
                 let (started, _) = start_with(client, node, &wanted, name).context(name)?;
                 let report = compare::container(&expected, &started.rootfs)?;
                 ensure!(report.is_equal(), "{name} on {}: {report}", node.node.host.name);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use d7y_bench::rig::client::Api;
+use d7y_bench::rig::client::Ctr;
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::counter::{Answer, Rule};
 use d7y_bench::rig::image::Image;
@@ -73,7 +73,7 @@ fn a_read_that_nobody_can_serve_fails_at_its_deadline() -> Result<()> {
         let data = Data::idle(lab, "data", 16, 256 << 10)?;
         let (mut cluster, wanted, warm) = warm(lab, &data.image)?;
         let node = node(&cluster, lab, "node", &["fetch.background=false"], &["readDeadline=3s"])?;
-        let held = Api.hold(&node.node, &wanted, "held")?;
+        let held = Ctr.hold(&node.node, &wanted, "held")?;
         cluster.registry.counter.set_rule(Some(down_for(&data.image)));
         warm.peer.service.daemon.kill()?;
         cluster.seed.service.daemon.kill()?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Api, Client};
+use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::host::Link;
 use d7y_bench::rig::lab::Lab;
@@ -29,7 +29,7 @@ fn a_killed_snapshotter_fails_no_read() -> Result<()> {
         let (_cluster, wanted, _warm) = warm(lab, &data.image)?;
         let mut node = node(&_cluster, lab, "node", &[], &[])?;
         node.node.host.limit(SLOW)?;
-        let first = Api.start(&node.node, &wanted, "first")?;
+        let first = Ctr.start(&node.node, &wanted, "first")?;
         let readers = Readers::start(&first.rootfs, data.files());
         wait_until("reads are under way", || Ok(readers.read() >= 4))?;
         node.snapshotter.daemon.kill()?;
@@ -60,7 +60,7 @@ fn a_killed_peer_fails_no_read_and_keeps_its_chunks() -> Result<()> {
         };
         let before = uploaded()?;
         node.node.host.limit(SLOW)?;
-        let first = Api.start(&node.node, &wanted, "first")?;
+        let first = Ctr.start(&node.node, &wanted, "first")?;
         let readers = Readers::start(&first.rootfs, data.files());
         wait_until("half is there", || Ok(node.peer.share_present(&data.image)? > 0.5))?;
         let present = node.peer.share_present(&data.image)?;

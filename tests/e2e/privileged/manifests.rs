@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client, Cri, Nerdctl, PAUSE, Reference, VOLUME};
+use d7y_bench::rig::client::{Client, Cri, Ctr, Nerdctl, PAUSE, Reference, VOLUME};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::convert::d7y_image;
@@ -204,7 +204,7 @@ fn what_is_not_read_is_named_and_left_to_containerd() -> Result<()> {
         ensure!(fs::read(started.rootfs.join("overlaybd.commit"))? == b"blocks");
 
         let encrypted = layer(&format!("{TAR}+encrypted"), &noise(1, 4096), json!({}))?;
-        let refusal = Api.pull(&node.node, &author.image("encrypted", &[encrypted], &json!({}))?).err();
+        let refusal = Ctr.pull(&node.node, &author.image("encrypted", &[encrypted], &json!({}))?).err();
         let refusal = format!("{:#}", refusal.context("a layer was read without its key")?);
         ensure!(refusal.contains("+encrypted") || refusal.contains("ctd-decoder"), "{refusal}");
 

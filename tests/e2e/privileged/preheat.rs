@@ -7,7 +7,7 @@
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Api, Client, Wanted};
+use d7y_bench::rig::client::{Client, Ctr, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::lab::Lab;
@@ -23,7 +23,7 @@ fn nerdctl_starts_what_was_preheated_when_everybody_else_is_gone() -> Result<()>
 
 #[test]
 fn a_cri_starts_what_was_preheated_when_everybody_else_is_gone() -> Result<()> {
-    in_lab(|lab| starts_alone(lab, &Api))
+    in_lab(|lab| starts_alone(lab, &Ctr))
 }
 
 fn starts_alone(lab: &Lab, client: &dyn Client) -> Result<()> {

@@ -1,7 +1,7 @@
 //! An ordinary image starts lazily on two nodes, its bytes taken from where they should come from.
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Api, Client};
+use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::compare;
 
@@ -17,7 +17,7 @@ fn nerdctl_runs_everything_that_a_tar_can_hold() -> Result<()> {
 
 #[test]
 fn a_cri_runs_everything_that_a_tar_can_hold() -> Result<()> {
-    in_lab(|lab| runs_everything(lab, &Api))
+    in_lab(|lab| runs_everything(lab, &Ctr))
 }
 
 fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Result<()> {

@@ -19,7 +19,9 @@ use super::doctor::Found;
 use super::secrets::{BASIC, SECRET, closed_without};
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, metric, push, start, start_with, wait_complete, wait_until};
+use crate::stage::{
+    SOON, UNLIMITED, in_lab, metric, push, start_with, wait_complete, wait_until, with_nerdctl,
+};
 
 #[test]
 fn both_directions_under_running_pods_on_containerd_1() -> Result<()> {
@@ -165,7 +167,7 @@ fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
 
 #[test]
 fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Result<()> {
-    in_lab(|lab| {
+    with_nerdctl(|lab, nerdctl| {
         let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
         let cluster = Cluster::start(lab, UNLIMITED)?;
         cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
@@ -176,7 +178,7 @@ fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Resu
         all_was_prepared_lazily(&node, data.image.layers.len())?;
         // containerd does not count this image, because it is in another namespace.
         let other = Data::summing(lab, "other", 4, 2 << 20)?;
-        let _other = start(&node, &push(&cluster, &other.image)?, "other")?;
+        let _other = start_with(nerdctl, &node, &push(&cluster, &other.image)?, "other")?;
         wait_complete(&node.peer, &other.image)?;
         wait_until("the kubelet is told of the whole store", || {
             let stored = metric(&node.peer.service, "d7y_peer_store_bytes", &[])?;

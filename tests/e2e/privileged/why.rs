@@ -38,7 +38,10 @@ fn a_start_is_told_step_by_step_and_file_by_file() -> Result<()> {
 
         let starts: Value = serde_json::from_str(text(&why(lab, &node, &["-o", "json"])?)?)?;
         let last = &starts[0];
-        ensure!(last["container"].as_str().is_some_and(|key| key.ends_with("/first")), "{last}");
+        ensure!(
+            last["container"].as_str().is_some_and(|key| key.ends_with(&format!("/{}", started.id))),
+            "{last}"
+        );
         ensure!(last["image"] == wanted.reference.to_string(), "{last}");
         for what in ["resolve", "announce", "index", "mount"] {
             let steps = last["steps"].as_array().context("steps")?;
@@ -51,7 +54,7 @@ fn a_start_is_told_step_by_step_and_file_by_file() -> Result<()> {
         let given = sources.iter().any(|by| by["source"] == "seed" || by["source"] == "node");
         ensure!(given, "nobody gave anything: {last}");
         documents_are_for_the_node_itself(&node)?;
-        the_command_tells_it(lab, &node, &wanted, last)
+        the_command_tells_it(lab, &node, &wanted, &started.id, last)
     })
 }
 
@@ -72,9 +75,9 @@ fn documents_are_for_the_node_itself(node: &D7yNode) -> Result<()> {
 }
 
 /// Of the container and of the image, for people and for programs.
-fn the_command_tells_it(lab: &Lab, node: &D7yNode, wanted: &Wanted, last: &Value) -> Result<()> {
-    let image = wanted.reference.to_string();
-    for name in ["first", &image] {
+fn the_command_tells_it(lab: &Lab, node: &D7yNode, wanted: &Wanted, id: &str, last: &Value) -> Result<()> {
+    let (image, key) = (wanted.reference.to_string(), format!("/{id} ("));
+    for name in [id, &image] {
         let shown = why(lab, node, &[name])?;
         let shown = text(&shown)?;
         let begins = |what: &str| {
@@ -86,7 +89,7 @@ fn the_command_tells_it(lab: &Lab, node: &D7yNode, wanted: &Wanted, last: &Value
         }
         let heading = shown.lines().nth(1).unwrap_or_default();
         ensure!(shown.starts_with("Started in "), "{shown}");
-        ensure!(heading.contains("/first (") && heading.contains(&image), "{shown}");
+        ensure!(heading.contains(&key) && heading.contains(&image), "{shown}");
         for part in [" reads waited for data, ", "The slowest reads:", " /data/"] {
             ensure!(shown.contains(part), "d7y why {name} shows no {part:?}:\n{shown}");
         }
@@ -96,6 +99,6 @@ fn the_command_tells_it(lab: &Lab, node: &D7yNode, wanted: &Wanted, last: &Value
     }
     let unknown = why(lab, node, &["no-such-container"])?;
     let said = String::from_utf8_lossy(&unknown.stderr);
-    ensure!(unknown.status.code() == Some(1) && said.contains("/first ("), "{unknown:?}");
+    ensure!(unknown.status.code() == Some(1) && said.contains(&key), "{unknown:?}");
     Ok(())
 }

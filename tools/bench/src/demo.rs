@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use crate::measure::{self, Measured, Moved, Run, drop_caches};
 use crate::own_disk::Reads;
 use crate::progress::while_at;
-use crate::rig::client::{self, Api, Client, Nerdctl, Reference, Wanted};
+use crate::rig::client::{self, Client, Ctr, Nerdctl, Reference, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra, MIRROR, Peer};
 use crate::rig::command::shown;
 use crate::rig::compare::{self, Tree};
@@ -38,9 +38,6 @@ pub struct Options {
     /// Run this image, which has to print something, instead: a local OCI layout DIR:TAG, or whatever skopeo reads (docker://..., docker-archive:FILE)
     #[arg(long, value_name = "REF")]
     image: Option<String>,
-    /// What drives containerd; nerdctl where it could be built
-    #[arg(long, value_enum)]
-    client: Option<Driver>,
     /// Leave everything running until Ctrl-C, and print how to look around and to preheat
     #[arg(long)]
     keep: bool,
@@ -48,29 +45,8 @@ pub struct Options {
     #[arg(long, hide = true)]
     prepare: bool,
     /// Instead, have two nodes load a model from `d7y mount`
-    #[arg(long, conflicts_with_all = ["image", "client", "keep"])]
+    #[arg(long, conflicts_with_all = ["image", "keep"])]
     pub models: bool,
-}
-
-/// A way to drive containerd.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub enum Driver {
-    Nerdctl,
-    Api,
-}
-
-impl Driver {
-    /// # Errors
-    /// nerdctl was asked for and is not built.
-    pub fn client(choice: Option<Self>, places: &Places) -> Result<Box<dyn Client>> {
-        Ok(match choice {
-            None => client::usual(places),
-            Some(Self::Api) => Box::new(Api),
-            Some(Self::Nerdctl) => Box::new(Nerdctl::new(
-                places.nerdctl().context("nerdctl is not built: cargo xtask setup builds it")?,
-            )),
-        })
-    }
 }
 
 /// Runs the demo.
@@ -136,7 +112,7 @@ struct Row<'a> {
 
 impl<'a> Stage<'a> {
     fn set(lab: &'a Lab, options: &Options) -> Result<Self> {
-        let client = Driver::client(options.client, &lab.places)?;
+        let client = client::usual(&lab.places);
         let images = match &options.image {
             Some(reference) => step("fetch the image", || Ok(vec![image::Image::import(lab, reference)?]))?,
             None => step("the image, from Debian packages", || image::obtain(lab, &recipe::SERVICE))?,
@@ -160,7 +136,7 @@ impl<'a> Stage<'a> {
         let nodes = step("two nodes with d7y, one without", || {
             Ok((
                 [cluster.node(lab, "node1", link, &extra)?, cluster.node(lab, "node2", link, &extra)?],
-                Node::start(lab, lab.host("node3", link)?, None)?,
+                Node::plain(lab, lab.host("node3", link)?, &extra.containerd, cluster.registry.host())?,
             ))
         })?;
         let (nodes, baseline) = nodes;
@@ -391,7 +367,7 @@ fn report(expected: &Tree, row: &Row<'_>) -> Result<compare::Report> {
     if !mounts_below(running).is_empty() {
         return compare::container(expected, running);
     }
-    let held = Api.hold(node, wanted, &format!("{container}-again"))?;
+    let held = Ctr.hold(node, wanted, &format!("{container}-again"))?;
     compare::container(expected, &held.rootfs)
 }
 

@@ -10,7 +10,7 @@ mod privileged {
     use std::time::{Duration, Instant};
 
     use anyhow::{Context, Result};
-    use d7y_bench::rig::client::{Api, Client, Nerdctl, Wanted};
+    use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Wanted};
     use d7y_bench::rig::compare;
     use d7y_bench::rig::group::{Group, Share};
     use d7y_bench::rig::host::Link;
@@ -154,7 +154,7 @@ mod privileged {
         if nerdctl.is_none() {
             d7y_skip::part("nerdctl, which needs Go");
         }
-        nerdctl.into_iter().chain([Box::new(Api) as Box<dyn Client>]).collect()
+        nerdctl.into_iter().chain([Box::new(Ctr) as Box<dyn Client>]).collect()
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod privileged {
                 report.differences.iter().filter_map(|line| line.split(':').next()).collect();
             assert_eq!(changed, BTreeSet::from(["etc/motd"]), "{}: {report}", client.name());
             started.end();
-            let held = Api.hold(&node, &wanted, "held")?;
+            let held = Ctr.hold(&node, &wanted, "held")?;
             assert!(compare::container(&expected, &held.rootfs)?.compared > 10, "{}", client.name());
             held.end();
         }

@@ -32,7 +32,6 @@ cargo xtask COMMAND
       --rate MBIT            each node's link, default 200
       --seed-rate MBIT       the seed peer's link, default 1000
       --image REF            a local OCI layout DIR:TAG, or a reference that skopeo can read
-      --client nerdctl|api   what drives containerd, default nerdctl where it could be built
       --keep                 leave everything running until Ctrl-C, and print the console's address
       --models               instead, two nodes load a model from `d7y mount`
       --kubernetes           instead, install the chart on a two-node Kubernetes cluster, start pods, upgrade and uninstall (micromamba, cgroup v1)

@@ -132,7 +132,7 @@ struct GoTool {
 }
 
 /// Builds nerdctl where Go is present. Without Go, or without its modules, the rig drives
-/// containerd through its own API: said here, and again in what the demo prints.
+/// containerd through its CRI plugin and ctr: said here, and again in what the demo prints.
 fn nerdctl(priority: Priority) {
     GoTool {
         name: "nerdctl",
@@ -140,7 +140,7 @@ fn nerdctl(priority: Priority) {
         module: "github.com/containerd/nerdctl/v2",
         packages: &["cmd/nerdctl"],
         linked: Linked::Nothing,
-        without: "containerd is driven through its API instead",
+        without: "containerd is driven through its CRI plugin and ctr instead",
     }
     .ensure(priority);
 }

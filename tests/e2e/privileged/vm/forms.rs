@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
-use d7y_bench::rig::client::{Api, CRI_NAMESPACE, Cri, PAUSE, Started};
+use d7y_bench::rig::client::{Cri, Ctr, PAUSE, Started};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare::{self, Tree};
@@ -37,7 +37,7 @@ fn share_needs_no_configuration() -> Result<()> {
             let report = compare::container(&expected, &root)?;
             ensure!(report.is_equal(), "{driver}: {report}");
 
-            let beside = Api.hold(&node.node, &wanted, driver)?;
+            let beside = Ctr.hold(&node.node, &wanted, driver)?;
             ensure!(driver == "fuse" || ambiguous_inodes(&beside.rootfs)? > 0, "the host's overlay would do");
             image_volume_has_distinct_inodes(&snapshots, "guest").context(driver)?;
             snapshots.commit("guest", "committed")?;
@@ -48,7 +48,7 @@ fn share_needs_no_configuration() -> Result<()> {
 }
 
 /// The CRI mounts an image volume on the host, and Kata shares that mount by virtio-fs.
-fn image_volume_has_distinct_inodes(snapshots: &Snapshots<'_>, sibling: &str) -> Result<()> {
+fn image_volume_has_distinct_inodes(snapshots: &Snapshots, sibling: &str) -> Result<()> {
     let target = snapshots.node.host.dir.join("image-volumes/pod").join("a".repeat(64));
     let mounts = snapshots.prepare(&target.to_string_lossy(), Some(sibling), &[])?;
     is_host_form(&mounts)?;
@@ -146,7 +146,7 @@ fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
         Ok(started)
     };
     let with = |handler| Cri { handler, ..Cri::default() };
-    let snapshots = Snapshots { node: &node.node, namespace: CRI_NAMESPACE };
+    let snapshots = Snapshots::of(&node.node);
     let (share, layer, host) =
         (run(with("share"), "share")?, run(with("layer"), "layer")?, run(with(""), "host")?);
     shared_root(&snapshots.mounts(&share.id)?)?;
@@ -190,7 +190,7 @@ fn damaged_disks_kill_their_containers(
         fs::write(record?.path(), "damaged")?;
     }
     node.snapshotter.restart(lab)?;
-    let snapshots = Snapshots { node: &node.node, namespace: CRI_NAMESPACE };
+    let snapshots = Snapshots::of(&node.node);
     wait_until("containerd reconnects", || Ok(snapshots.mounts(&share.id).is_ok()))?;
     ensure!(mounts_below(&node.node.host.dir.join("run/v/d")).is_empty(), "a damaged disk is still mounted");
     wait_until("the disk's container is killed", || Ok(mounts_below(&layer.rootfs).is_empty()))?;

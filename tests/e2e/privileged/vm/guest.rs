@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::Api;
+use d7y_bench::rig::client::Ctr;
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk};
 use d7y_bench::rig::cluster::D7yNode;
 use d7y_bench::rig::command::{command, output, run};
@@ -51,7 +51,7 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
 
         let root = shared_root(&Snapshots::of(&nodes[0].node).create(&wanted, SHARE, "guest")?)?;
         let disks = disk_files(&Snapshots::of(&nodes[1].node).create(&wanted, DISK, "guest")?)?;
-        let for_runc = Api.hold(&host.node, &wanted, "host")?;
+        let for_runc = Ctr.hold(&host.node, &wanted, "host")?;
         let mut guest =
             Guest::boot(lab, "guest", &kernel, &[("app", &root), ("host", &for_runc.rootfs)], &disks)?;
         let walk = guest.walk("app")?;

@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::{Api, Client};
+use d7y_bench::rig::client::{CRI_NAMESPACE, Client, Ctr};
 use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::image::{Content, assemble, busybox};
 
@@ -38,12 +38,10 @@ fn check_script_passes_all_but_the_virtual_machine() -> Result<()> {
         let image = assemble(lab, "app", &STAY, &[Content::Tree(&base), Content::Tar(&files)])?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let (wanted, node) = (push(&cluster, &image)?, node(&cluster, lab, "node", &[], &[])?);
-        Api.pull(&node.node, &wanted)?;
+        Ctr.pull(&node.node, &wanted)?;
         let mut script = node.node.host.command(SCRIPT);
         script.arg(&shim).arg(wanted.reference.to_string()).env("PULL", "true");
-        script
-            .env("CONTAINERD_ADDRESS", node.node.socket())
-            .env("CONTAINERD_NAMESPACE", &node.node.namespace);
+        script.env("CONTAINERD_ADDRESS", node.node.socket()).env("CONTAINERD_NAMESPACE", CRI_NAMESPACE);
         let output = script.env("D7Y_METRICS", node.snapshotter.address().to_string()).output()?;
         let [printed, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         let failed: Vec<_> = printed.lines().filter(|line| line.starts_with("FAILED")).collect();

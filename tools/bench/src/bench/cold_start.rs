@@ -10,9 +10,8 @@ use serde::Serialize;
 
 use super::{Results, median};
 use crate::bench::kernels::read_all;
-use crate::demo::Driver;
 use crate::measure::{self, Run, drop_caches};
-use crate::rig::client::{Client, Wanted};
+use crate::rig::client::{self, Client, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::counter::Counter;
 use crate::rig::daemon::Daemon;
@@ -20,7 +19,7 @@ use crate::rig::host::Link;
 use crate::rig::image::recipe::{LEARN, Recipe, SERVICE};
 use crate::rig::image::{Image, obtain};
 use crate::rig::lab::Lab;
-use crate::rig::node::{Node, Snapshotter};
+use crate::rig::node::{Containerd, Node, Snapshotter};
 use crate::rig::places::Places;
 use crate::rig::registry::Registry;
 use crate::rig::usage;
@@ -44,9 +43,6 @@ pub struct Options {
     /// overlayfs, d7y
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["overlayfs", "d7y"])]
     systems: Vec<System>,
-    /// What drives containerd; nerdctl where it could be built
-    #[arg(long, value_enum)]
-    client: Option<Driver>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -109,7 +105,7 @@ const SYSTEMS: [&str; 5] = [OVERLAYFS, FIRST_EVER, SECOND_NODE, OVERLAYFS_WARM, 
 /// A start failed; what was measured before is kept.
 pub fn run(options: &Options) -> Result<()> {
     let places = Places::find()?;
-    let client = Driver::client(options.client, &places)?;
+    let client = client::usual(&places);
     let results = Results::new("cold-start", &places)?;
     let recipes = options.images.iter().map(|name| recipe(name)).collect::<Result<Vec<_>>>()?;
     let mut starts = Vec::new();
@@ -161,7 +157,12 @@ impl Bench<'_> {
         let image = self.image(lab)?;
         let registry = Registry::start(lab)?;
         let wanted = push(&registry, &image, Snapshotter::Overlayfs)?;
-        let node = Node::start(lab, lab.host("plain", Link(Some(self.rate)))?, None)?;
+        let node = Node::plain(
+            lab,
+            lab.host("plain", Link(Some(self.rate)))?,
+            &Containerd::Packaged,
+            registry.host(),
+        )?;
         let daemons = [&node.containerd];
         let cold = Run {
             node: &node,

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
 use super::Results;
-use crate::demo::{Driver, step};
-use crate::rig::client::{Client, Wanted};
+use crate::demo::step;
+use crate::rig::client::{self, Client, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::daemon::Daemon;
 use crate::rig::host::Link;
@@ -40,9 +40,6 @@ pub struct Options {
     /// Files in each of 16 layers of an image that is run last
     #[arg(long, default_value_t = 0)]
     files: u32,
-    /// What drives containerd; nerdctl where it could be built
-    #[arg(long, value_enum)]
-    client: Option<Driver>,
 }
 
 /// One daemon at one time.
@@ -73,7 +70,7 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let settle = Duration::from_secs(options.settle);
-    let client = Driver::client(options.client, &lab.places)?;
+    let client = client::usual(&lab.places);
     let results = Results::new("idle", &lab.places)?;
     let image =
         step("the image", || obtain(lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;

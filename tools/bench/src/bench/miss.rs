@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::{Results, percentile};
 use crate::demo::step;
 use crate::dice::Dice;
-use crate::rig::client::{Api, Client, Reference, Wanted};
+use crate::rig::client::{Client, Ctr, Reference, Wanted};
 use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::daemon::Daemon;
 use crate::rig::host::Link;
@@ -82,7 +82,7 @@ fn measure(lab: &Lab, reads: u32) -> Result<Run> {
     step("the seed reads it", || {
         jobs.preheat_on("all-seeds", &reference, Instant::now() + PATIENCE, |_| ())
     })?;
-    let started = Api.start(&node.node, &Wanted { reference, snapshotter: Snapshotter::D7y }, "miss")?;
+    let started = Ctr.start(&node.node, &Wanted { reference, snapshotter: Snapshotter::D7y }, "miss")?;
     started.first_output(PATIENCE)?;
     let misses = || {
         let samples = Samples::of(node.snapshotter.address())?;

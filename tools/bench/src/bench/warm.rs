@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::kernels::{Files, Kernel, read_all};
 use super::{Results, median};
-use crate::demo::{Driver, step};
-use crate::rig::client::{Client, Started, Wanted};
+use crate::demo::step;
+use crate::rig::client::{self, Client, Started, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::host::Link;
 use crate::rig::image::{obtain, recipe};
@@ -27,9 +27,6 @@ pub struct Options {
     /// Compare overlayfs with overlayfs: how much the bench itself scatters
     #[arg(long)]
     control: bool,
-    /// What drives containerd; nerdctl where it could be built
-    #[arg(long, value_enum)]
-    client: Option<Driver>,
 }
 
 /// Both sides of one round.
@@ -48,7 +45,7 @@ struct Pair {
 /// A start or a read failed.
 pub fn run(options: &Options) -> Result<()> {
     let lab = Lab::open(Places::find()?)?;
-    let client = Driver::client(options.client, &lab.places)?;
+    let client = client::usual(&lab.places);
     let results = Results::new("warm", &lab.places)?;
     let image =
         step("the image", || obtain(&lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;

@@ -12,8 +12,7 @@ use serde::Serialize;
 use super::cold_start::recipe;
 use super::kernels::read_all;
 use super::{Results, median};
-use crate::demo::Driver;
-use crate::rig::client::{Client, Wanted};
+use crate::rig::client::{self, Client, Wanted};
 use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::host::Link;
 use crate::rig::image::{obtain, recipe::Recipe};
@@ -43,9 +42,6 @@ pub struct Options {
     /// service: the demo's image; learn: the one on which the neighbours were measured
     #[arg(long, value_delimiter = ',', default_values_t = ["learn".to_owned()])]
     images: Vec<String>,
-    /// What drives containerd; nerdctl where it could be built
-    #[arg(long, value_enum)]
-    client: Option<Driver>,
 }
 
 /// One start on each side.
@@ -66,7 +62,7 @@ struct Pair {
 /// A start failed; what was measured before is kept.
 pub fn run(options: &Options) -> Result<()> {
     let places = Places::find()?;
-    let client = Driver::client(options.client, &places)?;
+    let client = client::usual(&places);
     let results = Results::new("warm-start", &places)?;
     let recipes = options.images.iter().map(|name| recipe(name)).collect::<Result<Vec<_>>>()?;
     let mut pairs = Vec::new();

@@ -26,7 +26,7 @@ use anyhow::{Result, bail};
 use crate::bench::Results;
 use crate::demo::step;
 use crate::dice::Dice;
-use crate::rig::client::{Api, Client, Started};
+use crate::rig::client::{Client, Ctr, Started};
 use crate::rig::daemon::Daemon;
 use crate::rig::jobs::Jobs;
 use crate::rig::lab::{Lab, random_bytes};
@@ -162,7 +162,7 @@ impl Chaos<'_> {
     fn residents(&self) -> Result<Vec<Started>> {
         let start = |node: &crate::rig::cluster::D7yNode| {
             let name = format!("{}-resident", node.node.host.name);
-            let started = Api.start(&node.node, &self.stock.resident.wanted, &name)?;
+            let started = Ctr.start(&node.node, &self.stock.resident.wanted, &name)?;
             started.first_output(ENDED)?;
             anyhow::Ok(started)
         };

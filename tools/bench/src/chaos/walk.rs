@@ -1,6 +1,5 @@
 //! Containers that come and go: each reads all files of an image of which most is missing on its node.
 
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,8 +10,7 @@ use super::log::{Log, ViolationKind};
 use super::reads::Reader;
 use super::stock::Stocked;
 use crate::dice::Dice;
-use crate::rig::client::{Api, Client, Started};
-use crate::rig::command::run;
+use crate::rig::client::{Client, Cri, Ctr, Started};
 use crate::rig::image::Files;
 use crate::rig::node::Node;
 
@@ -48,10 +46,9 @@ impl Walker {
         while !self.log.is_stopping() {
             let images = self.images.clone();
             let image = &images[next % images.len()];
-            // runc knows containers by this name alone, whatever node they are on.
             let container = format!("{}-walk-{attempt}", self.node.host.name);
             attempt += 1;
-            match Api.start(&self.node, &image.wanted, &container) {
+            match Ctr.start(&self.node, &image.wanted, &container) {
                 Ok(started) => {
                     walk(image, started, &self.log, &mut self.dice);
                     self.log.walked();
@@ -104,27 +101,13 @@ fn hear(started: &Started, files: Files) -> Result<()> {
 /// Removes a container and its image, however far its start came: what cannot be removed now, because something is dead,
 /// stays until the lab ends.
 pub fn remove(node: &Node, image: &Stocked, container: &str) {
-    remove_container(node, container);
+    Ctr.remove(node, container);
     remove_image(node, image);
 }
 
 pub fn remove_image(node: &Node, image: &Stocked) {
-    let _ = run(&mut ctr(node, &["images", "rm", &image.wanted.reference.to_string()]));
-}
-
-pub fn remove_container(node: &Node, container: &str) {
-    let rest: [&[&str]; 3] = [
-        &["tasks", "rm", "--force", container],
-        &["containers", "rm", container],
-        &["snapshots", "--snapshotter", "d7y", "rm", container],
-    ];
-    for words in rest {
-        let _ = run(&mut ctr(node, words));
-    }
-}
-
-fn ctr(node: &Node, words: &[&str]) -> Command {
-    node.ctr(&[&["--timeout", "10s"], words].concat())
+    let cri = Cri { deadline: Some(Duration::from_secs(10)), ..Cri::default() };
+    let _ = cri.remove_image(node, &image.wanted.reference.to_string());
 }
 
 /// Starts a container of a small image and has it read all of it; again and again until it starts.
@@ -134,7 +117,7 @@ fn ctr(node: &Node, words: &[&str]) -> Command {
 pub fn probe(node: &Node, image: &Stocked, name: &str, deadline: Instant, log: &Log) -> Result<()> {
     for attempt in 0_u32.. {
         let container = format!("{}-{name}-{attempt}", node.host.name);
-        let tried = Api.start(node, &image.wanted, &container).map(|started| {
+        let tried = Ctr.start(node, &image.wanted, &container).map(|started| {
             if let Err(error) = hear(&started, image.files) {
                 log.violation(ViolationKind::FailedRead, format!("{container}: {error:#}"));
             }

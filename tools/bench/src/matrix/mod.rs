@@ -15,7 +15,7 @@ use clap::builder::PossibleValuesParser;
 use crate::demo::step;
 use crate::dice::Dice;
 use crate::rig::client::vm::{self, Snapshots};
-use crate::rig::client::{Api, Reference, Wanted};
+use crate::rig::client::{Ctr, Reference, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::compare::{self, Tree};
 use crate::rig::convert::Converter;
@@ -143,7 +143,7 @@ fn play_format(
         }
         let disk = merged_disk(&vm_host.node, &image, &format!("disk{number}"))?;
         for (driver, node) in DRIVERS.iter().zip(&nodes) {
-            let held = Api.hold(&node.node, &lazily(&image), &format!("{driver}{number}"))?;
+            let held = Ctr.hold(&node.node, &lazily(&image), &format!("{driver}{number}"))?;
             let (seen, mut except) = (Tree::scan(&held.rootfs)?, compare::made_by_runtime(&held.rootfs)?);
             let cell = [format.to_string(), (*driver).to_owned(), "merged disk".to_owned()];
             findings.add(cell, &sample.image, &compare::trees(&disk, &seen, &except));
@@ -203,7 +203,7 @@ fn merged_disk(node: &Node, image: &Reference, container: &str) -> Result<Tree> 
 
 fn by_containerd(node: &Node, image: &Reference) -> Result<Tree> {
     let wanted = Wanted { reference: image.clone(), snapshotter: Snapshotter::Overlayfs };
-    Tree::scan(&Api.hold(node, &wanted, &format!("oracle{}", image.tag))?.rootfs)
+    Tree::scan(&Ctr.hold(node, &wanted, &format!("oracle{}", image.tag))?.rootfs)
 }
 
 fn left_nothing_to_containerd(node: &D7yNode) -> Result<()> {

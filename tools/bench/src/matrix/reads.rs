@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::{lazily, node};
-use crate::rig::client::{Api, Reference};
+use crate::rig::client::{Ctr, Reference};
 use crate::rig::cluster::Cluster;
 use crate::rig::command::command;
 use crate::rig::image::{Data, Files, Image};
@@ -38,7 +38,7 @@ pub fn under_faults(
 ) -> Result<()> {
     let name = format!("small-{driver}");
     let mut node = node(lab, cluster, &name, driver, &["store.limit=4MiB"])?;
-    let held = Api.hold(&node.node, &lazily(image), &name)?;
+    let held = Ctr.hold(&node.node, &lazily(image), &name)?;
     let mut rounds = Rounds { lab, name, root: held.rootfs.clone(), seed, done: 0 };
     let address = node.peer.service.address();
     let counted = |name| Samples::of(address).map_or(0.0, |samples| samples.sum(name, &[]));

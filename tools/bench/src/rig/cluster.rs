@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use d7y_peer_client::LocalClient;
 
+use super::client::block_on;
 use super::config::{self, Found, PeerRole};
 use super::host::{Host, Link};
 use super::image::Image;
@@ -333,16 +334,7 @@ impl Peer {
     }
 
     fn status(&self) -> Result<d7y_proto::local::Status> {
-        let ask = || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async {
-                let client = LocalClient::new(&self.socket);
-                client.status(STATUS).await.context("the peer does not answer on its local socket")
-            })
-        };
-        // A thread of its own: the caller may be inside a runtime.
-        std::thread::scope(|scope| {
-            scope.spawn(ask).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        let status = async { Ok(LocalClient::new(&self.socket).status(STATUS).await?) };
+        block_on(status).context("the peer does not answer on its local socket")
     }
 }

@@ -227,9 +227,14 @@ fn shares_our_group(group: &str) -> bool {
 
 /// Control groups named after the lab, emptied by now, in every hierarchy.
 fn remove_cgroups(root: &Path, id: &str) {
-    for hierarchy in children(root) {
+    let is_ours =
+        |group: &&PathBuf| group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(id));
+    for hierarchy in children(root).into_iter().chain([root.to_owned()]) {
         remove_cgroup(&hierarchy.join(id));
-        remove_cgroup(&root.join(id));
+        children(&hierarchy.join(CRI_NAMESPACE))
+            .iter()
+            .filter(is_ours)
+            .for_each(|group| remove_cgroup(group));
     }
 }
 

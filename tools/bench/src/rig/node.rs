@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::client::CRI_NAMESPACE;
 use super::command::run;
 use super::config;
 use super::daemon::Daemon;
@@ -83,6 +84,8 @@ pub struct Node {
     /// Of containerd's objects; unique to the lab, because control groups are named after it.
     pub namespace: String,
     pub(super) build: Containerd,
+    /// The snapshotter that the CRI plugin started with. None if the plugin cannot reach the registry.
+    pub(super) cri_snapshotter: Option<Snapshotter>,
     socket: PathBuf,
     state: PathBuf,
 }
@@ -121,7 +124,10 @@ impl Node {
         snapshotter.map_or(Ok(()), |snapshotter| introduce(lab, &build, snapshotter, &file))?;
         let (state, socket) = (config.state(), config.socket());
         let containerd = launch(lab, &host, &build, &file)?;
-        let node = Self { containerd, namespace: lab.id().to_owned(), build, state, socket, host };
+        let cri_snapshotter =
+            registry.map(|_| snapshotter.map_or(Snapshotter::Overlayfs, |_| Snapshotter::D7y));
+        let node =
+            Self { containerd, namespace: lab.id().to_owned(), build, cri_snapshotter, state, socket, host };
         node.wait_ready()?;
         Ok(node)
     }
@@ -159,7 +165,31 @@ impl Node {
         self.containerd.wait_ready(READY, answers)
     }
 
-    /// containerd's own client, of the same version, in the lab's namespace of containerd's objects.
+    /// The same node, with the namespace of the CRI plugin.
+    #[must_use]
+    pub fn of_pods(&self) -> Self {
+        Self { namespace: CRI_NAMESPACE.to_owned(), ..self.clone() }
+    }
+
+    /// Lets the CRI plugin pull from one more registry that speaks plain HTTP.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn allow_plain_http(&self, registry: &str) -> Result<()> {
+        let dir = self.host.dir.join("containerd");
+        config::Containerd { dir: &dir, build: &self.build, registry: None }.write_hosts(registry)
+    }
+
+    /// Waits for a run of containerd's garbage collector.
+    ///
+    /// # Errors
+    /// containerd does not answer.
+    pub fn collect_garbage(&self) -> Result<()> {
+        run(&mut self.ctr(&["leases", "create", "--id", "collect"]))?;
+        run(&mut self.ctr(&["leases", "delete", "--sync", "collect"]))
+    }
+
+    /// containerd's own client, of the same version, in the node's namespace of containerd's objects.
     pub fn ctr(&self, words: &[&str]) -> Command {
         let mut ctr = self.host.command(self.build.program("ctr"));
         ctr.arg("--address").arg(&self.socket).args(["--namespace", &self.namespace]).args(words);

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 
 use super::site::Site;
-use crate::rig::client::{Api, Client, Started, Wanted};
+use crate::rig::client::{Client, Ctr, Started, Wanted};
 use crate::rig::cluster::D7yNode;
 use crate::rig::daemon::Daemon;
 use crate::rig::image::{Data, Files};
@@ -151,8 +151,11 @@ impl Container {
     fn begin_read(&mut self, lab: &Lab, site: &Site) -> Result<Read> {
         self.unread = self.unread.checked_sub(1).context("the image has no unread file left")?;
         let (id, path) = (&self.started.id, format!("/{}", Files::name(self.unread)));
-        let (node, name) = (&site.nodes[self.node].node, format!("read-{id}-{}", self.unread));
-        let mut exec = node.ctr(&["tasks", "exec", "--exec-id", &name, "--fifo-dir"]);
+        let (node, name) = (
+            &site.nodes[self.node].node,
+            format!("read-{}-{}-{}", self.node, self.files.series, self.unread),
+        );
+        let mut exec = node.of_pods().ctr(&["tasks", "exec", "--exec-id", &name, "--fifo-dir"]);
         exec.arg(node.host.dir.join("fifos")).args([id, "sha256sum", &path]);
         let digest = hex::encode(Sha256::digest(self.files.content(self.unread)));
         Ok(Read { process: lab.start(&name, &mut exec)?, expected: format!("{digest}  {path}") })
@@ -175,7 +178,7 @@ fn start_lazily(node: &D7yNode, data: &Data, wanted: &Wanted, name: &str) -> Res
         anyhow::Ok(samples.sum("d7y_snapshotter_prepares_total", &[("outcome", "Lazy")]))
     };
     let before = lazy_layers()?;
-    let started = Api.start(&node.node, wanted, name)?;
+    let started = Ctr.start(&node.node, wanted, name)?;
     let line = started.first_output(DEADLINE)?.line;
     ensure!(line == "up", "the container printed {line:?}");
     ensure!(lazy_layers()? > before, "containerd unpacked the image itself");

@@ -11,7 +11,7 @@ use super::{Pair, in_turns, megabytes, seconds};
 use crate::bench::kernels::{Files, Reads, random, read_all};
 use crate::dice::Dice;
 use crate::measure::drop_caches;
-use crate::rig::client::{Api, Reference, Wanted};
+use crate::rig::client::{Ctr, Reference, Wanted};
 use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::host::Link;
 use crate::rig::image::Image;
@@ -27,7 +27,7 @@ pub fn measure(lab: &Lab, image: &Image, rounds: u32) -> Result<Vec<Pair>> {
     let hold = |driver: &str| {
         let extra = Extra { snapshotter: vec![format!("--set=driver={driver}")], ..Extra::default() };
         let node = cluster.node(lab, driver, Link(None), &extra)?;
-        let held = Api.hold(
+        let held = Ctr.hold(
             &node.node,
             &Wanted { reference: reference.clone(), snapshotter: Snapshotter::D7y },
             driver,

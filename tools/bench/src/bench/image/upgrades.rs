@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use anyhow::{Result, ensure};
 
 use super::{Pair, megabytes};
-use crate::rig::client::{Api, Wanted};
+use crate::rig::client::{Ctr, Wanted};
 use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::compare::{Kind, Tree};
 use crate::rig::host::Link;
@@ -24,7 +24,7 @@ pub fn measure(lab: &Lab, new: &Image) -> Result<Vec<Pair>> {
     let read = |image: &Image, tag: &str| {
         let reference = cluster.registry.push_as(image, "app", tag)?.parse()?;
         let before = node.peer.received()?;
-        let held = Api.hold(&node.node, &Wanted { reference, snapshotter: Snapshotter::D7y }, tag)?;
+        let held = Ctr.hold(&node.node, &Wanted { reference, snapshotter: Snapshotter::D7y }, tag)?;
         anyhow::Ok((Tree::scan(&held.rootfs)?, node.peer.received()?.since(before).total()))
     };
     let ((before, _), (after, fetched)) = (read(&old, "old")?, read(new, "new")?);

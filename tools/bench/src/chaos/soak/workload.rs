@@ -13,7 +13,7 @@ use crate::chaos::reads::Reader;
 use crate::chaos::stock::Stocked;
 use crate::chaos::walk;
 use crate::dice::Dice;
-use crate::rig::client::{Api, Client, Started};
+use crate::rig::client::{Client, Ctr, Started};
 use crate::rig::node::Node;
 
 /// The number of images that are in use at a time.
@@ -68,7 +68,7 @@ impl Workload {
     /// # Errors
     /// The container that stays does not start.
     pub fn start(plan: Plan, image: &Stocked) -> Result<Self> {
-        let resident = plan.start(image, "resident")?;
+        let (resident, _) = plan.start(image, "resident")?;
         let (root, log, dice) = (resident.rootfs.clone(), plan.log.clone(), plan.dice.clone());
         let mut reader = Reader { root, files: image.files, log, dice, rest: Duration::ZERO };
         let reads = spawn(move |stop| {
@@ -96,10 +96,9 @@ impl Plan {
             let Some(image) = self.catalog.pick(&mut self.dice) else { continue };
             number += 1;
             match self.start(&image, &format!("walk-{number}")) {
-                Ok(started) => {
-                    let container = started.id.clone();
+                Ok((started, container)) => {
                     walk::walk(&image, started, &self.log, &mut self.dice);
-                    walk::remove_container(&self.node, &container);
+                    Ctr.remove(&self.node, &container);
                     self.log.walked();
                 }
                 Err(error) => self.log.violation(ViolationKind::Late, format!("{error:#}")),
@@ -111,19 +110,19 @@ impl Plan {
         }
     }
 
-    fn start(&self, image: &Stocked, name: &str) -> Result<Started> {
+    fn start(&self, image: &Stocked, name: &str) -> Result<(Started, String)> {
         let (deadline, mut attempt) = (Instant::now() + STARTED, 0);
         loop {
             attempt += 1;
             let container = format!("{}-{name}-{attempt}", self.node.host.name);
-            match Api.start(&self.node, &image.wanted, &container) {
-                Ok(started) => return Ok(started),
+            match Ctr.start(&self.node, &image.wanted, &container) {
+                Ok(started) => return Ok((started, container)),
                 Err(error) if Instant::now() > deadline => {
                     return Err(error.context(format!("failed to start {container} within {STARTED:?}")));
                 }
                 Err(error) => self.log.tried_again(&container, &error),
             }
-            walk::remove_container(&self.node, &container);
+            Ctr.remove(&self.node, &container);
             std::thread::sleep(RETRY);
         }
     }

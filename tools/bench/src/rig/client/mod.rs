@@ -1,19 +1,23 @@
-//! What drives containerd: nerdctl as a user would, its CRI plugin as the kubelet would, or its API as a CRI plugin would.
+//! What drives containerd: nerdctl as a user would, its CRI plugin as the kubelet would, or that plugin and `ctr` without a pod.
 
-mod api;
 mod cri;
+mod ctr;
 mod nerdctl;
 pub mod vm;
 
 use std::io::{BufRead, BufReader, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use containerd_client::Client as Containerd;
+use containerd_client::services::v1::snapshots::MountsRequest;
+use containerd_client::types::Mount;
+use tonic::{Request, Response, Status};
 
-pub use api::Api;
 pub use cri::{Cri, CriImage, ImageFs, NAMESPACE as CRI_NAMESPACE, PAUSE, VOLUME};
+pub use ctr::Ctr;
 pub use nerdctl::Nerdctl;
 
 use super::command::tail;
@@ -37,11 +41,11 @@ pub trait Client: Send + Sync {
     fn start(&self, node: &Node, image: &Wanted, container: &str) -> Result<Started>;
 }
 
-/// nerdctl where it could be built, the API otherwise.
+/// nerdctl where it could be built, and [`Ctr`] otherwise.
 pub fn usual(places: &Places) -> Box<dyn Client> {
     match places.nerdctl() {
         Some(program) => Box::new(Nerdctl::new(program)),
-        None => Box::new(Api),
+        None => Box::new(Ctr),
     }
 }
 
@@ -139,6 +143,36 @@ impl Drop for Started {
     fn drop(&mut self) {
         self.finish();
     }
+}
+
+/// The mounts that containerd would hand to the shim of a snapshot's task.
+fn mounts(node: &Node, snapshotter: Snapshotter, key: &str) -> Result<Vec<Mount>> {
+    let mounts = MountsRequest { snapshotter: snapshotter.name().into(), key: key.into() };
+    Ok(call(node, mounts, |client, request| async move { client.snapshots().mounts(request).await })?.mounts)
+}
+
+/// One call of containerd's API, in the node's namespace.
+fn call<M: Send, T: Send, F: Future<Output = Result<Response<T>, Status>> + Send>(
+    node: &Node,
+    message: M,
+    send: impl FnOnce(Containerd, Request<M>) -> F + Send,
+) -> Result<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("containerd-namespace", node.namespace.parse()?);
+    block_on(async move { Ok(send(connect(node.socket()).await?, request).await?.into_inner()) })
+}
+
+async fn connect(socket: &Path) -> Result<Containerd> {
+    let connected = Containerd::from_path(socket).await;
+    connected.with_context(|| format!("cannot reach containerd at {}", socket.display()))
+}
+
+/// Runs to the end on a thread of its own, because the caller may be inside a runtime.
+pub(crate) fn block_on<T: Send>(work: impl Future<Output = Result<T>> + Send) -> Result<T> {
+    let run = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work);
+    std::thread::scope(|scope| {
+        scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Lines as they come, on a thread that ends with the stream.

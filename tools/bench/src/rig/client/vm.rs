@@ -3,18 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use containerd_client::Client as Containerd;
 use containerd_client::services::v1::container::Runtime;
 use containerd_client::services::v1::snapshots::{
-    CommitSnapshotRequest, MountsRequest, PrepareSnapshotRequest, StatSnapshotRequest, UsageRequest,
+    CommitSnapshotRequest, PrepareSnapshotRequest, StatSnapshotRequest, UsageRequest,
 };
 use containerd_client::services::v1::{Container, CreateContainerRequest};
 pub use containerd_client::types::Mount;
 use prost_types::Any;
-use tonic::{Request, Response, Status};
 
-use super::api::{block_on, connect, in_namespace};
-use super::{Api, Client, Wanted};
+use super::{Client, Ctr, Wanted, call, mounts};
 use crate::rig::command::run;
 use crate::rig::node::{Node, Snapshotter};
 
@@ -24,20 +21,19 @@ pub const DISK: &str = "io.containerd.kata-rs.v2";
 pub const LAYER_DISK: &str = "io.containerd.kata-go.v2";
 pub const RUNTIMES: &str = "vm.runtimes=[{name: io.containerd.kata-rs.v2, rootfs: disk}, {name: io.containerd.kata-go.v2, rootfs: layerDisk}]";
 
-/// d7y's snapshots in one namespace of a node's containerd. Every method fails with containerd's error.
-pub struct Snapshots<'a> {
-    pub node: &'a Node,
-    pub namespace: &'a str,
+/// d7y's snapshots in the namespace of a node's pods. Every method fails with containerd's error.
+pub struct Snapshots {
+    pub node: Node,
 }
 
-impl<'a> Snapshots<'a> {
-    pub fn of(node: &'a Node) -> Self {
-        Self { node, namespace: &node.namespace }
+impl Snapshots {
+    pub fn of(node: &Node) -> Self {
+        Self { node: node.of_pods() }
     }
 
     /// Pulls the image, creates a container with `ctr`, and returns the mounts for its task.
     pub fn create(&self, image: &Wanted, runtime: &str, id: &str) -> Result<Vec<Mount>> {
-        Api.pull(self.node, image)?;
+        Ctr.pull(&self.node, image)?;
         let reference = image.reference.to_string();
         let mut ctr = self.node.ctr(&["containers", "create", "--snapshotter", &d7y()]);
         run(ctr.args(["--runtime", runtime, &reference, id]))?;
@@ -47,8 +43,7 @@ impl<'a> Snapshots<'a> {
     /// Removes a container, and waits until containerd's garbage collector has removed its snapshot.
     pub fn remove(&self, id: &str) -> Result<()> {
         run(&mut self.node.ctr(&["containers", "delete", id]))?;
-        run(&mut self.node.ctr(&["leases", "create", "--id", "collect"]))?;
-        run(&mut self.node.ctr(&["leases", "delete", "--sync", "collect"]))
+        self.node.collect_garbage()
     }
 
     /// Prepares a snapshot on the same image as `sibling`, or on nothing.
@@ -57,9 +52,12 @@ impl<'a> Snapshots<'a> {
         let labels = [labels, &[("containerd.io/gc.root", "test")]].concat();
         let labels = labels.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let prepare = PrepareSnapshotRequest { snapshotter: d7y(), key: key.into(), parent, labels };
-        Ok(self
-            .call(prepare, |client, request| async move { client.snapshots().prepare(request).await })?
-            .mounts)
+        Ok(call(
+            &self.node,
+            prepare,
+            |client, request| async move { client.snapshots().prepare(request).await },
+        )?
+        .mounts)
     }
 
     /// Creates the record of a container on an existing snapshot, and returns the mounts for its task.
@@ -76,20 +74,18 @@ impl<'a> Snapshots<'a> {
             ..Default::default()
         };
         let create = CreateContainerRequest { container: Some(container) };
-        self.call(create, |client, request| async move { client.containers().create(request).await })?;
+        call(&self.node, create, |client, request| async move { client.containers().create(request).await })?;
         self.mounts(key)
     }
 
     pub fn mounts(&self, key: &str) -> Result<Vec<Mount>> {
-        let mounts = MountsRequest { snapshotter: d7y(), key: key.into() };
-        Ok(self
-            .call(mounts, |client, request| async move { client.snapshots().mounts(request).await })?
-            .mounts)
+        mounts(&self.node, Snapshotter::D7y, key)
     }
 
     pub fn usage_bytes(&self, key: &str) -> Result<i64> {
         let usage = UsageRequest { snapshotter: d7y(), key: key.into() };
-        Ok(self.call(usage, |client, request| async move { client.snapshots().usage(request).await })?.size)
+        Ok(call(&self.node, usage, |client, request| async move { client.snapshots().usage(request).await })?
+            .size)
     }
 
     pub fn commit(&self, key: &str, name: &str) -> Result<()> {
@@ -99,26 +95,14 @@ impl<'a> Snapshots<'a> {
             key: key.into(),
             ..Default::default()
         };
-        self.call(commit, |client, request| async move { client.snapshots().commit(request).await })
+        call(&self.node, commit, |client, request| async move { client.snapshots().commit(request).await })
     }
 
     fn parent(&self, key: &str) -> Result<String> {
         let stat = StatSnapshotRequest { snapshotter: d7y(), key: key.into() };
         let found =
-            self.call(stat, |client, request| async move { client.snapshots().stat(request).await })?;
+            call(&self.node, stat, |client, request| async move { client.snapshots().stat(request).await })?;
         Ok(found.info.context("containerd returned no snapshot")?.parent)
-    }
-
-    fn call<M: Send, T: Send, F: Future<Output = Result<Response<T>, Status>> + Send>(
-        &self,
-        message: M,
-        send: impl FnOnce(Containerd, Request<M>) -> F + Send,
-    ) -> Result<T> {
-        let (socket, request) = (self.node.socket(), in_namespace(message, self.namespace));
-        block_on(async move {
-            let client = connect(socket).await?;
-            Ok(send(client, request).await?.into_inner())
-        })
     }
 }
 

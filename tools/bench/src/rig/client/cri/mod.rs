@@ -21,8 +21,7 @@ use d7y_proto::cri::{
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::api::{block_on, connect};
-use super::{Client, Started, Wanted, lines_of};
+use super::{Client, Started, Wanted, block_on, connect, lines_of};
 use crate::rig::daemon::LOOK_AGAIN;
 use crate::rig::node::{Node, Snapshotter};
 
