@@ -5,8 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cold_start, doors, fast, files, flood, idle, image, manager, miss, models, pull, scheduler, sick, spread,
-    warm, warm_start,
+    cold_start, fast, flood, idle, image, manager, miss, models, scheduler, sick, spread,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::rig::places::Places;
@@ -18,9 +17,7 @@ enum Command {
     Demo(demo::Options),
     Chaos(chaos::Options),
     ColdStart(cold_start::Options),
-    Doors(doors::Options),
     Fast(fast::Options),
-    Files(files::Options),
     Flood(flood::Options),
     Histories(histories::Options),
     Idle(idle::Options),
@@ -29,14 +26,11 @@ enum Command {
     Matrix(matrix::Options),
     Miss(miss::Options),
     Models(models::Options),
-    Pull(pull::Options),
     Scheduler(scheduler::Options),
     Sick(sick::Options),
     Soak(chaos::soak::Options),
     Spread(spread::Options),
     UpgradeTest(upgrade::Options),
-    Warm(warm::Options),
-    WarmStart(warm_start::Options),
 }
 
 fn main() -> ExitCode {
@@ -53,9 +47,7 @@ fn main() -> ExitCode {
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
         Command::ColdStart(options) => cold_start::run(&options),
-        Command::Doors(options) => doors::run(&options),
         Command::Fast(options) => fast::run(&options),
-        Command::Files(options) => files::run(&options),
         Command::Flood(options) => flood::run(&options),
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
         Command::Idle(options) => idle::run(&options),
@@ -64,14 +56,11 @@ fn main() -> ExitCode {
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
-        Command::Pull(options) => pull::run(&options),
         Command::Scheduler(options) => scheduler::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),
         Command::Spread(options) => spread::run(&options),
         Command::UpgradeTest(options) => upgrade::run(&options),
-        Command::Warm(options) => warm::run(&options),
-        Command::WarmStart(options) => warm_start::run(&options),
     };
     interrupt::wait_if_interrupted();
     match result {

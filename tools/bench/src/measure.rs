@@ -6,13 +6,13 @@ use anyhow::Result;
 
 use crate::own_disk::Had;
 use crate::rig::client::{Client, FirstOutput, Started, Wanted};
-use crate::rig::cluster::{Peer, Received};
+use crate::rig::cluster::{D7yNode, Peer, Received};
 use crate::rig::counter::{Counter, Traffic};
 use crate::rig::image::Image;
 use crate::rig::node::Node;
 
 /// An application that says nothing for so long is taken for one that never will.
-const FIRST_OUTPUT: Duration = Duration::from_secs(300);
+pub const FIRST_OUTPUT: Duration = Duration::from_secs(300);
 
 /// Transfers have settled when the image is complete and nothing came for this long,
 const QUIET: Duration = Duration::from_millis(1000);
@@ -37,6 +37,14 @@ pub struct Run<'a> {
     pub wanted: Wanted,
     pub container: String,
     pub counter: &'a Counter,
+}
+
+impl<'a> Run<'a> {
+    /// The only measured run on a node with d7y.
+    pub fn on(node: &'a D7yNode, image: &'a Image, wanted: &Wanted, counter: &'a Counter) -> Self {
+        let (wanted, container) = (wanted.clone(), "measured".into());
+        Self { node: &node.node, peer: Some(&node.peer), image, wanted, container, counter }
+    }
 }
 
 /// Bytes and requests, from the start of a run on.

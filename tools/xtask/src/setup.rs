@@ -99,7 +99,6 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         python()?;
     }
     match args.first().map(String::as_str) {
-        Some("doors") => packages::ensure(&["aria2", "curl", "mitmproxy", "nginx", "squid", "wrk"])?,
         Some("fast") => {
             packages::ensure(&["curl", "isal", "nginx", "openssl", "zstd"])?;
             containerd();

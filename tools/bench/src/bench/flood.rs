@@ -13,22 +13,20 @@ use d7y_transfer::{Open, OpenStream};
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use futures_util::FutureExt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::sick::stock::{Layer, REPOSITORY, Stocked};
-use super::{Results, median};
+use super::Figures;
 use crate::demo::step;
+use crate::rig::client::block_on;
 use crate::rig::cluster::{Cluster, Peer};
 use crate::rig::config::TRANSFER_PORT;
 use crate::rig::host::{Host, Link};
 use crate::rig::image::Files;
 use crate::rig::lab::Lab;
-use crate::rig::places::Places;
 use crate::rig::service::cluster_secret;
 use crate::rig::{hostile, usage};
-use crate::table::Table;
 
 const PATIENCE: Duration = Duration::from_secs(300);
 const NAME: &str = "hostile";
@@ -56,25 +54,12 @@ pub struct Options {
     rounds: u32,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Attack {
     Connections,
     Openings,
     SlowSenders,
     SlowReaders,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Run {
-    attack: Option<Attack>,
-    /// From the opening to the last byte.
-    seconds: f64,
-    /// By that of the same round's run alone.
-    speed: f64,
-    seed_peak_mib: f64,
-    /// The attacker's that the seed took.
-    connections: u32,
 }
 
 /// Runs the bench.
@@ -84,14 +69,10 @@ struct Run {
 pub fn run(options: &Options) -> Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-    let lab = Lab::open(Places::find()?)?;
-    let results = Results::new("flood", &lab.places)?;
-    let runs = lab.keep_logs(measure(&lab, options))?;
-    println!("\n{}\nKept in {}", table(&runs), results.path().display());
-    results.save(&runs)
+    Lab::run(|lab| measure(lab, options))
 }
 
-fn measure(lab: &Lab, options: &Options) -> Result<Vec<Run>> {
+fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let mut cluster = step("a cluster", || Cluster::start(lab, Link(None)))?;
     let stocked =
         step("a layer", || Stocked::make(lab, Files { count: 1, bytes: options.mib << 20, series: 1 }))?;
@@ -111,23 +92,26 @@ fn measure(lab: &Lab, options: &Options) -> Result<Vec<Run>> {
         sealed: std::fs::read(opened.index_path)?,
         options,
     };
-    let (mut runs, mut alone) = (Vec::new(), f64::NAN);
-    for attack in (0..options.rounds).flat_map(|_| std::iter::once(None).chain(ATTACKS.map(Some))) {
+    let (mut figures, mut alone) = (Figures::new("flood", &lab.places)?, f64::NAN);
+    for (number, attack) in (0..options.rounds).flat_map(|_| std::iter::once(None).chain(ATTACKS.map(Some))).enumerate() {
         // Nothing is left of the attack before, and the peak is this one's.
         cluster.seed.service.restart_with(lab, &[])?;
-        let node = cluster.peer(lab, &format!("node{}", runs.len()), Link(Some(options.rate)))?;
+        let node = cluster.peer(lab, &format!("node{number}"), Link(Some(options.rate)))?;
         cluster.seed.wait_connected().and_then(|()| node.wait_connected())?;
         let honest = || download(&node, &reference, layer);
-        let (seconds, connections) = step(&label(attack), || match attack {
+        let label = attack.map_or("alone".to_owned(), |attack| format!("{attack:?}"));
+        let (seconds, connections) = step(&label, || match attack {
             Some(attack) => attacker.beside(attack, honest),
             None => Ok((honest()?, 0)),
         })?;
         node.service.daemon.kill()?;
         alone = if attack.is_none() { seconds } else { alone };
         let seed_peak_mib = (usage::of([&cluster.seed.service.daemon]).peak_memory_bytes >> 20) as f64;
-        runs.push(Run { attack, seconds, speed: alone / seconds, seed_peak_mib, connections });
+        let (speed, taken) = (("speed", alone / seconds), ("connections taken", connections.into()));
+        figures.add(label, &[("seconds", seconds), speed, ("the seed's peak MiB", seed_peak_mib), taken])?;
     }
-    Ok(runs)
+    figures.print();
+    Ok(())
 }
 
 /// Its seconds.
@@ -225,27 +209,4 @@ impl Attacker<'_> {
 async fn say(stream: &mut Stream, bytes: &[u8]) -> std::io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
-}
-
-fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
-}
-
-fn label(attack: Option<Attack>) -> String {
-    attack.map_or("alone".to_owned(), |attack| format!("{attack:?}"))
-}
-
-fn table(runs: &[Run]) -> Table {
-    let mut table = Table::new(&["medians", "seconds", "speed", "the seed's peak MiB", "connections taken"]);
-    for attack in std::iter::once(None).chain(ATTACKS.map(Some)) {
-        let of = |figure: fn(&Run) -> f64| median(runs.iter().filter(|run| run.attack == attack).map(figure));
-        table.row(vec![
-            label(attack),
-            format!("{:.2}", of(|run| run.seconds)),
-            format!("{:.2}", of(|run| run.speed)),
-            format!("{:.0}", of(|run| run.seed_peak_mib)),
-            format!("{:.0}", of(|run| run.connections.into())),
-        ]);
-    }
-    table
 }

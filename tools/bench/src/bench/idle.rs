@@ -1,28 +1,22 @@
 //! What each daemon holds in memory while nothing happens: before any image, and after one.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use serde::Serialize;
+use anyhow::{Context, Result};
 
-use super::Results;
+use super::Figures;
 use crate::demo::step;
-use crate::rig::client::{self, Client, Wanted};
+use crate::measure::FIRST_OUTPUT;
+use crate::rig::client::{self, Client, Started};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::daemon::Daemon;
 use crate::rig::host::Link;
 use crate::rig::image::{Content, Image, assemble, busybox, obtain, recipe};
 use crate::rig::lab::Lab;
-use crate::rig::node::Snapshotter;
-use crate::rig::places::Places;
 use crate::rig::usage::{self, Memory, memory_of};
-use crate::table::{Table, megabytes};
 
-const FIRST_OUTPUT: Duration = Duration::from_secs(300);
 /// All of the image's data has to be on the node.
 const COMPLETE: Duration = Duration::from_secs(600);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// Of a small image.
 const FILES: u32 = 2000;
 /// Of very many files, above a shell.
@@ -42,73 +36,40 @@ pub struct Options {
     files: u32,
 }
 
-/// One daemon at one time.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Look {
-    daemon: &'static str,
-    when: &'static str,
-    rss_bytes: u64,
-    pss_bytes: u64,
-    /// The most of RSS since its start.
-    peak_bytes: u64,
-    /// Of RSS, in MiB.
-    bar_mib: u64,
-    is_met: bool,
-    /// As it lies beside the bench, with what it has of debugging information.
-    program_bytes: u64,
-}
-
 /// Runs the bench.
 ///
 /// # Errors
 /// A daemon does not come up, or the image does not run.
 pub fn run(options: &Options) -> Result<()> {
-    let lab = Lab::open(Places::find()?)?;
-    lab.keep_logs(measure(&lab, options))
+    Lab::run(|lab| measure(lab, options))
 }
 
 fn measure(lab: &Lab, options: &Options) -> Result<()> {
-    let settle = Duration::from_secs(options.settle);
-    let client = client::usual(&lab.places);
-    let results = Results::new("idle", &lab.places)?;
-    let image =
-        step("the image", || obtain(lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;
+    let mut figures = Figures::new("idle", &lab.places)?;
+    let image = step("the image", || obtain(lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;
     let cluster = Cluster::managed(lab, Link(None))?;
     let node = cluster.node(lab, "node", Link(None), &Extra::default())?;
-    std::thread::sleep(settle);
-    let mut looks = look(&cluster, &node, "after start")?;
-    results.save(&looks)?;
-
-    let reference = cluster.registry.push(&image.layout, &image.tag, "app")?;
-    let wanted = Wanted { reference: reference.parse()?, snapshotter: Snapshotter::D7y };
-    let started = step("run the image", || {
-        let started = client.start(&node.node, &wanted, "idle")?;
-        started.first_output(FIRST_OUTPUT)?;
-        Ok(started)
-    })?;
-    step("all of it on the node", || wait_complete(&node, &image))?;
-    started.end();
-    std::thread::sleep(settle);
-    looks.extend(look(&cluster, &node, "after an image")?);
-    let stage = Stage { lab, cluster: &cluster, client: &*client, node: &node };
+    let stage = Stage { lab, cluster: &cluster, client: &*client::usual(&lab.places), node: &node };
+    let mut look = |when| {
+        std::thread::sleep(Duration::from_secs(options.settle));
+        stage.record(when, &mut figures)
+    };
+    look("after start")?;
+    step("run the image", || stage.start(&image, "app").and_then(|_running| node.peer.wait_complete(&image, COMPLETE)))?;
+    look("after an image")?;
     if options.images > 0 {
         step("run many images", || (0..options.images).try_for_each(|n| stage.run_small(n)))?;
-        std::thread::sleep(settle);
-        looks.extend(look(&cluster, &node, "after many")?);
+        look("after many")?;
     }
     if options.files > 0 {
         step("run an image of many files", || stage.run_large(options.files))?;
-        std::thread::sleep(settle);
-        looks.extend(look(&cluster, &node, "after many files")?);
+        look("after many files")?;
     }
-    results.save(&looks)?;
-    println!("\n{}", table(&looks));
-    println!("RSS has the bar. Kept in {}", results.path().display());
+    figures.print();
     Ok(())
 }
 
-/// Where small images run.
+/// Where the images run.
 struct Stage<'a> {
     lab: &'a Lab,
     cluster: &'a Cluster,
@@ -135,68 +96,36 @@ impl Stage<'_> {
     }
 
     fn run(&self, name: &str, layers: &[Content<'_>]) -> Result<()> {
-        let image = assemble(self.lab, name, &["echo", "up"], layers)?;
-        let reference = self.cluster.registry.push(&image.layout, &image.tag, "small")?;
-        let wanted = Wanted { reference: reference.parse()?, snapshotter: Snapshotter::D7y };
-        let started = self.client.start(&self.node.node, &wanted, name)?;
-        started.first_output(FIRST_OUTPUT)?;
-        started.end();
+        self.start(&assemble(self.lab, name, &["echo", "up"], layers)?, "small").map(drop)
+    }
+
+    fn start(&self, image: &Image, repository: &str) -> Result<Started> {
+        let wanted = self.cluster.registry.offer(image, repository)?;
+        let started = self.client.start(&self.node.node, &wanted, &image.tag)?;
+        started.first_output(FIRST_OUTPUT).map(|_| started)
+    }
+
+    fn record(&self, when: &str, figures: &mut Figures) -> Result<()> {
+        let Self { cluster, node, .. } = self;
+        let manager = cluster.manager.as_ref().context("the cluster has a manager")?;
+        for (service, target_mib) in [
+            (&node.peer.service, 40.0),
+            (&cluster.seed.service, 40.0),
+            (&node.snapshotter, 25.0),
+            (&cluster.scheduler, 30.0),
+            (&manager.service, 80.0),
+        ] {
+            let (daemon, mib) = (&service.daemon, |bytes| bytes as f64 / f64::from(1 << 20));
+            let Memory { rss_bytes, pss_bytes } = memory_of(daemon)?;
+            let sample = [
+                ("RSS MiB", mib(rss_bytes)),
+                ("target", target_mib),
+                ("PSS MiB", mib(pss_bytes)),
+                ("peak MiB", mib(usage::of([daemon]).peak_memory_bytes)),
+                ("program MB", fs::metadata(format!("/proc/{}/exe", daemon.pid()))?.len() as f64 / 1e6),
+            ];
+            figures.add(format!("{}, {when}", daemon.name()), &sample)?;
+        }
         Ok(())
     }
-}
-
-fn wait_complete(node: &D7yNode, image: &Image) -> Result<()> {
-    let deadline = Instant::now() + COMPLETE;
-    while node.peer.share_present(image)? < 1.0 {
-        ensure!(Instant::now() < deadline, "the node has not all of the image within {COMPLETE:?}");
-        std::thread::sleep(LOOK_AGAIN);
-    }
-    Ok(())
-}
-
-fn look(cluster: &Cluster, node: &D7yNode, when: &'static str) -> Result<Vec<Look>> {
-    let manager = cluster.manager.as_ref().context("the cluster has a manager")?;
-    let daemons: [(&'static str, &Daemon, u64); 5] = [
-        ("d7y-peer, node", &node.peer.service.daemon, 40),
-        ("d7y-peer, seed", &cluster.seed.service.daemon, 40),
-        ("d7y-snapshotter", &node.snapshotter.daemon, 25),
-        ("d7y-scheduler", &cluster.scheduler.daemon, 30),
-        ("d7y-manager", &manager.service.daemon, 80),
-    ];
-    let look = |(name, daemon, bar_mib): (&'static str, &Daemon, u64)| {
-        let Memory { rss_bytes, pss_bytes } = memory_of(daemon)?;
-        let peak_bytes = usage::of([daemon]).peak_memory_bytes;
-        let program = fs::metadata(format!("/proc/{}/exe", daemon.pid())).context(name)?;
-        let is_met = rss_bytes <= bar_mib << 20;
-        Ok(Look {
-            daemon: name,
-            when,
-            rss_bytes,
-            pss_bytes,
-            peak_bytes,
-            bar_mib,
-            is_met,
-            program_bytes: program.len(),
-        })
-    };
-    daemons.into_iter().map(look).collect()
-}
-
-fn table(looks: &[Look]) -> Table {
-    let mebibytes = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 20));
-    let mut table =
-        Table::new(&["daemon", "when", "RSS MiB", "PSS MiB", "peak MiB", "bar MiB", "", "program MB"]);
-    for look in looks {
-        table.row(vec![
-            look.daemon.to_owned(),
-            look.when.to_owned(),
-            mebibytes(look.rss_bytes),
-            mebibytes(look.pss_bytes),
-            mebibytes(look.peak_bytes),
-            look.bar_mib.to_string(),
-            if look.is_met { "met" } else { "missed" }.to_owned(),
-            megabytes(look.program_bytes),
-        ]);
-    }
-    table
 }

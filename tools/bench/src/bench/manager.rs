@@ -19,22 +19,18 @@ use d7y_proto::observe::observation_server::{Observation, ObservationServer};
 use d7y_proto::observe::{
     self, Census, Holders, InspectRequest, LocateRequest, Report, SurveyRequest, Vitals,
 };
-use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Request, Response, Status};
 
-use super::{Results, percentile};
+use super::{Figures, percentile};
 use crate::rig::command::{self, command};
 use crate::rig::daemon::Daemon;
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
 use crate::rig::{http, usage};
-use crate::table::Table;
 
-const BAR_MS: f64 = 50.0;
-const BAR_MIB: u64 = 200;
 const PASSWORD: &str = "of the bench";
 const SOON: Duration = Duration::from_secs(60);
 /// The manager's `discovery.refresh`, and the console's.
@@ -59,26 +55,11 @@ pub struct Options {
     databases: Vec<Kept>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Kept {
     Sqlite,
     Postgresql,
     Mariadb,
-}
-
-/// One kind of question, on one database.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Asked {
-    database: Kept,
-    question: &'static str,
-    answers: usize,
-    failures: usize,
-    p50_ms: f64,
-    p99_ms: f64,
-    /// The manager's most RSS, and its share of one core, in the whole measurement.
-    peak_mib: u64,
-    cores: f64,
 }
 
 /// A question, and after how many milliseconds it was answered, if it was.
@@ -89,34 +70,16 @@ type Timing = (&'static str, Result<f64>);
 /// # Errors
 /// The manager or a database does not come up.
 pub fn run(options: &Options) -> Result<()> {
-    let (results, mut all) = (Results::new("manager", &Places::find()?)?, Vec::new());
+    let mut figures = Figures::new("manager", &Places::find()?)?;
     for database in &options.databases {
-        let lab = Lab::open(Places::find()?)?;
-        all.extend(lab.keep_logs(measure(&lab, options, *database))?);
-        results.save(&all)?;
+        Lab::run(|lab| measure(lab, options, *database, &mut figures))?;
     }
-    let mut table = Table::new(&[
-        "database", "question", "answers", "failed", "p50 ms", "p99 ms", "peak MiB", "cores", "",
-    ]);
-    for asked in &all {
-        let is_met = asked.failures == 0 && asked.p99_ms <= BAR_MS && asked.peak_mib <= BAR_MIB;
-        table.row(vec![
-            format!("{:?}", asked.database),
-            asked.question.to_owned(),
-            asked.answers.to_string(),
-            asked.failures.to_string(),
-            format!("{:.1}", asked.p50_ms),
-            format!("{:.1}", asked.p99_ms),
-            asked.peak_mib.to_string(),
-            format!("{:.2}", asked.cores),
-            if is_met { "met" } else { "missed" }.to_owned(),
-        ]);
-    }
-    println!("\n{table}\nBars: p99 {BAR_MS} ms, {BAR_MIB} MiB. Kept in {}", results.path().display());
+    figures.print();
+    println!("The targets are no failure, a p99 of 50 ms, and 200 MiB.");
     Ok(())
 }
 
-fn measure(lab: &Lab, options: &Options, database: Kept) -> Result<Vec<Asked>> {
+fn measure(lab: &Lab, options: &Options, database: Kept, figures: &mut Figures) -> Result<()> {
     let dbms = match database {
         Kept::Sqlite => None,
         Kept::Postgresql => Some(Dbms::Postgres),
@@ -146,21 +109,20 @@ fn measure(lab: &Lab, options: &Options, database: Kept) -> Result<Vec<Asked>> {
     if let Some(error) = timings.iter().find_map(|(_, took)| took.as_ref().err()) {
         eprintln!("The first failure on {database:?}: {error:#}");
     }
-    let sum_up = |question| {
+    for question in POLLED.into_iter().chain(["Discover"]) {
         let all = || timings.iter().filter(move |(asked, _)| *asked == question).map(|(_, took)| took);
         let answered = || all().flatten().copied();
-        Asked {
-            database,
-            question,
-            answers: answered().count(),
-            failures: all().count() - answered().count(),
-            p50_ms: percentile(answered(), 50),
-            p99_ms: percentile(answered(), 99),
-            peak_mib: after.peak_memory_bytes >> 20,
-            cores: (after.cpu_seconds - before.cpu_seconds) / options.seconds as f64,
-        }
-    };
-    Ok(POLLED.into_iter().chain(["Discover"]).map(sum_up).collect())
+        let sample = [
+            ("answers", answered().count() as f64),
+            ("failed", (all().count() - answered().count()) as f64),
+            ("p50 ms", percentile(answered(), 50)),
+            ("p99 ms", percentile(answered(), 99)),
+            ("peak MiB", (after.peak_memory_bytes >> 20) as f64),
+            ("cores", (after.cpu_seconds - before.cpu_seconds) / options.seconds as f64),
+        ];
+        figures.add(format!("{database:?}, {question}"), &sample)?;
+    }
+    Ok(())
 }
 
 /// The manager, and its addresses for people and for daemons.

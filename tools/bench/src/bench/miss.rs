@@ -7,12 +7,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use serde::Serialize;
 
-use super::{Results, percentile};
+use super::{Figures, percentile};
 use crate::demo::step;
 use crate::dice::Dice;
-use crate::rig::client::{Client, Ctr, Reference, Wanted};
+use crate::rig::client::{Client, Ctr};
 use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::daemon::Daemon;
 use crate::rig::host::Link;
@@ -20,9 +19,6 @@ use crate::rig::image::{Data, Files};
 use crate::rig::jobs::Jobs;
 use crate::rig::lab::Lab;
 use crate::rig::metrics::Samples;
-use crate::rig::node::Snapshotter;
-use crate::rig::places::Places;
-use crate::table::Table;
 
 /// So large that what the kernel reads ahead in one file is nothing of the next.
 const FILE_BYTES: usize = 256 << 10;
@@ -42,47 +38,27 @@ pub struct Options {
     reads: u32,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Run {
-    reads: u32,
-    /// FUSE requests that had to wait, as the snapshotter counts them.
-    misses: f64,
-    /// By the node's peer, for each read.
-    fetched_kib: f64,
-    p50_us: f64,
-    p99_us: f64,
-    /// For each miss, the times that a thread went to sleep: each has to be woken, which is a hop.
-    snapshotter_switches: f64,
-    peer_switches: f64,
-    seed_switches: f64,
-}
-
 /// Runs the bench.
 ///
 /// # Errors
 /// The container does not start, or a read fails.
 pub fn run(options: &Options) -> Result<()> {
-    let lab = Lab::open(Places::find()?)?;
-    let results = Results::new("miss", &lab.places)?;
-    let run = lab.keep_logs(measure(&lab, options.reads))?;
-    println!("\n{}\nKept in {}", table(&run), results.path().display());
-    results.save(&[run])
+    Lab::run(|lab| measure(lab, options.reads))
 }
 
-fn measure(lab: &Lab, reads: u32) -> Result<Run> {
+fn measure(lab: &Lab, reads: u32) -> Result<()> {
     let cluster = step("a cluster", || Cluster::managed(lab, Link(None)))?;
     let set = |option: &str| vec!["--set".to_owned(), option.to_owned()];
     let (peer, snapshotter) = (set("fetch.background=false"), set("trace.window=0s"));
     let node = cluster.node(lab, "node", Link(None), &Extra { peer, snapshotter, ..Extra::default() })?;
     let data = step("an image", || Data::idle(lab, "miss", reads, FILE_BYTES))?;
-    let reference: Reference = cluster.registry.push(&data.image.layout, &data.image.tag, "miss")?.parse()?;
+    let wanted = cluster.registry.offer(&data.image, "miss")?;
     // A node that asks while the seed still reads is sent all of it.
     let jobs = Jobs::of(cluster.manager.as_ref().context("the cluster has a manager")?);
     step("the seed reads it", || {
-        jobs.preheat_on("all-seeds", &reference, Instant::now() + PATIENCE, |_| ())
+        jobs.preheat_on("all-seeds", &wanted.reference, Instant::now() + PATIENCE, |_| ())
     })?;
-    let started = Ctr.start(&node.node, &Wanted { reference, snapshotter: Snapshotter::D7y }, "miss")?;
+    let started = Ctr.start(&node.node, &wanted, "miss")?;
     started.first_output(PATIENCE)?;
     let misses = || {
         let samples = Samples::of(node.snapshotter.address())?;
@@ -95,17 +71,19 @@ fn measure(lab: &Lab, reads: u32) -> Result<Run> {
     let switches = [0, 1, 2].map(|at| Switches::of(daemons[at]).since(&before[at]) as f64);
     let misses = misses()? - misses_before;
     ensure!(misses >= f64::from(reads) * LEAST_MISSES, "only {misses} of {reads} reads have missed");
-    let [snapshotter_switches, peer_switches, seed_switches] = switches.map(|count| count / misses);
-    Ok(Run {
-        reads,
-        misses,
-        fetched_kib: node.peer.received()?.since(received).total() as f64 / 1024.0 / f64::from(reads),
-        p50_us: percentile(micros.iter().copied(), 50),
-        p99_us: percentile(micros, 99),
-        snapshotter_switches,
-        peer_switches,
-        seed_switches,
-    })
+    let fetched_kib = node.peer.received()?.since(received).total() as f64 / 1024.0;
+    let mut figures = Figures::new("miss", &lab.places)?;
+    let sample = [
+        ("misses", misses),
+        ("KiB fetched a read", fetched_kib / f64::from(reads)),
+        ("p50 µs", percentile(micros.iter().copied(), 50)),
+        ("p99 µs", percentile(micros, 99)),
+        // A thread that went to sleep has to be woken, which is a hop.
+        ("switches a miss: snapshotter", switches[0] / misses),
+        ("peer", switches[1] / misses),
+        ("seed", switches[2] / misses),
+    ];
+    figures.add(format!("{reads} reads"), &sample).map(|()| figures.print())
 }
 
 /// The microseconds of each read; in no order, so that the peer reads nothing ahead.
@@ -143,22 +121,4 @@ impl Switches {
         let before = |thread| earlier.0.get(thread).copied().unwrap_or(0);
         self.0.iter().map(|(thread, count)| count.saturating_sub(before(thread))).sum()
     }
-}
-
-fn table(run: &Run) -> Table {
-    let mut table = Table::new(&[
-        "reads",
-        "misses",
-        "KiB fetched a read",
-        "p50 µs",
-        "p99 µs",
-        "switches a miss: snapshotter",
-        "peer",
-        "seed",
-    ]);
-    let whole = [f64::from(run.reads), run.misses, run.fetched_kib, run.p50_us, run.p99_us];
-    let switches = [run.snapshotter_switches, run.peer_switches, run.seed_switches];
-    let cells = whole.map(|figure| format!("{figure:.0}")).into_iter();
-    table.row(cells.chain(switches.map(|figure| format!("{figure:.1}"))).collect());
-    table
 }

@@ -1,9 +1,8 @@
 //! Measurements that are kept: JSON beside a table, with the conditions they were taken under.
 
 pub mod cold_start;
-pub mod doors;
 pub mod fast;
-pub mod files;
+mod figures;
 pub mod flood;
 pub mod idle;
 pub mod image;
@@ -11,19 +10,17 @@ mod kernels;
 pub mod manager;
 pub mod miss;
 pub mod models;
-pub mod pull;
 pub mod scheduler;
 pub mod sick;
 pub mod spread;
-pub mod warm;
-pub mod warm_start;
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 
+use self::figures::Figures;
 use crate::rig::places::{Places, make_dir};
 
 /// What a figure means little without.
@@ -84,6 +81,11 @@ fn conditions(places: &Places) -> Conditions {
 
 fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
+    let began = Instant::now();
+    work().map(|_| began.elapsed().as_secs_f64())
 }
 
 /// The middle value; the mean of the two middle ones of an even count; NaN of nothing.

@@ -6,18 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde::Serialize;
 use serde_json::json;
 
-use super::files::get;
-use super::{Results, median};
+use super::Figures;
+use super::figures::Figure;
 use crate::demo::step;
 use crate::rig::cluster::{Cluster, Peer};
 use crate::rig::command::{command, run as succeed};
 use crate::rig::host::Link;
 use crate::rig::lab::Lab;
-use crate::rig::places::Places;
-use crate::table::Table;
 
 const LOADER: &str = include_str!("../../images/load.py");
 
@@ -45,19 +42,6 @@ pub struct Options {
     pub congestion: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Run {
-    what: &'static str,
-    /// Both of the slowest node, from before `d7y mount`.
-    first_seconds: f64,
-    all_seconds: f64,
-    /// What the tensors take on one link.
-    bound_seconds: f64,
-    /// What the origin sent.
-    copies: f64,
-}
-
 #[derive(Clone, Copy, PartialEq)]
 enum Way {
     Download,
@@ -83,13 +67,11 @@ struct Loaded {
 /// # Errors
 /// A model is not loaded, or has other tensors than the local file.
 pub fn run(options: &Options) -> Result<()> {
-    let lab = Lab::open(Places::find()?)?;
-    lab.keep_logs(measure(&lab, options))
+    Lab::run(|lab| measure(lab, options))
 }
 
 fn measure(lab: &Lab, options: &Options) -> Result<()> {
-    let (results, link) =
-        (Results::new("models", &lab.places)?, |rate| Link(Some(rate).filter(|rate| *rate > 0)));
+    let link = |rate| Link(Some(rate).filter(|rate| *rate > 0));
     let cluster = step("a cluster", || Cluster::start(lab, link(options.seed_rate)))?;
     let nodes = (1..=options.nodes)
         .map(|number| cluster.peer(lab, &format!("node{number}"), link(options.rate)))
@@ -97,38 +79,21 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     if let Some(name) = &options.congestion {
         nodes.iter().chain([&cluster.seed]).try_for_each(|peer| peer.host.use_congestion_control(name))?;
     }
-    let (site, mut runs) = (Site { lab, options, cluster, nodes }, Vec::new());
-    let mut table =
-        Table::new(&["run", "first tensor s", "all s", "least s", "all / least", "copies from the origin"]);
+    let (site, mut figures) = (Site { lab, options, cluster, nodes }, Figures::new("models", &lab.places)?);
     for (what, way, which) in [
         ("curl, then load", Way::Download, "all"),
         ("mount, nobody has it", Way::Mount, "all"),
         ("mount, the seed has it", Way::MountSeeded, "all"),
         ("the same, one tensor from its middle", Way::MountSeeded, "middle"),
     ] {
-        let run = step(what, || site.cold(what, way, which))?;
-        let figures = [
-            run.first_seconds,
-            run.all_seconds,
-            run.bound_seconds,
-            run.all_seconds / run.bound_seconds,
-            run.copies,
-        ];
-        let cells =
-            figures.map(|figure| if figure.is_normal() { format!("{figure:.2}") } else { String::new() });
-        table.row([what.to_owned()].into_iter().chain(cells).collect());
-        runs.push(run);
-        results.save(&runs)?;
+        figures.add(what, &step(what, || site.cold(way, which))?)?;
     }
-    println!(
-        "\n{table}\n{} nodes, {} MiB. Each has loaded the tensors of the original.",
-        options.nodes,
-        options.tensors * options.tensor_mib
-    );
     if options.rounds > 0 {
-        println!("\n{}", site.present()?);
+        site.present(&mut figures)?;
     }
-    println!("Kept in {}", results.path().display());
+    figures.print();
+    let mib = options.tensors * options.tensor_mib;
+    println!("{} nodes, {mib} MiB. Each has loaded the tensors of the original.", options.nodes);
     Ok(())
 }
 
@@ -172,16 +137,16 @@ impl Site<'_> {
             curl.args(["-fsS", url, "-o"]).arg(&copy);
             return Ok((curl, copy));
         }
-        let mut mount = node.host.command(self.lab.places.daemon("d7y")?);
-        mount.args(["mount", url]).arg(&directory).arg("--peer").arg(node.service.config_file());
+        let mount = node.d7y(self.lab, &["mount", url, &directory.to_string_lossy()])?;
         Ok((mount, directory.join(url.rsplit('/').next().unwrap_or_default())))
     }
 
-    fn cold(&self, what: &'static str, way: Way, which: &str) -> Result<Run> {
+    /// The times are those of the slowest node, and include the command that provides the model.
+    fn cold(&self, way: Way, which: &str) -> Result<[Figure; 5]> {
         let ((path, url), sent) = (self.publish()?, || self.cluster.registry.counter.total().body_bytes);
         let before = sent();
         if way == Way::MountSeeded {
-            succeed(&mut get(self.lab, &self.cluster.seed, &url)?.0)?;
+            succeed(&mut self.cluster.seed.get(self.lab, &url, &self.cluster.seed.host.dir.join("got"))?)?;
         }
         let loader =
             |node| self.provide(node, &url, way).map(|(first, file)| self.loader(&file, which, Some(first)));
@@ -198,47 +163,40 @@ impl Site<'_> {
             }
         }
         let bytes = (self.options.tensor_mib << 20) * if which == "all" { self.options.tensors } else { 1 };
-        Ok(Run {
-            what,
-            first_seconds: loaded.iter().map(|one| one.first).fold(0.0, f64::max),
-            all_seconds: loaded.iter().map(|one| one.all).fold(0.0, f64::max),
-            bound_seconds: bytes as f64 * 8.0 / (f64::from(self.options.rate) * 1e6),
-            copies: (sent() - before) as f64 / path.metadata()?.len() as f64,
-        })
+        let slowest = |seconds: fn(&Loaded) -> f64| loaded.iter().map(seconds).fold(0.0, f64::max);
+        let (all, least) = (slowest(|one| one.all), bytes as f64 * 8.0 / (f64::from(self.options.rate) * 1e6));
+        Ok([
+            ("first tensor s", slowest(|one| one.first)),
+            ("all s", all),
+            ("least s", least),
+            ("all / least", if least.is_finite() { all / least } else { f64::NAN }),
+            ("copies from the origin", (sent() - before) as f64 / path.metadata()?.len() as f64),
+        ])
     }
 
     /// A model that is on the node, beside its copy in a plain file.
-    fn present(&self) -> Result<Table> {
+    fn present(&self, figures: &mut Figures) -> Result<()> {
         let (node, (_, url)) = (&self.nodes[0], self.publish()?);
-        let ((mut copying, local), (mut mount, mounted)) =
-            (get(self.lab, node, &url)?, self.provide(node, &url, Way::Mount)?);
+        let (local, (mut mount, mounted)) = (node.host.dir.join("got"), self.provide(node, &url, Way::Mount)?);
+        let mut copying = node.get(self.lab, &url, &local)?;
         [&mut copying, &mut mount, &mut Command::new("sync")].into_iter().try_for_each(succeed)?;
-        let mut table = Table::new(&["all on the node", "local file s", "mount s", "local / mount"]);
         for (what, dropped) in [
-            ("from the disk", Some(&node.host.dir)),
-            ("from the store's page cache", Some(&mounted)),
-            ("from the mount's page cache", None),
+            ("on the node, from the disk", Some(&node.host.dir)),
+            ("on the node, from the store's page cache", Some(&mounted)),
+            ("on the node, from the mount's page cache", None),
         ] {
-            let mut seconds = [Vec::new(), Vec::new()];
             for _ in 0..self.options.rounds {
                 if let Some(below) = dropped {
                     succeed(command("find", [below]).args(
                         "-type f -size +8M -exec dd if={} iflag=nocache count=0 status=none ;".split(' '),
                     ))?;
                 }
-                for (file, seconds) in [&local, &mounted].into_iter().zip(&mut seconds) {
-                    seconds.push(load([self.loader(file, "all", None)])?[0].all);
-                }
+                let seconds = |file| anyhow::Ok(load([self.loader(file, "all", None)])?[0].all);
+                let (local, mount) = (seconds(&local)?, seconds(&mounted)?);
+                figures.add(what, &[("local file s", local), ("mount s", mount), ("local / mount", local / mount)])?;
             }
-            let [local, mount] = seconds.map(median);
-            table.row(vec![
-                what.to_owned(),
-                format!("{local:.3}"),
-                format!("{mount:.3}"),
-                format!("{:.2}", local / mount),
-            ]);
         }
-        succeed(&mut command("umount", [node.host.dir.join("model")])).map(|()| table)
+        succeed(&mut command("umount", [node.host.dir.join("model")]))
     }
 }
 

@@ -8,7 +8,6 @@ use super::walk;
 use crate::rig::client::Wanted;
 use crate::rig::image::{Data, Files};
 use crate::rig::lab::Lab;
-use crate::rig::node::Snapshotter;
 use crate::rig::registry::Registry;
 
 /// An image in the registry.
@@ -25,9 +24,9 @@ impl Stocked {
     /// The disk's or skopeo's.
     pub fn push(lab: &Lab, registry: &Registry, name: &str, script: &str, files: Files) -> Result<Self> {
         let image = Data::make(lab, &format!("{name}-{}", files.series), script, files)?.image;
-        let reference = registry.push(&image.layout, &image.tag, "app")?.parse()?;
+        let wanted = registry.offer(&image, "app")?;
         Data::remove(lab, &image.tag)?;
-        Ok(Self { wanted: Wanted { reference, snapshotter: Snapshotter::D7y }, files })
+        Ok(Self { wanted, files })
     }
 }
 

@@ -2,10 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use d7y_peer_client::LocalClient;
+use d7y_types::LayerRef;
 
 use super::client::block_on;
 use super::config::{self, Found, PeerRole};
@@ -22,6 +24,9 @@ use super::service::{Plan, Service};
 pub const SEED: &str = "seed";
 
 const STATUS: Duration = Duration::from_secs(5);
+
+/// The interval at which a peer is asked whether it has a whole image.
+const POLL: Duration = Duration::from_millis(50);
 
 /// How long a peer may take to find its scheduler.
 const CONNECTED: Duration = Duration::from_secs(30);
@@ -331,6 +336,48 @@ impl Peer {
             present += bytes * f64::from(layer.chunks_present) / f64::from(layer.chunks.max(1));
         }
         Ok(if total > 0.0 { present / total } else { 0.0 })
+    }
+
+    /// Waits until the peer has verified every chunk of an image.
+    ///
+    /// # Errors
+    /// It does not answer, or still lacks some after `limit`.
+    pub fn wait_complete(&self, image: &Image, limit: Duration) -> Result<()> {
+        let deadline = Instant::now() + limit;
+        loop {
+            let share = self.share_present(image)?;
+            if share >= 1.0 {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "{} has only {share} of the image after {limit:?}", self.host.name);
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Opens a layer as the snapshotter does.
+    ///
+    /// # Errors
+    /// The peer's.
+    pub fn open_layer(&self, layer: &LayerRef, limit: Duration) -> Result<()> {
+        block_on(async { Ok(LocalClient::new(&self.socket).open_layer(layer, limit).await.map(drop)?) })
+    }
+
+    /// A `d7y` command on the peer's host that uses this peer.
+    ///
+    /// # Errors
+    /// d7y is not built.
+    pub fn d7y(&self, lab: &Lab, words: &[&str]) -> Result<Command> {
+        let mut d7y = self.host.command(lab.places.daemon("d7y")?);
+        d7y.args(words).arg("--peer").arg(self.service.config_file());
+        Ok(d7y)
+    }
+
+    /// `d7y get` without a fallback to the origin, into the file `to`.
+    ///
+    /// # Errors
+    /// d7y is not built.
+    pub fn get(&self, lab: &Lab, url: &str, to: &std::path::Path) -> Result<Command> {
+        self.d7y(lab, &["get", url, "--disable-back-to-source", "-o", &to.to_string_lossy()])
     }
 
     fn status(&self) -> Result<d7y_proto::local::Status> {

@@ -63,6 +63,15 @@ impl Lab {
         Ok(lab)
     }
 
+    /// Does some work in a new lab, and keeps its logs if the work fails.
+    ///
+    /// # Errors
+    /// Those of [`Lab::open`], or the work's.
+    pub fn run<T>(work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let lab = Self::open(Places::find()?)?;
+        lab.keep_logs(work(&lab))
+    }
+
     /// Unique among running labs; also the name of its bridge, of its containerd namespace, and
     /// the beginning of the names of its network namespaces.
     pub fn id(&self) -> &str {

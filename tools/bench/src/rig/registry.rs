@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::client::Wanted;
 use super::command::{command, output, run};
 use super::counter::Counter;
 use super::daemon::Daemon;
 use super::host::{Host, Link};
 use super::image::Image;
 use super::lab::Lab;
+use super::node::Snapshotter;
 use super::places::make_dir;
 
 /// HTTP's own: containerd drops the port from `containerd.io/distribution.source.HOST`, so that a
@@ -94,6 +96,15 @@ impl Registry {
     /// skopeo's.
     pub fn push(&self, layout: &Path, tag: &str, repository: &str) -> Result<String> {
         self.copy(&format!("oci:{}:{tag}", layout.display()), repository, tag)
+    }
+
+    /// Pushes an image, and says how to ask for it through d7y.
+    ///
+    /// # Errors
+    /// skopeo's.
+    pub fn offer(&self, image: &Image, repository: &str) -> Result<Wanted> {
+        let reference = self.push_as(image, repository, &image.tag)?.parse()?;
+        Ok(Wanted { reference, snapshotter: Snapshotter::D7y })
     }
 
     /// As [`Registry::push`], under another tag than the image has in its layout.

@@ -13,7 +13,6 @@ use crate::rig::daemon::Daemon;
 use crate::rig::image::{Data, Files};
 use crate::rig::lab::Lab;
 use crate::rig::metrics::Samples;
-use crate::rig::node::Snapshotter;
 use crate::rig::places::Places;
 
 /// The limit for one container start, read or preheat.
@@ -141,9 +140,9 @@ impl<'a> Workload<'a> {
         let files = Files { count, bytes: FILE_BYTES, series: self.images };
         let data =
             Data::make(self.lab, &format!("image{}", self.images), "echo up; exec sleep 86400", files)?;
-        let reference = site.cluster.registry.push(&data.image.layout, &data.image.tag, "app")?.parse()?;
+        let wanted = site.cluster.registry.offer(&data.image, "app")?;
         self.layers.extend(data.image.layers.iter().cloned());
-        Ok((data, Wanted { reference, snapshotter: Snapshotter::D7y }))
+        Ok((data, wanted))
     }
 }
 

@@ -1,7 +1,7 @@
 //! One large file: by curl over HTTPS, through each of d7y's endpoints, and through Dragonfly.
 //!
 //! The seed reads the origin over HTTP. With TLS between the peers each byte then crosses one encrypted link, as it does with curl.
-//! Every download but the second `d7y get` is of a file that no peer has, and is written to the disk and compared.
+//! Unless its name says otherwise, a download is of a file that no peer has. Each is written to the disk and compared.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,20 +9,25 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use d7y_peer_client::LocalClient;
+use d7y_proto::local::{self, GetFile};
 
 use super::Options;
+use super::dragonfly::Dragonfly;
 use super::recorder::{Recorder, Step};
-use crate::bench::doors::servers::Dragonfly;
+use crate::rig::client::block_on;
 use crate::rig::cluster::{Cluster, MIRROR, Peer};
 use crate::rig::command::{command, run};
 use crate::rig::daemon::Daemon;
 use crate::rig::delay::add_round_trip;
 use crate::rig::host::{Host, Link};
+use crate::rig::image::noise;
 use crate::rig::lab::Lab;
 use crate::rig::places::make_dir;
 
 const CURL: &str = "curl, HTTPS";
+const COPY: &str = "cp";
 const ENDPOINT: &str = "http://127.0.0.1:4001";
 const READY_WITHIN: Duration = Duration::from_secs(30);
 const S3_SECRET: &str = "secret-of-the-benchmark";
@@ -36,6 +41,10 @@ pub enum Way {
     Mirror,
     Mount,
     S3,
+    /// `d7y get` of a file that the node has, beside `cp --reflink=auto`
+    Cached,
+    /// 1,000 files of 1 KiB through the peer's socket, so that the seconds are milliseconds per file
+    Small,
 }
 
 struct Site<'a> {
@@ -71,7 +80,7 @@ pub fn round(
     ];
     nodes[0].service.restart_with(lab, &settings.map(|setting| format!("--set={setting}")))?;
     nodes.iter().chain([&cluster.seed]).try_for_each(Peer::wait_connected)?;
-    let start = |programs| Dragonfly::start(lab, programs, Link(None), &cluster.registry.name());
+    let start = |programs| Dragonfly::start(lab, programs, &cluster.registry.name());
     let dragonfly = options.dragonfly.as_deref().filter(|_| lab.is_plaintext).map(start).transpose()?;
     let mut clients = nodes.iter().map(|node| &node.host).chain(dragonfly.iter().map(|other| &other.node));
     round_trip.map_or(Ok(()), |delay| clients.try_for_each(|host| add_round_trip(host, delay)))?;
@@ -82,7 +91,7 @@ pub fn round(
         site.measure(*way, recorder)?;
         let received = site.cluster.seed.host.received_bytes()? - before;
         ensure!(
-            received >= site.bytes / 2,
+            *way == Way::Small || received >= site.bytes / 2,
             "{way:?} bypassed the cluster: the seed received {received} bytes"
         );
         Ok(())
@@ -93,7 +102,7 @@ impl Site<'_> {
     fn measure(&self, way: Way, recorder: &mut Recorder) -> Result<()> {
         let path = self.publish(way)?;
         let (first, url) = (&self.nodes[0], format!("http://{}/{path}", self.web.address));
-        let mut time = |name, download: &mut Command| self.time(name, download, recorder);
+        let mut time = |name, download: &mut Command| self.time(name, CURL, download, recorder);
         time(CURL, &mut self.curl(&first.host, &["-k", &format!("https://{}/{path}", self.web.address)]))?;
         let mut both = |names: [&'static str; 2], args: &[&str]| {
             time(names[0], &mut self.curl(&first.host, args))?;
@@ -101,6 +110,8 @@ impl Site<'_> {
         };
         match way {
             Way::Get => self.get(&url, recorder),
+            Way::Cached => self.cached(&url, recorder),
+            Way::Small => self.small(recorder),
             Way::Proxy => both(["d7y proxy", "Dragonfly's proxy"], &["-x", ENDPOINT, &url]),
             Way::Mirror => {
                 let blob = self.cluster.registry.put(&self.source, "files")?;
@@ -124,7 +135,7 @@ impl Site<'_> {
             Way::Mount => {
                 let directory = first.host.dir.join("mounted");
                 make_dir(&directory)?;
-                run(self.d7y(first, &["mount", &url])?.arg(&directory))?;
+                run(first.d7y(self.lab, &["mount", &url])?.arg(&directory))?;
                 let mut copy = command("dd", ["bs=1M", "status=none"]);
                 copy.args(
                     [("if", &directory.join("Mount.bin")), ("of", &self.output)]
@@ -138,11 +149,32 @@ impl Site<'_> {
     fn get(&self, url: &str, recorder: &mut Recorder) -> Result<()> {
         for (name, node) in ["d7y get, no peer has it", "d7y get, peers have it"].into_iter().zip(&self.nodes)
         {
-            let mut get = self.d7y(node, &["get", "--disable-back-to-source", url])?;
-            self.time(name, get.arg("-o").arg(&self.output), recorder)?;
+            self.time(name, CURL, &mut node.get(self.lab, url, &self.output)?, recorder)?;
         }
         let Some(other) = &self.dragonfly else { return Ok(()) };
-        self.time("Dragonfly's dfget", other.dfget().args([url, "-O"]).arg(&self.output), recorder)
+        self.time("Dragonfly's dfget", CURL, other.dfget().args([url, "-O"]).arg(&self.output), recorder)
+    }
+
+    fn cached(&self, url: &str, recorder: &mut Recorder) -> Result<()> {
+        let mut get = self.nodes[0].get(self.lab, url, &self.output)?;
+        run(&mut get)?;
+        std::fs::remove_file(&self.output)?;
+        self.time(COPY, COPY, command("cp", ["--reflink=auto"]).args([&self.source, &self.output]), recorder)?;
+        self.time("d7y get, the node has it", COPY, &mut get, recorder)
+    }
+
+    fn small(&self, recorder: &mut Recorder) -> Result<()> {
+        let publish = |number| {
+            let content = noise(number, 1024);
+            std::fs::write(self.lab.dir().join("small"), &content)?;
+            Ok((self.cluster.registry.put(&self.lab.dir().join("small"), "files")?, content))
+        };
+        let files = (0..1000).map(publish).collect::<Result<Vec<_>>>()?;
+        for (name, node) in [("1 KiB, no peer has it", 0), ("1 KiB, peers have it", 1), ("1 KiB, the node has it", 0)] {
+            let (node, step) = (&self.nodes[node], Step { name, baseline: None, bytes: 1000 << 10 });
+            recorder.time(step, &[&node.service.daemon], || block_on(read_each(node, &files)))?;
+        }
+        Ok(())
     }
 
     /// Writes a new file, because peers would reuse the pieces of an earlier one. Returns its path at the web server.
@@ -159,10 +191,10 @@ impl Site<'_> {
         Ok(path)
     }
 
-    fn time(&self, name: &'static str, download: &mut Command, recorder: &mut Recorder) -> Result<()> {
+    fn time(&self, name: &'static str, baseline: &'static str, download: &mut Command, recorder: &mut Recorder) -> Result<()> {
         let peers = self.nodes.iter().chain([&self.cluster.seed]).map(|peer| &peer.service.daemon);
         let daemons = peers.chain([&self.nginx]).chain(self.dragonfly.iter().map(|other| &other.daemon));
-        let step = Step { name, baseline: (name != CURL).then_some(CURL), bytes: self.bytes };
+        let step = Step { name, baseline: (name != baseline).then_some(baseline), bytes: self.bytes };
         recorder.time(step, &daemons.collect::<Vec<_>>(), || run(download))?;
         run(&mut command("cmp", [&self.source, &self.output]))?;
         Ok(std::fs::remove_file(&self.output)?)
@@ -173,12 +205,19 @@ impl Site<'_> {
         curl.arg("-fsS").args(args).arg("-o").arg(&self.output);
         curl
     }
+}
 
-    fn d7y(&self, node: &Peer, args: &[&str]) -> Result<Command> {
-        let mut d7y = node.host.command(self.lab.places.daemon("d7y")?);
-        d7y.args(args).arg("--peer").arg(node.service.config_file());
-        Ok(d7y)
+/// `files` has the URL and the content of each.
+async fn read_each(peer: &Peer, files: &[(String, Vec<u8>)]) -> Result<()> {
+    let client = LocalClient::new(peer.socket());
+    for (url, content) in files {
+        let file = Some(local::File { url: url.clone(), ..local::File::default() });
+        let (progress, whole) = client.get_file(GetFile { file, ..GetFile::default() }, READY_WITHIN, READY_WITHIN).await?;
+        let mut bytes = Vec::new();
+        whole.context("a small file did not arrive")?.take(progress.bytes_total).read_to_end(&mut bytes)?;
+        ensure!(bytes == *content, "{url} arrived with other bytes");
     }
+    Ok(())
 }
 
 fn nginx(lab: &Lab, host: &Host) -> Result<Daemon> {

@@ -6,8 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use d7y_peer_client::LocalClient;
-use d7y_types::{Compression, Format, LayerRef};
+use d7y_types::{Compression, LayerRef};
 
 use super::Options;
 use super::recorder::{Recorder, Step};
@@ -47,7 +46,7 @@ pub fn round(lab: &Lab, reference: &str, options: &Options, recorder: &mut Recor
         Ok(node)
     };
     let (plain, first) = (node("plain", Extra::default())?, node("first", Extra::default())?);
-    let second = node("second", Extra::on_demand())?;
+    let second = node("second", Extra::default())?;
     let alone = node("alone", Extra { peer: ALONE.map(String::from).into(), ..Extra::default() })?;
     let pushed = cluster.registry.push(&image.layout, &image.tag, "app")?;
     let run = |node: &Node, snapshotter, container| -> Result<Started> {
@@ -72,8 +71,9 @@ pub fn round(lab: &Lab, reference: &str, options: &Options, recorder: &mut Recor
         read_file(&started, path, &daemons(&second, seed), recorder)?;
     }
     started.end();
-    // Its background fetch and the writing of its store would take the CPU from the next steps.
+    // Their background fetches and the writing of their stores would take the CPU from the next steps.
     first.peer.service.daemon.kill()?;
+    second.peer.service.daemon.kill()?;
     let start = || run(&alone.node, Snapshotter::D7y, "alone");
     recorder.time(step("d7y, one node without a seed", Some(COLD)), &daemons(&alone, seed), start)?.end();
     if options.rate.is_none() { index(lab, &cluster, &image, recorder) } else { Ok(()) }
@@ -81,16 +81,15 @@ pub fn round(lab: &Lab, reference: &str, options: &Options, recorder: &mut Recor
 
 /// A new seed indexes the largest layer, beside a program that only decompresses it on one thread.
 fn index(lab: &Lab, cluster: &Cluster, image: &Image, recorder: &mut Recorder) -> Result<()> {
-    let layers = image.layers.iter().zip(image.diff_ids()?);
-    let ((digest, size), diff_id) =
-        layers.max_by_key(|((_, size), _)| *size).context("the image has no layer")?;
+    let layer = image.largest_layer(&cluster.registry.name())?;
+    let (blob, bytes) = (image.blob(&layer.digest.to_string()), layer.size);
     let mut magic = [0; 2];
-    File::open(image.blob(digest))?.read_exact(&mut magic)?;
+    File::open(&blob)?.read_exact(&mut magic)?;
     let (program, compression) =
         if magic == [0x1f, 0x8b] { ("igzip", Compression::Gzip) } else { ("zstd", Compression::Zstd) };
     let mut decode = command("sh", ["-c", r#"exec "$0" -dc <"$1" >/dev/null"#, program]);
-    decode.arg(image.blob(digest));
-    recorder.time(Step { name: DECODE, baseline: None, bytes: *size }, &[], || {
+    decode.arg(&blob);
+    recorder.time(Step { name: DECODE, baseline: None, bytes }, &[], || {
         crate::rig::command::run(&mut decode)
     })?;
 
@@ -99,25 +98,18 @@ fn index(lab: &Lab, cluster: &Cluster, image: &Image, recorder: &mut Recorder) -
         lab,
         &ALONE.iter().chain(&["--set=role=seed"]).map(|word| (*word).into()).collect::<Vec<_>>(),
     )?;
-    let (registry, repository) = (cluster.registry.name(), "app".to_owned());
-    let (digest, diff_id) = (digest.parse()?, diff_id.parse()?);
-    let layer =
-        LayerRef { registry, repository, digest, diff_id, size: *size, compression, format: Format::Tar };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let open =
-        async { Ok(LocalClient::new(seed.socket()).open_layer(&layer, FIRST_OUTPUT).await.map(drop)?) };
-    let step = Step { name: "largest layer, a seed indexes it", baseline: Some(DECODE), bytes: *size };
-    recorder.time(step, &[&seed.service.daemon], || runtime.block_on(open))
+    let step = Step { name: "largest layer, a seed indexes it", baseline: Some(DECODE), bytes };
+    recorder.time(step, &[&seed.service.daemon], || seed.open_layer(&LayerRef { compression, ..layer }, FIRST_OUTPUT))
 }
 
-/// The node fetches only what is read, so it lacks the parts of the file that the start did not use.
+/// The node lacks the parts of the file that neither the start nor the background fetch has brought yet.
 fn read_file(started: &Started, path: &Path, daemons: &[&Daemon], recorder: &mut Recorder) -> Result<()> {
     let path = started.rootfs.join(path.strip_prefix("/").unwrap_or(path));
     let Ok(file) = File::open(&path) else {
         eprintln!("{} cannot be opened, so it is not read", path.display());
         return Ok(());
     };
-    let step = Step { name: "d7y, read a missing file", baseline: None, bytes: file.metadata()?.len() };
+    let step = Step { name: "d7y, read a file after the start", baseline: None, bytes: file.metadata()?.len() };
     let read = || Ok(std::io::copy(&mut BufReader::with_capacity(1 << 20, file), &mut std::io::sink())?);
     recorder.time(step, daemons, read).map(drop)
 }

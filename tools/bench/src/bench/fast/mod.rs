@@ -3,6 +3,7 @@
 //! Each round has a new cluster, and measures the baseline and d7y one after the other. [`Recorder`] takes the times.
 
 mod chart;
+mod dragonfly;
 mod file;
 mod image;
 mod recorder;
@@ -86,9 +87,8 @@ pub fn run(options: &Options) -> Result<()> {
             ))?;
         }
         for reference in &options.image {
-            let lab = Lab::open(places.clone())?;
             recorder.group = reference.rsplit('/').next().unwrap_or_default().to_owned();
-            lab.keep_logs(image::round(&lab, reference, options, &mut recorder))?;
+            Lab::run(|lab| image::round(lab, reference, options, &mut recorder))?;
         }
         results.save(recorder.samples())?;
         if let Some(path) = &options.chart {

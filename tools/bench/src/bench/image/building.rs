@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use d7y_image::{BuildOptions, Chunk, ChunkSink, build_layer};
-use d7y_types::{Compression, Format, LayerRef};
+use d7y_types::LayerRef;
 use flate2::bufread::GzDecoder;
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
@@ -24,18 +24,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub fn measure(lab: &Lab, image: &Image, rounds: u32) -> Result<Vec<Pair>> {
     const ONE: &str = "building, MB/s of tar, one core";
     const LIBRARIES: &str = "zlib-rs and ring, one core";
-    let layers = image.layers.iter().zip(image.diff_ids()?);
-    let ((digest, size), diff_id) = layers.max_by_key(|((_, size), _)| size).context("no layer")?;
-    let blob = image.blob(digest);
-    let layer = LayerRef {
-        registry: String::new(),
-        repository: String::new(),
-        digest: digest.parse()?,
-        diff_id: diff_id.parse()?,
-        size: *size,
-        compression: Compression::Gzip,
-        format: Format::Tar,
-    };
+    let layer = image.largest_layer("")?;
+    let blob = image.blob(&layer.digest.to_string());
     let build = || Ok(build_layer(&layer, File::open(&blob)?, &mut Discard, &BuildOptions::default())?);
     let unpack = || unpack_and_hash(&blob, &layer);
     let programs = || run(command("sh", ["-ec", "sha256sum $0; gunzip <$0 | sha256sum"]).arg(&blob));
@@ -50,8 +40,8 @@ pub fn measure(lab: &Lab, image: &Image, rounds: u32) -> Result<Vec<Pair>> {
         ((ONE, one), ("gunzip and sha256sum, one core", programs)),
         ((ONE, one), (LIBRARIES, libraries)),
         (("building, MB/s of tar, all cores", all), (LIBRARIES, libraries)),
-        (("index, MB", megabytes(index.encode()?.len() as u64)), ("gzip layer", megabytes(*size))),
-        (("frames, MB", megabytes(pack_bytes)), ("gzip layer", megabytes(*size))),
+        (("index, MB", megabytes(index.encode()?.len() as u64)), ("gzip layer", megabytes(layer.size))),
+        (("frames, MB", megabytes(pack_bytes)), ("gzip layer", megabytes(layer.size))),
         (
             ("peak of `d7y image check`, MB", peak_megabytes(lab, image)?),
             ("largest tar", megabytes(tar_bytes)),

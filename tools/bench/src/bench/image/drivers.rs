@@ -11,27 +11,22 @@ use super::{Pair, in_turns, megabytes, seconds};
 use crate::bench::kernels::{Files, Reads, random, read_all};
 use crate::dice::Dice;
 use crate::measure::drop_caches;
-use crate::rig::client::{Ctr, Reference, Wanted};
+use crate::rig::client::Ctr;
 use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::host::Link;
 use crate::rig::image::Image;
 use crate::rig::lab::Lab;
-use crate::rig::node::Snapshotter;
 
 const READERS: u64 = 4;
 const READ_BYTES: u64 = 128 << 10;
 
 pub fn measure(lab: &Lab, image: &Image, rounds: u32) -> Result<Vec<Pair>> {
     let cluster = Cluster::start(lab, Link(None))?;
-    let reference: Reference = cluster.registry.push(&image.layout, &image.tag, "app")?.parse()?;
+    let wanted = cluster.registry.offer(image, "app")?;
     let hold = |driver: &str| {
         let extra = Extra { snapshotter: vec![format!("--set=driver={driver}")], ..Extra::default() };
         let node = cluster.node(lab, driver, Link(None), &extra)?;
-        let held = Ctr.hold(
-            &node.node,
-            &Wanted { reference: reference.clone(), snapshotter: Snapshotter::D7y },
-            driver,
-        )?;
+        let held = Ctr.hold(&node.node, &wanted, driver)?;
         read_all(&held.rootfs).map(|_| (held, node))
     };
     let ((erofs, _one), (fuse, _other)) = (hold("erofs")?, hold("fuse")?);

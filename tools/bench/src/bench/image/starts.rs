@@ -7,13 +7,12 @@ use anyhow::{Context, Result};
 use super::{Pair, megabytes, touched};
 use crate::measure::{self, Run};
 use crate::own_disk::Had;
-use crate::rig::client::{self, Wanted};
+use crate::rig::client;
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::host::Link;
 use crate::rig::image::Image;
 use crate::rig::jobs::Jobs;
 use crate::rig::lab::Lab;
-use crate::rig::node::Snapshotter;
 
 const LINK: Link = Link(Some(500));
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -28,22 +27,14 @@ const NAMES: [[&str; 2]; 2] = [
 pub fn measure(lab: &Lab, image: &Image) -> Result<Vec<Pair>> {
     let touched = ("pages touched", megabytes(touched::bytes(lab, image)?));
     let (cluster, client) = (Cluster::managed(lab, Link(None))?, client::usual(&lab.places));
-    let reference = cluster.registry.push(&image.layout, &image.tag, "app")?.parse()?;
+    let wanted = cluster.registry.offer(image, "app")?;
     let jobs = Jobs::of(cluster.manager.as_ref().context("the cluster has a manager")?);
-    jobs.preheat_on("all-seeds", &reference, Instant::now() + PATIENCE, |_| ())?;
-    let wanted = Wanted { reference, snapshotter: Snapshotter::D7y };
+    jobs.preheat_on("all-seeds", &wanted.reference, Instant::now() + PATIENCE, |_| ())?;
     let trace = image.digest.strip_prefix("sha256:").context("a digest of another kind")?;
     let (mut pairs, mut nodes) = (Vec::new(), Vec::<D7yNode>::new());
     for (number, [on_disk, on_the_wire]) in NAMES.into_iter().enumerate() {
         let node = cluster.node(lab, &format!("node{number}"), LINK, &Extra::on_demand())?;
-        let run = Run {
-            node: &node.node,
-            peer: Some(&node.peer),
-            image,
-            wanted: wanted.clone(),
-            container: "start".into(),
-            counter: &cluster.registry.counter,
-        };
+        let run = Run::on(&node, image, &wanted, &cluster.registry.counter);
         let measured = measure::run(client.as_ref(), &run)?;
         pairs.push(((on_disk, megabytes(Had::look(&node.peer, image).bytes(&node.peer)?)), touched));
         pairs.push(((on_the_wire, megabytes(measured.until_first.received.total())), touched));

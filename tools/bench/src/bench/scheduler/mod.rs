@@ -13,26 +13,23 @@ use anyhow::{Context, Result, ensure};
 use d7y_identity::{ClusterConfig, Component, Identity};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::{Results, percentile};
+use super::figures::Figure;
+use super::{Figures, percentile};
 use crate::dice::Dice;
+use crate::rig::client::block_on;
 use crate::rig::cluster::start_scheduler;
 use crate::rig::config::SCHEDULER_PORT;
 use crate::rig::host::Link;
 use crate::rig::lab::Lab;
 use crate::rig::metrics::Samples;
-use crate::rig::places::Places;
 use crate::rig::service::{Service, cluster_secret};
 use crate::rig::usage;
-use crate::table::Table;
 use session::{Outcome, Script, Session};
 
-const TARGET_PER_SECOND: f64 = 15_000.0;
-const TARGET_MIB: f64 = 500.0;
 /// The number of handshakes that are under way at a time.
 const CONNECTING: usize = 32;
 const OTHER_DESCRIPTORS: u64 = 100;
@@ -54,25 +51,6 @@ pub struct Options {
     seconds: u64,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Run {
-    sessions: u32,
-    connect_cpu_seconds: f64,
-    connected_mib: f64,
-    /// This and the following fields describe the rollout.
-    seconds: f64,
-    cpu_seconds: f64,
-    /// Choices of parents, including those that changed nothing and were not sent.
-    decisions: f64,
-    /// Counted by the sessions as they arrive.
-    assignments: u64,
-    messages: f64,
-    first_answer_p50_ms: f64,
-    first_answer_p99_ms: f64,
-    peak_mib: f64,
-}
-
 /// Runs the bench.
 ///
 /// # Errors
@@ -85,24 +63,22 @@ pub fn run(options: &Options) -> Result<()> {
         "the sessions need {needed} descriptors and the limit is {most}; raise `ulimit -Hn`"
     );
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-    let lab = Lab::open(Places::find()?)?;
-    let (results, host) = (Results::new("scheduler", &lab.places)?, lab.host("scheduler", Link(None))?);
-    let scheduler = start_scheduler(&lab, host.clone(), None, &[])?;
-    let cluster = ClusterConfig { secret_file: cluster_secret(&lab), ..ClusterConfig::default() };
-    let identity =
-        Identity::open(&cluster, "bench", &[Component::Peer, Component::Seed], host.address.into())?;
-    // One thread leaves the other cores to the scheduler.
-    let run = lab.keep_logs(host.inside(|| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(measure(&scheduler, &identity, options))
-    }))?;
-    println!("\n{}", table(&run));
-    results.save(&[run])?;
-    println!("Kept in {}", results.path().display());
-    Ok(())
+    Lab::run(|lab| {
+        let host = lab.host("scheduler", Link(None))?;
+        let scheduler = start_scheduler(lab, host.clone(), None, &[])?;
+        let cluster = ClusterConfig { secret_file: cluster_secret(lab), ..ClusterConfig::default() };
+        let identity = Identity::open(&cluster, "bench", &[Component::Peer, Component::Seed], host.address.into())?;
+        let mut figures = Figures::new("scheduler", &lab.places)?;
+        // One thread leaves the other cores to the scheduler.
+        for (name, value) in host.inside(|| block_on(measure(&scheduler, &identity, options)))? {
+            figures.add(name, &[("measured", value)])?;
+        }
+        figures.print();
+        Ok(())
+    })
 }
 
-async fn measure(scheduler: &Service, identity: &Identity, options: &Options) -> Result<Run> {
+async fn measure(scheduler: &Service, identity: &Identity, options: &Options) -> Result<Vec<Figure>> {
     let address = SocketAddr::new(scheduler.host().address.into(), SCHEDULER_PORT);
     let (length, mut dice) = (Duration::from_secs(options.seconds), Dice::new(1));
     let ((start, started), (done, mut outcomes)) = (watch::channel(None), mpsc::unbounded_channel());
@@ -133,41 +109,18 @@ async fn measure(scheduler: &Service, identity: &Identity, options: &Options) ->
     }
     let (after, samples) = (usage::of([&scheduler.daemon]), Samples::of(scheduler.address())?);
     let added = |name| samples.sum(name, &[]) - counted.sum(name, &[]);
-    Ok(Run {
-        sessions: options.sessions,
-        connect_cpu_seconds: connected.cpu_seconds,
-        connected_mib: (connected.peak_memory_bytes >> 20) as f64,
-        seconds: began.elapsed().as_secs_f64(),
-        cpu_seconds: after.cpu_seconds - connected.cpu_seconds,
-        decisions: added("d7y_scheduler_decisions_total"),
-        assignments: all.assignments,
-        messages: added("d7y_scheduler_messages_received_total"),
-        first_answer_p50_ms: percentile(all.first_answers_ms.iter().copied(), 50),
-        first_answer_p99_ms: percentile(all.first_answers_ms, 99),
-        peak_mib: (after.peak_memory_bytes >> 20) as f64,
-    })
-}
-
-fn table(run: &Run) -> Table {
-    let mut table = Table::new(&["figure", "measured", "target"]);
-    let verdict = |target: f64, is_met| format!("{target}: {}", if is_met { "met" } else { "missed" });
-    let [decided, delivered] = [run.decisions, run.assignments as f64].map(|count| count / run.cpu_seconds);
-    let of_rate = |rate| verdict(TARGET_PER_SECOND, rate >= TARGET_PER_SECOND);
-    for (figure, measured, target) in [
-        ("assignments delivered per CPU second", delivered, of_rate(delivered)),
-        ("decisions per CPU second, sent or not", decided, of_rate(decided)),
-        ("peak memory, MiB", run.peak_mib, verdict(TARGET_MIB, run.peak_mib <= TARGET_MIB)),
-        ("assignments delivered", run.assignments as f64, String::new()),
-        ("messages from peers", run.messages, String::new()),
-        ("rollout, s", run.seconds, String::new()),
-        ("CPU for the rollout, s", run.cpu_seconds, String::new()),
-        ("CPU to connect all sessions, s", run.connect_cpu_seconds, String::new()),
-        ("memory before the rollout, MiB", run.connected_mib, String::new()),
-        ("first assignment, p50 ms", run.first_answer_p50_ms, String::new()),
-        ("first assignment, p99 ms", run.first_answer_p99_ms, String::new()),
-    ] {
-        let decimals = usize::from(measured < 100.0);
-        table.row(vec![figure.to_owned(), format!("{measured:.decimals$}"), target]);
-    }
-    table
+    let (cpu_seconds, assignments) = (after.cpu_seconds - connected.cpu_seconds, all.assignments as f64);
+    Ok(vec![
+        ("assignments delivered per CPU second (target 15,000)", assignments / cpu_seconds),
+        ("decisions per CPU second, sent or not", added("d7y_scheduler_decisions_total") / cpu_seconds),
+        ("peak memory, MiB (target 500)", (after.peak_memory_bytes >> 20) as f64),
+        ("assignments delivered", assignments),
+        ("messages from peers", added("d7y_scheduler_messages_received_total")),
+        ("rollout, s", began.elapsed().as_secs_f64()),
+        ("CPU for the rollout, s", cpu_seconds),
+        ("CPU to connect all sessions, s", connected.cpu_seconds),
+        ("memory before the rollout, MiB", (connected.peak_memory_bytes >> 20) as f64),
+        ("first assignment, p50 ms", percentile(all.first_answers_ms.iter().copied(), 50)),
+        ("first assignment, p99 ms", percentile(all.first_answers_ms, 99)),
+    ])
 }

@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 
 use super::stock::Layer;
 use crate::dice::Dice;
+use crate::rig::client::block_on;
 
 /// Of one read: the kernel's read-ahead in a served mount.
 const READ_BYTES: usize = 128 << 10;
@@ -103,8 +104,4 @@ impl Mounted<'_> {
         ensure!(bytes == expected, "WRONG BYTES in {digest} at {offset}");
         Ok(())
     }
-}
-
-fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }

@@ -6,12 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::content::{self, Content, Form, Kind};
+use super::content::{Content, Form, Kind};
 use super::report::{Run, Sample};
-use crate::bench::files::{get, same};
-use crate::rig::client::Reference;
-use crate::rig::cluster::Peer;
-use crate::rig::command::run as succeed;
+use crate::rig::cluster::{MIRROR, Peer};
+use crate::rig::command::{command, run as succeed};
 use crate::rig::host::Link;
 use crate::rig::image::Image;
 use crate::rig::jobs::Jobs;
@@ -94,6 +92,7 @@ impl<'a> Site<'a> {
     pub fn spread(&mut self, content: &Content) -> Result<Run> {
         let origin_before = self.swarm.registry.counter.total().body_bytes;
         let mut run = match &content.form {
+            Form::Image(image) if content.kind == Kind::MirrorPull => self.pull(content, image),
             Form::Image(image) => self.spread_image(content, image),
             Form::File(path) => self.spread_file(content, path),
         }?;
@@ -102,14 +101,16 @@ impl<'a> Site<'a> {
     }
 
     fn spread_image(&mut self, content: &Content, image: &Image) -> Result<Run> {
-        let reference: Reference = self.swarm.registry.push(&image.layout, &image.tag, "spread")?.parse()?;
+        let reference = self.swarm.registry.offer(image, "app")?.reference;
+        let layer = image.largest_layer(&reference.registry)?;
         let least = self.least(content);
         let deadline = Instant::now() + TIMEOUT + least * TIMEOUT_FACTOR;
+        let left = || deadline.saturating_duration_since(Instant::now());
         if content.kind == Kind::SeededImage {
             let seed = self.swarm.seed.as_ref().context("the cluster has no seed")?;
             seed.host.limit(Link(None))?;
             // The seed has the whole layer once it has built the index.
-            content::open(seed, image, &reference, deadline)?;
+            seed.open_layer(&layer, left())?;
             seed.host.limit(seed.host.link)?;
         }
         let jobs = self.swarm.manager.as_ref().map(Jobs::of);
@@ -117,20 +118,39 @@ impl<'a> Site<'a> {
         let fetch = |node: &Peer| {
             let began = Instant::now();
             if jobs.is_none() {
-                content::open(node, image, &reference, deadline)?;
+                node.open_layer(&layer, left())?;
             }
             // Polling costs CPU time, and no node can be complete yet.
             std::thread::sleep(least.mul_f64(0.9).saturating_sub(began.elapsed()));
-            content::wait_complete(node, image, deadline)
+            node.wait_complete(image, left())
         };
         self.measure(content, order, fetch)
     }
 
     fn spread_file(&mut self, content: &Content, path: &Path) -> Result<Run> {
         let (lab, url) = (self.lab, self.swarm.registry.put(path, "files")?);
-        let run = self.measure(content, || Ok(()), |node| succeed(&mut get(lab, node, &url)?.0))?;
-        self.nodes.iter().try_for_each(|node| same(path, &get(lab, node, &url)?.1))?;
+        let copy = |node: &Peer| node.host.dir.join("got");
+        let run = self.measure(content, || Ok(()), |node| succeed(&mut node.get(lab, &url, &copy(node))?))?;
+        for copy in self.nodes.iter().map(copy) {
+            succeed(&mut command("cmp", [path, &copy]))?;
+            std::fs::remove_file(copy)?;
+        }
         Ok(run)
+    }
+
+    /// skopeo verifies the digests.
+    fn pull(&mut self, content: &Content, image: &Image) -> Result<Run> {
+        let reference = self.swarm.registry.offer(image, "app")?.reference;
+        let settings = [format!("--set={MIRROR}"), format!("--set=mirror.defaultRegistry={}", reference.registry)];
+        self.nodes.iter_mut().try_for_each(|node| node.service.restart_with(self.lab, &settings))?;
+        self.swarm.wait_formed(&self.nodes)?;
+        std::thread::sleep(self.plan.settle);
+        let source = format!("docker://127.0.0.1:4001/app:{}", reference.tag);
+        let pull = |node: &Peer| {
+            let to = format!("dir:{}", node.host.dir.join("pulled").display());
+            succeed(node.host.command("skopeo").args(["copy", "--quiet", "--src-tls-verify=false", &source, &to]))
+        };
+        self.measure(content, || Ok(()), pull)
     }
 
     /// Runs `order` once and `fetch` for each node, all at the same time.

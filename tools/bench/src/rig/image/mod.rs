@@ -11,6 +11,7 @@ mod small;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use d7y_types::{Compression, Format, LayerRef};
 use serde_json::Value;
 
 pub use data::{Data, Files, noise};
@@ -59,6 +60,24 @@ impl Image {
     pub fn diff_ids(&self) -> Result<Vec<String>> {
         let config = json(&self.blob(&self.id()?))?;
         serde_json::from_value(config["rootfs"]["diff_ids"].clone()).context("a config without diff ids")
+    }
+
+    /// The largest layer, taken for a tar in gzip, as a peer is asked for it in the repository `app`.
+    ///
+    /// # Errors
+    /// The image has no layer.
+    pub fn largest_layer(&self, registry: &str) -> Result<LayerRef> {
+        let layers = self.layers.iter().zip(self.diff_ids()?);
+        let ((digest, size), diff_id) = layers.max_by_key(|((_, size), _)| *size).context("the image has no layer")?;
+        Ok(LayerRef {
+            registry: registry.to_owned(),
+            repository: "app".to_owned(),
+            digest: digest.parse()?,
+            diff_id: diff_id.parse()?,
+            size: *size,
+            compression: Compression::Gzip,
+            format: Format::Tar,
+        })
     }
 
     /// Reads a tag of a layout.
