@@ -15,7 +15,6 @@ use d7y_bench::rig::image::Image;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
 use d7y_bench::rig::metrics::Samples;
-use d7y_bench::rig::node::Snapshotter;
 
 /// Everything that a test waits for comes much sooner on an idle machine.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -102,8 +101,13 @@ pub fn options(settings: &[&str]) -> Vec<String> {
 
 /// Pushes an image, and says how to ask for it through d7y.
 pub fn push(cluster: &Cluster, image: &Image) -> Result<Wanted> {
-    let reference = cluster.registry.push(&image.layout, &image.tag, "app")?.parse()?;
-    Ok(Wanted { reference, snapshotter: Snapshotter::D7y })
+    cluster.registry.offer(image, "app")
+}
+
+/// A cluster on unlimited links whose registry has the image.
+pub fn serving(lab: &Lab, image: &Image) -> Result<(Cluster, Wanted)> {
+    let cluster = Cluster::start(lab, UNLIMITED)?;
+    push(&cluster, image).map(|wanted| (cluster, wanted))
 }
 
 /// Starts a container of an image that the CRI plugin pulls, and returns it with the first line that it prints.
@@ -121,6 +125,25 @@ pub fn start_with(
     let started = client.start(&node.node, wanted, container).context(client.name())?;
     let line = started.first_output(SOON).context(client.name())?.line;
     Ok((started, line))
+}
+
+/// Checks the first line of a container that [`start`] or [`start_with`] has started.
+pub fn printed((started, line): (Started, String), expected: &str) -> Result<Started> {
+    ensure!(line == expected, "{} printed {line:?} instead of {expected:?}", started.id);
+    Ok(started)
+}
+
+/// Checks that something has failed, with these words in its message.
+pub fn fails_with<T>(result: Result<T>, expected: &str) -> Result<()> {
+    let Err(error) = result else { bail!("expected an error with {expected:?}") };
+    ensure!(format!("{error:#}").contains(expected), "expected {expected:?}: {error:#}");
+    Ok(())
+}
+
+/// Stops containerd as systemd does, and starts it with its current configuration.
+pub fn restart_containerd(lab: &Lab, node: &mut D7yNode) -> Result<()> {
+    node.node.containerd.stop(SOON)?;
+    node.node.restart(lab)
 }
 
 /// Waits until the node's peer holds the FUSE descriptor: from then on the snapshotter may die.
@@ -149,7 +172,7 @@ pub fn wait_within(limit: Duration, what: &str, mut look: impl FnMut() -> Result
 
 /// Waits until all data of an image is on a node.
 pub fn wait_complete(peer: &Peer, image: &Image) -> Result<()> {
-    wait_until("all of the image is on the node", || Ok(peer.share_present(image)? >= 1.0))
+    peer.wait_complete(image, SOON)
 }
 
 /// The sum of a metric of a daemon.
@@ -175,8 +198,7 @@ pub fn warm(lab: &Lab, image: &Image) -> Result<(Cluster, Wanted, D7yNode)> {
 
 /// As [`warm`], with these settings of the node's snapshotter.
 pub fn warm_with(lab: &Lab, image: &Image, snapshotter: &[&str]) -> Result<(Cluster, Wanted, D7yNode)> {
-    let cluster = Cluster::start(lab, UNLIMITED)?;
-    let wanted = push(&cluster, image)?;
+    let (cluster, wanted) = serving(lab, image)?;
     let warm = node(&cluster, lab, "warm", &[], snapshotter)?;
     start(&warm, &wanted, "warm").context("on the node that warms the cluster")?.0.end();
     wait_complete(&warm.peer, image)?;

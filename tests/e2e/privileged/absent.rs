@@ -1,29 +1,16 @@
 //! Whatever is not there at first, the rest waits for it or does without.
 
 use anyhow::{Context, Result, ensure};
+use d7y_bench::chaos::Process::{self, Containerd, Manager, Peer, Registry, Scheduler, Seed, Snapshotter};
 use d7y_bench::rig::client::Wanted;
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::image::{Data, Files};
 use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Snapshotter;
 
-use crate::stage::{UNLIMITED, dice, in_lab, node, start, wait_until};
+use crate::stage::{UNLIMITED, dice, in_lab, node, push, start, wait_until};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Registry,
-    Manager,
-    Scheduler,
-    Seed,
-    Peer,
-    Snapshotter,
-    Containerd,
-}
-
-use Part::{Containerd, Manager, Peer, Registry, Scheduler, Seed, Snapshotter as Mounter};
-
-const PARTS: [Part; 7] = [Registry, Manager, Scheduler, Seed, Peer, Mounter, Containerd];
+const PARTS: [Process; 7] = [Registry, Manager, Scheduler, Seed, Peer, Snapshotter, Containerd];
 
 struct Site {
     cluster: Cluster,
@@ -31,30 +18,12 @@ struct Site {
 }
 
 impl Site {
-    fn kill(&self, part: Part) -> Result<()> {
-        let daemon = match part {
-            Registry => &self.cluster.registry.daemon,
-            Manager => &self.manager()?.service.daemon,
-            Scheduler => &self.cluster.scheduler.daemon,
-            Seed => &self.cluster.seed.service.daemon,
-            Peer => &self.node.peer.service.daemon,
-            Mounter => &self.node.snapshotter.daemon,
-            Containerd => &self.node.node.containerd,
-        };
-        daemon.kill().map(drop)
+    fn kill(&self, part: Process) -> Result<()> {
+        part.daemon(&self.cluster, &self.node).context("no such process")?.kill().map(drop)
     }
 
-    fn start(&mut self, lab: &Lab, part: Part) -> Result<()> {
-        match part {
-            Registry => self.cluster.registry.restart(lab),
-            Manager => self.cluster.manager.as_mut().context("a managed cluster")?.service.restart(lab),
-            Scheduler => self.cluster.scheduler.restart(lab),
-            Seed => self.cluster.seed.service.restart(lab),
-            Peer => self.node.peer.service.restart(lab),
-            Mounter => self.node.snapshotter.restart(lab),
-            Containerd => self.node.node.restart(lab),
-        }
-        .with_context(|| format!("{part:?}"))
+    fn start(&mut self, lab: &Lab, part: Process) -> Result<()> {
+        part.restart(lab, &mut self.cluster, &mut self.node)
     }
 
     fn manager(&self) -> Result<&d7y_bench::rig::manager::Manager> {
@@ -66,8 +35,7 @@ impl Site {
         let files = Files { count: 2, bytes: 100_000, series };
         let script = "cat /data/* | sha256sum; exec sleep 600";
         let data = Data::make(lab, &format!("data-{series}"), script, files)?;
-        let reference = self.cluster.registry.push(&data.image.layout, &data.image.tag, "app")?;
-        Ok((Wanted { reference: reference.parse()?, snapshotter: Snapshotter::D7y }, data.sum()))
+        Ok((push(&self.cluster, &data.image)?, data.sum()))
     }
 
     fn runs(&self, wanted: &Wanted, sum: &str, container: &str) -> Result<()> {

@@ -19,7 +19,7 @@ use d7y_bench::rig::node::Snapshotter;
 use crate::images::{STAY, noise, over_busybox};
 use crate::privileged::fallback::prepares;
 use crate::privileged::status::d7y;
-use crate::stage::{SOON, UNLIMITED, in_lab, metric, node, push, start, start_with, wait_until};
+use crate::stage::{SOON, in_lab, metric, node, printed, serving, start, start_with, wait_until};
 use crate::tar::Tar;
 
 /// Zeros that deflate 1,030 times.
@@ -59,16 +59,14 @@ fn one_changed_byte_in_one_reply_is_noticed_by_nobody() -> Result<()> {
     in_lab(|lab| {
         let tar = Tar::default().file(b"noise", &noise(3, 300_000)).end();
         let image = over_busybox(lab, "once", Content::Tar(&tar))?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
         let (bad, once) = (image.layers[1].0.clone(), AtomicBool::new(true));
         cluster.registry.counter.set_rule(Some(Arc::new(move |asked| match &asked.blob {
             Some(blob) if *blob == bad && once.swap(false, Ordering::Relaxed) => Answer::Flip(200_000),
             _ => Answer::Pass,
         })));
         let node = node(&cluster, lab, "node", &[], &[])?;
-        let (_started, line) = start(&node, &wanted, "once")?;
-        ensure!(line == "up", "the container said {line}");
+        let _started = printed(start(&node, &wanted, "once")?, "up")?;
         ensure!(prepares(&node, "Lazy")? == 2, "a layer was left to containerd");
         ensure!(metric(&cluster.seed.service, "d7y_peer_bad_replies_total", &[])? == 1, "nothing was bad");
         Ok(())
@@ -82,8 +80,7 @@ fn a_gigabyte_of_zeros_is_lazy_like_any_layer() -> Result<()> {
         let mut tar = Tar::default().file(b"before", b"before").end();
         tar.resize(ZEROS_BYTES, 0);
         let image = over_busybox(lab, "zeros", Content::Tar(&tar))?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         let (started, line) = start(&node, &wanted, "zeros")?;
         ensure!(line == "up" && started.rootfs.join("before").exists(), "the container said {line}");
@@ -127,12 +124,10 @@ fn a_layer_that_turns_out_late_not_to_be_taken_is_unpacked_by_containerd_too() -
         let upper = Tar::default().file(b"above", b"above\n").end();
         let layers = [Content::Tree(&base), Content::Tar(&odd), Content::Tar(&upper)];
         let image = assemble(lab, "late", &STAY, &layers)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
         cluster.registry.counter.set_rule(Some(stopping_in(&image.layers[1].0)));
         let node = node(&cluster, lab, "node", &[], &["prepareWait=200ms"])?;
-        let (lazy, line) = start(&node, &wanted, "late")?;
-        ensure!(line == "up", "the container said {line}");
+        let lazy = printed(start(&node, &wanted, "late")?, "up")?;
         ensure!(prepares(&node, "Lazy")? == 3, "the verdict was in time");
         let unpacked = metric(&node.snapshotter, "d7y_snapshotter_unpacked_layers_total", &[])?;
         ensure!(unpacked == 1, "{unpacked} layers were unpacked late");
@@ -142,8 +137,7 @@ fn a_layer_that_turns_out_late_not_to_be_taken_is_unpacked_by_containerd_too() -
 
 /// Every client starts an image whose second layer d7y does not take, and sees what it sees without d7y.
 fn left_to_containerd(lab: &Lab, image: &Image, tag: &str, files: &[&str]) -> Result<()> {
-    let cluster = Cluster::start(lab, UNLIMITED)?;
-    let wanted = push(&cluster, image)?;
+    let (cluster, wanted) = serving(lab, image)?;
     let nerdctl = lab.places.nerdctl().map(Nerdctl::new);
     if nerdctl.is_none() {
         d7y_skip::part("nerdctl, which needs Go");
@@ -151,8 +145,7 @@ fn left_to_containerd(lab: &Lab, image: &Image, tag: &str, files: &[&str]) -> Re
     let clients = nerdctl.iter().map(|client| client as &dyn Client).chain([&Ctr as &dyn Client]);
     for (number, client) in clients.enumerate() {
         let node = node(&cluster, lab, &format!("node{number}"), &[], &["prepareWait=20s"])?;
-        let (lazy, line) = start_with(client, &node, &wanted, tag)?;
-        ensure!(line == "up", "the container said {line}");
+        let lazy = printed(start_with(client, &node, &wanted, tag)?, "up")?;
         let outcomes = (prepares(&node, "Lazy")?, prepares(&node, "NotTaken")?);
         ensure!(outcomes == (1, image.layers.len() as u64 - 1), "lazy, and left: {outcomes:?}");
         let log = fs::read_to_string(node.snapshotter.daemon.log())?;
@@ -183,8 +176,7 @@ fn is_as_without_d7y(client: &dyn Client, node: &D7yNode, wanted: &Wanted, lazy:
 /// Every client says no to an image whose upper layer is bad, and neither node nor seed keeps of it.
 fn refused(lab: &Lab, layer: Content<'_>, spoil: impl FnOnce(&Cluster, &Image) -> Result<()>) -> Result<()> {
     let image = over_busybox(lab, "bad", layer)?;
-    let cluster = Cluster::start(lab, UNLIMITED)?;
-    let wanted = push(&cluster, &image)?;
+    let (cluster, wanted) = serving(lab, &image)?;
     spoil(&cluster, &image)?;
     // The good layer below is mounted for containerd to unpack the bad one on.
     let node = node(&cluster, lab, "node", &[], &["idleMounts=0s"])?;

@@ -3,28 +3,26 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
+use d7y_bench::chaos::Process;
 use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::client::Cri;
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::output;
-use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
 
 use crate::images::Data;
-use crate::stage::{UNLIMITED, ctr, dice, in_lab, metric, node, push, start, wait_parked, wait_until};
+use crate::stage::{ctr, dice, in_lab, metric, node, printed, serving, start, wait_parked, wait_until};
 
 #[test]
 fn removed_containers_and_images_leave_nothing() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 100_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         let dir = &node.node.host.dir;
         let before = mounts_below(dir);
         for round in ["first", "second"] {
-            let (started, line) = start(&node, &wanted, round)?;
-            ensure!(line == data.sum(), "{round}: the container read {line}");
+            let started = printed(start(&node, &wanted, round)?, &data.sum())?;
             ensure!(mounts_below(dir).len() > before.len(), "{round}: no layer is mounted");
             started.end();
             Cri::default().remove_image(&node.node, &wanted.reference.to_string())?;
@@ -43,47 +41,24 @@ fn removed_containers_and_images_leave_nothing() -> Result<()> {
     })
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Part {
-    Containerd,
-    Snapshotter,
-    Peer,
-}
-
-fn kill(node: &D7yNode, part: Part) -> Result<()> {
-    match part {
-        Part::Containerd => node.node.containerd.kill(),
-        Part::Snapshotter => node.snapshotter.daemon.kill(),
-        Part::Peer => node.peer.service.daemon.kill(),
-    }
-    .map(drop)
-}
-
-fn revive(node: &mut D7yNode, lab: &Lab, part: Part) -> Result<()> {
-    match part {
-        Part::Containerd => node.node.restart(lab),
-        Part::Snapshotter => node.snapshotter.restart(lab),
-        Part::Peer => node.peer.service.restart(lab),
-    }
-    .with_context(|| format!("{part:?}"))
+fn kill(cluster: &Cluster, node: &D7yNode, part: Process) -> Result<()> {
+    part.daemon(cluster, node).context("no such process")?.kill().map(drop)
 }
 
 #[test]
 fn restarts_in_any_order_converge() -> Result<()> {
-    use Part::{Containerd, Peer, Snapshotter};
+    use Process::{Containerd, Peer, Snapshotter};
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 100_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (mut cluster, wanted) = serving(lab, &data.image)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
-        let (first, line) = start(&node, &wanted, "first")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let first = printed(start(&node, &wanted, "first")?, &data.sum())?;
 
         let one_by_one = [Peer, Snapshotter, Containerd, Snapshotter, Peer];
         for part in one_by_one {
             wait_parked(&node)?;
-            kill(&node, part)?;
-            revive(&mut node, lab, part)?;
+            kill(&cluster, &node, part)?;
+            part.restart(lab, &mut cluster, &mut node)?;
         }
         drop_caches();
         let probe = fs::read(first.rootfs.join("data/0000")).context("after restarts one by one")?;
@@ -103,9 +78,9 @@ fn restarts_in_any_order_converge() -> Result<()> {
             let name = format!("after-{round}");
             let mut deaths = order;
             dice.shuffle(&mut deaths);
-            deaths.iter().try_for_each(|part| kill(&node, *part))?;
+            deaths.iter().try_for_each(|part| kill(&cluster, &node, *part))?;
             for part in order {
-                revive(&mut node, lab, part)
+                part.restart(lab, &mut cluster, &mut node)
                     .with_context(|| format!("killed {deaths:?}, started {order:?}"))?;
             }
             // containerd itself waits a while before it dials a socket again that nobody served.

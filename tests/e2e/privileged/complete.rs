@@ -17,7 +17,10 @@ use serde_json::Value;
 use super::status::{d7y, json};
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, metric, node, options, push, start, wait_complete, wait_until};
+use crate::stage::{
+    SOON, UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, serving, start, wait_complete,
+    wait_until,
+};
 
 /// Shortens the wait before an image is reported as at risk.
 const IMPATIENT: &str = "fetch.originFallbackAfter=3s";
@@ -36,8 +39,7 @@ fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted)
     Ctr.pull(&node.node, wanted)?;
     ensure!(metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])? == 2);
     cluster.registry.counter.set_rule(for_data_layer(data, not_found));
-    cluster.seed.service.daemon.kill()?;
-    cluster.seed.service.restart(lab)?;
+    cluster.seed.service.restart_with(lab, &[])?;
     Ok(node)
 }
 
@@ -69,8 +71,7 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
         let mut cluster = Cluster::managed(lab, UNLIMITED)?;
         let wanted = push(&cluster, &data.image)?;
         let mut node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
-        node.peer.service.daemon.kill()?;
-        node.peer.service.restart(lab)?;
+        node.peer.service.restart_with(lab, &[])?;
 
         let names_cause = |risk: &Value| risk.as_str().is_some_and(|cause| cause.contains("no such blob"));
         wait_until("the status names the cause", || Ok(names_cause(&image_status(lab, &node)?["atRisk"])))?;
@@ -93,9 +94,7 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
         wait_until("the risk has ended", || Ok(layers_at_risk(&node)? == 0))?;
         cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
         cluster.seed.service.daemon.kill()?;
-        let (_started, line) = start(&node, &wanted, "app")?;
-        ensure!(line == data.sum(), "the container read {line}");
-        Ok(())
+        printed(start(&node, &wanted, "app")?, &data.sum()).map(drop)
     })
 }
 
@@ -104,8 +103,7 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
     in_lab(|lab| {
         let (idle, data) = (Data::idle(lab, "idle", 4, 400_000)?, Data::summing(lab, "data", 4, 400_000)?);
         ensure!(idle.image.layers == data.image.layers && idle.image.digest != data.image.digest);
-        let mut cluster = Cluster::start(lab, UNLIMITED)?;
-        let first = push(&cluster, &idle.image)?;
+        let (mut cluster, first) = serving(lab, &idle.image)?;
         let reference = cluster.registry.push_as(&data.image, "other", "1")?.parse()?;
         let second = Wanted { reference, ..first.clone() };
         let node = pull_and_lose(lab, &mut cluster, &idle, &first)?;
@@ -113,8 +111,7 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
         cluster.registry.counter.set_rule(Some(Arc::new(|asked| {
             if asked.path.starts_with("/v2/app/") { not_found() } else { Answer::Pass }
         })));
-        let (_started, line) = start(&node, &second, "app")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _started = printed(start(&node, &second, "app")?, &data.sum())?;
         wait_complete(&node.peer, &data.image)
     })
 }
@@ -123,16 +120,13 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
 fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 400_000)?;
-        let mut cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (mut cluster, wanted) = serving(lab, &data.image)?;
         let archive = archive(lab, &wanted)?;
         let node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
-        let refused = start(&node, &wanted, "before").err().context("it started without its layer")?;
-        ensure!(format!("{refused:#}").contains("no such blob"), "{refused:#}");
+        fails_with(start(&node, &wanted, "before"), "no such blob")?;
 
         output(node.node.of_pods().ctr(&["images", "import", "--no-unpack"]).arg(archive))?;
-        let (_started, line) = start(&node, &wanted, "after")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _started = printed(start(&node, &wanted, "after")?, &data.sum())?;
         wait_complete(&node.peer, &data.image)
     })
 }
@@ -141,8 +135,7 @@ fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
 fn loaded_archive_completes_a_layer_under_a_running_container() -> Result<()> {
     in_lab(|lab| {
         let data = Data::idle(lab, "data", 4, 400_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let archive = archive(lab, &wanted)?;
         let mut node = node(&cluster, lab, "node", &["fetch.background=false"], &[])?;
         let held = Ctr.hold(&node.node, &wanted, "held")?;

@@ -19,7 +19,9 @@ use super::bad::stopping_in;
 use super::doctor::Found;
 use super::kubelet;
 use crate::images::{Data, Files, STAY, everything};
-use crate::stage::{SOON, UNLIMITED, in_lab, options, push, start_with};
+use crate::stage::{
+    SOON, UNLIMITED, in_lab, options, printed, push, restart_containerd, serving, start_with,
+};
 
 const NODE: &str = "node";
 
@@ -95,8 +97,7 @@ fn by_transfer_service(_lab: &Lab, node: &D7yNode, wanted: &Wanted) -> Result<(S
 fn starts_lazily(lab: &Lab, containerd: Containerd, start: Start) -> Result<(Site, D7yNode)> {
     let site = Site::set(lab)?;
     let node = site.cluster.node(lab, NODE, UNLIMITED, &Extra { containerd, ..Extra::default() })?;
-    let (started, line) = start(lab, &node, &site.wanted)?;
-    ensure!(line == "up", "the container said {line:?}");
+    let started = printed(start(lab, &node, &site.wanted)?, "up")?;
     all_was_prepared_lazily(&node, site.image.layers.len())?;
     site.is_read_by(&started)?;
     site.no_layer_went_to(&node)?;
@@ -107,18 +108,17 @@ fn starts_lazily(lab: &Lab, containerd: Containerd, start: Start) -> Result<(Sit
 #[test]
 fn the_first_volume_of_an_image_waits_for_its_index_on_containerd_2() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let (pause, data) = (pause(lab)?, Data::idle(lab, "data", 4, 100_000)?);
+        let data = Data::idle(lab, "data", 4, 100_000)?;
         let script = format!("cat {VOLUME}/data/* | sha256sum; exec sleep 600");
         let reader = Data::make(lab, "reader", &script, Files { count: 1, bytes: 1, series: 1 })?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        push_pause(lab, &cluster)?;
         let (wanted, volume) = (push(&cluster, &reader.image)?, push(&cluster, &data.image)?);
         cluster.registry.counter.set_rule(Some(stopping_in(&data.image.layers[1].0)));
         let extra = Extra { containerd, snapshotter: options(&["prepareWait=200ms"]), ..Extra::default() };
         let node = cluster.node(lab, NODE, UNLIMITED, &extra)?;
         let cri = Cri { volume: Some(volume), ..Cri::default() };
-        let (_started, line) = start_with(&cri, &node, &wanted, "app")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _started = printed(start_with(&cri, &node, &wanted, "app")?, &data.sum())?;
         let log = std::fs::read_to_string(node.snapshotter.daemon.log())?;
         ensure!(!log.contains("containerd downloads"), "the volume was left to containerd");
         Ok(())
@@ -133,19 +133,16 @@ fn containers_outlive_the_upgrade_from_containerd_1_to_2() -> Result<()> {
         let data = Data::summing(lab, "data", 4, 100_000)?;
         let next = push(&site.cluster, &data.image)?;
         let mut node = site.cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
-        let (old, line) = start_with(&Cri::default(), &node, &site.wanted, "old")?;
-        ensure!(line == "up", "the container said {line:?}");
+        let old = printed(start_with(&Cri::default(), &node, &site.wanted, "old")?, "up")?;
 
         node.node.replace(containerd);
         let of_config = |node: &D7yNode| Found::by(lab, &site.cluster, node)?.state("containerd.config");
         ensure!(of_config(&node)? == "failed", "the doctor finds nothing to do for containerd 2.x");
         node.introduce(lab)?;
         ensure!(of_config(&node)? == "ok", "the doctor finds more to do than d7y containerd config");
-        node.node.containerd.stop(SOON)?;
-        node.node.restart(lab)?;
+        restart_containerd(lab, &mut node)?;
         site.is_read_by(&old)?;
-        let (_new, line) = start_with(&Cri::default(), &node, &next, "new")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _new = printed(start_with(&Cri::default(), &node, &next, "new")?, &data.sum())?;
         all_was_prepared_lazily(&node, site.image.layers.len() + data.image.layers.len())?;
         let rootfs = old.rootfs.clone();
         old.end();
@@ -167,10 +164,8 @@ impl Site {
     fn set(lab: &Lab) -> Result<Self> {
         let image = everything(lab, "all")?;
         let expected = compare::unpacked(lab, &image)?;
-        let pause = pause(lab)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
+        let pause = push_pause(lab, &cluster)?;
         Ok(Self { cluster, image, expected, pause, wanted })
     }
 
@@ -212,11 +207,12 @@ impl Site {
     }
 }
 
-/// What holds a pod's namespaces; it has no layer in common with another image.
-pub fn pause(lab: &Lab) -> Result<Image> {
+/// Pushes the image that holds a pod's namespaces. It has no layer in common with another image.
+pub fn push_pause(lab: &Lab, cluster: &Cluster) -> Result<Image> {
     let root = busybox(lab, "pause")?;
     std::fs::write(root.join("etc/pause"), "")?;
-    assemble(lab, PAUSE.1, &STAY, &[Content::Tree(&root)])
+    let pause = assemble(lab, PAUSE.1, &STAY, &[Content::Tree(&root)])?;
+    cluster.registry.offer(&pause, PAUSE.0).map(|_| pause)
 }
 
 pub fn all_was_prepared_lazily(node: &D7yNode, layers: usize) -> Result<()> {

@@ -9,7 +9,7 @@ use d7y_bench::rig::host::Link;
 
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, node, start, wait_until, warm};
+use crate::stage::{SOON, UNLIMITED, in_lab, node, printed, start, wait_until, warm};
 
 /// 3 MB/s: most is missing when the cache goes.
 const SLOW: Link = Link(Some(24));
@@ -32,14 +32,11 @@ fn containers_read_on_when_the_cache_is_deleted() -> Result<()> {
 
         drop_caches();
         Readers::start(&first.rootfs, data.files()).finish(SOON).context("past the page cache")?;
-        node.peer.service.daemon.kill()?;
-        node.peer.service.restart(lab)?;
+        node.peer.service.restart_with(lab, &[])?;
         drop_caches();
         Readers::start(&first.rootfs, data.files()).finish(SOON).context("after a restart of the peer")?;
-        let (_second, line) = start(&node, &wanted, "second")?;
-        ensure!(line == data.sum(), "the second container read {line}");
-        node.snapshotter.daemon.kill()?;
-        node.snapshotter.restart(lab)?;
+        let _second = printed(start(&node, &wanted, "second")?, &data.sum())?;
+        node.snapshotter.restart_with(lab, &[])?;
         drop_caches();
         Readers::start(&first.rootfs, data.files()).finish(SOON).context("after a restart of the snapshotter")
     })

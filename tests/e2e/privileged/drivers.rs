@@ -1,19 +1,17 @@
 //! The kernel's EROFS and the full FUSE file system are each other's oracle.
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::compare::{self, Tree};
 
 use crate::images::everything;
-use crate::stage::{UNLIMITED, in_lab, node, push, start};
+use crate::stage::{in_lab, node, serving, start};
 
 #[test]
 fn both_drivers_show_the_same_tree() -> Result<()> {
     in_lab(|lab| {
         let image = everything(lab, "all")?;
         let expected = compare::unpacked(lab, &image)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
         let erofs = node(&cluster, lab, "erofs", &[], &["driver=erofs"])?;
         let fuse = node(&cluster, lab, "fuse", &[], &["driver=fuse"])?;
         let (by_erofs, _) = start(&erofs, &wanted, "erofs")?;

@@ -16,7 +16,7 @@ use super::containerds::on_containerd_2;
 use super::formats::d7y_image;
 use super::secrets::{BASIC, closed_without};
 use crate::images::{Data, Files, everything, portable};
-use crate::stage::{SOON, UNLIMITED, options, push, wait_complete, wait_until};
+use crate::stage::{SOON, UNLIMITED, options, push, restart_containerd, wait_complete, wait_until};
 
 const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
 const SECTION: &str = "Use containerd's erofs snapshotter\n";
@@ -75,8 +75,7 @@ fn with_cache(lab: &Lab, mut node: D7yNode) -> Result<D7yNode> {
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let file = node.node.config_file();
     fs::write(&file, fs::read_to_string(&file)? + "\n" + &stanza.replace("amd64", architecture))?;
-    node.node.containerd.stop(SOON)?;
-    node.node.restart(lab)?;
+    restart_containerd(lab, &mut node)?;
     Ok(node)
 }
 

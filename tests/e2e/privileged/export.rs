@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Cri, Nerdctl, PAUSE, Wanted};
+use d7y_bench::rig::client::{Client, Cri, Nerdctl, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::{output, run};
 use d7y_bench::rig::counter::Answer;
@@ -18,12 +18,13 @@ use d7y_bench::rig::node::Node;
 use d7y_bench::rig::registry::Second;
 use http::StatusCode;
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without};
 use super::status::d7y;
 use crate::images::{Data, STAY};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, node, push, start, start_with, wait_until, with_nerdctl,
+    SOON, UNLIMITED, fails_with, in_lab, layer_bytes, node, printed, push, serving, start, start_with,
+    wait_until, with_nerdctl,
 };
 
 const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
@@ -56,12 +57,6 @@ fn fetch(lab: &Lab, node: &D7yNode, namespace: &str, image: &str) -> Result<Stri
     Ok(String::from_utf8(ended.stdout)?)
 }
 
-fn fails_with<T>(outcome: Result<T>, words: &str) -> Result<()> {
-    let error = format!("{:#}", outcome.err().with_context(|| format!("no failure with {words:?}"))?);
-    ensure!(error.contains(words), "{error}");
-    Ok(())
-}
-
 /// Those of the image's layers that containerd has in a namespace.
 fn blobs_in(node: &Node, namespace: &str, image: &Image) -> Result<usize> {
     let listed = output(&mut node.ctr(&["--namespace", namespace, "content", "ls", "-q"]))?;
@@ -89,11 +84,9 @@ fn leaves(lab: &Lab, node: &Node, name: &str, image: &Image) -> Result<()> {
 fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 400_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let mut lazy = node(&cluster, lab, "node", &[], &[])?;
-        let (_running, line) = start(&lazy, &wanted, "first")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _running = printed(start(&lazy, &wanted, "first")?, &data.sum())?;
         lazy.node = lazy.node.of_pods();
         let (image, namespace) = (wanted.reference.to_string(), lazy.node.namespace.clone());
         fails_with(run(&mut export(&lazy.node, &image)?), "not found")?;
@@ -142,8 +135,7 @@ fn is_mounted(node: &Node, image: &str) -> Result<()> {
 fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
     on_containerd_2(|lab, containerd| {
         let data = Data::summing(lab, "data", 4, 400_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let (image, layers) = (wanted.reference.to_string(), data.image.layers.len());
         let extra = Extra { containerd, ..Extra::default() };
         let pull = |name| {
@@ -193,8 +185,7 @@ fn another_compression_of_a_lazy_layer_gets_its_own_blob() -> Result<()> {
 fn moved_tag_does_not_change_the_image_that_nerdctl_saves() -> Result<()> {
     with_nerdctl(|lab, client| {
         let (old, new) = (Data::summing(lab, "old", 24, 400_000)?, Data::summing(lab, "new", 1, 1000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &old.image)?;
+        let (cluster, wanted) = serving(lab, &old.image)?;
         let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
         client.pull(&node.node, &wanted)?;
         wait_for_blobs(&node.node, lab.id(), &old.image)?;
@@ -239,10 +230,9 @@ fn by_nerdctl(lab: &Lab, cluster: &Cluster, node: &D7yNode, wanted: &Wanted) -> 
 #[test]
 fn a_private_layer_is_given_while_a_proof_of_access_stands() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let (pause, data) = (pause(lab)?, Data::idle(lab, "data", 4, 400_000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &data.image)?;
+        let data = Data::idle(lab, "data", 4, 400_000)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
+        push_pause(lab, &cluster)?;
         cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
         let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };

@@ -8,14 +8,14 @@ use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::run;
-use d7y_bench::rig::compare;
 use d7y_bench::rig::counter::{Answer, Rule};
 use d7y_bench::rig::image::{Content, assemble, busybox};
 use http::StatusCode;
 
 use crate::images::{Data, everything, tar, with_media_type};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, metric, node, push, start, start_with, with_nerdctl,
+    SOON, UNLIMITED, in_lab, layer_bytes, metric, node, printed, push, serving, start, start_with,
+    with_nerdctl,
 };
 use crate::tar::Tar;
 
@@ -52,13 +52,9 @@ fn a_foreign_media_type_is_left_to_containerd() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 100_000)?;
         let foreign = with_media_type(&data.image, FOREIGN)?;
-        let expected = compare::unpacked(lab, &data.image);
-        drop(expected);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &foreign)?;
+        let (cluster, wanted) = serving(lab, &foreign)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
-        let (_first, line) = start(&node, &wanted, "first")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _first = printed(start(&node, &wanted, "first")?, &data.sum())?;
         ensure!(prepares(&node, "MediaType")? > 0, "the fallback is not counted");
         ensure!(prepares(&node, "Lazy")? == 0, "a layer counts as lazy");
         Ok(())
@@ -69,12 +65,10 @@ fn a_foreign_media_type_is_left_to_containerd() -> Result<()> {
 fn without_its_peer_the_node_pulls_as_ever() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 4, 100_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         node.peer.service.daemon.kill()?;
-        let (_first, line) = start(&node, &wanted, "first")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _first = printed(start(&node, &wanted, "first")?, &data.sum())?;
         ensure!(prepares(&node, "PeerUnavailable")? > 0, "the fallback is not counted");
         Ok(())
     })
@@ -84,8 +78,7 @@ fn without_its_peer_the_node_pulls_as_ever() -> Result<()> {
 fn a_client_without_labels_gets_an_overlay_snapshotter() -> Result<()> {
     in_lab(|lab| {
         let image = everything(lab, "all")?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         let reference = wanted.reference.to_string();
         run(&mut node.node.ctr(&["images", "pull", "--plain-http", "--snapshotter", "d7y", &reference]))?;
@@ -151,8 +144,7 @@ fn layers_that_are_pulled_as_ever_stand_above_and_below_lazy_ones() -> Result<()
 
         counter.set_rule(Some(refused_to_peers(&first.layers[1..])));
         let node1 = node(&cluster, lab, "node1", &[], &[])?;
-        let (_upper, line) = start(&node1, &one, "upper").context("the upper layer pulled")?;
-        ensure!(line == "one", "the container read {line}");
+        let _upper = printed(start(&node1, &one, "upper").context("the upper layer pulled")?, "one")?;
         let counts = (prepares(&node1, "Lazy")?, prepares(&node1, "Unsupplied")?);
         ensure!(counts == (1, 1), "lazy and not: {counts:?}");
 
@@ -161,12 +153,10 @@ fn layers_that_are_pulled_as_ever_stand_above_and_below_lazy_ones() -> Result<()
         cluster.scheduler.daemon.kill()?;
         counter.set_rule(Some(refused_to_peers(&first.layers)));
         let node2 = node(&cluster, lab, "node2", &[], &[])?;
-        let (_both, line) = start(&node2, &one, "both").context("both layers pulled")?;
-        ensure!(line == "one", "the container read {line}");
+        let _both = printed(start(&node2, &one, "both").context("both layers pulled")?, "one")?;
         ensure!(prepares(&node2, "Lazy")? == 0, "a layer counts as lazy");
         counter.set_rule(None);
-        let (_lower, line) = start(&node2, &two, "lower").context("a lazy layer on a pulled one")?;
-        ensure!(line == "two", "the container read {line}");
+        let _lower = printed(start(&node2, &two, "lower").context("a lazy layer on a pulled one")?, "two")?;
         ensure!(prepares(&node2, "Lazy")? == 1, "the upper layer was pulled");
         Ok(())
     })

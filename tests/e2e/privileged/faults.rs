@@ -23,7 +23,9 @@ use nix::sys::signal::Signal;
 
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, layer_bytes, node, push, start, start_with, wait_until, warm};
+use crate::stage::{
+    SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, serving, start, start_with, wait_until, warm,
+};
 
 /// 32 MiB last three times as long as all that is done meanwhile: 2 MB/s.
 const SLOW: Link = Link(Some(16));
@@ -53,8 +55,7 @@ fn a_process_that_hangs_fails_no_read() -> Result<()> {
         reads.wait_under_way(&node)?;
         node.snapshotter.daemon.signal(Signal::SIGSTOP)?;
         std::thread::sleep(HANGS);
-        node.snapshotter.daemon.kill()?;
-        node.snapshotter.restart(lab)?;
+        node.snapshotter.restart_with(lab, &[])?;
         reads.finish(&node)
     })
 }
@@ -110,8 +111,7 @@ fn a_link_that_loses_and_reorders_packets_costs_the_registry_nothing() -> Result
         let node = node(&cluster, lab, "node", &[], &[])?;
         lab.set_weather(&node.node.host, ROUGH)?;
         let sent = layer_bytes(&cluster, &data.image);
-        let (container, line) = start(&node, &wanted, "app")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let container = printed(start(&node, &wanted, "app")?, &data.sum())?;
         Readers::start(&container.rootfs, data.files()).finish(SOON)?;
         let more = layer_bytes(&cluster, &data.image) - sent;
         ensure!(more == 0, "the registry was asked for {more} bytes that the seed has");
@@ -153,9 +153,7 @@ fn a_tag_that_moves_during_a_pull_changes_nothing_of_it() -> Result<()> {
         ensure!(line == old.sum(), "the container read {line}");
         first.end();
         client.pull(&node.node, &wanted)?;
-        let (_second, line) = start_with(&*client, &node, &wanted, "second")?;
-        ensure!(line == new.sum(), "the next container read {line}");
-        Ok(())
+        printed(start_with(&*client, &node, &wanted, "second")?, &new.sum()).map(drop)
     })
 }
 
@@ -211,8 +209,7 @@ fn a_kill_for_want_of_memory_fails_no_read() -> Result<()> {
 fn a_twentieth_of_a_core_is_enough_to_start_and_to_say_so() -> Result<()> {
     in_groups(|lab| {
         let data = Data::summing(lab, "data", 8, 512 << 10)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
         let groups = confine_node(lab, Share::CpuPercent(CPU_PERCENT), &mut node)?;
         let (_container, line) = std::thread::scope(|scope| {
@@ -248,8 +245,7 @@ fn without_one_more_thread_all_is_read() -> Result<()> {
         groups.iter().try_for_each(|(_, group)| group.allow_no_more_threads())?;
         node.node.host.limit(UNLIMITED)?;
         readers.finish(SOON)?;
-        let (_next, line) = start(&node, &next_wanted, "next")?;
-        ensure!(line == next.sum(), "the container read {line}");
+        let _next = printed(start(&node, &next_wanted, "next")?, &next.sum())?;
         for (daemon, group) in groups {
             ensure!(daemon.ended().is_none(), "{} has ended", daemon.name());
             eprintln!("    {} was refused a thread {} times", daemon.name(), group.threads_refused()?);

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::formats::{d7y_image, lazily};
-use crate::stage::{UNLIMITED, ctr, in_lab, metric, node, options, start};
+use crate::stage::{UNLIMITED, ctr, fails_with, in_lab, metric, node, options, printed, start};
 
 const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -153,9 +153,7 @@ impl<'a> Author<'a> {
 }
 
 fn says(node: &D7yNode, image: &Wanted, container: &str, expected: &str) -> Result<()> {
-    let (_, line) = start(node, image, container)?;
-    ensure!(line == expected, "{container}: {line}");
-    Ok(())
+    printed(start(node, image, container)?, expected).map(drop)
 }
 
 #[test]
@@ -239,8 +237,7 @@ fn nydus_v3_runs_and_a_forged_bootstrap_is_not_taken_for_it() -> Result<()> {
         let (author, node) = (Author::new(lab, &cluster)?, node(&cluster, lab, "node", &[], &[])?);
         let honest = author.nydus_v3("honest", &tar, digest(&tar))?;
         let forged = author.nydus_v3("forged", &renamed(&tar, b"+link12345"), digest(&tar))?;
-        let refusal = start(&node, &forged, "forged").err().map(|error| format!("{error:#}"));
-        ensure!(refusal.as_ref().is_some_and(|why| why.contains("do not trust the image")), "{refusal:?}");
+        fails_with(start(&node, &forged, "forged"), "do not trust the image")?;
         says(&node, &honest, "honest", "3 d/1")?;
         author.assert_is_read_on_demand(&honest, "nydus")
     })

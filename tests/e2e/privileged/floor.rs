@@ -1,21 +1,20 @@
 //! A node whose disk is fuller than `store.keepFreePercent` allows stores only its images, and fails nothing.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::cluster::{Cluster, MIRROR};
-use d7y_bench::rig::command::{command, run};
+use d7y_bench::rig::command::run;
+use d7y_bench::rig::disk::Disk;
 use d7y_bench::rig::image::Content;
 use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::places::make_dir;
 
 use crate::images::{noise, over_busybox};
-use crate::stage::{UNLIMITED, in_lab, node, push, start, wait_complete, warm};
+use crate::stage::{UNLIMITED, in_lab, node, printed, push, start, wait_complete, warm};
 use crate::tar::Tar;
 
-/// One percent of it is 20 MiB, and the cache that is never given up is half of that.
-const DISK_BYTES: u64 = 2 << 30;
+/// One percent of the disk is 20 MiB, and the cache that is never given up is half of that.
 const FILE_BYTES: usize = 24 << 20;
 
 #[test]
@@ -39,16 +38,10 @@ fn a_disk_below_the_floor_takes_images_and_no_cache() -> Result<()> {
         let (digest, _) = &image.layers[1];
         let (url, copy) =
             (format!("http://{}/v2/app/blobs/{digest}", cluster.registry.name()), lab.dir().join("copy"));
-        let mut get = node.node.host.command(lab.places.daemon("d7y")?);
-        run(get
-            .args(["get", &url, "--digest", digest, "-o"])
-            .arg(&copy)
-            .arg("--peer")
-            .arg(node.peer.service.config_file()))?;
+        run(node.peer.d7y(lab, &["get", &url, "--digest", digest])?.arg("-o").arg(&copy))?;
         ensure!(is_safe()?, "a download has filled the disk");
 
-        let (started, line) = start(&node, &wanted, "first")?;
-        ensure!(line == "up", "the container said {line}");
+        let started = printed(start(&node, &wanted, "first")?, "up")?;
         wait_complete(&node.peer, &image)?;
         ensure!(fs::read(started.rootfs.join("noise"))? == content, "the container read other bytes");
         Ok(())
@@ -82,15 +75,7 @@ fn a_preheat_below_the_floor_fails_with_its_cause_and_succeeds_once_there_is_spa
 }
 
 fn disk_with_16_percent_free(lab: &Lab) -> Result<PathBuf> {
-    let (file, mounted) = (lab.dir().join("disk.img"), lab.dir().join("disk"));
-    make_dir(&mounted)?;
-    File::create(&file)?.set_len(DISK_BYTES)?;
-    run(command("mkfs.ext4", ["-q", "-m", "0", "-O", "^has_journal"]).arg(&file))?;
-    run(command("mount", ["-o", "loop"]).arg(&file).arg(&mounted))?;
-    let (free, total) = space(&mounted)?;
-    let filler = File::create(mounted.join("filler"))?;
-    rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, free - total * 16 / 100)?;
-    Ok(mounted)
+    Disk::mount(lab, "disk")?.fill_to(84).map(|()| lab.dir().join("disk"))
 }
 
 /// The free and the total bytes of a file system.

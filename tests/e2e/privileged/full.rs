@@ -11,7 +11,7 @@ use d7y_bench::rig::places::make_dir;
 
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, in_lab, metric, node, start, wait_complete, wait_until, warm, warm_with};
+use crate::stage::{SOON, in_lab, metric, node, printed, start, wait_complete, wait_until, warm, warm_with};
 
 fn is_healthy(node: &D7yNode) -> bool {
     http::get(node.peer.service.address(), "/healthy").is_ok()
@@ -39,8 +39,7 @@ fn a_full_disk_costs_the_cache_and_no_read() -> Result<()> {
 
         let directory = format!("store.directory={}", store.join("peer").display());
         let node = node(&cluster, lab, "node", &[&directory], &[])?;
-        let (first, line) = start(&node, &wanted, "first")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let first = printed(start(&node, &wanted, "first")?, &data.sum())?;
         ensure!(metric(&node.peer.service, "d7y_peer_store_full_total", &[])? > 0, "the disk was not full");
         wait_until("the alarm is raised", || Ok(alarms(&node)? > 0))?;
         ensure!(alarms(&node)? == 1, "{} alarms", alarms(&node)?);
@@ -60,8 +59,7 @@ fn a_store_that_is_too_small_serves_everything() -> Result<()> {
         // Nobody knows what to fetch ahead: it could take the room of the shell's layer before that is mounted.
         let (cluster, wanted, _warm) = warm_with(lab, &data.image, &["trace.window=0s"])?;
         let node = node(&cluster, lab, "node", &["store.limit=4MiB", "fetch.background=false"], &[])?;
-        let (_first, line) = start(&node, &wanted, "first")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _first = printed(start(&node, &wanted, "first")?, &data.sum())?;
         ensure!(metric(&node.peer.service, "d7y_peer_store_full_total", &[])? > 0, "the store was not full");
         wait_until("the alarm is taken back", || Ok(is_healthy(&node)))?;
         ensure!(alarms(&node)? <= 1, "{} alarms", alarms(&node)?);

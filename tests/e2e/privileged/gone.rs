@@ -13,7 +13,7 @@ use http::StatusCode;
 use crate::images::{Data, Files};
 use crate::reads::{Readers, read_within};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, node, push, start, wait_complete, wait_within, warm,
+    SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, start, wait_complete, wait_within, warm,
 };
 
 /// A registry that is down for layers: clients still have to see manifests and configs.
@@ -32,12 +32,10 @@ fn the_swarm_starts_what_the_registry_has_lost() -> Result<()> {
         let (cluster, wanted, _warm) = warm(lab, &data.image)?;
         cluster.registry.counter.set_rule(Some(down_for(&data.image)));
         let two = node(&cluster, lab, "node2", &[], &[])?;
-        let (_second, line) = start(&two, &wanted, "second")?;
-        ensure!(line == data.sum(), "from the seed: {line}");
+        let _second = printed(start(&two, &wanted, "second")?, &data.sum())?;
         cluster.seed.service.daemon.kill()?;
         let three = node(&cluster, lab, "node3", &[], &[])?;
-        let (_third, line) = start(&three, &wanted, "third")?;
-        ensure!(line == data.sum(), "from the other nodes: {line}");
+        let _third = printed(start(&three, &wanted, "third")?, &data.sum())?;
         ensure!(
             layer_bytes(&cluster, &data.image) == data.image.blob_bytes(),
             "the registry was asked again"
@@ -55,8 +53,7 @@ fn standalone_peers_need_no_scheduler() -> Result<()> {
         let wanted = push(&cluster, &data.image)?;
         for name in ["node1", "node2"] {
             let node = node(&cluster, lab, name, &["scheduler.address=", "standalone=true"], &[])?;
-            let (_started, line) = start(&node, &wanted, name)?;
-            ensure!(line == data.sum(), "{name}: {line}");
+            let _started = printed(start(&node, &wanted, name)?, &data.sum())?;
             wait_complete(&node.peer, &data.image)?;
             let received = node.peer.received()?;
             ensure!(received.origin_bytes == 0 && received.seed_bytes > 0, "{name}: {received:?}");

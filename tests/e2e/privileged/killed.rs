@@ -3,13 +3,14 @@
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::host::Link;
 use d7y_bench::rig::lab::Lab;
 
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, metric, node, push, start, wait_parked, wait_until, warm};
+use crate::stage::{
+    SOON, UNLIMITED, in_lab, metric, node, printed, serving, start, wait_parked, wait_until, warm,
+};
 
 /// Slow enough that reads are under way when something is killed: 3 MB/s.
 const SLOW: Link = Link(Some(24));
@@ -40,9 +41,7 @@ fn a_killed_snapshotter_fails_no_read() -> Result<()> {
         readers.finish(SOON)?;
         let line = first.first_output(SOON)?.line;
         ensure!(line == data.sum(), "the container read {line}");
-        let (_second, line) = start(&node, &wanted, "second").context("after the restart")?;
-        ensure!(line == data.sum(), "the second container read {line}");
-        Ok(())
+        printed(start(&node, &wanted, "second").context("after the restart")?, &data.sum()).map(drop)
     })
 }
 
@@ -79,8 +78,7 @@ fn a_killed_peer_fails_no_read_and_keeps_its_chunks() -> Result<()> {
         // The new peer has to hold the FUSE descriptor, and the reads have to come through it.
         wait_parked(&node)?;
         drop_caches();
-        node.snapshotter.daemon.kill()?;
-        node.snapshotter.restart(lab)?;
+        node.snapshotter.restart_with(lab, &[])?;
         Readers::start(&first.rootfs, data.files()).finish(SOON)
     })
 }
@@ -89,8 +87,7 @@ fn a_killed_peer_fails_no_read_and_keeps_its_chunks() -> Result<()> {
 fn a_seed_killed_in_the_first_read_ever_delays_the_start() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 16, 512 << 10)?;
-        let mut cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (mut cluster, wanted) = serving(lab, &data.image)?;
         let one = node(&cluster, lab, "node1", &[], &[])?;
         cluster.seed.host.limit(SLOW)?;
         let line = std::thread::scope(|scope| {
@@ -116,8 +113,6 @@ fn a_seed_killed_in_the_first_read_ever_delays_the_start() -> Result<()> {
 
         cluster.scheduler.daemon.kill()?;
         let two = node(&cluster, lab, "node2", &[], &[])?;
-        let (_second, line) = start(&two, &wanted, "second").context("without scheduler")?;
-        ensure!(line == data.sum(), "the container read {line}");
-        Ok(())
+        printed(start(&two, &wanted, "second").context("without scheduler")?, &data.sum()).map(drop)
     })
 }

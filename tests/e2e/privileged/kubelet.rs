@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::images::{Data, Files};
 use crate::reads::Readers;
-use crate::stage::{SOON, metric, push, start_with, wait_complete, wait_until};
+use crate::stage::{SOON, metric, printed, push, start_with, wait_complete, wait_until};
 
 const IMAGE_BYTES: usize = 4 << 20;
 /// One runs, one stays.
@@ -39,8 +39,7 @@ pub fn frees_the_disk(lab: &Lab, cluster: &Cluster, node: &D7yNode) -> Result<()
 
     let images = (0..IMAGES).map(|number| pod(lab, number)).collect::<Result<Vec<_>>>()?;
     let wanted = images.iter().map(|data| push(cluster, &data.image)).collect::<Result<Vec<_>>>()?;
-    let (running, line) = start_with(&cri, node, &wanted[0], "running")?;
-    ensure!(line == images[0].sum(), "the container read {line}");
+    let running = printed(start_with(&cri, node, &wanted[0], "running")?, &images[0].sum())?;
     wanted[1..].iter().try_for_each(|image| cri.pull(&node.node, image))?;
     images.iter().try_for_each(|data| wait_complete(&node.peer, &data.image))?;
     let of_images = |count| u64::from(count) * IMAGE_BYTES as u64;
@@ -64,9 +63,8 @@ pub fn frees_the_disk(lab: &Lab, cluster: &Cluster, node: &D7yNode) -> Result<()
 
     drop_caches();
     Readers::start(&running.rootfs, images[0].files()).finish(SOON).context("the container reads on")?;
-    let (_again, line) = start_with(&cri, node, &wanted[1], "again").context("what was just removed")?;
-    ensure!(line == images[1].sum(), "the container read {line}");
-    Ok(())
+    printed(start_with(&cri, node, &wanted[1], "again").context("what was just removed")?, &images[1].sum())
+        .map(drop)
 }
 
 /// What the kubelet is told that images take, once all that there is now has been counted.

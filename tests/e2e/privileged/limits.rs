@@ -40,8 +40,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         fs::write(&file, "urgent")?;
         let (url, blocked) = (cluster.registry.put(&file, "urgent")?, cluster.registry.put(&file, "files")?);
         // They ask the manager as soon as they run, and then only after half a minute.
-        cluster.scheduler.daemon.kill()?;
-        cluster.scheduler.restart(lab)?;
+        cluster.scheduler.restart_with(lab, &[])?;
         let (scheduler, mut node) = (&cluster.scheduler, cluster.peer(lab, "node", Link(None))?);
 
         let metrics = || d7y_bench::rig::http::get(scheduler.address(), "/metrics");
@@ -49,9 +48,12 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         let shed = || anyhow::Ok(Samples::of(node.service.address())?.sum("d7y_peer_shed_priorities", &[]));
         wait_until("the scheduler has the budget", has_budget)?;
         wait_until("the node sheds", || Ok(shed()? == 2.0))?;
-        let mut get = node.host.command(lab.places.daemon("d7y")?);
-        get.args(["get", &url, "--application", "serving", "--timeout", "60s", "--disable-back-to-source"]);
-        run(get.arg("--peer").arg(node.service.config_file()).arg("-o").arg(lab.dir().join("got")))?;
+        run(node.get(lab, &url, &lab.dir().join("got"))?.args([
+            "--application",
+            "serving",
+            "--timeout",
+            "60s",
+        ]))?;
         ensure!(fs::read(lab.dir().join("got"))? == b"urgent");
 
         set_on_host(scheduler, "originBudgets: [{host: other.example}]")?;
@@ -64,8 +66,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
 
 fn the_blocklist_holds_until_the_host_has_its_own(lab: &Lab, node: &mut Peer, url: &str) -> Result<()> {
     set_on_host(&node.service, "proxy:\n  listen: 127.0.0.1:4001")?;
-    node.service.daemon.kill()?;
-    node.service.restart(lab)?;
+    node.service.restart_with(lab, &[])?;
     let is_blocked = || {
         let mut curl = node.host.command("curl");
         let said = curl.args(["-sS", "--noproxy", "", "--proxy", "127.0.0.1:4001", url]).output()?;

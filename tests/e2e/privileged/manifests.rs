@@ -3,19 +3,21 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Cri, Ctr, Nerdctl, PAUSE, Reference, VOLUME};
+use d7y_bench::rig::client::{Client, Cri, Ctr, Nerdctl, Reference, VOLUME};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::convert::d7y_image;
 use d7y_bench::rig::node::Containerd;
 use serde_json::{Value, json};
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::fallback::prepares;
 use super::fixtures::{Author, MANIFEST, digest};
 use super::formats::{lazily, with_converter};
 use crate::images::{Data, Files, noise, tar};
-use crate::stage::{UNLIMITED, in_lab, node, push, start, start_with, wait_until, with_nerdctl};
+use crate::stage::{
+    UNLIMITED, fails_with, in_lab, node, printed, push, start, start_with, wait_until, with_nerdctl,
+};
 use crate::tar::Tar;
 
 const TAR: &str = "application/vnd.oci.image.layer.v1.tar";
@@ -33,8 +35,8 @@ fn log(node: &D7yNode) -> Result<String> {
 #[test]
 fn a_volume_has_the_layers_of_an_image_or_the_files_of_a_model() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let (cluster, pause) = (Cluster::start(lab, UNLIMITED)?, pause(lab)?);
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        push_pause(lab, &cluster)?;
         let script = format!(
             "cd {VOLUME}; echo has $(ls) $(cat sub/run code/a 2>/dev/null) $(stat -c %a:%h:%s w sub/run 2>/dev/null); exec sleep 600"
         );
@@ -161,15 +163,13 @@ fn of_an_index_with_a_nydus_entry_the_plain_one_runs_and_the_other_by_its_digest
         let both = push_index(&plain, &entries)?;
         let hex = entries[1]["digest"].as_str().context("written above")?.replace("sha256:", "");
         let pinned = Reference { repository: "app@sha256".into(), tag: hex, ..both.clone() };
-        let pause = pause(lab)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
+        push_pause(lab, &cluster)?;
         for (name, containerd) in
             [("old", Containerd::Packaged), ("new", lab.places.containerd_2().unwrap_or_default())]
         {
             let node = cluster.node(lab, name, UNLIMITED, &Extra { containerd, ..Extra::default() })?;
             for (image, format) in [(&both, "tar"), (&pinned, "nydus")] {
-                let (_, line) = start_with(&Cri::default(), &node, &lazily(image.clone()), format)?;
-                ensure!(line == data.sum(), "{format} on {name}: {line}");
+                printed(start_with(&Cri::default(), &node, &lazily(image.clone()), format)?, &data.sum())?;
                 // Preheats choose as this does.
                 let inspected = output(&mut d7y_image(lab, "inspect", image)?)?;
                 ensure!(inspected.contains("nydus") == (format == "nydus"), "{inspected}");
@@ -220,9 +220,7 @@ fn what_is_not_read_is_named_and_left_to_containerd() -> Result<()> {
             layer("application/vnd.oci.image.layer.nydus.blob.v1", &fs::read(dir.join("blob"))?, json!({}))?,
             layer(TAR, &tar(&dir, "image")?, json!({ "containerd.io/snapshot/nydus-bootstrap": "true" }))?,
         ];
-        let refusal = start(&node, &author.image("v5", &layers, &json!({}))?, "v5").err();
-        let refusal = format!("{:#}", refusal.context("a container runs without its files")?);
-        ensure!(refusal.contains("RAFS version 5"), "{refusal}");
+        fails_with(start(&node, &author.image("v5", &layers, &json!({}))?, "v5"), "RAFS version 5")?;
 
         let log = log(&node)?;
         ensure!(log.contains("block device of overlaybd") && log.contains("a layer is encrypted"), "{log}");

@@ -14,7 +14,7 @@ use d7y_bench::rig::lab::Lab;
 
 use crate::images::{Data, Files};
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, layer_bytes, node, push, start_with, with_nerdctl};
+use crate::stage::{SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, start_with, with_nerdctl};
 
 #[test]
 fn nerdctl_starts_what_was_preheated_when_everybody_else_is_gone() -> Result<()> {
@@ -49,8 +49,7 @@ fn starts_alone(lab: &Lab, client: &dyn Client) -> Result<()> {
 
     // Nor does the peer remember anybody who could help.
     let again = &mut nodes[1].peer.service;
-    again.daemon.kill()?;
-    again.restart(lab)?;
+    again.restart_with(lab, &[])?;
     for (node, (wanted, data)) in
         nodes.iter().flat_map(|node| wanted.iter().zip(&images).map(move |image| (node, image)))
     {
@@ -102,8 +101,8 @@ fn preheat(lab: &Lab, cluster: &Cluster, wanted: &Wanted) -> Result<()> {
 fn reads_everything(client: &dyn Client, node: &D7yNode, wanted: &Wanted, data: &Data) -> Result<()> {
     let name = &format!("{}-{}", node.node.host.name, data.image.tag);
     let before = node.peer.received()?.total();
-    let (started, line) = start_with(client, node, wanted, name).with_context(|| name.clone())?;
-    ensure!(line == data.sum(), "{name} read {line}");
+    let started =
+        printed(start_with(client, node, wanted, name).with_context(|| name.clone())?, &data.sum())?;
     Readers::start(&started.rootfs, data.files()).finish(SOON)?;
     let received = node.peer.received()?.total() - before;
     ensure!(received == 0, "{name} received {received} bytes from somebody");

@@ -4,16 +4,16 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Cri, PAUSE};
-use d7y_bench::rig::cluster::{Cluster, Extra};
+use anyhow::{Result, ensure};
+use d7y_bench::rig::client::{Client, Cri};
+use d7y_bench::rig::cluster::Extra;
 use d7y_bench::rig::counter::{Answer, Rule};
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use crate::images::Data;
-use crate::stage::{UNLIMITED, push, start_with};
+use crate::stage::{UNLIMITED, fails_with, printed, serving, start_with};
 
 pub const SECRET: (&str, &str) = ("robot", "hunter2");
 /// The same in an Authorization header (RFC 7617).
@@ -24,16 +24,14 @@ pub const NEXT_BASIC: &str = "Basic cm9ib3Q6aHVudGVyMw==";
 #[test]
 fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &data.image)?;
+        let data = Data::summing(lab, "data", 4, 100_000)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
+        push_pause(lab, &cluster)?;
         cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
         let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         ensure!(Cri::default().pull(&node.node, &wanted).is_err(), "the registry lets everybody in");
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
-        let (_started, line) = start_with(&cri, &node, &wanted, "app")?;
-        ensure!(line == data.sum(), "the container read {line}");
+        let _started = printed(start_with(&cri, &node, &wanted, "app")?, &data.sum())?;
         all_was_prepared_lazily(&node, data.image.layers.len())?;
         // The registry has no tokens, so that the seed cannot be given one.
         let received = node.peer.received()?;
@@ -46,10 +44,9 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
 #[test]
 fn after_a_login_has_ended_containers_run_on_and_new_ones_start_with_the_next_login() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &data.image)?;
+        let data = Data::summing(lab, "data", 4, 100_000)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
+        push_pause(lab, &cluster)?;
         cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
         let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         let cri = Cri { secret: Some(SECRET), if_not_present: true, ..Cri::default() };
@@ -61,12 +58,9 @@ fn after_a_login_has_ended_containers_run_on_and_new_ones_start_with_the_next_lo
         for layer in std::fs::read_dir(node.peer.store().join("layers"))? {
             File::open(layer?.path().join("reference.json"))?.set_modified(SystemTime::UNIX_EPOCH)?;
         }
-        let denied = start_with(&cri, &node, &wanted, "third").err().context("it starts without a proof")?;
-        ensure!(format!("{denied:#}").contains("access.proofLifetime"), "{denied:#}");
+        fails_with(start_with(&cri, &node, &wanted, "third"), "access.proofLifetime")?;
         ensure!(std::fs::read_dir(&running.rootfs)?.count() > 0, "the first container has lost its files");
-        let (_started, line) = start_with(&cri, &node, &wanted, "fourth")?;
-        ensure!(line == data.sum(), "the container read {line}");
-        Ok(())
+        printed(start_with(&cri, &node, &wanted, "fourth")?, &data.sum()).map(drop)
     })
 }
 

@@ -2,12 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::cluster::Cluster;
 use d7y_bench::rig::compare;
 
 use crate::images::{Data, everything};
 use crate::stage::{
-    UNLIMITED, in_lab, layer_bytes, metric, node, push, start, start_with, wait_complete, with_nerdctl,
+    in_lab, layer_bytes, metric, node, printed, serving, start, start_with, wait_complete, with_nerdctl,
 };
 
 #[test]
@@ -23,11 +22,9 @@ fn a_cri_runs_everything_that_a_tar_can_hold() -> Result<()> {
 fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Result<()> {
     let image = everything(lab, "all")?;
     let expected = compare::unpacked(lab, &image)?;
-    let cluster = Cluster::start(lab, UNLIMITED)?;
-    let wanted = push(&cluster, &image)?;
+    let (cluster, wanted) = serving(lab, &image)?;
     let one = node(&cluster, lab, "node1", &[], &[])?;
-    let (first, line) = start_with(client, &one, &wanted, "first")?;
-    ensure!(line == "up", "the container said {line:?}");
+    let first = printed(start_with(client, &one, &wanted, "first")?, "up")?;
     let report = compare::container(&expected, &first.rootfs)?;
     ensure!(report.is_equal(), "node 1: {report}");
     let sent = cluster.registry.counter.total();
@@ -42,13 +39,11 @@ fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Resul
     wait_complete(&one.peer, &image)?;
 
     let two = node(&cluster, lab, "node2", &[], &["trace.window=0s"])?;
-    let (second, line) = start_with(client, &two, &wanted, "second")?;
-    ensure!(line == "up", "the container said {line:?}");
+    let second = printed(start_with(client, &two, &wanted, "second")?, "up")?;
     let report = compare::container(&expected, &second.rootfs)?;
     ensure!(report.is_equal(), "node 2: {report}");
     wait_complete(&two.peer, &image)?;
-    let (warm, line) = start_with(client, &two, &wanted, "warm")?;
-    ensure!(line == "up", "the container said {line:?}");
+    let warm = printed(start_with(client, &two, &wanted, "warm")?, "up")?;
     let report = compare::container(&expected, &warm.rootfs)?;
     ensure!(report.is_equal(), "node 2, mounted directly: {report}");
     let direct = metric(&two.snapshotter, "d7y_snapshotter_mounts_total", &[("kind", "Direct")])?;
@@ -64,15 +59,12 @@ fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Resul
 fn what_node_1_has_comes_from_node_1() -> Result<()> {
     in_lab(|lab| {
         let data = Data::summing(lab, "data", 40, 200_000)?;
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &data.image)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
         let one = node(&cluster, lab, "node1", &[], &[])?;
-        let (_first, line) = start(&one, &wanted, "first")?;
-        ensure!(line == data.sum(), "node 1 read {line}");
+        let _first = printed(start(&one, &wanted, "first")?, &data.sum())?;
         wait_complete(&one.peer, &data.image)?;
         let two = node(&cluster, lab, "node2", &[], &[])?;
-        let (_second, line) = start(&two, &wanted, "second")?;
-        ensure!(line == data.sum(), "node 2 read {line}");
+        let _second = printed(start(&two, &wanted, "second")?, &data.sum())?;
         wait_complete(&two.peer, &data.image)?;
         let received = two.peer.received()?;
         ensure!(received.origin_bytes == 0, "node 2 asked the registry: {received:?}");

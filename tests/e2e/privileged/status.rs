@@ -11,9 +11,7 @@ use crate::reads::Readers;
 use crate::stage::{SOON, in_lab, node, start, wait_complete, warm};
 
 pub fn d7y(lab: &Lab, node: &D7yNode, words: &[&str]) -> Result<Output> {
-    let mut command = node.node.host.command(lab.places.daemon("d7y")?);
-    command.args(words);
-    command.arg("--peer").arg(node.peer.service.config_file());
+    let mut command = node.peer.d7y(lab, words)?;
     command.arg("--snapshotter").arg(node.snapshotter.config_file());
     command.output().context("cannot start d7y")
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Client, Cri, PAUSE, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_bench::rig::client::{Client, Cri, Wanted};
+use d7y_bench::rig::cluster::{D7yNode, Extra};
 use d7y_bench::rig::command::run;
 use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::lab::Lab;
@@ -14,13 +14,14 @@ use d7y_bench::rig::leftovers::mounts_below;
 use d7y_bench::rig::node::Containerd;
 use http::StatusCode;
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::doctor::Found;
 use super::secrets::{BASIC, SECRET, closed_without};
 use crate::images::Data;
 use crate::reads::Readers;
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, metric, push, start_with, wait_complete, wait_until, with_nerdctl,
+    SOON, UNLIMITED, in_lab, metric, printed, push, restart_containerd, serving, start_with, wait_complete,
+    wait_until, with_nerdctl,
 };
 
 #[test]
@@ -49,11 +50,10 @@ mod nightly {
 
 /// With discarded layers and private images, which the registry deletes while they have containers.
 fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
-    let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
+    let data = Data::summing(lab, "data", 4, 100_000)?;
     let old = Data::summing(lab, "old", 2, 50_000)?;
-    let cluster = Cluster::start(lab, UNLIMITED)?;
-    cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-    let wanted = push(&cluster, &data.image)?;
+    let (cluster, wanted) = serving(lab, &data.image)?;
+    let pause = push_pause(lab, &cluster)?;
     let reference = cluster.registry.push(&old.image.layout, &old.image.tag, "old")?.parse()?;
     let deleted = Wanted { reference, ..wanted.clone() };
     cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
@@ -63,12 +63,10 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
         std::fs::read_to_string(&config)?.replace(line, &format!("discard_unpacked_layers = true\n{line}"));
     std::fs::write(&config, text)?;
     containerd_command(lab, &node, &["config", "--undo"])?;
-    restart(lab, &mut node)?;
+    restart_containerd(lab, &mut node)?;
     let cri = Cri { secret: Some(SECRET), if_not_present: true, ..Cri::default() };
     let run_pod = |node: &D7yNode, (wanted, data): (&Wanted, &Data), name: &str| {
-        let (started, line) = start_with(&cri, node, wanted, name)?;
-        ensure!(line == data.sum(), "{name} read {line}");
-        Ok(started)
+        printed(start_with(&cri, node, wanted, name)?, &data.sum())
     };
     let before = run_pod(&node, (&deleted, &old), "before")?;
     cri.pull(&node.node, &wanted)?;
@@ -84,7 +82,7 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     delete_all_but("app");
 
     node.introduce(lab)?;
-    restart(lab, &mut node)?;
+    restart_containerd(lab, &mut node)?;
     ensure!(Found::by(lab, &cluster, &node)?.state("containerd.images")? == "failed", "no image is stranded");
     repair(lab, &node)?;
     let found = Found::by(lab, &cluster, &node)?;
@@ -106,7 +104,7 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     run(&mut node.node.ctr(&remove))?;
     delete_all_but("none");
     containerd_command(lab, &node, &["config", "--undo", "--keep-plugin"])?;
-    restart(lab, &mut node)?;
+    restart_containerd(lab, &mut node)?;
     repair(lab, &node)?;
     drop_caches();
     Readers::start(&lazy.rootfs, data.files()).finish(SOON)?;
@@ -120,10 +118,9 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
 #[test]
 fn an_image_whose_tag_has_moved_on_the_node_is_kept_by_its_id() -> Result<()> {
     in_lab(|lab| {
-        let (pause, first) = (pause(lab)?, Data::summing(lab, "app", 2, 50_000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &first.image)?;
+        let first = Data::summing(lab, "app", 2, 50_000)?;
+        let (cluster, wanted) = serving(lab, &first.image)?;
+        push_pause(lab, &cluster)?;
         let mut node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
         let (cri, ids) = (Cri::default(), |node: &D7yNode| {
             let images = Cri::default().images(&node.node)?;
@@ -134,7 +131,7 @@ fn an_image_whose_tag_has_moved_on_the_node_is_kept_by_its_id() -> Result<()> {
         Data::remove(lab, "app")?;
         cri.pull(&node.node, &push(&cluster, &Data::summing(lab, "app", 3, 50_000)?.image)?)?;
         containerd_command(lab, &node, &["config", "--undo", "--keep-plugin"])?;
-        restart(lab, &mut node)?;
+        restart_containerd(lab, &mut node)?;
         repair(lab, &node)?;
         ensure!(ids(&node)?.is_superset(&in_use), "the container's image is gone");
         ensure!(Found::by(lab, &cluster, &node)?.state("containerd.images")? == "ok");
@@ -145,14 +142,13 @@ fn an_image_whose_tag_has_moved_on_the_node_is_kept_by_its_id() -> Result<()> {
 #[test]
 fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &data.image)?;
+        let data = Data::summing(lab, "data", 4, 100_000)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
+        push_pause(lab, &cluster)?;
         let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         start_with(&Cri::default(), &node, &wanted, "app")?.0.end();
         node.snapshotter.daemon.kill()?;
-        restart(lab, &mut node)?;
+        restart_containerd(lab, &mut node)?;
         ensure!(Cri::default().images(&node.node)?.is_empty(), "containerd no longer forgets images");
         node.snapshotter.restart(lab)?;
         // containerd reconnects after a pause, and until then the check fails for that reason.
@@ -168,10 +164,9 @@ fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
 #[test]
 fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Result<()> {
     with_nerdctl(|lab, nerdctl| {
-        let (pause, data) = (pause(lab)?, Data::summing(lab, "data", 4, 100_000)?);
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-        let wanted = push(&cluster, &data.image)?;
+        let data = Data::summing(lab, "data", 4, 100_000)?;
+        let (cluster, wanted) = serving(lab, &data.image)?;
+        push_pause(lab, &cluster)?;
         let mut node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
         let (running, _) = start_with(&cri, &node, &wanted, "first")?;
@@ -187,21 +182,13 @@ fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Resu
         })?;
 
         node.snapshotter.daemon.kill()?;
-        node.peer.service.daemon.kill()?;
-        node.peer.service.restart(lab)?;
+        node.peer.service.restart_with(lab, &[])?;
         node.snapshotter.restart(lab)?;
         wait_until("the container has ended", || Ok(mounts_below(&running.rootfs).is_empty()))?;
         let list = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "d7y", "ls"];
         wait_until("containerd has reconnected", || Ok(run(&mut node.node.ctr(&list)).is_ok()))?;
-        let (_second, line) = start_with(&cri, &node, &wanted, "second")?;
-        ensure!(line == data.sum(), "the new container read {line}");
-        Ok(())
+        printed(start_with(&cri, &node, &wanted, "second")?, &data.sum()).map(drop)
     })
-}
-
-pub fn restart(lab: &Lab, node: &mut D7yNode) -> Result<()> {
-    node.node.containerd.stop(SOON)?;
-    node.node.restart(lab)
 }
 
 fn repair(lab: &Lab, node: &D7yNode) -> Result<()> {

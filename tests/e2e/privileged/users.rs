@@ -4,17 +4,19 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{CRI_NAMESPACE, Cri, PAUSE, Started, VOLUME, Wanted};
+use anyhow::{Result, ensure};
+use d7y_bench::rig::client::{CRI_NAMESPACE, Cri, Started, VOLUME, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::image::{Content, Image, assemble, busybox, noise};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Containerd;
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, pause};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::fallback::prepares;
-use crate::stage::{SOON, UNLIMITED, options, push, start_with, wait_parked, warm};
+use crate::stage::{
+    UNLIMITED, fails_with, options, printed, push, restart_containerd, serving, start_with, wait_parked, warm,
+};
 use crate::tar::Tar;
 
 /// The host's users that two pods have, as the kubelet gives each pod its own.
@@ -55,8 +57,7 @@ fn pods_with_user_namespaces_are_lazy() -> Result<()> {
 fn a_pod_with_a_user_namespace_has_layers_that_were_left_to_containerd() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let odd = Tar::default().file(b"../../escaped", b"inside\n").end();
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image(lab, &[Content::Tar(&odd)])?)?;
+        let (cluster, wanted) = serving(lab, &image(lab, &[Content::Tar(&odd)])?)?;
         push_pause(lab, &cluster)?;
         let node = node(&cluster, lab, containerd, &[])?;
         let started = look_twice(&node, &wanted)?;
@@ -80,9 +81,7 @@ fn a_volume_of_a_pod_with_a_user_namespace_has_the_owners_of_its_image() -> Resu
         let wanted = push(&cluster, &reader)?;
         let node = node(&cluster, lab, containerd, &[])?;
         let cri = Cri { root_is: Some(ROOTS[0]), volume: Some(volume), ..Cri::default() };
-        let (_started, line) = start_with(&cri, &node, &wanted, "volume")?;
-        ensure!(line == "0:0 1000:1001 private", "the container said {line:?}");
-        Ok(())
+        printed(start_with(&cri, &node, &wanted, "volume")?, "0:0 1000:1001 private").map(drop)
     })
 }
 
@@ -92,11 +91,8 @@ fn user_namespaces_that_the_driver_cannot_give_are_refused() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
         let node = node(&cluster, lab, containerd, &["driver=fuse"])?;
-        let refused =
-            start_with(&Cri { root_is: Some(ROOTS[0]), ..Cri::default() }, &node, &wanted, "refused").err();
-        let said = format!("{:#}", refused.context("the layers were given other owners")?);
-        ensure!(said.contains("d7y containerd config --write"), "{said}");
-        Ok(())
+        let cri = Cri { root_is: Some(ROOTS[0]), ..Cri::default() };
+        fails_with(start_with(&cri, &node, &wanted, "refused"), "d7y containerd config --write")
     })
 }
 
@@ -109,11 +105,11 @@ fn copies_for_user_namespaces_are_left_as_they_are() -> Result<()> {
             let mut node = node(&cluster, lab, containerd.clone(), &[driver])?;
             let file = node.node.config_file();
             fs::write(&file, fs::read_to_string(&file)?.replace("\"remap-ids\"", ""))?;
-            node.node.containerd.stop(SOON)?;
-            node.node.restart(lab)?;
-            let (_started, line) =
-                start_with(&Cri { root_is: Some(ROOTS[1]), ..Cri::default() }, &node, &wanted, "copied")?;
-            ensure!(line == SEEN, "{driver}: the container said {line:?}");
+            restart_containerd(lab, &mut node)?;
+            let _started = printed(
+                start_with(&Cri { root_is: Some(ROOTS[1]), ..Cri::default() }, &node, &wanted, "copied")?,
+                SEEN,
+            )?;
             let copied = bytes_below(&node.node.host.dir.join("snapshotter/s"))?;
             ensure!(copied > DATA_BYTES as u64, "{driver}: {copied} bytes were copied");
         }
@@ -135,11 +131,6 @@ fn site(lab: &Lab, image: &Image) -> Result<(Cluster, Wanted, D7yNode)> {
     let (cluster, wanted, warm) = warm(lab, image)?;
     push_pause(lab, &cluster)?;
     Ok((cluster, wanted, warm))
-}
-
-fn push_pause(lab: &Lab, cluster: &Cluster) -> Result<()> {
-    let pause = pause(lab)?;
-    cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0).map(drop)
 }
 
 fn image(lab: &Lab, more: &[Content<'_>]) -> Result<Image> {
@@ -170,13 +161,15 @@ fn node(cluster: &Cluster, lab: &Lab, containerd: Containerd, settings: &[&str])
 fn look_twice(node: &D7yNode, wanted: &Wanted) -> Result<Vec<Started>> {
     let mut all = Vec::new();
     for (number, root) in ROOTS.into_iter().enumerate() {
-        let (started, line) = start_with(
-            &Cri { root_is: Some(root), ..Cri::default() },
-            node,
-            wanted,
-            &format!("pod{number}"),
+        let started = printed(
+            start_with(
+                &Cri { root_is: Some(root), ..Cri::default() },
+                node,
+                wanted,
+                &format!("pod{number}"),
+            )?,
+            SEEN,
         )?;
-        ensure!(line == SEEN, "the container said {line:?}");
         for (name, user) in [("made", root), ("other", root + 1000)] {
             let owner = fs::metadata(started.rootfs.join("owned").join(name))?.uid();
             ensure!(owner == user, "{name} belongs to {owner} of the host");

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::Wanted;
 use d7y_bench::rig::client::vm::{DISK, SHARE, Snapshots};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::cluster::D7yNode;
 use d7y_bench::rig::command::command;
 use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::qemu::{self, Guest, Walk};
 use super::{disk_files, merges, shared_root, small_files, vm_node};
-use crate::stage::{UNLIMITED, in_lab, push, start};
+use crate::stage::{in_lab, serving, start};
 
 const PODS: u64 = 20;
 
@@ -36,8 +36,7 @@ fn disk_form_meets_its_targets() -> Result<()> {
                 assemble(lab, "app", &command, &[Content::Tree(&base), Content::Tar(&files)])?
             }
         };
-        let cluster = Cluster::start(lab, UNLIMITED)?;
-        let wanted = push(&cluster, &image)?;
+        let (cluster, wanted) = serving(lab, &image)?;
         let node = vm_node(lab, &cluster, "disk", Containerd::Packaged, &["prepareWait=5m"])?;
         let snapshots = Snapshots::of(&node.node);
         let disks = disk_files(&snapshots.create(&wanted, DISK, "first")?)?;

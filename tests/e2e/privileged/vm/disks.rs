@@ -15,9 +15,11 @@ use d7y_bench::rig::node::Containerd;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
 
-use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, shared_root, vm_node};
+use super::{HIDDEN, VISIBLE, disk_files, image_with_secrets, shared_root, vm_node};
 use crate::images::{Data, Files, noise};
-use crate::stage::{UNLIMITED, in_lab, metric, node, options, push, wait_parked, wait_until, warm_with};
+use crate::stage::{
+    UNLIMITED, fails_with, in_lab, metric, node, options, push, wait_parked, wait_until, warm_with,
+};
 
 const FILES: Files = Files { count: 24, bytes: 300_001, series: 0 };
 const MAX_SIZE: &str = "containerd.io/snapshot/max-size";

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
-use d7y_bench::rig::client::{Cri, Ctr, PAUSE, Started};
+use d7y_bench::rig::client::{Cri, Ctr, Started};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::compare::{self, Tree};
@@ -15,11 +15,12 @@ use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
 use d7y_bench::rig::node::Containerd;
 
-use super::{RUNC, ambiguous_inodes, disk_files, fails_with, merges, shared_root, vm_node};
+use super::{RUNC, ambiguous_inodes, disk_files, merges, shared_root, vm_node};
 use crate::images::{Data, everything, over_busybox};
-use crate::privileged::containerds::{on_containerd_2, pause};
+use crate::privileged::containerds::{on_containerd_2, push_pause};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, metric, node, options, push, start_with, wait_parked, wait_until,
+    UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, restart_containerd, serving,
+    start_with, wait_parked, wait_until,
 };
 use crate::tar::Tar;
 
@@ -134,17 +135,12 @@ fn cri_gets_each_form_on_containerd_2() -> Result<()> {
 
 /// runc's shim stands in for Kata's, so the containers run on the host, on the mounts that Kata's shim would receive.
 fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
-    let (data, pause, cluster) =
-        (Data::summing(lab, "data", 4, 100_000)?, pause(lab)?, Cluster::start(lab, UNLIMITED)?);
-    cluster.registry.push(&pause.layout, &pause.tag, PAUSE.0)?;
-    let wanted = push(&cluster, &data.image)?;
+    let data = Data::summing(lab, "data", 4, 100_000)?;
+    let (cluster, wanted) = serving(lab, &data.image)?;
+    push_pause(lab, &cluster)?;
     let mut node = vm_node(lab, &cluster, "node", containerd.clone(), &[])?;
     add_handlers(lab, &mut node, &containerd)?;
-    let run = |cri: Cri, name: &str| {
-        let (started, line) = start_with(&cri, &node, &wanted, name)?;
-        ensure!(line == data.sum(), "{name} read {line}");
-        Ok(started)
-    };
+    let run = |cri: Cri, name: &str| printed(start_with(&cri, &node, &wanted, name)?, &data.sum());
     let with = |handler| Cri { handler, ..Cri::default() };
     let snapshots = Snapshots::of(&node.node);
     let (share, layer, host) =
@@ -213,8 +209,7 @@ fn add_handlers(lab: &Lab, node: &mut D7yNode, containerd: &Containerd) -> Resul
             &format!("\n[plugins.'{plugin}'.containerd.runtimes.{handler}]\nruntime_type = '{runtime}'\n");
     }
     fs::write(node.node.config_file(), config)?;
-    node.node.containerd.stop(SOON)?;
-    node.node.restart(lab)
+    restart_containerd(lab, node)
 }
 
 #[test]

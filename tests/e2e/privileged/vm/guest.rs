@@ -17,9 +17,9 @@ use d7y_bench::rig::node::Containerd;
 use d7y_bench::rig::places::make_dir;
 
 use super::qemu::{self, Guest};
-use super::{HIDDEN, VISIBLE, disk_files, fails_with, image_with_secrets, shared_root, small_files, vm_node};
+use super::{HIDDEN, VISIBLE, disk_files, image_with_secrets, shared_root, small_files, vm_node};
 use crate::images::{Files, over_busybox};
-use crate::stage::{UNLIMITED, in_lab, push, wait_parked, wait_until, warm_with};
+use crate::stage::{UNLIMITED, fails_with, in_lab, push, wait_parked, wait_until, warm_with};
 use crate::tar::Tar;
 
 const OF_ANOTHER_IMAGE: &str = "marker-of-another-image";

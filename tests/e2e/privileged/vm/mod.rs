@@ -108,9 +108,3 @@ fn ambiguous_inodes(root: &Path) -> Result<usize> {
 fn merges(node: &D7yNode) -> Result<u64> {
     metric(&node.snapshotter, "d7y_snapshotter_disk_merge_seconds_count", &[])
 }
-
-fn fails_with<T>(result: Result<T>, expected: &str) -> Result<()> {
-    let Err(error) = result else { bail!("expected an error with {expected:?}") };
-    ensure!(format!("{error:#}").contains(expected), "expected {expected:?}: {error:#}");
-    Ok(())
-}

@@ -62,7 +62,8 @@ pub fn run(options: &Options) -> Result<()> {
         let image = Lab::run(|lab| obtain(lab, &recipe))?.into_iter().next().context("no image")?;
         for &rate in &options.rates {
             let (case, link) = (format!("{}, {rate} Mbit/s", recipe.name), Link(Some(rate)));
-            let mut round = Round { client: &*client, image: &image, case, figures: &mut figures, baseline: None };
+            let mut round =
+                Round { client: &*client, image: &image, case, figures: &mut figures, baseline: None };
             Lab::run(|lab| round.overlayfs(lab, link))?;
             Lab::run(|lab| round.d7y(lab, link, options))?;
         }
@@ -92,7 +93,14 @@ impl Round<'_> {
         let (registry, image) = (Registry::start(lab)?, self.image);
         let wanted = Wanted { snapshotter: Snapshotter::Overlayfs, ..registry.offer(image, "app")? };
         let node = Node::plain(lab, lab.host("plain", link)?, &Containerd::Packaged, registry.host())?;
-        let run = Run { node: &node, peer: None, image, wanted, container: "cold".into(), counter: &registry.counter };
+        let run = Run {
+            node: &node,
+            peer: None,
+            image,
+            wanted,
+            container: "cold".into(),
+            counter: &registry.counter,
+        };
         self.cold("overlayfs", &run, &[], Then::ReadAll)
     }
 
@@ -102,7 +110,9 @@ impl Round<'_> {
         let node = |name| cluster.node(lab, name, link, &Extra::default());
         let (first, second) = (node("first")?, node("second")?);
         // If the first node read every file, its access trace would say that the application needs them all.
-        for (system, node, then) in [("d7y, first ever", &first, Then::End), ("d7y, second node", &second, Then::ReadAll)] {
+        for (system, node, then) in
+            [("d7y, first ever", &first, Then::End), ("d7y, second node", &second, Then::ReadAll)]
+        {
             let run = Run::on(node, self.image, &wanted, &cluster.registry.counter);
             self.cold(system, &run, &[&node.peer.service.daemon, &node.snapshotter.daemon], then)?;
         }
@@ -116,7 +126,8 @@ impl Round<'_> {
         let before = usage().cpu_seconds;
         let measured = measure::run(self.client, run)?;
         let (first, cpu_seconds) = (measured.first.after.as_secs_f64(), usage().cpu_seconds - before);
-        let reading = if then == Then::ReadAll { seconds(|| read_all(&measured.started.rootfs))? } else { f64::NAN };
+        let reading =
+            if then == Then::ReadAll { seconds(|| read_all(&measured.started.rootfs))? } else { f64::NAN };
         let [first_baseline, sum_baseline] = *self.baseline.get_or_insert([first, first + reading]);
         let (until_first, in_all) = (&measured.until_first, measure::settled(run, &measured)?);
         let figures = [
@@ -127,7 +138,10 @@ impl Round<'_> {
             ("registry MB until output", until_first.registry.body_bytes as f64 / 1e6),
             ("in all", in_all.registry.body_bytes as f64 / 1e6),
             ("requests", until_first.registry.requests as f64),
-            ("peers' MB until output", (until_first.received.seed_bytes + until_first.received.node_bytes) as f64 / 1e6),
+            (
+                "peers' MB until output",
+                (until_first.received.seed_bytes + until_first.received.node_bytes) as f64 / 1e6,
+            ),
             ("in all", (in_all.received.seed_bytes + in_all.received.node_bytes) as f64 / 1e6),
             ("present", measured.share_at_first),
             ("CPU s", cpu_seconds),
@@ -157,15 +171,26 @@ impl Round<'_> {
         }
         let containers = [start(lazy)?.0, start(&plain)?.0];
         let roots: [&Path; 2] = [&containers[0].rootfs, &containers[1].rootfs];
-        let files = roots.into_iter().try_for_each(|root| read_all(root).map(drop)).and_then(|()| Files::list(roots[1]))?;
-        for (turn, kernel) in (0..options.warm_reads).flat_map(|turn| Kernel::ALL.map(|kernel| (turn, kernel))) {
+        let files = roots
+            .into_iter()
+            .try_for_each(|root| read_all(root).map(drop))
+            .and_then(|()| Files::list(roots[1]))?;
+        for (turn, kernel) in
+            (0..options.warm_reads).flat_map(|turn| Kernel::ALL.map(|kernel| (turn, kernel)))
+        {
             self.pair(kernel.name(), turn, roots, |root| kernel.rate(root, &files))?;
         }
         Ok(())
     }
 
     /// Measures d7y's side and that of overlayfs, in an order that changes with each turn.
-    fn pair<T: Copy>(&mut self, what: &str, turn: u32, sides: [T; 2], measure: impl Fn(T) -> Result<f64>) -> Result<()> {
+    fn pair<T: Copy>(
+        &mut self,
+        what: &str,
+        turn: u32,
+        sides: [T; 2],
+        measure: impl Fn(T) -> Result<f64>,
+    ) -> Result<()> {
         let mut values = [0.0; 2];
         for side in [turn, turn + 1].map(|turn| turn as usize % 2) {
             values[side] = measure(sides[side]).with_context(|| what.to_owned())?;

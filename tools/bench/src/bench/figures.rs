@@ -45,7 +45,8 @@ fn tables(samples: &[Sample]) -> Vec<Table> {
         let mut table = Table::new(&[&[""], &titles(samples[0])[..]].concat());
         for row in groups(samples, |sample| sample.row.clone()) {
             let column = |at: usize| cell(median(row.iter().map(|sample| sample.figures[at].1)));
-            table.row([row[0].row.clone()].into_iter().chain((0..row[0].figures.len()).map(column)).collect());
+            table
+                .row([row[0].row.clone()].into_iter().chain((0..row[0].figures.len()).map(column)).collect());
         }
         table
     };
@@ -54,7 +55,11 @@ fn tables(samples: &[Sample]) -> Vec<Table> {
 
 /// In the order of each group's first sample.
 fn groups<K: PartialEq>(mut rest: Vec<&Sample>, key: impl Fn(&Sample) -> K) -> Vec<Vec<&Sample>> {
-    let next = || rest.first().map(|first| key(first)).map(|own| rest.extract_if(.., |other| key(other) == own).collect());
+    let next = || {
+        rest.first()
+            .map(|first| key(first))
+            .map(|own| rest.extract_if(.., |other| key(other) == own).collect())
+    };
     std::iter::from_fn(next).collect()
 }
 

@@ -16,10 +16,9 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 
-use super::sick::stock::{Layer, REPOSITORY, Stocked};
 use super::Figures;
+use super::sick::stock::{Layer, REPOSITORY, Stocked};
 use crate::demo::step;
-use crate::rig::client::block_on;
 use crate::rig::cluster::{Cluster, Peer};
 use crate::rig::config::TRANSFER_PORT;
 use crate::rig::host::{Host, Link};
@@ -93,7 +92,9 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
         options,
     };
     let (mut figures, mut alone) = (Figures::new("flood", &lab.places)?, f64::NAN);
-    for (number, attack) in (0..options.rounds).flat_map(|_| std::iter::once(None).chain(ATTACKS.map(Some))).enumerate() {
+    for (number, attack) in
+        (0..options.rounds).flat_map(|_| std::iter::once(None).chain(ATTACKS.map(Some))).enumerate()
+    {
         // Nothing is left of the attack before, and the peak is this one's.
         cluster.seed.service.restart_with(lab, &[])?;
         let node = cluster.peer(lab, &format!("node{number}"), Link(Some(options.rate)))?;
@@ -209,4 +210,8 @@ impl Attacker<'_> {
 async fn say(stream: &mut Stream, bytes: &[u8]) -> std::io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
+}
+
+fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }

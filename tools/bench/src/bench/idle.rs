@@ -46,7 +46,8 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let mut figures = Figures::new("idle", &lab.places)?;
-    let image = step("the image", || obtain(lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;
+    let image =
+        step("the image", || obtain(lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;
     let cluster = Cluster::managed(lab, Link(None))?;
     let node = cluster.node(lab, "node", Link(None), &Extra::default())?;
     let stage = Stage { lab, cluster: &cluster, client: &*client::usual(&lab.places), node: &node };
@@ -55,7 +56,9 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
         stage.record(when, &mut figures)
     };
     look("after start")?;
-    step("run the image", || stage.start(&image, "app").and_then(|_running| node.peer.wait_complete(&image, COMPLETE)))?;
+    step("run the image", || {
+        stage.start(&image, "app").and_then(|_running| node.peer.wait_complete(&image, COMPLETE))
+    })?;
     look("after an image")?;
     if options.images > 0 {
         step("run many images", || (0..options.images).try_for_each(|n| stage.run_small(n)))?;

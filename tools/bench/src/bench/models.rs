@@ -164,7 +164,8 @@ impl Site<'_> {
         }
         let bytes = (self.options.tensor_mib << 20) * if which == "all" { self.options.tensors } else { 1 };
         let slowest = |seconds: fn(&Loaded) -> f64| loaded.iter().map(seconds).fold(0.0, f64::max);
-        let (all, least) = (slowest(|one| one.all), bytes as f64 * 8.0 / (f64::from(self.options.rate) * 1e6));
+        let (all, least) =
+            (slowest(|one| one.all), bytes as f64 * 8.0 / (f64::from(self.options.rate) * 1e6));
         Ok([
             ("first tensor s", slowest(|one| one.first)),
             ("all s", all),
@@ -177,7 +178,8 @@ impl Site<'_> {
     /// A model that is on the node, beside its copy in a plain file.
     fn present(&self, figures: &mut Figures) -> Result<()> {
         let (node, (_, url)) = (&self.nodes[0], self.publish()?);
-        let (local, (mut mount, mounted)) = (node.host.dir.join("got"), self.provide(node, &url, Way::Mount)?);
+        let (local, (mut mount, mounted)) =
+            (node.host.dir.join("got"), self.provide(node, &url, Way::Mount)?);
         let mut copying = node.get(self.lab, &url, &local)?;
         [&mut copying, &mut mount, &mut Command::new("sync")].into_iter().try_for_each(succeed)?;
         for (what, dropped) in [
@@ -193,7 +195,10 @@ impl Site<'_> {
                 }
                 let seconds = |file| anyhow::Ok(load([self.loader(file, "all", None)])?[0].all);
                 let (local, mount) = (seconds(&local)?, seconds(&mounted)?);
-                figures.add(what, &[("local file s", local), ("mount s", mount), ("local / mount", local / mount)])?;
+                figures.add(
+                    what,
+                    &[("local file s", local), ("mount s", mount), ("local / mount", local / mount)],
+                )?;
             }
         }
         succeed(&mut command("umount", [node.host.dir.join("model")]))

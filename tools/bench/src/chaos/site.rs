@@ -1,7 +1,6 @@
 //! The cluster whose members fall ill, and how each of them does.
 
 use std::fmt;
-use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -51,6 +50,40 @@ impl Process {
         Self::Containerd,
         Self::Registry,
     ];
+
+    /// The process of the cluster, or of this node.
+    pub fn daemon<'a>(self, cluster: &'a Cluster, node: &'a D7yNode) -> Option<&'a Daemon> {
+        Some(match self {
+            Self::Nothing => return None,
+            Self::Snapshotter => &node.snapshotter.daemon,
+            Self::Peer => &node.peer.service.daemon,
+            Self::Seed => &cluster.seed.service.daemon,
+            Self::Scheduler => &cluster.scheduler.daemon,
+            Self::Manager => &cluster.manager.as_ref()?.service.daemon,
+            Self::Containerd => &node.node.containerd,
+            Self::Registry => &cluster.registry.daemon,
+        })
+    }
+
+    /// Starts it again after it has ended.
+    ///
+    /// # Errors
+    /// It does not come up.
+    pub fn restart(self, lab: &Lab, cluster: &mut Cluster, node: &mut D7yNode) -> Result<()> {
+        let restarted = match self {
+            Self::Nothing => Ok(()),
+            Self::Snapshotter => node.snapshotter.restart(lab),
+            Self::Peer => node.peer.service.restart(lab),
+            Self::Seed => cluster.seed.service.restart(lab),
+            Self::Scheduler => cluster.scheduler.restart(lab),
+            Self::Manager => {
+                cluster.manager.as_mut().context("the cluster has no manager")?.service.restart(lab)
+            }
+            Self::Containerd => node.node.restart(lab),
+            Self::Registry => cluster.registry.restart(lab),
+        };
+        restarted.with_context(|| format!("failed to restart {self}"))
+    }
 }
 
 impl fmt::Display for Process {
@@ -95,13 +128,10 @@ impl Site {
     /// One of the daemons does not come up.
     pub fn set(lab: &Lab, sizes: Sizes) -> Result<Self> {
         let mut cluster = Cluster::managed(lab, SEED)?;
-        let seed = &mut cluster.seed.service;
-        let text = fs::read_to_string(seed.config_file())?;
-        let limit = format!("store:\n  limit: {}MiB\n", sizes.seed_limit_mib());
-        let limited = text.replacen("store:\n", &limit, 1);
-        fs::write(seed.config_file(), limited).context("cannot limit the seed's store")?;
-        seed.daemon.kill()?;
-        seed.restart(lab)?;
+        cluster
+            .seed
+            .service
+            .restart_with(lab, &[format!("--set=store.limit={}MiB", sizes.seed_limit_mib())])?;
         let set = |option: &str| ["--set".to_owned(), option.to_owned()];
         let limit = format!("store.limit={}MiB", sizes.node_limit_mib());
         // Nothing comes to a node but what a container reads: something is missing at any time.
@@ -137,7 +167,7 @@ impl Site {
     /// # Errors
     /// It cannot, or the process had ended before.
     pub fn strike(&mut self, fault: Fault, victim: Victim, dice: &mut Dice) -> Result<()> {
-        let Some(daemon) = self.daemon(victim)? else { return Ok(()) };
+        let Some(daemon) = self.daemon(victim) else { return Ok(()) };
         if let Some(status) = daemon.ended() {
             bail!("{} has ended by itself with {status}:\n{}", daemon.name(), daemon.log_tail());
         }
@@ -162,8 +192,8 @@ impl Site {
     /// It does not come up.
     pub fn mend(&mut self, lab: &Lab, fault: Fault, victim: Victim) -> Result<()> {
         match fault {
-            Fault::Kill => self.revive(lab, victim),
-            Fault::Stop => self.daemon(victim)?.map_or(Ok(()), |daemon| daemon.signal(Signal::SIGCONT)),
+            Fault::Kill => victim.process.restart(lab, &mut self.cluster, &mut self.nodes[victim.node]),
+            Fault::Stop => self.daemon(victim).map_or(Ok(()), |daemon| daemon.signal(Signal::SIGCONT)),
             Fault::Drip => self.host(victim).and_then(|host| host.limit(host.link)),
             Fault::Partition => self.host(victim)?.set_plug(Plug::In),
             // What lies on the disk stays as it is: who finds it mends it.
@@ -200,35 +230,8 @@ impl Site {
         }
     }
 
-    fn daemon(&self, victim: Victim) -> Result<Option<&Daemon>> {
-        let node = &self.nodes[victim.node];
-        Ok(Some(match victim.process {
-            Process::Nothing => return Ok(None),
-            Process::Snapshotter => &node.snapshotter.daemon,
-            Process::Peer => &node.peer.service.daemon,
-            Process::Seed => &self.cluster.seed.service.daemon,
-            Process::Scheduler => &self.cluster.scheduler.daemon,
-            Process::Manager => &self.manager()?.service.daemon,
-            Process::Containerd => &node.node.containerd,
-            Process::Registry => &self.cluster.registry.daemon,
-        }))
-    }
-
-    fn revive(&mut self, lab: &Lab, victim: Victim) -> Result<()> {
-        let node = &mut self.nodes[victim.node];
-        match victim.process {
-            Process::Nothing => Ok(()),
-            Process::Snapshotter => node.snapshotter.restart(lab),
-            Process::Peer => node.peer.service.restart(lab),
-            Process::Seed => self.cluster.seed.service.restart(lab),
-            Process::Scheduler => self.cluster.scheduler.restart(lab),
-            Process::Manager => match &mut self.cluster.manager {
-                Some(manager) => manager.service.restart(lab),
-                None => Ok(()),
-            },
-            Process::Containerd => node.node.restart(lab),
-            Process::Registry => self.cluster.registry.restart(lab),
-        }
+    fn daemon(&self, victim: Victim) -> Option<&Daemon> {
+        victim.process.daemon(&self.cluster, &self.nodes[victim.node])
     }
 
     /// Waits until each node's peer holds the FUSE descriptor, as systemd does where it runs: without either, peer and

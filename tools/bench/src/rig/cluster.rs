@@ -349,7 +349,11 @@ impl Peer {
             if share >= 1.0 {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "{} has only {share} of the image after {limit:?}", self.host.name);
+            ensure!(
+                Instant::now() < deadline,
+                "{} has only {share} of the image after {limit:?}",
+                self.host.name
+            );
             std::thread::sleep(POLL);
         }
     }

@@ -159,7 +159,12 @@ impl Site<'_> {
         let mut get = self.nodes[0].get(self.lab, url, &self.output)?;
         run(&mut get)?;
         std::fs::remove_file(&self.output)?;
-        self.time(COPY, COPY, command("cp", ["--reflink=auto"]).args([&self.source, &self.output]), recorder)?;
+        self.time(
+            COPY,
+            COPY,
+            command("cp", ["--reflink=auto"]).args([&self.source, &self.output]),
+            recorder,
+        )?;
         self.time("d7y get, the node has it", COPY, &mut get, recorder)
     }
 
@@ -170,7 +175,9 @@ impl Site<'_> {
             Ok((self.cluster.registry.put(&self.lab.dir().join("small"), "files")?, content))
         };
         let files = (0..1000).map(publish).collect::<Result<Vec<_>>>()?;
-        for (name, node) in [("1 KiB, no peer has it", 0), ("1 KiB, peers have it", 1), ("1 KiB, the node has it", 0)] {
+        for (name, node) in
+            [("1 KiB, no peer has it", 0), ("1 KiB, peers have it", 1), ("1 KiB, the node has it", 0)]
+        {
             let (node, step) = (&self.nodes[node], Step { name, baseline: None, bytes: 1000 << 10 });
             recorder.time(step, &[&node.service.daemon], || block_on(read_each(node, &files)))?;
         }
@@ -191,7 +198,13 @@ impl Site<'_> {
         Ok(path)
     }
 
-    fn time(&self, name: &'static str, baseline: &'static str, download: &mut Command, recorder: &mut Recorder) -> Result<()> {
+    fn time(
+        &self,
+        name: &'static str,
+        baseline: &'static str,
+        download: &mut Command,
+        recorder: &mut Recorder,
+    ) -> Result<()> {
         let peers = self.nodes.iter().chain([&self.cluster.seed]).map(|peer| &peer.service.daemon);
         let daemons = peers.chain([&self.nginx]).chain(self.dragonfly.iter().map(|other| &other.daemon));
         let step = Step { name, baseline: (name != baseline).then_some(baseline), bytes: self.bytes };
@@ -212,7 +225,8 @@ async fn read_each(peer: &Peer, files: &[(String, Vec<u8>)]) -> Result<()> {
     let client = LocalClient::new(peer.socket());
     for (url, content) in files {
         let file = Some(local::File { url: url.clone(), ..local::File::default() });
-        let (progress, whole) = client.get_file(GetFile { file, ..GetFile::default() }, READY_WITHIN, READY_WITHIN).await?;
+        let (progress, whole) =
+            client.get_file(GetFile { file, ..GetFile::default() }, READY_WITHIN, READY_WITHIN).await?;
         let mut bytes = Vec::new();
         whole.context("a small file did not arrive")?.take(progress.bytes_total).read_to_end(&mut bytes)?;
         ensure!(bytes == *content, "{url} arrived with other bytes");

@@ -89,9 +89,8 @@ fn index(lab: &Lab, cluster: &Cluster, image: &Image, recorder: &mut Recorder) -
         if magic == [0x1f, 0x8b] { ("igzip", Compression::Gzip) } else { ("zstd", Compression::Zstd) };
     let mut decode = command("sh", ["-c", r#"exec "$0" -dc <"$1" >/dev/null"#, program]);
     decode.arg(&blob);
-    recorder.time(Step { name: DECODE, baseline: None, bytes }, &[], || {
-        crate::rig::command::run(&mut decode)
-    })?;
+    recorder
+        .time(Step { name: DECODE, baseline: None, bytes }, &[], || crate::rig::command::run(&mut decode))?;
 
     let mut seed = cluster.peer(lab, "builder", Link(None))?;
     seed.service.restart_with(
@@ -99,7 +98,9 @@ fn index(lab: &Lab, cluster: &Cluster, image: &Image, recorder: &mut Recorder) -
         &ALONE.iter().chain(&["--set=role=seed"]).map(|word| (*word).into()).collect::<Vec<_>>(),
     )?;
     let step = Step { name: "largest layer, a seed indexes it", baseline: Some(DECODE), bytes };
-    recorder.time(step, &[&seed.service.daemon], || seed.open_layer(&LayerRef { compression, ..layer }, FIRST_OUTPUT))
+    recorder.time(step, &[&seed.service.daemon], || {
+        seed.open_layer(&LayerRef { compression, ..layer }, FIRST_OUTPUT)
+    })
 }
 
 /// The node lacks the parts of the file that neither the start nor the background fetch has brought yet.
@@ -109,7 +110,8 @@ fn read_file(started: &Started, path: &Path, daemons: &[&Daemon], recorder: &mut
         eprintln!("{} cannot be opened, so it is not read", path.display());
         return Ok(());
     };
-    let step = Step { name: "d7y, read a file after the start", baseline: None, bytes: file.metadata()?.len() };
+    let step =
+        Step { name: "d7y, read a file after the start", baseline: None, bytes: file.metadata()?.len() };
     let read = || Ok(std::io::copy(&mut BufReader::with_capacity(1 << 20, file), &mut std::io::sink())?);
     recorder.time(step, daemons, read).map(drop)
 }

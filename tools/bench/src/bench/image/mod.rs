@@ -68,7 +68,8 @@ pub fn run(options: &Options) -> Result<()> {
             Part::Upgrades => upgrades::measure(lab, image),
             Part::Drivers => drivers::measure(lab, image, options.rounds),
         };
-        for ((what, d7y), (beside, other)) in step(&format!("{part:?}: {}", image.tag), || Lab::run(measure))? {
+        for ((what, d7y), (beside, other)) in step(&format!("{part:?}: {}", image.tag), || Lab::run(measure))?
+        {
             let sample = [(what, d7y), (beside, other), ("ratio", d7y / other)];
             ["all images", &image.tag].into_iter().try_for_each(|row| figures.add(row, &sample))?;
         }

@@ -67,7 +67,8 @@ pub fn run(options: &Options) -> Result<()> {
         let host = lab.host("scheduler", Link(None))?;
         let scheduler = start_scheduler(lab, host.clone(), None, &[])?;
         let cluster = ClusterConfig { secret_file: cluster_secret(lab), ..ClusterConfig::default() };
-        let identity = Identity::open(&cluster, "bench", &[Component::Peer, Component::Seed], host.address.into())?;
+        let identity =
+            Identity::open(&cluster, "bench", &[Component::Peer, Component::Seed], host.address.into())?;
         let mut figures = Figures::new("scheduler", &lab.places)?;
         // One thread leaves the other cores to the scheduler.
         for (name, value) in host.inside(|| block_on(measure(&scheduler, &identity, options)))? {

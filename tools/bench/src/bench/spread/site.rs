@@ -141,14 +141,21 @@ impl<'a> Site<'a> {
     /// skopeo verifies the digests.
     fn pull(&mut self, content: &Content, image: &Image) -> Result<Run> {
         let reference = self.swarm.registry.offer(image, "app")?.reference;
-        let settings = [format!("--set={MIRROR}"), format!("--set=mirror.defaultRegistry={}", reference.registry)];
+        let settings =
+            [format!("--set={MIRROR}"), format!("--set=mirror.defaultRegistry={}", reference.registry)];
         self.nodes.iter_mut().try_for_each(|node| node.service.restart_with(self.lab, &settings))?;
         self.swarm.wait_formed(&self.nodes)?;
         std::thread::sleep(self.plan.settle);
         let source = format!("docker://127.0.0.1:4001/app:{}", reference.tag);
         let pull = |node: &Peer| {
             let to = format!("dir:{}", node.host.dir.join("pulled").display());
-            succeed(node.host.command("skopeo").args(["copy", "--quiet", "--src-tls-verify=false", &source, &to]))
+            succeed(node.host.command("skopeo").args([
+                "copy",
+                "--quiet",
+                "--src-tls-verify=false",
+                &source,
+                &to,
+            ]))
         };
         self.measure(content, || Ok(()), pull)
     }

@@ -68,7 +68,8 @@ impl Image {
     /// The image has no layer.
     pub fn largest_layer(&self, registry: &str) -> Result<LayerRef> {
         let layers = self.layers.iter().zip(self.diff_ids()?);
-        let ((digest, size), diff_id) = layers.max_by_key(|((_, size), _)| *size).context("the image has no layer")?;
+        let ((digest, size), diff_id) =
+            layers.max_by_key(|((_, size), _)| *size).context("the image has no layer")?;
         Ok(LayerRef {
             registry: registry.to_owned(),
             repository: "app".to_owned(),
