@@ -20,7 +20,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("snapshotter", 4),
     ("snapshotter/fuse", 5),
     ("tests/sim", 5),
-    ("tools/bench", 16),
+    ("tools/bench", 12),
     ("tools/cli", 17),
 ];
 const TABLE: &str = "LARGEST in tools/xtask/src/tidy/circles.rs";
