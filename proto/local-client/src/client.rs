@@ -1,30 +1,30 @@
-mod files;
+mod driver;
+pub(crate) mod files;
 mod images;
 
-use std::collections::BTreeMap;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::{Path, PathBuf};
+pub use driver::LinkState;
+
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_proto::local::{self, Reason, Request, Response, request, response};
 use d7y_types::{ByteRange, Caller, LayerRef, Sha256Digest};
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::net::UnixStream;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::driver::{Driver, Shared};
 use crate::frame::{Frame, FrameError, encode};
-use crate::socket::{FrameReader, write_frame};
 use d7y_proto::layer_to_wire;
 
 /// Calls of one client at once; further ones wait for their turn within their own deadline.
 const MAX_CALLS: usize = 1024;
-/// Between two attempts to connect: doubles from the first to the second.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+/// Calls with progress reports at once. They last long, so they must leave most of the server's places to reads. Further downloads poll.
+const MAX_REPORTING_CALLS: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -53,14 +53,6 @@ impl ClientError {
     }
 }
 
-/// The state of the connection to the peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LinkState {
-    Down,
-    /// The number of the connection, from 1: a change means that the peer may have forgotten descriptors and pins.
-    Up(u64),
-}
-
 /// A handle to the peer; clones share one connection. Must be made inside a tokio runtime.
 #[derive(Clone)]
 pub struct LocalClient(Arc<Inner>);
@@ -69,39 +61,18 @@ struct Inner {
     shared: Arc<Shared>,
     link: watch::Receiver<LinkState>,
     calls: Semaphore,
+    reporting: Arc<Semaphore>,
     _stop: DropGuard,
-}
-
-struct Shared {
-    next_id: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, Waiting>>,
-    to_send: mpsc::Sender<u64>,
-}
-
-struct Waiting {
-    message: Bytes,
-    descriptor: Option<Arc<OwnedFd>>,
-    /// The connection on which it was last sent; 0 for none.
-    sent_on: u64,
-    reply: oneshot::Sender<Frame>,
 }
 
 impl LocalClient {
     /// Starts to connect; does not wait for it.
     pub fn new(socket: impl AsRef<Path>) -> Self {
-        let (to_send, outgoing) = mpsc::channel(MAX_CALLS);
-        let (link_sender, link) = watch::channel(LinkState::Down);
-        let shared = Arc::new(Shared { next_id: AtomicU64::new(1), waiting: Mutex::default(), to_send });
-        let stop = CancellationToken::new();
-        let driver = Driver {
-            socket: socket.as_ref().to_owned(),
-            shared: Arc::clone(&shared),
-            outgoing,
-            link: link_sender,
-            generation: 0,
-        };
+        let ((driver, shared, link), stop) =
+            (Driver::new(socket.as_ref(), MAX_CALLS), CancellationToken::new());
         tokio::spawn(stop.clone().run_until_cancelled_owned(driver.run()));
-        Self(Arc::new(Inner { shared, link, calls: Semaphore::new(MAX_CALLS), _stop: stop.drop_guard() }))
+        let (calls, reporting) = (Semaphore::new(MAX_CALLS), Arc::new(Semaphore::new(MAX_REPORTING_CALLS)));
+        Self(Arc::new(Inner { shared, link, calls, reporting, _stop: stop.drop_guard() }))
     }
 
     /// Changes with every connect and disconnect.
@@ -313,30 +284,23 @@ impl LocalClient {
         deadline: Duration,
     ) -> Result<(Response, Option<OwnedFd>), ClientError> {
         let message = encode(&request).map_err(ClientError::Request)?;
-        let reply = tokio::time::timeout(deadline, self.round_trip(message, descriptor));
-        let frame = reply.await.map_err(|_| ClientError::Deadline(deadline))??;
-        let response = Response::decode(frame.message).map_err(|_| ClientError::Malformed)?;
-        match response.kind {
-            Some(response::Kind::Failure(failure)) => {
-                Err(ClientError::Refused { reason: failure.reason(), message: failure.message })
-            }
-            _ => Ok((response, frame.descriptor)),
-        }
+        let round_trip = async {
+            let _turn = self.0.calls.acquire().await.ok()?;
+            self.0.shared.send(message, descriptor, None).await?.answer().await
+        };
+        decode(tokio::time::timeout(deadline, round_trip).await.map_err(|_| ClientError::Deadline(deadline))?)
     }
+}
 
-    async fn round_trip(
-        &self,
-        message: Bytes,
-        descriptor: Option<Arc<OwnedFd>>,
-    ) -> Result<Frame, ClientError> {
-        let _turn = self.0.calls.acquire().await.map_err(|_| ClientError::Stopped)?;
-        let shared = &self.0.shared;
-        let (reply, answer) = oneshot::channel();
-        let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
-        shared.waiting.lock().insert(id, Waiting { message, descriptor, sent_on: 0, reply });
-        let _forget = Forget { shared, id };
-        shared.to_send.send(id).await.map_err(|_| ClientError::Stopped)?;
-        answer.await.map_err(|_| ClientError::Stopped)
+/// `None` stands for a client that has stopped.
+fn decode(frame: Option<Frame>) -> Result<(Response, Option<OwnedFd>), ClientError> {
+    let frame = frame.ok_or(ClientError::Stopped)?;
+    let response = Response::decode(frame.message).map_err(|_| ClientError::Malformed)?;
+    match response.kind {
+        Some(response::Kind::Failure(failure)) => {
+            Err(ClientError::Refused { reason: failure.reason(), message: failure.message })
+        }
+        _ => Ok((response, frame.descriptor)),
     }
 }
 
@@ -363,97 +327,4 @@ fn ensure_range(
 
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
-/// Takes a call that ended, answered or not, out of the table.
-struct Forget<'a> {
-    shared: &'a Shared,
-    id: u64,
-}
-
-impl Drop for Forget<'_> {
-    fn drop(&mut self) {
-        self.shared.waiting.lock().remove(&self.id);
-    }
-}
-
-/// Owns the connection: connects, sends, hands out answers, connects again.
-struct Driver {
-    socket: PathBuf,
-    shared: Arc<Shared>,
-    outgoing: mpsc::Receiver<u64>,
-    link: watch::Sender<LinkState>,
-    generation: u64,
-}
-
-impl Driver {
-    async fn run(mut self) {
-        let mut pause = BACK_OFF.0;
-        loop {
-            if let Ok(stream) = UnixStream::connect(&self.socket).await {
-                self.generation += 1;
-                let _ = self.link.send(LinkState::Up(self.generation));
-                let answered = self.connected(&stream).await;
-                let _ = self.link.send(LinkState::Down);
-                if answered {
-                    pause = BACK_OFF.0;
-                }
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACK_OFF.1);
-        }
-    }
-
-    /// Serves one connection to its end; true when the peer answered anything on it.
-    async fn connected(&mut self, stream: &UnixStream) -> bool {
-        let mut answered = false;
-        let (shared, generation) = (Arc::clone(&self.shared), self.generation);
-        let read = async {
-            let mut reader = FrameReader::new(stream);
-            while let Some(frame) = reader.next().await? {
-                answered = true;
-                shared.answer(frame);
-            }
-            Ok(())
-        };
-        let write = async {
-            let unanswered: Vec<u64> = shared.waiting.lock().keys().copied().collect();
-            for id in unanswered {
-                shared.transmit(stream, id, generation).await?;
-            }
-            while let Some(id) = self.outgoing.recv().await {
-                shared.transmit(stream, id, generation).await?;
-            }
-            Ok(())
-        };
-        let ended: Result<(), FrameError> = tokio::select! {
-            ended = read => ended,
-            ended = write => ended,
-        };
-        if let Err(error) = ended {
-            tracing::debug!(error = &error as &dyn std::error::Error, "the connection to the peer ended");
-        }
-        answered
-    }
-}
-
-impl Shared {
-    async fn transmit(&self, stream: &UnixStream, id: u64, generation: u64) -> Result<(), FrameError> {
-        let Some((message, descriptor)) = self.take_turn(id, generation) else { return Ok(()) };
-        write_frame(stream, id, &message, descriptor.as_ref().map(|fd| fd.as_fd())).await
-    }
-
-    fn take_turn(&self, id: u64, generation: u64) -> Option<(Bytes, Option<Arc<OwnedFd>>)> {
-        let mut waiting = self.waiting.lock();
-        let call = waiting.get_mut(&id).filter(|call| call.sent_on != generation)?;
-        call.sent_on = generation;
-        Some((call.message.clone(), call.descriptor.clone()))
-    }
-
-    /// Answers to calls that gave up are dropped, descriptor included.
-    fn answer(&self, frame: Frame) {
-        if let Some(call) = self.waiting.lock().remove(&frame.id) {
-            let _ = call.reply.send(frame);
-        }
-    }
 }

@@ -7,6 +7,8 @@ use prost::Message;
 pub const MAX_FRAME_BYTES: usize = 16 << 20;
 pub(crate) const HEADER_BYTES: usize = 12;
 const DESCRIPTOR_FLAG: u32 = 1 << 31;
+/// In the id of an answer, says that more answers to the same request follow.
+pub(crate) const INTERIM_FLAG: u64 = 1 << 63;
 
 /// The reason that a connection was given up.
 #[derive(Debug, thiserror::Error)]

@@ -5,6 +5,9 @@
 //! [`Response`](d7y_proto::local::Response). The length's highest bit says that one descriptor travels with
 //! the frame as `SCM_RIGHTS`. Answers come in any order; the id ties them to their request.
 //!
+//! A request that asks for progress reports gets interim answers before its last one. Their id has its highest bit set, and they may be
+//! dropped when the client is slow.
+//!
 //! [`LocalClient`] outlives the peer: while the peer is away calls wait until their deadline, and what was not
 //! answered is sent again after the reconnect. So every request must be safe to repeat, and all of them are.
 //! A server that stops answers what is under way by then, then closes its connections and leaves the rest to that rule.
@@ -16,6 +19,7 @@ pub mod fuzzing;
 mod server;
 mod socket;
 
+pub use client::files::FileReports;
 pub use client::{ClientError, LinkState, LocalClient};
 pub use d7y_proto::{ConvertError, digest_from_wire, layer_from_wire, layer_to_wire};
 pub use frame::{FrameError, MAX_FRAME_BYTES};

@@ -1,15 +1,18 @@
 use std::future::Future;
 use std::os::fd::{AsFd, OwnedFd};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_proto::local::{Failure, Reason, Request, Response, response};
 use prost::Message;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::frame::{FrameError, encode};
+use crate::frame::{FrameError, INTERIM_FLAG, encode};
 use crate::socket::{FrameReader, write_frame};
 
 /// Requests of one connection that may be in the handler at once; further ones wait in the socket. Page faults
@@ -17,18 +20,23 @@ use crate::socket::{FrameReader, write_frame};
 const MAX_IN_FLIGHT: usize = 1024;
 /// Connections at once: one snapshotter, a few tools, and one for each `d7y mount`.
 const MAX_CONNECTIONS: usize = 4096;
+/// Interim answers are dropped while this many answers wait for a client that does not read, because each may hold a descriptor.
+const MAX_WAITING_REPORTS: usize = 256;
+/// A request gets interim answers for this long. A client cannot cancel one, so this bounds the work for a caller that has given up.
+const MAX_REPORTING: Duration = Duration::from_secs(30);
 
 /// The response to a request, with the descriptor that accompanies it, if any.
-#[derive(Debug)]
 pub struct Answer {
     pub response: Response,
     /// Sent as a duplicate; the handler's own copy is closed after that.
     pub descriptor: Option<OwnedFd>,
+    /// Makes this an interim answer. The server may drop it instead, and the client then has to ask again.
+    pub next: Option<Pin<Box<dyn Future<Output = Answer> + Send>>>,
 }
 
 impl Answer {
     pub fn of(kind: response::Kind) -> Self {
-        Self { response: Response { kind: Some(kind) }, descriptor: None }
+        Self { response: Response { kind: Some(kind) }, descriptor: None, next: None }
     }
 
     /// A refusal; the message says in one sentence what failed and what to do.
@@ -86,7 +94,7 @@ pub async fn serve<H: Handler>(listener: UnixListener, handler: Arc<H>, stop: St
 }
 
 /// Keeps a lack of descriptors from turning the accept loop into a busy one.
-const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 async fn connection<H: Handler>(stream: UnixStream, handler: Arc<H>, stop: Stop) {
     if !H::ADMITS_OTHER_USERS
@@ -145,14 +153,25 @@ async fn read_requests<H: Handler>(
         while tasks.try_join_next().is_some() {}
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return Ok(()) };
         let (handler, answers, under_way) = (Arc::clone(&handler), answers.clone(), under_way.clone());
-        let stopping = stopping.clone();
+        let (closing, stopping) = (closing.clone(), stopping.clone());
         tasks.spawn(async move {
-            let answer = match Request::decode(frame.message) {
+            let mut answer = match Request::decode(frame.message) {
                 Ok(request) => handler.handle(request, frame.descriptor).await,
                 Err(_) => {
                     Answer::failure(Reason::Invalid, "failed to decode the request on the peer's Unix socket")
                 }
             };
+            let until = answer.next.is_some().then(|| Instant::now() + MAX_REPORTING);
+            while let Some(next) = answer.next.take()
+                && !closing.is_cancelled()
+                && Some(Instant::now()) < until
+            {
+                if MAX_IN_FLIGHT - answers.capacity() < MAX_WAITING_REPORTS {
+                    let _ =
+                        answers.try_send(Answered { id: frame.id | INTERIM_FLAG, answer, under_way: None });
+                }
+                answer = next.await;
+            }
             // It may say no more than that its work has ended with this process. The connection closes, and the caller asks the
             // successor; told of a failure, a snapshotter would leave the layer to containerd.
             if !stopping.is_cancelled() {

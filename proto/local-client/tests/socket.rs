@@ -1,6 +1,7 @@
 #![cfg(test)]
 
 mod hostile;
+mod reports;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -33,6 +34,8 @@ struct Peer {
     calls: AtomicUsize,
     arrived: Notify,
     release: Notify,
+    /// Lets a download get one byte further.
+    progress: Arc<Notify>,
 }
 
 const HELD: u64 = 1 << 40;
@@ -52,6 +55,9 @@ impl Handler for Peer {
                     ..Default::default()
                 }))
             }
+            Some(request::Kind::GetFile(wanted)) => {
+                reports::report(1, wanted.reports_progress, self.progress.clone())
+            }
             Some(request::Kind::PutDescriptor(put)) => match descriptor {
                 Some(descriptor) => {
                     self.parked.lock().insert(put.name, descriptor);
@@ -61,8 +67,8 @@ impl Handler for Peer {
             },
             Some(request::Kind::TakeDescriptor(take)) => match self.parked.lock().get(&take.name) {
                 Some(descriptor) => Answer {
-                    response: Response { kind: Some(response::Kind::Done(local::Done {})) },
                     descriptor: Some(descriptor.try_clone().unwrap()),
+                    ..Answer::of(response::Kind::Done(local::Done {}))
                 },
                 None => Answer::failure(Reason::NotFound, "nothing is parked under that name"),
             },

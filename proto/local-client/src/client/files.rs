@@ -2,12 +2,95 @@
 
 use std::collections::HashSet;
 use std::fs::File;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_proto::local::{self, Request, request, response};
+use d7y_proto::local::{self, Request, Response, request, response};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::{ANSWER_GRACE, ClientError, LocalClient, millis};
+use super::driver::Call;
+use super::{ANSWER_GRACE, ClientError, LocalClient, decode, millis};
+use crate::frame::{Frame, encode};
+
+/// The progress reports of one download, which the peer sends unasked.
+pub struct FileReports {
+    client: LocalClient,
+    running: Option<Reporting>,
+}
+
+struct Reporting {
+    request: local::GetFile,
+    call: Call,
+    interim: mpsc::Receiver<Frame>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl FileReports {
+    /// As [`LocalClient::get_file`], but sends a request only if `file` has changed or the peer has ended its reports.
+    pub async fn next(
+        &mut self,
+        file: local::GetFile,
+        every: Duration,
+        deadline: Duration,
+    ) -> Result<(local::FileProgress, Option<File>), ClientError> {
+        let running = self.running.take().filter(|running| running.request == file);
+        let mut running = match running {
+            Some(running) => running,
+            None => match self.subscribe(&file, every).await? {
+                Some(running) => running,
+                None => return self.client.get_file(file, every, deadline).await,
+            },
+        };
+        let frame = tokio::select! {
+            biased;
+            last = running.call.answer() => last,
+            Some(report) = running.interim.recv() => {
+                self.running = Some(running);
+                Some(report)
+            }
+            () = tokio::time::sleep(deadline.max(every + ANSWER_GRACE)) => return Err(ClientError::Deadline(deadline)),
+        };
+        progress_of(&file, decode(frame)?)
+    }
+
+    /// Returns `None` for a file without a version: after a restart of the peer, the same request could name another version.
+    async fn subscribe(
+        &self,
+        file: &local::GetFile,
+        every: Duration,
+    ) -> Result<Option<Reporting>, ClientError> {
+        let place = self.client.0.reporting.clone().try_acquire_owned().ok();
+        let Some(_place) = place.filter(|_| file.file.as_ref().is_some_and(|file| file.version.is_some()))
+        else {
+            return Ok(None);
+        };
+        let request = get_request(local::GetFile { reports_progress: true, ..file.clone() }, every);
+        let (message, (reports, interim)) =
+            (encode(&request).map_err(ClientError::Request)?, mpsc::channel(1));
+        let sent = tokio::time::timeout(every, self.client.0.shared.send(message, None, Some(reports))).await;
+        Ok(sent.ok().flatten().map(|call| Reporting { request: file.clone(), call, interim, _place }))
+    }
+}
+
+fn get_request(file: local::GetFile, wait: Duration) -> Request {
+    Request { kind: Some(request::Kind::GetFile(local::GetFile { deadline_ms: millis(wait), ..file })) }
+}
+
+fn progress_of(
+    asked: &local::GetFile,
+    (response, descriptor): (Response, Option<OwnedFd>),
+) -> Result<(local::FileProgress, Option<File>), ClientError> {
+    match response.kind {
+        Some(response::Kind::FileProgress(progress))
+            if (progress.done && asked.send_from.is_none()) == descriptor.is_some()
+                || (asked.ahead && !progress.done) =>
+        {
+            Ok((*progress, descriptor.map(File::from)))
+        }
+        _ => Err(ClientError::Malformed),
+    }
+}
 
 impl LocalClient {
     /// Has the peer bring a file; returns how far it is after `wait` at most, and its bytes once it is whole. Finding out which
@@ -18,18 +101,14 @@ impl LocalClient {
         wait: Duration,
         deadline: Duration,
     ) -> Result<(local::FileProgress, Option<File>), ClientError> {
-        let (is_ahead, is_passed) = (file.ahead, file.send_from.is_none());
-        let kind = request::Kind::GetFile(local::GetFile { deadline_ms: millis(wait), ..file });
-        let (response, descriptor) =
-            self.exchange(Request { kind: Some(kind) }, None, deadline.max(wait + ANSWER_GRACE)).await?;
-        match response.kind {
-            Some(response::Kind::FileProgress(progress))
-                if (progress.done && is_passed) == descriptor.is_some() || (is_ahead && !progress.done) =>
-            {
-                Ok((*progress, descriptor.map(File::from)))
-            }
-            _ => Err(ClientError::Malformed),
-        }
+        let answer =
+            self.exchange(get_request(file.clone(), wait), None, deadline.max(wait + ANSWER_GRACE)).await?;
+        progress_of(&file, answer)
+    }
+
+    /// For a caller that follows a download to its end.
+    pub fn file_reports(&self) -> FileReports {
+        FileReports { client: self.clone(), running: None }
     }
 
     /// A range of a file, within `wait`: `ReadFile` in `local.proto`.
