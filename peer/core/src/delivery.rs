@@ -36,7 +36,8 @@ pub enum Await {
     Failed,
 }
 
-/// The state of a swarm that brings nothing.
+/// The state of a swarm that brings nothing. It decides how much the origin is asked for, of a download here and of a mounted file in
+/// `Detours`: nothing or a small allowance while the swarm works, and otherwise all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stall {
     /// Somebody reads the file, waits for his turn, or stays away as the origin has asked.
@@ -45,6 +46,8 @@ pub enum Stall {
     Silent,
     /// It keeps to a limit that the origin's bytes would count against too: asking there would only lengthen the line.
     Limited,
+    /// The origin has refused the file to the peer.
+    Refused,
 }
 
 impl Delivery {
@@ -83,7 +86,7 @@ impl Delivery {
         self.since = now;
         self.origin_until = match stall {
             Stall::AtWork => self.rest.end.min(self.rest.start.saturating_add(MEANWHILE_BYTES)),
-            Stall::Silent => self.rest.end,
+            Stall::Silent | Stall::Refused => self.rest.end,
             Stall::Limited => 0,
         };
     }

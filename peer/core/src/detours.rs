@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use d7y_types::ByteRange;
 
+use crate::delivery::Stall;
 use crate::policy::{
     DETOUR_AFTER, DETOUR_BYTES, DETOUR_GRACE, DETOUR_PLACES, DETOUR_STEP_BYTES, MOUNTED_READ_DEADLINE,
     MOUNTED_READ_LIMIT, WANTS_ALL_BYTES,
@@ -20,17 +21,6 @@ pub struct Detours {
     /// The last offset of each stretch that they were read in.
     places: Vec<u64>,
     read: u64,
-}
-
-/// The reasons for which the peer has not given a range.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Miss {
-    /// The file is on its way.
-    Later,
-    /// No sign of life, no room, or no word of the origin.
-    Silent,
-    /// Its origin has refused it to the peer.
-    Refused,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,8 +39,8 @@ impl Detours {
         self.read >= WANTS_ALL_BYTES
     }
 
-    pub fn after(&mut self, miss: Miss, range: ByteRange, waited: Duration) -> Detour {
-        if miss == Miss::Later && waited < DETOUR_AFTER {
+    pub fn after(&mut self, miss: Stall, range: ByteRange, waited: Duration) -> Detour {
+        if matches!(miss, Stall::AtWork | Stall::Limited) && waited < DETOUR_AFTER {
             if self.places.len() <= DETOUR_PLACES {
                 self.places.retain(|place| place.abs_diff(range.offset) > DETOUR_STEP_BYTES);
                 self.places.push(range.offset);
@@ -66,13 +56,13 @@ impl Detours {
     }
 
     /// The origin has failed too; false when the read is to fail.
-    pub fn goes_on(&mut self, miss: Miss, waited: Duration) -> bool {
+    pub fn goes_on(&mut self, miss: Stall, waited: Duration) -> bool {
         // It may give no ranges.
         self.bytes = DETOUR_BYTES;
         match miss {
-            Miss::Later => waited < MOUNTED_READ_LIMIT,
-            Miss::Silent => waited < MOUNTED_READ_DEADLINE,
-            Miss::Refused => false,
+            Stall::AtWork | Stall::Limited => waited < MOUNTED_READ_LIMIT,
+            Stall::Silent => waited < MOUNTED_READ_DEADLINE,
+            Stall::Refused => false,
         }
     }
 }
@@ -91,7 +81,7 @@ mod tests {
             detours.has_read(read);
             assert_eq!(
                 (100..1000)
-                    .filter(|n| detours.after(Miss::Later, mib(n * step), now) == Detour::Origin)
+                    .filter(|n| detours.after(Stall::AtWork, mib(n * step), now) == Detour::Origin)
                     .count(),
                 expected
             );
@@ -99,25 +89,25 @@ mod tests {
         // An archive's members; and the rest of the allowance, where waiting has not helped.
         let mut detours = Detours::default();
         assert!(
-            (1..9).all(
-                |n| detours.after(Miss::Later, ByteRange::new(n << 30, 128 << 10), now) == Detour::Origin
-            )
+            (1..9)
+                .all(|n| detours.after(Stall::AtWork, ByteRange::new(n << 30, 128 << 10), now)
+                    == Detour::Origin)
         );
         assert_eq!(
             (0..99)
-                .filter(|n| detours.after(Miss::Later, mib(n * 50), DETOUR_GRACE) == Detour::Origin)
+                .filter(|n| detours.after(Stall::AtWork, mib(n * 50), DETOUR_GRACE) == Detour::Origin)
                 .count(),
             15
         );
-        assert_eq!(detours.after(Miss::Later, mib(0), DETOUR_AFTER), Detour::Origin);
-        assert_eq!(detours.after(Miss::Silent, mib(0), now), Detour::Origin);
+        assert_eq!(detours.after(Stall::AtWork, mib(0), DETOUR_AFTER), Detour::Origin);
+        assert_eq!(detours.after(Stall::Silent, mib(0), now), Detour::Origin);
         for (waited, expected) in [
             (now, [true, true, false]),
             (MOUNTED_READ_DEADLINE, [true, false, false]),
             (MOUNTED_READ_LIMIT, [false; 3]),
         ] {
             assert_eq!(
-                [Miss::Later, Miss::Silent, Miss::Refused].map(|miss| detours.goes_on(miss, waited)),
+                [Stall::AtWork, Stall::Silent, Stall::Refused].map(|miss| detours.goes_on(miss, waited)),
                 expected
             );
         }

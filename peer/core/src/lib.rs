@@ -65,7 +65,7 @@ pub use action::{Action, Charge, Errand, Fault, Order};
 pub use bits::Bits;
 pub use completion::Completion;
 pub use delivery::{Await, Delivery, Stall};
-pub use detours::{Detour, Detours, Miss};
+pub use detours::{Detour, Detours};
 pub use event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};
 pub use handover::{Intake, Offer};
 pub use kind::{FetchSettings, Kind, ReadTerms};

@@ -3,6 +3,7 @@
 //! A task passes through the files of this module in their order: `tables` comes by its table, `reads` and `downloads` note what is wanted of it,
 //! `parents` keeps the links and asks for pieces, `origin` sees to those that nobody holds.
 
+mod agenda;
 mod downloads;
 mod origin;
 mod owed;
@@ -17,10 +18,12 @@ use std::time::Duration;
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, OpenFailure, Role, TaskId};
 
+use self::agenda::Agenda;
+use self::tables::Searching;
 use crate::action::Action;
 use crate::back_to_source::BackToSource;
 use crate::directory::{Directory, Inquiry};
-use crate::event::{Event, Layout, Stock, TaskEvent};
+use crate::event::{Event, Headway, Layout, Stock, TaskEvent};
 use crate::links::Links;
 use crate::plan::{Parent, Plan, Zoning};
 use crate::planner::{ParentId, Planner};
@@ -186,9 +189,22 @@ impl Core {
         let now = self.now;
         match event {
             TaskEvent::Assigned(plan) => self.assigned(id, plan),
-            TaskEvent::Open { kind, has_room } => self.open(id, kind, has_room),
-            TaskEvent::Opening(headway) => self.headway(id, headway),
-            TaskEvent::Inquire => self.inquire(id),
+            TaskEvent::Open { kind, has_room } => {
+                self.let_go(id);
+                self.search(|searching| searching.open(id, kind, has_room));
+            }
+            TaskEvent::Opening(headway) => {
+                let ends = matches!(headway, Headway::Ended) && self.searches.contains_key(&id);
+                self.search(|searching| searching.headway(id, headway));
+                if ends {
+                    self.forget_unless_needed(id);
+                }
+            }
+            TaskEvent::Inquire => {
+                let inquiry = self.agenda().ask_scheduler(id);
+                self.inquiries.entry(id).or_insert(inquiry);
+                self.go_on(id);
+            }
             TaskEvent::Stored { frame_bytes, present, layout } => {
                 self.stored(id, frame_bytes, &present, layout)
             }
@@ -261,9 +277,11 @@ impl Core {
             self.name_parents(id);
         }
         if is_new {
-            self.end_pause(id);
-            self.follow_handover(id);
-            self.leave_dropped(id, &dropped);
+            self.search(|searching| {
+                searching.end_pause(id);
+                searching.follow_handover(id);
+                searching.leave_dropped(id, &dropped);
+            });
         }
         self.reconsider(id);
         self.go_on(id);
@@ -271,10 +289,10 @@ impl Core {
 
     /// Goes on with all that waits for a task's plan, or for a moment.
     fn go_on(&mut self, id: TaskId) {
-        self.go_on_searching(id);
+        self.search(|searching| searching.go_on_searching(id));
         self.go_on_running(id);
         if let Some(inquiry) = self.inquiries.get(&id).copied()
-            && let Some(plan) = self.plan(id, inquiry)
+            && let Some(plan) = self.agenda().plan(id, inquiry)
         {
             self.inquiries.remove(&id);
             self.actions.push(Action::Holders(id, self.directory.with_seeds(id, &plan.ask, self.now)));
@@ -282,26 +300,21 @@ impl Core {
         }
     }
 
-    fn inquire(&mut self, id: TaskId) {
-        let inquiry = self.ask_scheduler(id);
-        self.inquiries.entry(id).or_insert(inquiry);
-        self.go_on(id);
+    fn agenda(&mut self) -> Agenda<'_> {
+        let Self { actions, directory, timers, .. } = self;
+        Agenda { now: self.now, actions, directory, timers }
     }
 
-    fn ask_scheduler(&mut self, id: TaskId) -> Inquiry {
-        self.actions.push(Action::Want(id));
-        self.directory.want(id, self.now)
-    }
-
-    /// Nothing while it is waited for: then [`Self::go_on`] follows.
-    fn plan(&mut self, id: TaskId, inquiry: Inquiry) -> Option<Plan> {
-        self.directory.answer(id, inquiry, self.now).map_err(|until| self.timers.insert((until, id))).ok()
-    }
-
-    /// The end of a wait, at which [`Self::go_on`] follows.
-    fn after(&mut self, id: TaskId, wait: Duration) -> Moment {
-        self.timers.insert((self.now + wait, id));
-        self.now + wait
+    /// Applies a change to the openings.
+    fn search(&mut self, change: impl FnOnce(&mut Searching<'_>)) {
+        let Self { actions, directory, timers, searches, .. } = self;
+        let agenda = Agenda { now: self.now, actions, directory, timers };
+        let mut searching =
+            Searching { role: self.role, policy: self.policy, searches, agenda, is_cut_off: false };
+        change(&mut searching);
+        if searching.is_cut_off {
+            self.drop_missed_seeds();
+        }
     }
 
     fn forget_unless_needed(&mut self, id: TaskId) {

@@ -10,10 +10,10 @@ use crate::by_parent::ByParent;
 use crate::hedge::Hedge;
 use crate::link_speed::LinkSpeed;
 use crate::owed::Owed;
-use crate::parent::{Parent, Window, guess};
+use crate::parent::{Parent, guess};
 use crate::pieces::{PieceState, Pieces};
 use crate::policy::{BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
-use crate::tasks::{TaskNumber, Tasks};
+use crate::tasks::{TaskNumber, Tasks, interleave_demands};
 use crate::turn::Turn;
 use crate::{Bits, plan};
 
@@ -197,7 +197,7 @@ impl Planner {
             }
         }
         if lane == Lane::Demand {
-            self.interleave_demands(id);
+            interleave_demands(&mut self.queues[Lane::Demand as usize], id);
         }
         if lane < Lane::Preheat {
             self.last_urgent = Some(now);
@@ -333,7 +333,10 @@ impl Planner {
             if requests.len() > before {
                 self.last_preheat = Some(now);
             }
-            if readers_served && preheats_served && self.is_quiet(now) {
+            if readers_served
+                && preheats_served
+                && self.last_urgent.is_none_or(|at| now.since(at) >= self.limits.quiet)
+            {
                 self.plan_lane(Lane::Background, now, &mut requests);
             }
         } else if !self.queues[Lane::Preheat as usize].is_empty() {
@@ -345,7 +348,7 @@ impl Planner {
     /// The time after which `next_requests` is to be called again even if nothing happens.
     pub fn next_wake(&self, now: Moment) -> Duration {
         let soon = match self.last_urgent {
-            Some(at) if !self.is_quiet(now) => (at + self.limits.quiet).since(now),
+            Some(at) if now.since(at) < self.limits.quiet => (at + self.limits.quiet).since(now),
             _ => self.limits.overdue,
         };
         let preheat = match self.queues[Lane::Preheat as usize].is_empty() {
@@ -357,10 +360,6 @@ impl Planner {
         let stall = if self.parents.values().any(Parent::is_urgent) { STALL_LOOKS } else { Duration::MAX };
         let crowd = self.crowd_until.map_or(Duration::MAX, |until| until.since(now));
         soon.min(preheat).min(alone).min(stall).min(crowd).clamp(WAKE.start, WAKE.end)
-    }
-
-    fn is_quiet(&self, now: Moment) -> bool {
-        self.last_urgent.is_none_or(|at| now.since(at) >= self.limits.quiet)
     }
 
     fn ask(&mut self, question: Question, now: Moment, out: &mut Vec<Request>) {
@@ -375,12 +374,6 @@ impl Planner {
         let chosen = self.parents.get_mut(&parent).expect("chosen from this map");
         chosen.asked(lane, state.weight(piece), now);
         append(out, parent, key, lane, piece);
-    }
-
-    fn window(&self, lane: Lane) -> Window {
-        let lane = self.window_lane(lane);
-        let (bytes, time) = (self.limits.window_bytes[lane as usize], self.limits.window_time);
-        Window { bytes, time: if lane == Lane::Demand { Duration::ZERO } else { time } }
     }
 
     fn terms(&self, lane: Lane, now: Moment) -> Terms {

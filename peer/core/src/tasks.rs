@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use d7y_types::TaskId;
 
@@ -76,4 +76,17 @@ impl Tasks {
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Pieces> {
         self.states.values_mut().map(|(_, state)| state)
     }
+}
+
+/// Orders the queued demands so that the tasks take turns, after this task has added some. Each task's demands keep their order.
+pub(crate) fn interleave_demands(queue: &mut VecDeque<(TaskNumber, u32)>, added: TaskNumber) {
+    if queue.iter().all(|(task, _)| *task == added) {
+        return;
+    }
+    let mut counts = HashMap::<TaskNumber, u32>::new();
+    let place =
+        |(task, piece)| (*counts.entry(task).and_modify(|count| *count += 1).or_default(), (task, piece));
+    let mut placed: Vec<_> = queue.drain(..).map(place).collect();
+    placed.sort_by_key(|(round, _)| *round);
+    queue.extend(placed.into_iter().map(|(_, demand)| demand));
 }

@@ -1,13 +1,13 @@
 //! Back to source, step by step: one run for each case that has come due (`back_to_source`), from the plan to the end of the read.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{FailureCode, Lane, Moment, OpenFailure, Role, TaskId};
 
-use super::Core;
+use super::{Core, Task};
 use crate::action::{Action, Errand};
 use crate::back_to_source::{Act, End, Holders, Reason, act, is_alone};
 use crate::directory::Inquiry;
@@ -74,7 +74,7 @@ impl Core {
         let now = self.now;
         let oldest = self.readers.oldest(|id| self.tasks.get(&id).map_or(now, |task| task.last_piece));
         for (id, stock) in stocks {
-            self.note_stock(id, stock);
+            note_stock(&mut self.tasks, id, stock);
             self.watch_downloads(id);
             if !self.lacks_holders(id, Lane::Preheat) {
                 self.cases.found_holders(id);
@@ -106,7 +106,7 @@ impl Core {
         if !self.lacks_holders(id, lane) {
             return;
         }
-        self.cases.somebody_waits(id, self.stock(id).count, since, self.now);
+        self.cases.somebody_waits(id, stock_of(&self.tasks, id).count, since, self.now);
         let lies = |parent: &Parent| self.links.is_lying(&parent.address, self.now);
         if self.tasks.get(&id).is_some_and(|task| task.parents.iter().any(lies)) {
             self.cases.expect_nobody(id, self.now);
@@ -122,7 +122,12 @@ impl Core {
     ) -> Result<(), OpenFailure> {
         let refuse = |why| Err(OpenFailure::new(FailureCode::Unavailable, why));
         if stock.has_all_frames {
-            self.recheck(id);
+            // The asker lacks a piece that this peer says it has, so the disk may have changed it.
+            self.rechecked.retain(|_, at| self.now.since(*at) < RECHECK_EVERY);
+            if let std::collections::hash_map::Entry::Vacant(place) = self.rechecked.entry(id) {
+                place.insert(self.now);
+                self.actions.push(Action::Errand(id, Errand::Recheck));
+            }
             return Ok(());
         }
         let Some(len) = self.tasks.get(&id).map(|task| task.len).filter(|_| !stock.is_whole) else {
@@ -161,15 +166,15 @@ impl Core {
         match &mut run.stage {
             Stage::Inquiring(inquiry) => {
                 let (inquiry, reason) = (*inquiry, run.reason);
-                if let Some(plan) = self.plan(id, inquiry) {
+                if let Some(plan) = self.agenda().plan(id, inquiry) {
                     self.act(id, act(&plan, self.readers_without_scheduler(id), self.role, reason));
                 }
             }
             Stage::Complained { silent, until } if self.now >= *until => {
                 let silent = std::mem::take(silent);
-                self.ask_scheduler(id);
-                let until = self.after(id, SCHEDULERS_WORD);
-                self.enter(id, Stage::Confirming { silent, until });
+                self.agenda().ask_scheduler(id);
+                let until = self.agenda().after(id, SCHEDULERS_WORD);
+                enter(&mut self.runs, id, Stage::Confirming { silent, until });
             }
             // The scheduler may be out of reach as well.
             Stage::Confirming { until, .. } if self.now >= *until => self.leave_to_others(id),
@@ -218,14 +223,14 @@ impl Core {
         if !matches!(self.runs.get(&id), Some(Run { stage: Stage::Gathering, .. })) {
             return;
         }
-        self.note_stock(id, stock);
+        note_stock(&mut self.tasks, id, stock);
         self.seek(id);
         // The asker says what it wants of spans.
-        if self.layout(id) != Layout::Stream {
+        if layout_of(&self.tasks, id) != Layout::Stream {
             return self.read_again(id);
         }
         let stands = Standstill::new(stock.count.into(), self.now);
-        self.enter(id, Stage::Filling { stands, unheld_since: None });
+        enter(&mut self.runs, id, Stage::Filling { stands, unheld_since: None });
         self.fill(id);
     }
 
@@ -236,7 +241,7 @@ impl Core {
         match outcome {
             // A published pack may have been deleted; the layer itself is still there.
             Err(OpenFailure { code: FailureCode::NotFound | FailureCode::BadReply, .. })
-                if self.layout(id) == Layout::Published =>
+                if layout_of(&self.tasks, id) == Layout::Published =>
             {
                 self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
             }
@@ -268,7 +273,11 @@ impl Core {
         let last = (0..len).rev().take_while(|_| is_asked).find(is_needed);
         let wanted = self.first_wanted(id).unwrap_or(0)..last.map_or(len, |last| last + 1);
         self.actions.push(Action::ReadOrigin(id, wanted));
-        self.enter(id, Stage::Reading { is_part: last.is_some() && do_parents_send, has_resigned: false });
+        enter(
+            &mut self.runs,
+            id,
+            Stage::Reading { is_part: last.is_some() && do_parents_send, has_resigned: false },
+        );
     }
 
     pub(super) fn origin_read(&mut self, id: TaskId, outcome: Result<(), OpenFailure>, stock: Stock) {
@@ -299,10 +308,10 @@ impl Core {
     }
 
     fn begin_run(&mut self, id: TaskId, reason: Reason) {
-        if !self.tasks.contains_key(&id) || self.stock(id).is_whole {
+        if !self.tasks.contains_key(&id) || stock_of(&self.tasks, id).is_whole {
             return self.end_run(id, Ok(End::Whole));
         }
-        let stage = Stage::Inquiring(self.ask_scheduler(id));
+        let stage = Stage::Inquiring(self.agenda().ask_scheduler(id));
         self.runs.insert(id, Run { reason, stage, others: End::Unanswered });
         match reason {
             Reason::Alone => self.read_again(id),
@@ -320,7 +329,7 @@ impl Core {
             Act::AskOrRead(peers) => (peers, Then::Read),
             Act::ReadIfSilent(peers) => (peers, Then::ReadIfSilent),
         };
-        self.enter(id, Stage::Asking { peers: peers.into(), silent: Vec::new(), then });
+        enter(&mut self.runs, id, Stage::Asking { peers: peers.into(), silent: Vec::new(), then });
         self.ask_next(id);
     }
 
@@ -337,8 +346,8 @@ impl Core {
             Then::ReadIfSilent if !silent.is_empty() && self.cases.refusal(id, self.now).is_none() => {
                 let silent = silent.clone();
                 self.actions.extend(silent.iter().map(|parent| Action::Complain(id, parent.clone())));
-                let until = self.after(id, SCHEDULERS_WORD);
-                self.enter(id, Stage::Complained { silent, until });
+                let until = self.agenda().after(id, SCHEDULERS_WORD);
+                enter(&mut self.runs, id, Stage::Complained { silent, until });
             }
             Then::ReadIfSilent | Then::End => self.leave_to_others(id),
         }
@@ -374,30 +383,18 @@ impl Core {
     }
 
     fn read_again(&mut self, id: TaskId) {
-        if self.layout(id) == Layout::Stream {
+        if layout_of(&self.tasks, id) == Layout::Stream {
             return self.send(id, Errand::TakeSlot, Stage::AwaitingSlot);
         }
         self.read_alone(id);
-        let until = self.after(id, self.policy.patience);
-        self.enter(id, Stage::ReadingSpans(until));
-    }
-
-    /// Somebody lacks a piece that this peer says it has: the disk may have changed it.
-    fn recheck(&mut self, id: TaskId) {
-        self.rechecked.retain(|_, at| self.now.since(*at) < RECHECK_EVERY);
-        if let std::collections::hash_map::Entry::Vacant(place) = self.rechecked.entry(id) {
-            place.insert(self.now);
-            self.actions.push(Action::Errand(id, Errand::Recheck));
-        }
+        let patience = self.policy.patience;
+        let until = self.agenda().after(id, patience);
+        enter(&mut self.runs, id, Stage::ReadingSpans(until));
     }
 
     fn send(&mut self, id: TaskId, errand: Errand, stage: Stage) {
         self.actions.push(Action::Errand(id, errand));
-        self.enter(id, stage);
-    }
-
-    fn enter(&mut self, id: TaskId, stage: Stage) {
-        self.runs.entry(id).and_modify(|run| run.stage = stage);
+        enter(&mut self.runs, id, stage);
     }
 
     fn leave_to_others(&mut self, id: TaskId) {
@@ -446,16 +443,20 @@ impl Core {
     pub(super) fn lacks_holders(&self, id: TaskId, lane: Lane) -> bool {
         self.planner.has_unheld(id, lane) && !self.planner.is_supplied(id, self.now)
     }
+}
 
-    fn note_stock(&mut self, id: TaskId, stock: Stock) {
-        self.tasks.entry(id).and_modify(|task| task.stock = stock);
-    }
+fn note_stock(tasks: &mut BTreeMap<TaskId, Task>, id: TaskId, stock: Stock) {
+    tasks.entry(id).and_modify(|task| task.stock = stock);
+}
 
-    fn stock(&self, id: TaskId) -> Stock {
-        self.tasks.get(&id).map(|task| task.stock).unwrap_or_default()
-    }
+fn stock_of(tasks: &BTreeMap<TaskId, Task>, id: TaskId) -> Stock {
+    tasks.get(&id).map(|task| task.stock).unwrap_or_default()
+}
 
-    fn layout(&self, id: TaskId) -> Layout {
-        self.tasks.get(&id).map_or(Layout::Stream, |task| task.layout)
-    }
+fn layout_of(tasks: &BTreeMap<TaskId, Task>, id: TaskId) -> Layout {
+    tasks.get(&id).map_or(Layout::Stream, |task| task.layout)
+}
+
+fn enter(runs: &mut BTreeMap<TaskId, Run>, id: TaskId, stage: Stage) {
+    runs.entry(id).and_modify(|run| run.stage = stage);
 }

@@ -41,7 +41,7 @@ impl Core {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| task.named.is_none()) else { return };
         task.named = Some(self.directory.assigned(id).map(|plan| plan.ask.clone()).unwrap_or_default());
         task.zoning = self.directory.assigned(id).and_then(|plan| plan.zoning.clone());
-        self.ask_scheduler(id);
+        self.agenda().ask_scheduler(id);
         self.name_parents(id);
     }
 
@@ -194,8 +194,7 @@ impl Core {
     }
 
     /// Only a new connection shows that a seed is back, so an idle one that has outlasted the outage is dropped.
-    pub(super) fn note_seeds_unreachable(&mut self) {
-        self.directory.note_seeds_unreachable();
+    pub(super) fn drop_missed_seeds(&mut self) {
         let links: Vec<_> = self.directory.missed_seeds().filter_map(|seed| self.link_to(&seed)).collect();
         links.into_iter().for_each(|link| self.drop_link(link));
     }

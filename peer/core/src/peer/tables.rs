@@ -1,10 +1,11 @@
 //! Tasks on their way to a table: the steps of an [`Opening`], and the waits between them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
 
-use super::Core;
+use super::agenda::Agenda;
 use crate::action::{Action, Charge, Order};
 use crate::directory::Inquiry;
 use crate::event::Headway;
@@ -12,7 +13,9 @@ use crate::handover::{Intake, LeasedRead, Offer};
 use crate::kind::{Kind, ReadTerms};
 use crate::opening::{Opening, Refusal, Sign, Step};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST};
+use crate::policy::{
+    COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST,
+};
 use crate::retries::{Retries, Retry};
 
 #[derive(Debug)]
@@ -71,14 +74,24 @@ struct Asking {
     look_at: Option<Moment>,
 }
 
-impl Core {
+/// The openings of a peer, while one event is applied to them.
+pub(super) struct Searching<'a> {
+    pub role: Role,
+    pub policy: Policy,
+    pub searches: &'a mut BTreeMap<TaskId, Search>,
+    pub agenda: Agenda<'a>,
+    /// An opening has reached no seed.
+    pub is_cut_off: bool,
+}
+
+impl Searching<'_> {
     pub(super) fn open(&mut self, id: TaskId, kind: Kind, has_room: bool) {
-        // Evicted, perhaps: a plan from before may send this peer to one that waits for it.
-        self.let_go(id);
-        if self.directory.forget(id) {
-            self.actions.push(Action::Forget(id));
+        // The task may have been evicted, and a plan from before could send this peer to one that waits for it.
+        if self.agenda.directory.forget(id) {
+            self.agenda.actions.push(Action::Forget(id));
         }
-        let (opening, inquiry) = (Opening::new(self.policy, self.role, self.now), self.ask_scheduler(id));
+        let (opening, inquiry) =
+            (Opening::new(self.policy, self.role, self.agenda.now), self.agenda.ask_scheduler(id));
         let stage = Stage::Inquiring(inquiry);
         self.searches.insert(
             id,
@@ -94,37 +107,34 @@ impl Core {
                 resumable: None,
                 leased_at: None,
                 retries: Retries::default(),
-                read_after: self.now,
+                read_after: self.agenda.now,
             },
         );
         self.go_on_searching(id);
     }
 
     pub(super) fn headway(&mut self, id: TaskId, headway: Headway) {
-        let (now, Some(search)) = (self.now, self.searches.get_mut(&id)) else { return };
+        let (now, Some(search)) = (self.agenda.now, self.searches.get_mut(&id)) else { return };
         search.note(&headway, self.role);
         let Search { opening, stage, .. } = search;
         match (headway, stage) {
-            (Headway::Ended, _) => {
-                self.searches.remove(&id);
-                self.forget_unless_needed(id);
-            }
+            (Headway::Ended, _) => drop(self.searches.remove(&id)),
             (Headway::Reached, Stage::Asking(asking)) => {
                 opening.reached(&asking.parent, now);
                 self.look_at_parent(id);
             }
             (Headway::Sign(sign), Stage::Asking(asking)) => {
                 let orders = asking.sign(opening, sign, now);
-                self.actions.extend(orders.map(|order| Action::Opening(id, order)));
+                self.agenda.actions.extend(orders.map(|order| Action::Opening(id, order)));
                 self.leave_laggard(id);
             }
             (Headway::Declined(words), Stage::Asking(Asking { parent, .. }))
                 if opening.speaks_for_cluster(parent) =>
             {
-                self.actions.push(Action::Opening(id, Order::Declined(words)));
+                self.agenda.actions.push(Action::Opening(id, Order::Declined(words)));
             }
             (Headway::Refused(refusal), Stage::Asking(Asking { parent, .. })) => {
-                self.actions.extend(match &refusal {
+                self.agenda.actions.extend(match &refusal {
                     Refusal::Lied(_) => Some(Action::Accuse(id, parent.clone(), Charge::Lies)),
                     Refusal::Failed(failure) => opening
                         .charge(parent, failure.code, now)
@@ -146,22 +156,25 @@ impl Core {
 
     pub(super) fn go_on_searching(&mut self, id: TaskId) {
         match self.searches.get(&id).map(|search| &search.stage) {
-            Some(Stage::Paused(until)) if self.now >= *until => self.inquire_anew(id),
-            Some(Stage::RidingOut(until)) if self.now >= *until => self.retry(id),
-            Some(Stage::Asking(Asking { look_at: Some(at), .. })) if self.now >= *at => {
+            Some(Stage::Paused(until)) if self.agenda.now >= *until => self.inquire_anew(id),
+            Some(Stage::RidingOut(until)) if self.agenda.now >= *until => self.retry(id),
+            Some(Stage::Asking(Asking { look_at: Some(at), .. })) if self.agenda.now >= *at => {
                 self.look_at_parent(id)
             }
             Some(Stage::Inquiring(inquiry)) => {
-                if let Some(plan) = self.plan(id, *inquiry)
+                if let Some(plan) = self.agenda.plan(id, *inquiry)
                     && let Some(search) = self.searches.get_mut(&id)
                 {
-                    let step = search.opening.next(&plan, self.now);
-                    let is_cut_off = search.opening.is_cut_off(&plan, self.now);
+                    let step = search.opening.next(&plan, self.agenda.now);
+                    let is_cut_off = search.opening.is_cut_off(&plan, self.agenda.now);
                     // The scheduler believes only complaints of those whom it has named, which it may not have by the first one.
                     let again = plan.ask.iter().filter(|_| matches!(step, Step::Pause(_)));
-                    self.actions.extend(again.filter_map(|parent| search.opening.complaint(id, parent)));
+                    self.agenda
+                        .actions
+                        .extend(again.filter_map(|parent| search.opening.complaint(id, parent)));
                     if is_cut_off {
-                        self.note_seeds_unreachable();
+                        self.agenda.directory.note_seeds_unreachable();
+                        self.is_cut_off = true;
                     }
                     self.take_step(id, step, &plan);
                 }
@@ -173,7 +186,7 @@ impl Core {
     /// The scheduler has named others: they are asked at once.
     pub(super) fn end_pause(&mut self, id: TaskId) {
         if let Some(Search { stage: Stage::Paused(until), .. }) = self.searches.get_mut(&id) {
-            *until = self.now;
+            *until = self.agenda.now;
         }
     }
 
@@ -185,14 +198,15 @@ impl Core {
             && !std::mem::replace(&mut asking.is_left, true)
         {
             opening.drop_round();
-            self.actions.push(Action::Opening(id, Order::Leave));
+            self.agenda.actions.push(Action::Opening(id, Order::Leave));
         }
     }
 
     /// Leaves a seed that is still fetching a task whose table others have. It may be slow, and would show signs of life throughout.
     /// This is done once, because those others may be unreachable from here.
     fn leave_laggard(&mut self, id: TaskId) {
-        let (Some(plan), Some(search)) = (self.directory.assigned(id), self.searches.get_mut(&id)) else {
+        let (Some(plan), Some(search)) = (self.agenda.directory.assigned(id), self.searches.get_mut(&id))
+        else {
             return;
         };
         if let Stage::Asking(asking) = &mut search.stage
@@ -203,25 +217,26 @@ impl Core {
             && !std::mem::replace(&mut search.has_left_laggard, true)
         {
             asking.is_left = true;
-            search.opening.handed_over(self.now);
-            self.actions.push(Action::Opening(id, Order::Leave));
+            search.opening.handed_over(self.agenda.now);
+            self.agenda.actions.push(Action::Opening(id, Order::Leave));
         }
     }
 
     /// Leaves the former holder of a lease that was handed over, or stops reading where that is this peer.
     pub(super) fn follow_handover(&mut self, id: TaskId) {
-        let (Some(plan), Some(search)) = (self.directory.assigned(id), self.searches.get_mut(&id)) else {
+        let (Some(plan), Some(search)) = (self.agenda.directory.assigned(id), self.searches.get_mut(&id))
+        else {
             return;
         };
         match (&plan.former, &mut search.stage) {
             (Lease::Other(former), Stage::Asking(asking)) if asking.parent == *former && !asking.is_left => {
                 asking.is_left = true;
-                search.opening.handed_over(self.now);
-                self.actions.push(Action::Opening(id, Order::Leave));
+                search.opening.handed_over(self.agenda.now);
+                self.agenda.actions.push(Action::Opening(id, Order::Leave));
             }
             (Lease::Myself, Stage::Reading(Reading::Leased { .. }) | Stage::RidingOut(_)) => {
-                search.opening.handed_over(self.now);
-                self.actions.push(Action::Opening(id, Order::HandOver));
+                search.opening.handed_over(self.agenda.now);
+                self.agenda.actions.push(Action::Opening(id, Order::HandOver));
                 self.inquire_anew(id);
             }
             _ => {}
@@ -238,7 +253,7 @@ impl Core {
             Stage::Reading(Reading::Leased { pace: Some(pace), .. }) => Some(pace.bytes_per_second()),
             _ => None,
         });
-        let (beside, now) = (rates.fold(0, u64::saturating_add), self.now);
+        let (beside, now) = (rates.fold(0, u64::saturating_add), self.agenda.now);
         if let Some(Search { stage: Stage::Reading(Reading::Leased { pace, .. }), .. }) =
             self.searches.get_mut(&id)
         {
@@ -250,7 +265,7 @@ impl Core {
     fn offer(&mut self, id: TaskId, offer: Offer) {
         let kept = self.searches.get(&id).and_then(|search| search.resumable);
         if !kept.is_some_and(|kept| kept.outweighs(offer)) {
-            self.actions.push(Action::Offer(id, offer));
+            self.agenda.actions.push(Action::Offer(id, offer));
         }
     }
 
@@ -258,7 +273,7 @@ impl Core {
         let Some(search) = self.searches.get_mut(&id) else { return };
         let is_leased = matches!(search.stage, Stage::Reading(Reading::Leased { .. }));
         let is_trial = matches!(search.stage, Stage::Reading(Reading::Leased { is_trial: true, .. }));
-        let is_lasting = search.leased_at.is_some_and(|began| self.now.since(began) >= OFFER_AFTER);
+        let is_lasting = search.leased_at.is_some_and(|began| self.agenda.now.since(began) >= OFFER_AFTER);
         let offer = if is_lasting && self.role == Role::Seed { Offer::Failing } else { Offer::Fruitless };
         search.retries.note_failure();
         if offer == Offer::Failing {
@@ -266,7 +281,7 @@ impl Core {
         }
         let pause = match is_trial && !std::mem::replace(&mut search.has_failed_trial, true) {
             true => Ok(RIDE_OUT_FIRST),
-            false => search.opening.read_failed(failure, self.now),
+            false => search.opening.read_failed(failure, self.agenda.now),
         };
         let pause = match pause {
             Ok(pause) => pause,
@@ -279,7 +294,7 @@ impl Core {
     }
 
     fn retry(&mut self, id: TaskId) {
-        let is_leased = self.directory.assigned(id).is_some_and(|plan| plan.leased && plan.ingest);
+        let is_leased = self.agenda.directory.assigned(id).is_some_and(|plan| plan.leased && plan.ingest);
         let Some(search) = self.searches.get_mut(&id) else { return };
         match search.retries.next(is_leased) {
             Retry::Read => self.inquire_anew(id),
@@ -294,7 +309,7 @@ impl Core {
     }
 
     fn ride_out(&mut self, id: TaskId, pause: Duration) {
-        let until = self.after(id, pause);
+        let until = self.agenda.after(id, pause);
         self.searches.entry(id).and_modify(|search| search.read_after = until);
         let is_layer = self.searches.get(&id).is_some_and(|search| search.kind == Kind::Layer);
         let counts_followers = is_layer && self.role == Role::Seed;
@@ -305,15 +320,17 @@ impl Core {
         if !(plan.leased && plan.ingest) {
             return self.order_read(id, replies, is_shared, Reading::Unleased);
         }
-        if let Some(search) = self.searches.get(&id).filter(|search| self.now < search.read_after) {
-            return self.ride_out(id, search.read_after.since(self.now));
+        if let Some(search) = self.searches.get(&id).filter(|search| self.agenda.now < search.read_after) {
+            return self.ride_out(id, search.read_after.since(self.agenda.now));
         }
         if self.searches.get_mut(&id).is_some_and(|search| std::mem::take(&mut search.is_cramped)) {
-            self.actions.push(Action::Offer(id, Offer::Fruitless));
+            self.agenda.actions.push(Action::Offer(id, Offer::Fruitless));
             return self.take_step(id, Step::Pause(OFFER_TAKES), plan);
         }
         let is_trial = self.role == Role::Node && matches!(plan.former, Lease::Other(_));
-        self.searches.entry(id).and_modify(|search| search.leased_at = search.leased_at.or(Some(self.now)));
+        self.searches
+            .entry(id)
+            .and_modify(|search| search.leased_at = search.leased_at.or(Some(self.agenda.now)));
         self.order_read(id, replies, is_shared, Reading::Leased { pace: None, is_trial });
     }
 
@@ -338,20 +355,20 @@ impl Core {
             is_inherited,
             is_repeated: most.is_repeated || (is_trial && search.kind.is_layer()),
         };
-        self.actions.push(Action::Opening(id, Order::Read(read)));
+        self.agenda.actions.push(Action::Opening(id, Order::Read(read)));
     }
 
     fn look_at_parent(&mut self, id: TaskId) {
-        let (now, next) = (self.now, self.after(id, RELAY_COUNTS));
+        let (now, next) = (self.agenda.now, self.agenda.after(id, RELAY_COUNTS));
         let Some(Search { opening, stage: Stage::Asking(asking), .. }) = self.searches.get_mut(&id) else {
             return;
         };
         asking.look_at = Some(next);
-        self.actions.extend(asking.leave(opening, now).map(|order| Action::Opening(id, order)));
+        self.agenda.actions.extend(asking.leave(opening, now).map(|order| Action::Opening(id, order)));
     }
 
     fn inquire_anew(&mut self, id: TaskId) {
-        let inquiry = self.ask_scheduler(id);
+        let inquiry = self.agenda.ask_scheduler(id);
         self.searches.entry(id).and_modify(|search| search.stage = Stage::Inquiring(inquiry));
         self.go_on_searching(id);
     }
@@ -366,14 +383,14 @@ impl Core {
             Step::Read { replies, is_shared } => self.begin_reading(id, replies, is_shared, plan),
             Step::GiveUp(failure) => self.order(id, Order::GiveUp(failure), Stage::GivenUp),
             Step::Pause(pause) => {
-                let until = self.after(id, pause);
+                let until = self.agenda.after(id, pause);
                 self.searches.entry(id).and_modify(|search| search.stage = Stage::Paused(until));
             }
         }
     }
 
     fn order(&mut self, id: TaskId, order: Order, stage: Stage) {
-        self.actions.push(Action::Opening(id, order));
+        self.agenda.actions.push(Action::Opening(id, order));
         self.searches.entry(id).and_modify(|search| search.stage = stage);
     }
 }

@@ -28,7 +28,7 @@ impl Planner {
     }
 
     pub fn patience_of_downloads(&self) -> Duration {
-        self.slow_after().max(DOWNLOAD_WAITS)
+        slow_after(self.flight_time).max(DOWNLOAD_WAITS)
     }
 
     /// Makes demands of pieces. Those at a parent that has long brought nothing are asked for anew: only so does its silence count.
@@ -100,7 +100,7 @@ impl Planner {
     /// A parent that takes much longer than others did for what nobody waits for is asked for it only where there is no other. In
     /// the endgame, when nothing else is left to ask for, another is asked for what it owes; for a download at any time.
     pub(super) fn pass_over_slow(&mut self, now: Moment) {
-        let limit = self.slow_after();
+        let limit = slow_after(self.flight_time);
         let is_slow = |flight: &InFlight| flight.lane >= Lane::Preheat && now.since(flight.since) >= limit;
         let oldest = self.asked.front().and_then(|(key, _)| self.in_flight.get(key));
         let Some(oldest) = oldest.filter(|flight| is_slow(flight)) else { return };
@@ -202,7 +202,7 @@ impl Planner {
 
     /// The next of a download's pieces that no node has. Those of other peers are mostly on their way, and are taken only when they are slow.
     fn new_in_order(&mut self, task: TaskNumber, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
-        let slow = self.slow_after();
+        let slow = slow_after(self.flight_time);
         let (_, state) = self.tasks.by_id(task)?;
         let (began, others) = (state.planned_since.unwrap_or(now), nodes_with(state, &self.parents));
         let seat = match state.turn {
@@ -231,10 +231,6 @@ impl Planner {
         is_slow.then(|| state.next_of(seed, lane, Pieces::is_new))?
     }
 
-    pub(super) fn slow_after(&self) -> Duration {
-        (self.flight_time * 8).max(SLOW)
-    }
-
     /// True when it is this peer's turn to fetch from seeds.
     fn has_turn(&mut self, task: TaskNumber, now: Moment) -> bool {
         let Some((_, state)) = self.tasks.by_id(task) else { return false };
@@ -248,6 +244,10 @@ impl Planner {
             }
         }
     }
+}
+
+pub(super) fn slow_after(flight_time: Duration) -> Duration {
+    (flight_time * 8).max(SLOW)
 }
 
 fn nodes_with(task: &Pieces, parents: &ByParent<Parent>) -> Vec<NameHash> {

@@ -85,7 +85,7 @@ impl Planner {
 
     /// Compares an import with its last check, if the next one is due.
     pub(super) fn check_import(&mut self, task: TaskNumber, now: Moment) {
-        let interval = self.slow_after().max(IMPORT_CHECKS);
+        let interval = super::trade::slow_after(self.flight_time).max(IMPORT_CHECKS);
         let Some((_, state)) = self.tasks.by_id(task) else { return };
         let Some(import) = import_of(state) else { return };
         if import.last_check.as_ref().is_some_and(|check| now.since(check.at) < interval) {

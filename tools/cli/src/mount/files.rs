@@ -17,7 +17,7 @@ use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
 use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
-use d7y_peer_core::{Detour, Detours, Miss};
+use d7y_peer_core::{Detour, Detours, Stall};
 use d7y_proto::local::{self, GetFile, ReadFile, Reason};
 use d7y_types::ByteRange;
 use futures_util::{StreamExt, stream};
@@ -289,14 +289,14 @@ impl Files {
             if file.detours.lock().after(miss, range, began.elapsed()) == Detour::Wait {
                 continue;
             }
-            if miss != Miss::Later {
+            if miss != Stall::AtWork {
                 self.say(file, &file.said[0], &format!("is read from its origin: {why}"));
             }
             let error = match timeout(ANSWER_TIMEOUT, admitted.direct.part(range)).await {
                 Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes)),
                 // The peer has refused at once, and waiting brings no version back.
                 Ok(Err(error))
-                    if miss == Miss::Silent && is_gone(&error) && began.elapsed() < self.patience =>
+                    if miss == Stall::Silent && is_gone(&error) && began.elapsed() < self.patience =>
                 {
                     bail!("{why}; its origin: {error}")
                 }
@@ -393,15 +393,15 @@ impl Files {
 }
 
 /// Classifies the failure of a read from the peer, and gives its message.
-fn missed(error: &anyhow::Error) -> (Miss, String) {
+fn missed(error: &anyhow::Error) -> (Stall, String) {
     match error.downcast_ref() {
         Some(ClientError::Refused {
             reason: Reason::Deadline | Reason::Unavailable | Reason::Internal,
             message,
-        }) => (Miss::Silent, message.clone()),
-        Some(ClientError::Refused { message, .. }) => (Miss::Refused, message.clone()),
-        _ if error.is::<NotYet>() => (Miss::Later, error.to_string()),
-        _ => (Miss::Silent, error.to_string()),
+        }) => (Stall::Silent, message.clone()),
+        Some(ClientError::Refused { message, .. }) => (Stall::Refused, message.clone()),
+        _ if error.is::<NotYet>() => (Stall::AtWork, error.to_string()),
+        _ => (Stall::Silent, error.to_string()),
     }
 }
 
