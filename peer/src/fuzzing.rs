@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use d7y_types::Sha256Digest;
 
 use crate::front::{mirror, proxy, s3};
-use d7y_peer_engine::traces::{MAX_TRACE_CHUNKS, chunks, decode};
+use d7y_peer_engine::cluster::traces::{MAX_TRACE_CHUNKS, chunks, decode};
 
 /// An access trace of an image that has these layers, each with so many chunks.
 pub fn trace(body: &[u8], layers: &HashMap<Sha256Digest, u32>) {

@@ -1,6 +1,6 @@
 //! The peer: all bytes of a node. Origins, swarm, verification, decompression, cache.
 //!
-//! The engine (`peer/engine`) brings content to this node. `front` is what others see of it, `cluster` the session with scheduler and manager, `jobs`
+//! The engine (`peer/engine`) brings content to this node. `front` is what this node's clients see of it, `cluster` the session with scheduler and manager, `jobs`
 //! what they order, `care` what the store needs; each of them uses the engine and none of the others.
 //! Everything on disk belongs to the store. All tasks are supervised and end at shutdown; nothing needs flushing,
 //! because bits are written after the data that they vouch for.

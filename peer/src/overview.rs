@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use d7y_peer_engine::completion::{Completer, Incomplete};
+use d7y_peer_engine::cache::completion::{Completer, Incomplete};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

@@ -1,24 +1,23 @@
 //! The parts of a running peer that its endpoints, jobs and maintenance tasks share.
+//!
+//! The store is not among them. Endpoints reach stored content only through the engine, and the start gives the store itself to the
+//! maintenance tasks that need it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::Origin;
 use d7y_peer_engine::cluster::Cluster;
-use d7y_peer_engine::completion::Completer;
-use d7y_peer_engine::entry::{Engine, EngineParts};
 use d7y_peer_engine::metrics::Metrics;
 use d7y_peer_engine::rates::Rates;
 use d7y_peer_engine::trust::Trust;
-use d7y_store::Store;
+use d7y_peer_engine::{Engine, EngineParts};
 
 use crate::overview::Overview;
 
-/// The daemon creates each of these at its start, and gives the engine its own handles to those that it needs.
 pub struct Services {
-    pub engine: Arc<Engine>,
-    pub completer: Arc<Completer>,
-    pub store: Arc<Store>,
+    pub engine: Engine,
     pub origin: Arc<Origin>,
     pub trust: Arc<Trust>,
     pub cluster: Arc<Cluster>,
@@ -26,19 +25,24 @@ pub struct Services {
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
     pub tasks: Tasks,
+    /// How long a read waits for the swarm before it goes to the origin.
+    pub origin_fallback_after: Duration,
 }
 
 impl Services {
-    /// Creates the engine. Also returns its fetch loop, which the caller runs in a task.
-    pub fn new(parts: EngineParts) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let (store, origin, trust) = (parts.store.clone(), parts.origin.clone(), parts.trust.clone());
-        let (cluster, metrics) = (parts.cluster.clone(), parts.metrics.clone());
-        let (rates, tasks) = (parts.rates.clone(), parts.tasks.clone());
-        let (engine, fetch_loop) = Engine::new(parts);
-        // Before anything is counted towards the store's limit, which the layers of images are not.
-        let (completer, overview) = (Completer::new(&engine), Overview::default());
-        let services =
-            Self { engine, completer, store, origin, trust, cluster, overview, metrics, rates, tasks };
-        (Arc::new(services), fetch_loop)
+    pub fn new(engine: Engine, parts: EngineParts) -> Arc<Self> {
+        let EngineParts { config, origin, trust, cluster, metrics, rates, tasks, .. } = parts;
+        let (overview, origin_fallback_after) = (Overview::default(), config.origin_fallback_after);
+        Arc::new(Self {
+            engine,
+            origin,
+            trust,
+            cluster,
+            overview,
+            metrics,
+            rates,
+            tasks,
+            origin_fallback_after,
+        })
     }
 }

@@ -30,20 +30,19 @@ use crate::daemon::DAEMON;
 use crate::front::doors::Listeners;
 use crate::front::fd_store::FdStore;
 use crate::front::local::LocalService;
-use crate::front::pieces::{Promised, Uploads};
 use crate::front::proxy::Proxy;
 use crate::front::status;
 use crate::front::users::{self, UserService};
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
 use crate::services::Services;
-use d7y_peer_engine::entry::{EngineConfig, EngineParts};
+use d7y_peer_engine::access::logins::Logins;
+use d7y_peer_engine::cluster::seeds::SeedBook;
+use d7y_peer_engine::cluster::traces::Traces;
 use d7y_peer_engine::failure::chain;
-use d7y_peer_engine::logins::Logins;
 use d7y_peer_engine::metrics::Metrics;
-use d7y_peer_engine::seeds::SeedBook;
-use d7y_peer_engine::traces::Traces;
 use d7y_peer_engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
+use d7y_peer_engine::{Engine, EngineConfig, EngineParts};
 
 /// The configuration key of the store's place.
 const STORE: &str = "store.directory";
@@ -123,10 +122,9 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     tracing::info!(peer = %peer_id, transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
     let logins = Arc::new(Logins::open(store.directory(), &trust.sealing_key, origin.clone()));
-    let (services, fetch_loop) = Services::new(EngineParts {
+    let parts = EngineParts {
         config: engine_config(&config),
         identity: identity.clone(),
-        store: store.clone(),
         trust,
         origin: origin.clone(),
         cluster: cluster.clone(),
@@ -134,8 +132,10 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         metrics: peer_metrics.clone(),
         rates: Arc::default(),
         tasks: tasks.clone(),
-    });
-    let reloadable = Reloadable::new(&services, &config);
+    };
+    let (engine, fetch_loop) = Engine::new(&store, &parts, spans.clone());
+    let services = Services::new(engine, parts);
+    let reloadable = Reloadable::new(&services, &store, &config);
     let running = Running {
         transfer: address,
         observability: addresses,
@@ -159,31 +159,40 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     supervise(&tasks, "fetch loop", fetch_loop);
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
     let orders = control.begin(&tasks, Observed::new(&config, &services, &health), gossip).await;
-    let preheater = Arc::new(Preheater::new(config.role, &services));
+    let preheater = Arc::new(Preheater::new(config.role, &services, &store));
     supervise(&tasks, "preheater", preheater.run(orders));
-    start_maintenance(&tasks, &config, &services, &running.reloadable);
+    start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
-    serve_peers(&tasks, transfer, identity, uploads(&peer_id, &services, &spans), config.transfer.kernel_tls);
+    serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
-    let (of_node, checks) = (tasks.clone(), Default::default());
-    let service = LocalService { peer_id, services, traces, logins, tasks: of_node, fd_store, spans, checks };
+    let service = LocalService { peer_id, services, traces, logins, fd_store, spans };
     serve_node(&tasks, local, users, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
     Ok(running)
 }
 
-fn start_maintenance(tasks: &Tasks, config: &Config, services: &Arc<Services>, reloadable: &Reloadable) {
+fn start_maintenance(
+    tasks: &Tasks,
+    config: &Config,
+    services: &Arc<Services>,
+    store: &Arc<Store>,
+    reloadable: &Reloadable,
+) {
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
-    supervise(tasks, "inventory", services.engine.clone().keep_inventory());
-    supervise(tasks, "completion", services.completer.clone().run());
-    supervise(tasks, "proofs", services.engine.clone().keep_proofs());
-    supervise(tasks, "dedup", crate::care::dedup::run(services.clone()));
-    supervise(tasks, "scrub", Scrubber::new(services.clone(), scrub).run());
+    supervise(tasks, "inventory", services.engine.cache.clone().keep_inventory());
+    supervise(tasks, "completion", services.engine.completer.clone().run());
+    supervise(tasks, "proofs", services.engine.access.clone().keep_proofs());
+    supervise(tasks, "dedup", crate::care::dedup::run(services.clone(), store.clone()));
+    supervise(tasks, "scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
     supervise(tasks, "load", load::watch(services.clone(), shedding));
-    supervise(tasks, "written", written::watch(services.clone()));
-    supervise(tasks, "erofs cache", erofs_cache::keep(services.clone(), config.erofs_cache.clone()));
+    supervise(tasks, "written", written::watch(services.clone(), store.clone()));
+    supervise(
+        tasks,
+        "erofs cache",
+        erofs_cache::keep(services.clone(), store.clone(), config.erofs_cache.clone()),
+    );
 }
 
 /// The steps of [`start`] that can fail, without writing: the peer's part of `--check-config`.
@@ -230,17 +239,6 @@ fn is_reachable(config: &Config) -> bool {
     !config.transfer.listen.ip().is_loopback()
 }
 
-fn uploads(peer_id: &Arc<str>, services: &Arc<Services>, spans: &Spans) -> Uploads {
-    let (peer_id, tasks) = (peer_id.clone(), services.tasks.clone());
-    Uploads {
-        peer_id,
-        services: services.clone(),
-        tasks,
-        spans: spans.clone(),
-        promised: Promised::default(),
-    }
-}
-
 /// The peer's observability: the metrics registry, its own metrics, and the exporter of spans.
 fn observed(
     config: &Config,
@@ -278,7 +276,13 @@ async fn bind(config: &Config) -> anyhow::Result<Sockets> {
     Ok(Sockets { transfer, local, users, observability, doors, gossip })
 }
 
-fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads: Uploads, kernel_tls: bool) {
+fn serve_peers(
+    tasks: &Tasks,
+    listener: TcpListener,
+    identity: Identity,
+    services: &Services,
+    kernel_tls: bool,
+) {
     let shutdown = tasks.shutdown();
     let stop = d7y_transfer::Stop {
         closing: shutdown.closing(),
@@ -286,14 +290,14 @@ fn serve_peers(tasks: &Tasks, listener: TcpListener, identity: Identity, uploads
         under_way: Arc::new(shutdown.drain_guard()),
     };
     let limits =
-        ServerLimits { upload: uploads.services.rates.upload.clone(), kernel_tls, ..ServerLimits::default() };
-    let serving = d7y_transfer::serve(listener, identity, Arc::new(uploads), limits, stop);
+        ServerLimits { upload: services.rates.upload.clone(), kernel_tls, ..ServerLimits::default() };
+    let serving = d7y_transfer::serve(listener, identity, services.engine.uploads.clone(), limits, stop);
     run(tasks, "transfer server", serving);
 }
 
 fn serve_node(tasks: &Tasks, local: UnixListener, users: Option<UnixListener>, service: LocalService) {
     if let Some(users) = users {
-        serve_socket(tasks, users, UserService::new(&service.services));
+        serve_socket(tasks, users, UserService(service.services.clone()));
     }
     serve_socket(tasks, local, service);
 }
@@ -375,9 +379,13 @@ async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<S
         let (limit_bytes, spares_images) = (wanted.limit_bytes(), devices && wanted.spares_images());
         let options = StoreOptions { directory: wanted.directory, limit_bytes, devices };
         let store = Store::open(options).map_err(store_obstacle)?;
-        store.spare_images(spares_images);
+        store.budget().spare_images(spares_images);
         store.set_uncompressed_from(wanted.uncompressed_from.as_u64());
-        store.keep_free(wanted.keep_free_percent.unwrap_or(if devices { KEEP_FREE_PERCENT } else { 0 }));
+        store.budget().keep_free(wanted.keep_free_percent.unwrap_or(if devices {
+            KEEP_FREE_PERCENT
+        } else {
+            0
+        }));
         identity.record_history();
         anyhow::Ok(store)
     });
@@ -440,7 +448,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
 
 /// The advice for an operator whose store is full.
 fn remedy(store: &Store) -> String {
-    match store.last_shortage() {
+    match store.budget().last_shortage() {
         Shortage::Limit => "raise store.limit".to_owned(),
         Shortage::Floor => "free some disk space, or lower store.keepFreePercent".to_owned(),
         Shortage::Disk => format!(
@@ -455,7 +463,7 @@ fn remedy(store: &Store) -> String {
 async fn look_at_directories(store: &Arc<Store>, health: &Health, lost: bool) -> bool {
     let looked = store.clone();
     let found = tokio::task::spawn_blocking(move || {
-        looked.relieve_disk();
+        looked.budget().relieve_disk();
         looked.check_directories()
     });
     let found = found.await;

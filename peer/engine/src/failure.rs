@@ -2,21 +2,25 @@
 
 use d7y_image::{BuildError, Fault};
 use d7y_origin::{OriginError, TreeFault};
-use d7y_proto::local::Reason;
+use d7y_transfer::{ClientError, Opening};
 
 pub use d7y_types::{FailureCode, OpenFailure, chain};
 
-/// The failure as it is reported to the snapshotter.
-pub fn reason(failure: &OpenFailure) -> Reason {
-    match failure.code {
-        FailureCode::Internal | FailureCode::Untrusted | FailureCode::Changed => Reason::Internal,
-        FailureCode::Unauthorized => Reason::Unauthorized,
-        FailureCode::NotFound => Reason::NotFound,
-        FailureCode::Misnamed => Reason::Misnamed,
-        FailureCode::BadReply => Reason::BadReply,
-        FailureCode::NotTaken => Reason::NotTaken,
-        FailureCode::Unavailable | FailureCode::NotHeld => Reason::Unavailable,
-    }
+/// The failure as it is reported to another peer.
+pub(crate) fn failed(failure: OpenFailure) -> Opening {
+    Opening::Failed { code: failure.code, message: failure.message }
+}
+
+pub(crate) fn unavailable(why: &str) -> Opening {
+    failed(OpenFailure::new(FailureCode::Unavailable, why))
+}
+
+pub(crate) fn stopping() -> Opening {
+    unavailable("the peer is stopping")
+}
+
+pub(crate) fn unreachable(error: ClientError) -> OpenFailure {
+    OpenFailure::new(FailureCode::Unavailable, chain(&error))
 }
 
 pub fn of_origin(error: &OriginError) -> OpenFailure {
@@ -51,6 +55,12 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         _ => false,
     };
     OpenFailure { passing, ..OpenFailure::new(code, chain(error)) }
+}
+
+pub(crate) fn no_room() -> OpenFailure {
+    let problem =
+        "this peer's store has no free space for the file; raise store.limit or the application's quota";
+    OpenFailure::new(FailureCode::Unavailable, problem)
 }
 
 /// The failure of an imported file that cannot be had.

@@ -1,61 +1,53 @@
-//! The engine, which brings content to this node: from origins, from other peers, and from its own disk.
+//! The engine, which brings content to this node from origins, from other peers and from its own disk.
 //!
-//! [`entry`] is the one way in. [`fetch`] is the loop around the core, which takes every decision. The rest carries them out: `content`
-//! reads an origin, `follow` another peer that does, `back_to_source` runs the errands for pieces that nobody holds, `dedup` and
-//! `recheck` find those that are here, and `cluster` has the words for the scheduler.
+//! The daemon's endpoints translate a protocol and call one of the types in [`Engine`]; none of those returns the store or a staging
+//! area. Only the daemon's maintenance tasks and preheats use the store beside the engine. `peer/core` decides which source to ask and
+//! when, and the engine carries that out.
+//!
+//! Each folder has one owner type, which holds only the owners below it in this table:
+//!
+//! | Folder | Owner | Job |
+//! |---|---|---|
+//! | [`serve`] | `Uploads` | Answers other peers. |
+//! | [`read`] | `Files` | Reads files and blobs for `d7y get`, mounts, the proxy, the gateways and the mirror. |
+//! | [`cache`] | `Cache` | Lists, pins and removes stored content, and has the `Completer` of this node's images. |
+//! | [`open`] | `Opener` | Gets the index of a layer or file, from a parent or from its origin. |
+//! | [`fetch`] | `Downloader` | Gets the missing chunks of content that has an index. |
+//! | [`access`] | `Access` | Decides which peers, containers and users may have private content. |
+//! | `content` | `OriginReads` | Reads each kind of content from its origin. |
+//! | `pipeline` | `Workers` | Decodes, verifies and writes pieces. |
+//! | [`cluster`] | `Cluster` | Queues the messages for the schedulers. |
+//!
+//! [`progress`] is the state of an opening, which `open`, `content` and `pipeline` write and the groups above them watch.
+//! `content` and `pipeline` also report each piece that they store to the queue of the fetch loop.
 
-mod access;
-mod answers;
-mod back_to_source;
-pub mod blocklist;
-pub mod bring;
+pub mod access;
+mod background;
+pub mod cache;
 pub mod clock;
 pub mod cluster;
-pub mod completion;
+mod config;
 mod content;
 mod decoding;
-mod dedup;
-pub mod deliver;
-pub mod entry;
+mod engine;
 pub mod failure;
 pub mod fetch;
-pub mod follow;
-mod grants;
-pub mod haves;
-mod images;
-mod import;
-mod inherited;
-mod inventory;
-pub mod logins;
-pub mod meter;
 pub mod metrics;
-mod names;
-mod obtain;
-pub mod openings;
+pub mod open;
 mod pipeline;
 pub mod priorities;
-mod progress;
-pub mod proofs;
+pub mod progress;
 pub mod rates;
-pub mod reader;
-mod recheck;
-mod reporter;
-mod requests;
-mod reread;
-pub mod seeds;
-mod sequential;
-mod shown;
-mod slots;
-mod small;
-pub mod starts;
+pub mod read;
+pub mod serve;
+mod stored;
 pub mod tally;
-pub mod traces;
 pub mod trust;
-mod visibility;
 
 #[cfg(test)]
 mod testing;
 
-pub use access::{Access, PrivateContent};
-pub use content::{is_guarded, is_local, is_named_by_diff_id};
-pub use pipeline::staged::may_be_staged;
+pub use config::{EngineConfig, EngineParts, PrivateContent};
+pub use content::is_named_by_diff_id;
+pub use content::names::Asker;
+pub use engine::Engine;

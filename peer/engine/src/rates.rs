@@ -159,8 +159,8 @@ impl Rates {
         due.reached().await;
     }
 
-    /// Waits until the first of these pieces, which are in their order, may be asked for, and says how many. Who is dropped and asks again, as
-    /// `d7y get` does four times a second, waits for the same.
+    /// Waits until the first of these pieces, which are in their order, may be asked for, and says how many. A caller that is cancelled and asks
+    /// again waits for the same booking.
     pub async fn pay_ahead(&self, task: TaskId, wanted: &[u32], table: &[Chunk]) -> usize {
         let booked = self.limits.lock().book_pieces(task, wanted, table);
         let (count, due) = booked.unwrap_or((wanted.len(), Due::default()));

@@ -72,14 +72,25 @@ impl Pong {
     }
 }
 
+/// Shows how registries are reached, for `d7y doctor`.
+pub struct Diagnosis<'a> {
+    pub(crate) origin: &'a Origin,
+}
+
 impl Origin {
+    pub fn diagnosis(&self) -> Diagnosis<'_> {
+        Diagnosis { origin: self }
+    }
+}
+
+impl Diagnosis<'_> {
     /// The hosts that a read asks, in this order: the mirrors, then the registry itself.
     ///
     /// # Errors
     /// `registry` is not a host.
     pub async fn places(&self, registry: &str) -> Result<Vec<Place>, OriginError> {
         let mut places = Vec::new();
-        for endpoint in self.registries.endpoints(registry)? {
+        for endpoint in self.origin.registries.endpoints(registry)? {
             let mut url = endpoint.base.clone();
             url.set_path(&format!("{}/", version_check(&endpoint.prefix)));
             let (name, way) = (endpoint.name.clone(), self.way(&endpoint).await);
@@ -93,8 +104,8 @@ impl Origin {
     /// # Errors
     /// The host does not answer.
     pub async fn ping(&self, place: &Place) -> Result<Pong, OriginError> {
-        let transport = &self.fetcher.transport;
-        let mut patience = Patience::new(self.retry.clone(), transport.timeouts.no_progress);
+        let transport = &self.origin.fetcher.transport;
+        let mut patience = Patience::new(self.origin.retry.clone(), transport.timeouts.no_progress);
         let ask = Ask {
             if_paused: Paused::Leave,
             lane: Lane::Quick,
@@ -111,15 +122,21 @@ impl Origin {
 
     /// The settings in containerd's certs.d that are not understood here, each with its file.
     pub fn certs_faults(&self) -> Vec<String> {
-        self.registries.certs_faults()
+        self.origin.registries.certs_faults()
     }
 
     async fn way(&self, endpoint: &Endpoint) -> Way {
         Way {
-            proxy: self.fetcher.transport.proxies.to_url(&endpoint.base).map(|proxy| proxy.name.clone()),
+            proxy: self
+                .origin
+                .fetcher
+                .transport
+                .proxies
+                .to_url(&endpoint.base)
+                .map(|proxy| proxy.name.clone()),
             mirror_of: endpoint.mirror_of.iter().cloned().collect(),
             ca_file: endpoint.ca_file.clone(),
-            credentials: self.fetcher.tokens.credentials_source(&endpoint.name).await,
+            credentials: self.origin.fetcher.tokens.credentials_source(&endpoint.name).await,
         }
     }
 }

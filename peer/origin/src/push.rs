@@ -51,7 +51,18 @@ pub struct Pushed {
     pub location_below: Option<String>,
 }
 
+/// The requests that change a registry. An [`Origin`] itself only reads.
+pub struct Publisher<'a> {
+    pub(crate) origin: &'a Origin,
+}
+
 impl Origin {
+    pub fn publisher(&self) -> Publisher<'_> {
+        Publisher { origin: self }
+    }
+}
+
+impl Publisher<'_> {
     /// Sends a push on. A password is exchanged for a token where the registry has a token service.
     ///
     /// # Errors
@@ -62,7 +73,7 @@ impl Origin {
         repository: &str,
         push: Push,
     ) -> Result<Pushed, OriginError> {
-        let mut route = self.route(registry, repository, Capability::Resolve).await?.registry_only();
+        let mut route = self.origin.route(registry, repository, Capability::Resolve).await?.registry_only();
         let (endpoint, patience) = route.next().await?;
         // For a read a name without a port may mean any port that is configured.
         if let Some(port) = endpoint.base.port()
@@ -84,10 +95,11 @@ impl Origin {
         let url = endpoint.url_below(&format!("{repository}/{path}"), query.as_deref());
         let (client, if_paused, lane) = (&endpoint.client, Paused::Wait, Lane::Bulk);
         let ask = Ask { if_paused, lane, client, method, url: &url, headers, body: Payload::NONE };
-        let request = self.fetcher.transport.request(&ask)?.map(|_| body);
+        let request = self.origin.fetcher.transport.request(&ask)?.map(|_| body);
         let (mut head, body) = self.send_while_it_flows(&ask, request, &endpoint.name).await?.into_parts();
 
-        let body = timeout(self.config.timeouts.idle, Limited::new(body, MAX_ANSWER_BYTES).collect()).await;
+        let body =
+            timeout(self.origin.config.timeouts.idle, Limited::new(body, MAX_ANSWER_BYTES).collect()).await;
         // The status says what has happened; words that break off do not undo that.
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes().into()).unwrap_or_default();
         let next = location(&url, &head.headers).ok();
@@ -113,11 +125,11 @@ impl Origin {
         let (client, url) = (&target.endpoint.client, &target.endpoint.url_below("", None));
         let (if_paused, lane, headers) = (Paused::Wait, Lane::Quick, HeaderMap::new());
         let ask = Ask { if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE };
-        let reply = self.fetcher.transport.send(ask, patience).await?;
+        let reply = self.origin.fetcher.transport.send(ask, patience).await?;
         reply.body.read_whole(MAX_ANSWER_BYTES, patience).await;
         let Some(Challenge::Bearer(bearer)) = Challenge::choose(&reply.headers) else { return Ok(None) };
         let challenge = Challenge::Bearer(Bearer { scope: Some(scope), ..bearer });
-        let tokens = self.fetcher.tokens.for_visitor(&target.endpoint.name, Some(login));
+        let tokens = self.origin.fetcher.tokens.for_visitor(&target.endpoint.name, Some(login));
         match tokens.renew(target, &challenge, None, patience).await {
             Ok(token) => Ok(Some(token.header)),
             Err(OriginError::Unauthorized { .. }) => Ok(None),
@@ -138,8 +150,9 @@ impl Origin {
             frame
         };
         let answer = ask.client.request(request.map(|body| body.map_frame(tell).boxed_unsync()));
-        let stalled =
-            async { while timeout(self.config.timeouts.no_progress, flowed.notified()).await.is_ok() {} };
+        let stalled = async {
+            while timeout(self.origin.config.timeouts.no_progress, flowed.notified()).await.is_ok() {}
+        };
         tokio::select! {
             answer = answer => answer.map_err(|error| unreachable_host(host, error)),
             () = stalled => Err(OriginError::Timeout { host: host.to_owned(), wait: Wait::Progress }),

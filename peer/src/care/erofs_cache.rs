@@ -43,16 +43,16 @@ const UNFINISHED: &str = "new";
 const EMPTY_TAR: [u8; 1024] = [0; 1024];
 
 /// Never ends.
-pub async fn keep(services: Arc<Services>, config: ErofsCacheConfig) {
+pub async fn keep(services: Arc<Services>, store: Arc<Store>, config: ErofsCacheConfig) {
     let Some(containerd) = config.containerd else { return std::future::pending().await };
-    let directory = services.store.directory().join("erofs/sha256");
+    let directory = store.directory().join("erofs/sha256");
     let (mut tended, mut due) = (BTreeSet::new(), Instant::now());
     loop {
-        let Candidates { state, names, whole } = Candidates::of(&services.store);
+        let Candidates { state, names, whole } = Candidates::of(&store);
         if state != tended || Instant::now() >= due {
             let hidden = match sweep(&directory, names, &containerd).await {
                 Ok(hidden) => {
-                    add_all(&services, &directory, whole).await;
+                    add_all(&services, &store, &directory, whole).await;
                     hidden
                 }
                 Err(error) => {
@@ -82,7 +82,7 @@ impl Candidates {
         let mut found = Self::default();
         for layer in store.layers().iter().filter(|layer| is_named_by_diff_id(layer.reference())) {
             let is_whole = layer.readable().is_full();
-            found.state.insert((layer.digest(), is_whole, store.yields_to_pods(layer.digest())));
+            found.state.insert((layer.digest(), is_whole, store.budget().yields_to_pods(layer.digest())));
             found.names.insert(layer.content_digest().to_hex());
             found.whole.extend(is_whole.then(|| Arc::downgrade(layer)));
         }
@@ -90,28 +90,28 @@ impl Candidates {
     }
 }
 
-async fn add_all(services: &Services, directory: &Path, layers: Vec<Weak<Layer>>) {
+async fn add_all(services: &Services, store: &Arc<Store>, directory: &Path, layers: Vec<Weak<Layer>>) {
     for layer in layers {
-        let Some(layer) = layer.upgrade().filter(|layer| services.store.holds(layer)) else { continue };
+        let Some(layer) = layer.upgrade().filter(|layer| store.holds(layer)) else { continue };
         let digest = layer.digest();
-        if let Err(error) = add(services, directory, layer).await {
+        if let Err(error) = add(services, store, directory, layer).await {
             tracing::warn!(layer = %digest, "failed to add a layer to erofsCache, so containerd will download it: {error:#}");
         }
     }
 }
 
-async fn add(services: &Services, directory: &Path, layer: Arc<Layer>) -> Result<()> {
+async fn add(services: &Services, store: &Arc<Store>, directory: &Path, layer: Arc<Layer>) -> Result<()> {
     let name = layer.content_digest().to_hex();
     let entry = directory.join(&name[..2]).join(&name).with_extension(ENTRY);
     // Every image that names its diff id has an entry, and nobody is asked for a proof.
     if tokio::fs::try_exists(&entry).await?
-        || (services.engine.access().asks_for_tickets && !services.engine.access().is_public(&layer).await)
+        || (services.engine.access.asks_for_tickets() && !services.engine.access.is_public(&layer).await)
     {
         return Ok(());
     }
-    let store = services.store.clone();
+    let store = store.clone();
     spawn_blocking(move || {
-        let written = write(&layer, &entry, store.floor_bytes(layer.digest()));
+        let written = write(&layer, &entry, store.budget().floor_bytes(layer.digest()));
         written.inspect_err(|_| drop(fs::remove_file(entry.with_extension(UNFINISHED))))
     })
     .await?

@@ -32,7 +32,13 @@ async fn look(services: &Services, mut shedder: Shedder) -> std::convert::Infall
 }
 
 fn begin_from(services: &Services, least: Priority) {
-    if !services.engine.priorities().least.send_if_modified(|now| std::mem::replace(now, least) != least) {
+    if !services
+        .engine
+        .files
+        .priorities()
+        .least
+        .send_if_modified(|now| std::mem::replace(now, least) != least)
+    {
         return;
     }
     services.metrics.shed_priorities.set(least as i64);

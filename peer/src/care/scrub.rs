@@ -7,14 +7,14 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d7y_store::{Layer, Scrub, Scrubbed, StoreError};
+use d7y_store::{Layer, Scrub, Scrubbed, Store, StoreError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::config::ScrubConfig;
 use crate::services::Services;
-use d7y_peer_engine::bring::Lost;
 use d7y_peer_engine::failure::chain;
+use d7y_peer_engine::fetch::downloader::bring::Lost;
 
 /// Chunks read in one turn, 1 to 2 MiB.
 const TURN_CHUNKS: usize = 16;
@@ -25,6 +25,7 @@ const ASK_AGAIN: u32 = 60;
 
 pub struct Scrubber {
     services: Arc<Services>,
+    store: Arc<Store>,
     settings: watch::Receiver<ScrubConfig>,
     /// Data that the disk lost and nobody gave: no more than the layers have chunks.
     owed: Vec<Owed>,
@@ -37,8 +38,8 @@ struct Owed {
 }
 
 impl Scrubber {
-    pub fn new(services: Arc<Services>, settings: watch::Receiver<ScrubConfig>) -> Self {
-        Self { services, settings, owed: Vec::new(), asked: Instant::now() }
+    pub fn new(services: Arc<Services>, store: Arc<Store>, settings: watch::Receiver<ScrubConfig>) -> Self {
+        Self { services, store, settings, owed: Vec::new(), asked: Instant::now() }
     }
 
     pub async fn run(mut self) {
@@ -47,14 +48,14 @@ impl Scrubber {
         loop {
             let began = Instant::now();
             // Weak: a pass takes hours, and an evicted layer must not keep its space.
-            let layers: Vec<_> = self.services.store.layers().iter().map(Arc::downgrade).collect();
+            let layers: Vec<_> = self.store.layers().iter().map(Arc::downgrade).collect();
             for layer in layers.iter().filter_map(Weak::upgrade) {
                 // Since the pass began another may have taken its place, under the same name.
-                if !self.services.store.holds(&layer) {
+                if !self.store.holds(&layer) {
                     continue;
                 }
                 if let Err(error) = self.scrub(&layer).await
-                    && self.services.store.holds(&layer)
+                    && self.store.holds(&layer)
                 {
                     tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to check a cached layer for disk corruption");
                 }
@@ -62,7 +63,7 @@ impl Scrubber {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             self.services.metrics.scrub_finished.set(now.as_secs());
             loop {
-                let again = self.asked + self.services.engine.origin_fallback_after() * ASK_AGAIN;
+                let again = self.asked + self.services.origin_fallback_after * ASK_AGAIN;
                 tokio::select! {
                     () = rest(&mut self.settings, began, Duration::MAX) => break,
                     () = tokio::time::sleep_until(again), if !self.owed.is_empty() => {}
@@ -74,13 +75,11 @@ impl Scrubber {
 
     /// At its time, one layer after the other.
     async fn ask_again(&mut self) {
-        if self.owed.is_empty()
-            || self.asked.elapsed() < self.services.engine.origin_fallback_after() * ASK_AGAIN
-        {
+        if self.owed.is_empty() || self.asked.elapsed() < self.services.origin_fallback_after * ASK_AGAIN {
             return;
         }
         for Owed { layer, mut chunks } in std::mem::take(&mut self.owed) {
-            let Some(layer) = layer.upgrade().filter(|layer| self.services.store.holds(layer)) else {
+            let Some(layer) = layer.upgrade().filter(|layer| self.store.holds(layer)) else {
                 continue;
             };
             chunks.retain(|number| !layer.readable().get(*number));
@@ -90,25 +89,25 @@ impl Scrubber {
     }
 
     async fn scrub(&mut self, layer: &Arc<Layer>) -> Result<(), StoreError> {
-        let (store, of) = (self.services.store.clone(), layer.clone());
+        let (store, of) = (self.store.clone(), layer.clone());
         let begun = blocking(move || {
             let scrub = Scrub::begin(&store, &of)?;
             let index_whole = scrub.check_files()?;
             Ok((scrub, index_whole))
         });
         let Some((mut scrub, index_whole)) = begun.await? else { return Ok(()) };
-        if !index_whole && !self.services.engine.replace_index(layer).await? {
+        if !index_whole && !self.services.engine.downloader.replace_index(layer).await? {
             tracing::warn!(layer = %layer.digest(), "a mounted layer has a damaged index; restart d7y-peer to download it again");
         }
         let numbers: Vec<u32> = (0..layer.chunk_count()).collect();
         for numbers in numbers.chunks(TURN_CHUNKS) {
-            if !self.services.store.holds(layer) {
+            if !self.store.holds(layer) {
                 return Ok(());
             }
             let (numbers, began) = (numbers.to_vec(), Instant::now());
             let looks = {
                 // Hashing for readers has its turn, too.
-                let _turn = self.services.engine.hashing_turn().await;
+                let _turn = self.services.engine.downloader.hashing_turn().await;
                 let look = move || {
                     let looks: Result<Vec<(u32, Scrubbed)>, StoreError> =
                         numbers.into_iter().map(|number| Ok((number, scrub.check(number)?))).collect();
@@ -137,7 +136,7 @@ impl Scrubber {
             return;
         }
         let mut chunks = lost.data.clone();
-        let Err(error) = self.services.engine.refetch(layer, lost).await else { return };
+        let Err(error) = self.services.engine.downloader.refetch(layer, lost).await else { return };
         tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download damaged chunks again");
         chunks.retain(|number| !layer.readable().get(*number));
         if self.owed.is_empty() {

@@ -7,21 +7,21 @@ use std::time::Duration;
 use d7y_store::{Layer, Scrub, Store, Unwritten};
 
 use crate::services::Services;
-use d7y_peer_engine::bring::Lost;
 use d7y_peer_engine::failure::chain;
+use d7y_peer_engine::fetch::downloader::bring::Lost;
 
 /// Between one look and the next. By then the kernel has written most of it by itself: dirty pages expire after 30 s.
 const EVERY: Duration = Duration::from_secs(60);
 
 /// Waits, from time to time, for the disk to take what was kept, and looks at what it has refused: that is mended, or no
 /// longer believed and fetched. Never ends.
-pub async fn watch(services: Arc<Services>) {
+pub async fn watch(services: Arc<Services>, store: Arc<Store>) {
     let mut refused_before = HashSet::new();
     loop {
         tokio::time::sleep(EVERY).await;
-        services.store.rest(EVERY);
-        for layer in services.store.layers().into_iter().filter(|layer| layer.has_written()) {
-            let (store, written) = (services.store.clone(), layer.clone());
+        store.rest(EVERY);
+        for layer in store.layers().into_iter().filter(|layer| layer.has_written()) {
+            let (store, written) = (store.clone(), layer.clone());
             let looked = tokio::task::spawn_blocking(move || write_out(&store, &written)).await;
             let Ok(Some(lost)) = looked else {
                 refused_before.remove(&layer.digest());
@@ -29,7 +29,7 @@ pub async fn watch(services: Arc<Services>) {
             };
             // Once: a disk that goes on refusing would be given the same again every minute. Readers still ask.
             if refused_before.insert(layer.digest())
-                && let Err(error) = services.engine.refetch(&layer, lost).await
+                && let Err(error) = services.engine.downloader.refetch(&layer, lost).await
             {
                 tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to download chunks again after a disk write error");
             }

@@ -40,7 +40,7 @@ impl Context {
     }
 
     pub async fn tell(&self, event: Event) {
-        self.observed.services.engine.feed(event).await;
+        self.observed.services.engine.downloader.feed(event).await;
     }
 
     pub async fn order(&self, order: Order) {

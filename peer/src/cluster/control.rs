@@ -19,8 +19,8 @@ use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
 use crate::start::{supervise, supervise_until_closing};
 use d7y_peer_engine::cluster::Cluster;
+use d7y_peer_engine::cluster::seeds::SeedBook;
 use d7y_peer_engine::metrics::Metrics;
-use d7y_peer_engine::seeds::SeedBook;
 
 /// Orders that wait.
 const ORDER_QUEUE: usize = 64;
@@ -107,7 +107,7 @@ impl Control {
         let is_scheduled = self.manager.is_some() || is_gossip || !self.scheduler.is_empty();
         if let Some((gossip, metrics)) = gossip {
             // Gossip always names a scheduler within seconds. Until then, openings must wait for it and not read the origin.
-            observed.services.engine.feed(Event::Session(SessionState::Begun)).await;
+            observed.services.engine.downloader.feed(Event::Session(SessionState::Begun)).await;
             gossip.start(tasks, &self.identity, self.known, metrics);
         } else if let Some(Manager { asking, member }) = self.manager {
             supervise(tasks, "discovery", d7y_manager_client::discover(asking, self.known));
@@ -142,7 +142,7 @@ impl Control {
                 // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.
                 cluster.end_session();
                 services.origin.budgets().lift();
-                services.engine.feed(Event::Session(SessionState::Left)).await;
+                services.engine.downloader.feed(Event::Session(SessionState::Left)).await;
             });
         }
         orders

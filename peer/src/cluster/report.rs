@@ -55,7 +55,8 @@ impl Observed {
             unhealthy: self.health.check().err().unwrap_or_default(),
             untrusted_seed: doubted.map(|(_, address)| address).unwrap_or_default(),
             damaged_chunks: metrics.damaged_chunks.get(),
-            images_at_risk: RiskView::summary(&RiskView::all(&self.services.completer)).unwrap_or_default(),
+            images_at_risk: RiskView::summary(&RiskView::all(&self.services.engine.completer))
+                .unwrap_or_default(),
             cold_starts: self.services.cluster.starts.cold(),
         }
     }
@@ -79,7 +80,7 @@ impl Observed {
     }
 
     fn of_store(&self) -> Report {
-        let all = self.services.store.outlook();
+        let all = self.services.engine.cache.outlook();
         let tasks =
             all.iter().take(Report::MAX_TASKS).map(|(task, tenure)| self.task(task, *tenure)).collect();
         let doctor = File::open(&self.doctor_file)

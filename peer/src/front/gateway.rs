@@ -20,12 +20,11 @@ use hyper::upgrade;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
 
-use crate::front::prefetch::Prefetches;
 use crate::front::web::{self, Visit, WebAnswer};
 use crate::services::Services;
-use d7y_peer_engine::deliver::{Deliveries, Located, Unshared};
 use d7y_peer_engine::metrics::{ByWay, Way};
 use d7y_peer_engine::priorities::SHED;
+use d7y_peer_engine::read::deliver::{Deliveries, Located, Unshared};
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
 const MAX_DOWNLOADS: usize = 1024;
@@ -79,7 +78,6 @@ pub struct Gateway {
     pub forwarder: Arc<Forwarder>,
     deliveries: Arc<Deliveries>,
     downloads: Arc<Semaphore>,
-    prefetches: Prefetches,
     pub services: Arc<Services>,
     /// This process in `Via`, by which a request is known that comes back.
     via: String,
@@ -89,10 +87,9 @@ impl Gateway {
     pub fn new(services: &Arc<Services>, forwarder: Forwarder) -> Self {
         let forwarder = Arc::new(forwarder);
         Self {
-            deliveries: Deliveries::new(services.engine.clone(), forwarder.clone()),
+            deliveries: Deliveries::new(services.engine.files.clone(), forwarder.clone()),
             forwarder,
             downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
-            prefetches: Prefetches::default(),
             services: services.clone(),
             via: format!("1.1 d7y-{:08x}", rand::random::<u32>()),
         }
@@ -102,14 +99,14 @@ impl Gateway {
     pub async fn give(&self, asked: &HeaderMap, offer: Offer) -> Result<WebAnswer, Bypass> {
         let place = self.downloads.clone().try_acquire_owned().map_err(|_| Bypass("busy"))?;
         let Offer { file, access, mut headers, priority, is_prefetched, renewal } = offer;
-        let priority = self.services.engine.priorities().of(&file, priority);
-        if self.services.engine.sheds(&file, priority) {
+        let priority = self.services.engine.files.priorities().of(&file, priority);
+        if self.services.engine.files.sheds(&file, priority) {
             let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, SHED);
             refusal.headers_mut().insert(RETRY_AFTER, SHED_SECONDS.into());
             return Ok(refusal);
         }
         let (task, size) = (file.task(), file.version.bytes.ok_or(Bypass("no-length"))?);
-        let is_here = self.deliveries.is_here(task);
+        let is_here = self.services.engine.files.is_here(task);
         headers.insert("x-dragonfly-task-id", web::value(task.to_hex()));
         headers.insert("x-dragonfly-task-download-finished", web::value(is_here));
         let all = HeaderMap::new();
@@ -128,7 +125,7 @@ impl Gateway {
                 let _held = &place;
             });
         if let Some((file, access)) = whole {
-            self.prefetches.begin(&self.services, file, access, priority);
+            self.services.engine.files.prefetch(file, access, priority);
         }
         let body = web::begun(parts.boxed()).await.map_err(|_| Bypass("failed"))?;
         Ok(self.ended(head.map(|_| body), way, status))

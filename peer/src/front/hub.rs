@@ -150,7 +150,7 @@ impl HubEndpoint {
 
     /// The shared form of a file that was found with a token, if the hub shows the same version without one.
     async fn if_public(&self, url: &Url, private: &FileRef) -> Option<(FileRef, FileAccess)> {
-        if !private.is_private || self.gateway.services.store.has_whole(private.task()) {
+        if !private.is_private || self.gateway.services.engine.files.is_here(private.task()) {
             return None;
         }
         let Ok(Resolved::File(public)) = self.resolve(&Method::GET, url, None).await else { return None };
@@ -176,7 +176,7 @@ impl HubEndpoint {
         if let Resolved::File(found) = &mut resolved
             && found.file.is_private
         {
-            self.gateway.services.engine.keep_private(&mut found.file, &found.access);
+            self.gateway.services.engine.access.keep_private(&mut found.file, &found.access);
         }
         match &resolved {
             Resolved::File(file) => drop(self.resolved.lock().put(question, (Instant::now(), file.clone()))),

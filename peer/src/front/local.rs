@@ -6,27 +6,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::spans::{About, Spans};
-use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_chassis::tasks::OnEnd;
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_proto::local::{
-    CheckAccess, Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin,
+    CheckAccess, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin,
     RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
 };
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
 
+use crate::front::answers::{done, done_or_refused, refuse};
 use crate::front::fd_store::FdStore;
-use crate::front::get::{self, refuse};
-use crate::front::{images, tasks};
+use crate::front::{get, images, tasks};
 use crate::services::Services;
+use d7y_peer_engine::Asker;
+use d7y_peer_engine::access::logins::Logins;
+use d7y_peer_engine::access::proofs::Private;
+use d7y_peer_engine::access::user::Requester;
 use d7y_peer_engine::clock;
+use d7y_peer_engine::cluster::traces::{Traces, chunks};
 use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::{Brought, FetchError, Giver};
-use d7y_peer_engine::logins::Logins;
-use d7y_peer_engine::openings::{self, Asker, Open, Outcome, Supply};
-use d7y_peer_engine::proofs::Private;
-use d7y_peer_engine::reader::assemble;
-use d7y_peer_engine::traces::{Traces, chunks};
+use d7y_peer_engine::progress::{Open, Supply};
+use d7y_peer_engine::read::reader::assemble;
 
 /// One read of the kernel is at most 1 MiB.
 const MAX_RANGE_BYTES: u64 = 4 << 20;
@@ -45,10 +47,8 @@ pub struct LocalService {
     pub services: Arc<Services>,
     pub traces: Arc<Traces>,
     pub logins: Arc<Logins>,
-    pub tasks: Tasks,
     pub fd_store: FdStore,
     pub spans: Spans,
-    pub checks: get::Checks,
 }
 
 impl Handler for LocalService {
@@ -69,9 +69,7 @@ impl Handler for LocalService {
                 images::take_blob(&self.services, offer, descriptor).await
             }
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
-            Some(request::Kind::GetFile(wanted)) => {
-                get::get(&self.services, &self.checks, wanted, get::Requester::Owner).await
-            }
+            Some(request::Kind::GetFile(wanted)) => get::get(&self.services, wanted, Requester::Owner).await,
             Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
                 get::read(&self.services, read).await
             }
@@ -115,16 +113,20 @@ impl LocalService {
         let mut opens = Vec::new();
         for layer in layers.into_iter().map(Content::from) {
             if image.wants_blobs {
-                self.services.engine.want_blob(&layer);
+                self.services.engine.opener.want_blob(&layer);
             }
-            if let Ok(open) = self.services.engine.open(&layer, Asker::Local).await {
+            if let Ok(open) = self.services.engine.opener.open(&layer, Asker::Local).await {
                 opens.push(open);
             }
         }
         let trace = self.traces.find(manifest).await;
         let has_trace = trace.is_some();
         if let Some(trace) = trace {
-            self.tasks.spawn("replay a trace", OnEnd::Expected, replay(self.services.clone(), opens, trace));
+            self.services.tasks.spawn(
+                "replay a trace",
+                OnEnd::Expected,
+                replay(self.services.clone(), opens, trace),
+            );
         }
         Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace }))
     }
@@ -137,29 +139,13 @@ impl LocalService {
         let deadline = Duration::from_millis(u64::from(open.deadline_ms));
         let pull = Duration::from_millis(u64::from(open.supply_deadline_ms));
         let supply = pull.checked_sub(deadline);
-        let opened = async {
-            loop {
-                let progress = match self.services.engine.open(&layer, Asker::Local).await? {
-                    Open::Ready(ready) => return Ok(ready),
-                    Open::Following(progress) => progress,
-                };
-                match openings::outcome(progress).await {
-                    Outcome::Ready(ready) if layer.accepts(ready.content_digest()) => return Ok(ready),
-                    // Opened for another image, which calls it otherwise.
-                    Outcome::Ready(_) => {}
-                    // It was under way already, from another registry.
-                    Outcome::Failed(_) if self.services.engine.failed_elsewhere(&layer) => {}
-                    Outcome::Failed(failure) => return Err(failure),
-                }
-            }
-        };
-        match tokio::time::timeout(deadline, opened).await {
+        match tokio::time::timeout(deadline, self.services.engine.opener.open_layer(&layer)).await {
             Err(_) => self.not_yet(&layer, supply).await,
             Ok(Err(failure)) => refuse(&failure),
             Ok(Ok(ready)) => {
                 if !pull.is_zero()
                     && let Err(refusal) =
-                        admitted(self.services.engine.admit_layer(&ready, &layer), began + pull).await
+                        admitted(self.services.engine.access.admit_layer(&ready, &layer), began + pull).await
                 {
                     return refusal;
                 }
@@ -182,14 +168,14 @@ impl LocalService {
         };
         let names = layers.iter().map(|layer| names_of(layer, &check.repositories));
         let unchecked = unchecked.into_iter().map(Content::Layer).collect();
-        let private = self.services.engine.private_of(names.collect(), unchecked).await;
+        let private = self.services.engine.access.private_of(names.collect(), unchecked).await;
         let unanswered = || Answer::failure(Reason::Deadline, "the registry has not answered yet");
         if check.deadline_ms == 0 && !private.iter().all(Private::stands) {
             return unanswered();
         }
         let deadline = Duration::from_millis(u64::from(check.deadline_ms));
-        match tokio::time::timeout(deadline, self.services.engine.admit(private)).await {
-            Ok(admitted) => admitted.map_or_else(|failure| refuse(&failure), |()| done()),
+        match tokio::time::timeout(deadline, self.services.engine.access.admit(private)).await {
+            Ok(admitted) => done_or_refused(admitted),
             Err(_) => unanswered(),
         }
     }
@@ -197,7 +183,7 @@ impl LocalService {
     /// The index is not here yet; `supply` is how long one waits who wants to know whether it ever will be.
     async fn not_yet(&self, layer: &Content, supply: Option<Duration>) -> Answer {
         let supply = match supply {
-            Some(within) => self.services.engine.supply(layer, within).await,
+            Some(within) => self.services.engine.opener.supply(layer, within).await,
             None => Supply::Shown,
         };
         match supply {
@@ -212,7 +198,7 @@ impl LocalService {
     async fn ensure_range(&self, wanted: EnsureRange) -> Answer {
         let range = ByteRange::new(wanted.offset, wanted.length);
         let layer =
-            digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.store.layer(digest));
+            digest_from_wire(&wanted.digest).ok().and_then(|digest| self.services.engine.cache.layer(digest));
         let Some(layer) = layer else {
             return Answer::failure(
                 Reason::NotFound,
@@ -231,8 +217,8 @@ impl LocalService {
         let in_name_of = span.map(|span| span.caller()).or(caller);
         let bringing = async {
             match wanted.unreadable {
-                true => self.services.engine.reread(&layer, range, in_name_of).await,
-                false => self.services.engine.make_readable(&layer, range, in_name_of).await,
+                true => self.services.engine.downloader.reread(&layer, range, in_name_of).await,
+                false => self.services.engine.downloader.make_readable(&layer, range, in_name_of).await,
             }
         };
         let brought = tokio::time::timeout(deadline, bringing).await.unwrap_or(Err(FetchError::Deadline));
@@ -251,7 +237,7 @@ impl LocalService {
             Err(FetchError::Deadline) => {
                 // An answer of before still holds: the origin is asked further and further apart.
                 let since = clock::now() - deadline * 2;
-                let cause = self.services.engine.origin_failure(layer.digest(), since).await;
+                let cause = self.services.engine.downloader.origin_failure(layer.digest(), since).await;
                 Answer::failure(Reason::Deadline, in_time(range, layer.digest(), cause))
             }
             Err(FetchError::Refused(failure)) => {
@@ -264,19 +250,9 @@ impl LocalService {
         }
     }
 
-    /// Pinned layers are in use: what they still lack is fetched, also after a restart of the peer.
     fn pin(&self, digests: &[Vec<u8>]) -> Answer {
-        let digests: Vec<_> = digests.iter().filter_map(|raw| digest_from_wire(raw).ok()).collect();
-        self.services.store.pin(digests.iter().copied());
-        let services = self.services.clone();
-        self.tasks.spawn("engage pinned layers", OnEnd::Expected, async move {
-            for layer in digests.into_iter().filter_map(|digest| services.store.layer(digest)) {
-                // What is mounted does not rest: its index may be damaged when it is needed.
-                let _ = services.engine.wake(&layer).await;
-                services.engine.engage(&layer).await;
-            }
-            Ok::<_, std::convert::Infallible>(())
-        });
+        let tasks = digests.iter().filter_map(|raw| digest_from_wire(raw).ok());
+        self.services.engine.cache.set_mounted(tasks.collect());
         done()
     }
 
@@ -323,7 +299,8 @@ impl LocalService {
     }
 
     fn status(&self) -> Answer {
-        let (usage, incomplete) = (self.services.store.usage(), self.services.completer.incomplete());
+        let (usage, incomplete) =
+            (self.services.engine.cache.usage(), self.services.engine.completer.incomplete());
         let layer_status = |layer: Arc<Layer>| LayerStatus {
             digest: layer.digest().0.to_vec(),
             chunks: layer.chunk_count(),
@@ -335,7 +312,7 @@ impl LocalService {
         Answer::of(response::Kind::Status(Status {
             peer_id: self.peer_id.to_string(),
             scheduler_connected: self.services.cluster.is_connected(),
-            layers: self.services.store.layers().into_iter().map(layer_status).collect(),
+            layers: self.services.engine.cache.layers().into_iter().map(layer_status).collect(),
             store_bytes: usage.kept_bytes,
             store_limit_bytes: usage.limit_bytes,
             lacked_room: usage.lacked_room,
@@ -344,7 +321,7 @@ impl LocalService {
                 .filter(|it| it.is_stalled)
                 .map(|it| it.task.0.to_vec())
                 .collect(),
-            on_demand: !self.services.completer.is_enabled(),
+            on_demand: !self.services.engine.completer.is_enabled(),
         }))
     }
 }
@@ -393,18 +370,12 @@ async fn replay(services: Arc<Services>, opens: Vec<Open>, trace: RecordTrace) -
     let mut lengths: HashMap<Sha256Digest, u32> = HashMap::new();
     let indexes = async {
         for open in opens {
-            let layer = match open {
-                Open::Ready(layer) => layer,
-                Open::Following(progress) => match openings::outcome(progress).await {
-                    Outcome::Ready(layer) => layer,
-                    Outcome::Failed(_) => continue,
-                },
-            };
+            let Ok(layer) = open.ready().await else { continue };
             lengths.insert(layer.digest(), layer.chunk_count());
         }
     };
     tokio::time::timeout(TRACE_PATIENCE, indexes).await?;
-    services.engine.prefetch(chunks(&trace, &lengths)).await;
+    services.engine.downloader.prefetch(chunks(&trace, &lengths)).await;
     Ok(())
 }
 
@@ -448,10 +419,6 @@ fn given_by(last_from: Option<&Giver>) -> (Source, String) {
 fn present(uncached: Vec<u8>, last_from: Option<&Giver>) -> Answer {
     let (source, parent) = given_by(last_from);
     Answer::of(response::Kind::RangePresent(RangePresent { uncached, source: source.into(), parent }))
-}
-
-fn done() -> Answer {
-    Answer::of(response::Kind::Done(Done {}))
 }
 
 /// The message for a read that timed out, with the origin's answer when it was last asked for the layer.

@@ -24,7 +24,7 @@ use self::paths::{MirrorPath, MirrorRequest};
 use crate::config::MirrorConfig;
 use crate::front::web::{self, WebAnswer, value, whole};
 use crate::services::Services;
-use d7y_peer_engine::blocklist::BLOCKED;
+use d7y_peer_engine::access::blocklist::BLOCKED;
 use d7y_peer_engine::failure::of_origin;
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
@@ -78,7 +78,7 @@ impl Mirror {
         };
         let Client { registry, repository, .. } = &asked.client;
         if asked.what != MirrorPath::Base
-            && self.services.engine.blocklist().has_repository(registry, repository)
+            && self.services.engine.access.blocklist().has_repository(registry, repository)
         {
             return refuse(StatusCode::FORBIDDEN, "DENIED", BLOCKED);
         }
@@ -307,7 +307,7 @@ impl Mirror {
             format: d7y_types::Format::Tar,
         };
         let failed = |error: std::io::Error| refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string());
-        let parts = self.services.engine.mirrored(&blob, range).await.map_err(failed)?;
+        let parts = self.services.engine.files.mirrored(&blob, range).await.map_err(failed)?;
         let parts =
             parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a blob to a client of the registry mirror"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.

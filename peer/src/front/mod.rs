@@ -1,5 +1,8 @@
-//! The peer's servers: for the node's own snapshotter and tools, for other peers, and for people who look at it.
+//! The peer's servers: for the node's own snapshotter and tools, for HTTP clients, and for operators.
+//!
+//! Each translates its protocol into calls of the engine. The server for other peers is `peer/transfer`, which calls the engine directly.
 
+mod answers;
 pub mod doors;
 pub mod fd_store;
 mod gateway;
@@ -8,8 +11,6 @@ mod hub;
 mod images;
 pub mod local;
 pub mod mirror;
-pub mod pieces;
-mod prefetch;
 pub mod proxy;
 pub mod s3;
 pub mod status;

@@ -31,7 +31,7 @@ use self::sharing::Sharing;
 use crate::config::Config;
 use crate::front::gateway::Gateway;
 use crate::front::web::{self, Visit, WebAnswer};
-use d7y_peer_engine::blocklist::BLOCKED;
+use d7y_peer_engine::access::blocklist::BLOCKED;
 use d7y_peer_engine::metrics::Way;
 
 /// Requests at once in one connection of HTTP/2: the least that RFC 9113 recommends (section 6.5.2).
@@ -99,7 +99,7 @@ impl Proxy {
     }
 
     fn blocked(&self, target: &Target) -> Option<WebAnswer> {
-        let is_blocked = self.gateway.services.engine.blocklist().has(&target.url);
+        let is_blocked = self.gateway.services.engine.access.blocklist().has(&target.url);
         is_blocked.then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
     }
 
@@ -231,9 +231,9 @@ impl Proxy {
 pub(crate) fn exercise(uri: &http::Uri, mut headers: http::HeaderMap) {
     static RULES: std::sync::LazyLock<Rules> =
         std::sync::LazyLock::new(|| Rules::new(&Config::default().proxy).expect("the defaults are right"));
-    static BLOCKLIST: std::sync::LazyLock<d7y_peer_engine::blocklist::Blocklist> =
+    static BLOCKLIST: std::sync::LazyLock<d7y_peer_engine::access::blocklist::Blocklist> =
         std::sync::LazyLock::new(|| {
-            let blocklist = d7y_peer_engine::blocklist::Blocklist::default();
+            let blocklist = d7y_peer_engine::access::blocklist::Blocklist::default();
             blocklist.set(&["^none$".to_owned()]);
             blocklist
         });

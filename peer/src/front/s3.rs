@@ -24,7 +24,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use d7y_chassis::tasks::OnEnd;
 use d7y_origin::{FileAccess, Renewal, StreamedBody, version_of};
-use d7y_types::{Content, FileRef, Lane};
+use d7y_types::{FileRef, Lane};
 use futures_util::{FutureExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
 use http::{HeaderMap, Method, Request, StatusCode};
@@ -239,11 +239,8 @@ impl S3Gateway {
         let store = self.store(&resource.bucket).ok()?;
         let Offer { file, access, .. } =
             self.offer(store, (resource, false), &Query::default()).await.ok()?;
-        file.version.bytes.filter(|bytes| *bytes <= self.services.store.usage().limit_bytes)?;
-        let file = Content::File(file);
-        let task = self.services.engine.open_file(&file, access).await.ok()?.ready().await.ok()?;
-        self.services.engine.open_on_seeds(&file, store.config.replicas).await;
-        self.services.engine.make_whole(&task, Lane::Background).await.ok().map(drop)
+        file.version.bytes.filter(|bytes| *bytes <= self.services.engine.cache.usage().limit_bytes)?;
+        self.services.engine.files.spread(file, access, Lane::Background, store.config.replicas).await
     }
 }
 

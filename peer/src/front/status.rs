@@ -110,9 +110,10 @@ pub(crate) fn views(
 fn status(sources: &Sources) -> StatusView {
     let services = &sources.services;
     let tally = &services.metrics.tally;
-    let usage = services.store.usage();
+    let usage = services.engine.cache.usage();
     let mut layers: Vec<_> = services
-        .store
+        .engine
+        .cache
         .layers()
         .into_iter()
         .map(|layer| {
@@ -157,6 +158,6 @@ fn status(sources: &Sources) -> StatusView {
         schedulers: Some(services.overview.schedulers()),
         gossip: sources.gossip.as_ref().map(|view| *view.borrow()),
         zone: sources.configured_zone.clone().or_else(|| services.overview.assigned_zone()),
-        layers_at_risk: RiskView::all(&services.completer),
+        layers_at_risk: RiskView::all(&services.engine.completer),
     }
 }

@@ -1,20 +1,21 @@
 //! The store's tasks, for `d7y task`. Over the local socket only: the names of files are nobody else's business.
 
-use std::cmp::Reverse;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use d7y_peer_client::{Answer, digest_from_wire};
 use d7y_proto::local::locate_task::Name;
 use d7y_proto::local::{
-    Change, ChangeTask, Done, File, FileImported, GetFile, ImportFile, LocateTask, Reason, Task, Tasks,
-    response,
+    Change, ChangeTask, File, FileImported, GetFile, ImportFile, LocateTask, Reason, Task, Tasks, response,
 };
-use d7y_store::{Layer, Page, Store, Summary};
+use d7y_store::{Layer, Summary};
 use d7y_types::{Content, FileRef};
 
-use crate::front::get::{Requester, refuse, resolve};
+use crate::front::answers::{done_or_refused, refuse};
+use crate::front::get::resolve;
 use crate::services::Services;
+use d7y_peer_engine::access::user::Requester;
+use d7y_peer_engine::cache::FileChange;
 use d7y_peer_engine::failure::chain;
 
 /// With these all tasks that are not at rest in segments fit into one answer.
@@ -25,21 +26,14 @@ const MAX_APPLICATION_BYTES: usize = 48;
 const PAGE_TASKS: usize = 4096;
 
 pub async fn list(services: &Services, from: u64) -> Answer {
-    let store = services.store.clone();
-    let read = move || if from == 0 { first_page(&store) } else { store.page(from, PAGE_TASKS) };
-    match tokio::task::spawn_blocking(read).await {
+    let cache = services.engine.cache.clone();
+    match tokio::task::spawn_blocking(move || cache.page(from, PAGE_TASKS)).await {
         Ok(page) => Answer::of(response::Kind::Tasks(Tasks {
             tasks: page.tasks.iter().map(|task| describe(services, task)).collect(),
             next: page.next.unwrap_or_default(),
         })),
         Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
     }
-}
-
-fn first_page(store: &Store) -> Page {
-    let mut all = store.layers();
-    all.sort_by_cached_key(|task| Reverse(task.last_use()));
-    Page { tasks: all.iter().map(|task| task.summary()).collect(), next: Some(u64::MAX) }
 }
 
 pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
@@ -51,10 +45,10 @@ pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Op
     };
     let mut file = FileRef::imported(digest);
     (file.title, file.version.bytes) = (clip(&wanted.title, MAX_NAME_BYTES), Some(wanted.bytes));
-    if let Err(failure) = services.engine.import(file.clone(), from.into()).await {
+    if let Err(failure) = services.engine.opener.import(file.clone(), from.into()).await {
         return refuse(&failure);
     }
-    let seeds = services.engine.replicate(&file.into(), wanted.replicas as usize).await;
+    let seeds = services.engine.opener.replicate(&file.into(), wanted.replicas as usize).await;
     Answer::of(response::Kind::FileImported(FileImported { seeds }))
 }
 
@@ -85,7 +79,7 @@ pub async fn locate(services: &Services, wanted: LocateTask) -> Answer {
 /// The task with this id, or the refusal.
 pub async fn stored(services: &Services, id: &str) -> Result<Arc<Layer>, Answer> {
     let found = match id.parse() {
-        Ok(id) => services.engine.stored(id).await,
+        Ok(id) => services.engine.cache.load(id).await,
         Err(_) => None,
     };
     found.ok_or_else(|| Answer::failure(Reason::NotFound, "this node does not have the task any more"))
@@ -102,20 +96,15 @@ pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
             "a layer cannot be pinned or removed on its own; pull or remove its images",
         );
     }
-    let store = services.store.clone();
-    let changing = match wanted.change() {
-        Change::Remove => tokio::task::spawn_blocking(move || store.drop_damaged(&task).map(drop)),
-        Change::Pin => tokio::task::spawn_blocking(move || task.retain()),
-        Change::Unpin => tokio::task::spawn_blocking(move || task.release()),
+    let change = match wanted.change() {
+        Change::Remove => FileChange::Remove,
+        Change::Pin => FileChange::Pin,
+        Change::Unpin => FileChange::Unpin,
         Change::Unspecified => {
             return Answer::failure(Reason::Invalid, "this peer does not support the requested change");
         }
     };
-    match changing.await {
-        Ok(Ok(())) => Answer::of(response::Kind::Done(Done {})),
-        Ok(Err(error)) => Answer::failure(Reason::Internal, chain(&error)),
-        Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
-    }
+    done_or_refused(services.engine.cache.change(task, change).await)
 }
 
 fn describe(services: &Services, task: &Summary) -> Task {

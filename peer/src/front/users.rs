@@ -1,6 +1,6 @@
 //! The socket for users without root (`local.group`). It serves `d7y get` and nothing else.
 //!
-//! [`listen`] opens it for the group alone. `get::user` decides what such a user may download.
+//! [`listen`] opens it for the group alone. The engine's `access::user` decides what such a user may download.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::fd::OwnedFd;
@@ -13,6 +13,7 @@ use d7y_chassis::config::{ConfigError, Fault};
 use d7y_chassis::durable::{self, Readers};
 use d7y_chassis::listen::bind_unix;
 use d7y_peer_client::{Answer, Handler};
+use d7y_peer_engine::access::user::Requester;
 use d7y_proto::local::{Reason, Request, request};
 use nix::unistd::Group;
 use rustix::fs::XattrFlags;
@@ -20,19 +21,10 @@ use serde_json::json;
 use tokio::net::UnixListener;
 
 use crate::config::Config;
-use crate::front::get::{self, Requester};
+use crate::front::get;
 use crate::services::Services;
 
-pub struct UserService {
-    services: Arc<Services>,
-    checks: get::Checks,
-}
-
-impl UserService {
-    pub fn new(services: &Arc<Services>) -> Self {
-        Self { services: services.clone(), checks: get::Checks::default() }
-    }
-}
+pub struct UserService(pub Arc<Services>);
 
 impl Handler for UserService {
     const ADMITS_OTHER_USERS: bool = true;
@@ -40,7 +32,7 @@ impl Handler for UserService {
     async fn handle(&self, request: Request, _: Option<OwnedFd>) -> Answer {
         match request.kind {
             Some(request::Kind::GetFile(wanted)) if wanted.task.is_empty() => {
-                get::get(&self.services, &self.checks, wanted, Requester::User).await
+                get::get(&self.0, wanted, Requester::User).await
             }
             _ => Answer::failure(
                 Reason::Unauthorized,

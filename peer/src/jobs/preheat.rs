@@ -15,7 +15,7 @@ use d7y_origin::{PullToken, TreeProtocol};
 use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_peer_core::{Attempts, Lack, Login, Standstill, TaskEvent, is_preheat_over};
 use d7y_proto::scheduler::{LayerProgress, Preheat, PreheatState, PullGrant};
-use d7y_store::{Layer, Shortage, Staging, StoreError};
+use d7y_store::{Layer, Shortage, Store, StoreError};
 use d7y_types::{Content, FailureCode, Moment};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -25,9 +25,10 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Order;
 use crate::config::Role;
 use crate::services::Services;
+use d7y_peer_engine::Asker;
 use d7y_peer_engine::clock;
 use d7y_peer_engine::failure::{OpenFailure, chain};
-use d7y_peer_engine::openings::{Asker, Open, Outcome, Progress};
+use d7y_peer_engine::progress::{Open, Outcome, Progress};
 
 /// Jobs at once; the scheduler has as many for the whole cluster.
 const MAX_JOBS: usize = 1024;
@@ -47,6 +48,7 @@ const NOT_HTTP: &str = "file://, hdfs:// and ftp:// are not preheated; run `d7y 
 pub struct Preheater {
     role: Role,
     services: Arc<Services>,
+    store: Arc<Store>,
     tasks: Tasks,
     jobs: Mutex<HashMap<String, Arc<Job>>>,
 }
@@ -77,9 +79,9 @@ impl Missing {
 }
 
 impl Preheater {
-    pub fn new(role: Role, services: &Arc<Services>) -> Self {
+    pub fn new(role: Role, services: &Arc<Services>, store: &Arc<Store>) -> Self {
         let services = services.clone();
-        Self { role, tasks: services.tasks.clone(), services, jobs: Mutex::default() }
+        Self { role, tasks: services.tasks.clone(), services, store: store.clone(), jobs: Mutex::default() }
     }
 
     /// Takes orders for as long as the peer runs.
@@ -183,7 +185,7 @@ impl Preheater {
                 break;
             }
             // Perhaps what no container uses can go: who keeps it mounted hears of it, and has a moment.
-            self.services.store.lacks_room();
+            self.store.budget().lacks_room();
             tokio::time::sleep(ROOM_COMES).await;
         }
         for (number, (layer, total)) in fetched {
@@ -195,9 +197,9 @@ impl Preheater {
     }
 
     fn is_here(&self, layer: &Content) -> bool {
-        match self.services.store.layer(layer.task()) {
+        match self.store.layer(layer.task()) {
             Some(layer) => (0..layer.chunk_count()).all(|number| self.has(&layer, number)),
-            None => self.services.store.is_in_segment(layer.task()),
+            None => self.store.is_in_segment(layer.task()),
         }
     }
 
@@ -209,7 +211,7 @@ impl Preheater {
             return None;
         }
         let mut attempts = Attempts::new(teller.job.login);
-        self.services.engine.tell(layer.task(), TaskEvent::Renewed).await;
+        self.services.engine.downloader.tell(layer.task(), TaskEvent::Renewed).await;
         loop {
             let Missing { lack, why } = match self.attempt(layer, teller).await {
                 Ok(total) => return Some(total),
@@ -228,17 +230,19 @@ impl Preheater {
 
     /// Opens the layer and waits for all of it; returns how many bytes that are.
     async fn attempt(&self, layer: &Content, teller: &Teller<'_>) -> Result<u64, Missing> {
-        self.services.engine.blocklist().admit(layer)?;
+        self.services.engine.access.blocklist().admit(layer)?;
         if !self.fits_above_floor(layer).await {
             return Err(Missing { lack: Lack::Lasting, why: StoreError::Full(Shortage::Floor).to_string() });
         }
-        let ready = match self.services.engine.open(layer, Asker::Local).await.map_err(Missing::from)? {
-            Open::Ready(ready) => ready,
-            Open::Following(progress) => follow(progress, teller).await?,
-        };
+        self.services.engine.opener.expect_blob(layer);
+        let ready =
+            match self.services.engine.opener.open(layer, Asker::Local).await.map_err(Missing::from)? {
+                Open::Ready(ready) => ready,
+                Open::Following(progress) => follow(progress, teller).await?,
+            };
         // While the job's token lasts: the node may have no login of its own.
         if self.role == Role::Node
-            && let Err(failure) = self.services.engine.admit_layer(&ready, layer).await
+            && let Err(failure) = self.services.engine.access.admit_layer(&ready, layer).await
         {
             tracing::warn!(layer = %layer.task(), error = failure.message, "failed to confirm that this node may read a preheated layer from its image's repository");
         }
@@ -247,21 +251,21 @@ impl Preheater {
 
     /// Checked before a layer is opened, because a node that reads a layer from its registry stores all of it.
     async fn fits_above_floor(&self, content: &Content) -> bool {
-        let store = self.services.store.clone();
+        let store = self.store.clone();
         if content.bytes().is_none() || store.has(content.task()) {
             return true;
         }
         let least = store.least_bytes(content);
-        tokio::task::spawn_blocking(move || store.make_room_above_floor(least)).await.unwrap_or(true)
+        tokio::task::spawn_blocking(move || store.budget().make_room_above_floor(least)).await.unwrap_or(true)
     }
 
     /// Wants what is missing, and waits for it.
     async fn complete(&self, layer: &Arc<Layer>, teller: &Teller<'_>) -> Result<u64, Missing> {
-        let mut arrivals = self.services.engine.arrivals(layer.pack());
+        let mut arrivals = self.services.engine.downloader.arrivals(layer.pack());
         self.recover(layer).await;
-        self.services.engine.take_duplicates(layer).await;
-        self.services.engine.complete(layer.clone(), self.missing(layer)).await;
-        let patience = self.services.engine.origin_fallback_after();
+        self.services.engine.downloader.dedup().look_and_take(layer).await;
+        self.services.engine.downloader.complete(layer.clone(), self.missing(layer)).await;
+        let patience = self.services.origin_fallback_after;
         let full_before = self.services.metrics.store_full.get();
         let asked = clock::now();
         let mut stands = Standstill::new(0, asked);
@@ -269,14 +273,14 @@ impl Preheater {
             let (done, total) = self.bytes(layer)?;
             teller.tell(PreheatState::Fetching, done, total, "");
             // What is being fetched is in use: others are evicted first.
-            let held = self.services.store.layer(layer.digest());
+            let held = self.store.layer(layer.digest());
             if !held.is_some_and(|held| Arc::ptr_eq(&held, layer)) {
                 return Err(Missing::yet("the layer was evicted from this peer's store"));
             }
             if done == total {
                 return Ok(total);
             }
-            let failure = self.services.engine.origin_failure(layer.digest(), asked).await;
+            let failure = self.services.engine.downloader.origin_failure(layer.digest(), asked).await;
             if let Some(failure) = failure.clone().filter(|failure| failure.code != FailureCode::Changed) {
                 return Err(failure.into());
             }
@@ -284,13 +288,13 @@ impl Preheater {
                 Duration::ZERO => {}
                 lasts if lasts >= patience => return Err(self.stalled(full_before, failure)),
                 // What a reader wanted besides and gave up waiting for stands behind all else by now.
-                _ => self.services.engine.complete(layer.clone(), self.missing(layer)).await,
+                _ => self.services.engine.downloader.complete(layer.clone(), self.missing(layer)).await,
             }
-            self.services.engine.tell(layer.digest(), TaskEvent::Awaited(asked)).await;
+            self.services.engine.downloader.tell(layer.digest(), TaskEvent::Awaited(asked)).await;
             // Whatever arrives, a look now and then is enough.
             let _ = tokio::time::timeout(patience.min(LOOK_EVERY), arrivals.next(usize::MAX)).await;
             tokio::time::sleep(TELL_EVERY).await;
-            arrivals = self.services.engine.arrivals(layer.pack());
+            arrivals = self.services.engine.downloader.arrivals(layer.pack());
         }
     }
 
@@ -299,7 +303,7 @@ impl Preheater {
     fn stalled(&self, full_before: u64, failure: Option<OpenFailure>) -> Missing {
         let why = match failure {
             _ if self.services.metrics.store_full.get() > full_before => {
-                match self.services.store.last_shortage() {
+                match self.store.budget().last_shortage() {
                     Shortage::Limit => NO_ROOM.to_owned(),
                     shortage => StoreError::Full(shortage).to_string(),
                 }
@@ -312,15 +316,15 @@ impl Preheater {
 
     /// Recovers chunks that are here as frames, or from an earlier boot: they need no network.
     async fn recover(&self, layer: &Arc<Layer>) {
-        let (role, layer, store) = (self.role, layer.clone(), self.services.store.clone());
+        let (role, layer, store) = (self.role, layer.clone(), self.store.clone());
         let recover = move || {
             let here = (0..layer.chunk_count()).filter(|number| layer.may_be_here(*number));
             for number in here {
                 // What cannot be recovered is fetched like all else.
                 match role {
-                    Role::Seed => {
-                        drop(layer.recheck(number).and_then(|()| store.take_duplicate(&layer, number)))
-                    }
+                    Role::Seed => drop(
+                        layer.recheck().chunk(number).and_then(|()| store.take_duplicate(&layer, number)),
+                    ),
                     Role::Node if layer.readable().get(number) => {}
                     Role::Node => drop(store.recover(&layer, number)),
                 }
@@ -361,8 +365,7 @@ async fn follow(mut progress: watch::Receiver<Progress>, teller: &Teller<'_>) ->
             Some(Outcome::Failed(failure)) => return Err(failure.into()),
             None => {}
         }
-        let staged = now.staging.as_deref().map_or(0, staged_bytes);
-        teller.tell(PreheatState::Fetching, staged, 0, "");
+        teller.tell(PreheatState::Fetching, now.staged_bytes(), 0, "");
         if progress.changed().await.is_err() {
             return Err(Missing::yet("the peer is stopping"));
         }
@@ -372,12 +375,6 @@ async fn follow(mut progress: watch::Receiver<Progress>, teller: &Teller<'_>) ->
             let _ = tokio::time::timeout(TELL_EVERY, ended).await;
         }
     }
-}
-
-/// Chunks are staged in the order of the pack.
-fn staged_bytes(staging: &Staging) -> u64 {
-    let last = staging.len().checked_sub(1).and_then(|number| staging.chunk(number));
-    last.map_or(0, |(_, frame)| frame.offset + u64::from(frame.length))
 }
 
 /// Says how far one layer of a job is.

@@ -44,7 +44,7 @@ impl Store {
 
     fn mark(&self, layer: &Arc<Layer>, name: &str) -> Result<(), StoreError> {
         // After an eviction the directory may be that of another table.
-        let _naming = self.naming.lock();
+        let _naming = self.contents.naming.lock();
         if !self.holds(layer) {
             return Ok(());
         }

@@ -236,14 +236,14 @@ struct Frame {
 impl Transfer<'_> {
     fn run(&self) -> Result<bool, StoreError> {
         let Self { store, source, of, layer, number } = *self;
-        source.recheck(of)?;
+        source.recheck().chunk(of)?;
         let chunk = &layer.chunk(number)?;
         let frame = self.frame(chunk)?;
         let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());
-        store.make_room_for(chunk.bytes() + frame_bytes as u64, layer.reference(), layer.digest())?;
+        store.budget.make_room_for(chunk.bytes() + frame_bytes as u64, layer.reference(), layer.digest())?;
 
         if let Some(frame) = &frame {
-            layer.keep_frame(number, &frame.encoded)?;
+            layer.writer().keep_frame(number, &frame.encoded)?;
         }
         if store.keeps_devices() { self.data(chunk, frame.as_ref()) } else { Ok(frame.is_some()) }
     }
@@ -261,18 +261,21 @@ impl Transfer<'_> {
         if let Ok(data) = crate::decode_chunk(chunk, &encoded) {
             return Ok(Some(Frame { encoded, data }));
         }
-        self.source.withdraw_frame(self.of)?;
+        self.source.writer().withdraw_frame(self.of)?;
         self.store.found_damage(self.source, self.of);
         Ok(None)
     }
 
     fn data(&self, chunk: &Chunk, frame: Option<&Frame>) -> Result<bool, StoreError> {
         let on_device = self.source.readable().get(self.of);
-        if on_device && self.store.clones() && self.layer.clone_data(self.number, self.source, self.of)? {
+        if on_device
+            && self.store.clones()
+            && self.layer.writer().clone_data(self.number, self.source, self.of)?
+        {
             return Ok(true);
         }
         if let Some(frame) = frame {
-            return self.layer.keep_data(self.number, &frame.data).map(|()| true);
+            return self.layer.writer().keep_data(self.number, &frame.data).map(|()| true);
         }
         if !on_device || chunk.codec == Codec::Span {
             return Ok(false);
@@ -280,10 +283,10 @@ impl Transfer<'_> {
         let mut data = vec![0; chunk.bytes() as usize];
         let Ok(theirs) = self.source.chunk(self.of) else { return Ok(false) };
         let offset = theirs.device_range().offset;
-        if self.source.device().read_exact_at(&mut data, offset).is_err() || hash(&data) != chunk.hash {
+        if self.source.device_file().read_exact_at(&mut data, offset).is_err() || hash(&data) != chunk.hash {
             self.store.found_damage(self.source, self.of);
             return Ok(false);
         }
-        self.layer.keep_data(self.number, &data).map(|()| true)
+        self.layer.writer().keep_data(self.number, &data).map(|()| true)
     }
 }

@@ -8,15 +8,23 @@ use std::path::Path;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
+use crate::contents::Contents;
 use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::format;
 use crate::store::Store;
 
 impl Store {
+    /// Ok when the store's directories can be written.
+    pub fn check_directories(&self) -> Result<(), StoreError> {
+        self.contents.check_directories()
+    }
+}
+
+impl Contents {
     /// Ok when layers can be made and chunks be kept: a disk may become read-only or fail, and somebody may delete the
     /// directory where it cannot be made again, or start another peer there. Says nothing about room.
-    pub fn check_directories(&self) -> Result<(), StoreError> {
+    fn check_directories(&self) -> Result<(), StoreError> {
         for path in ["layers", "staging"].map(|name| self.options.directory.join(name)) {
             // What is missing is made with the next layer, and not while somebody is still deleting.
             let may_write = |ancestor: &Path| access(ancestor, Access::WRITE_OK | Access::EXEC_OK);

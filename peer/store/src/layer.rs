@@ -13,7 +13,7 @@ use crate::bitmap::Bitmap;
 use crate::claims::Claims;
 use crate::dedup::Duplicates;
 use crate::error::StoreError;
-use crate::form::{DEVICE, Form, PACK, bits_of, clone_range, needs_no_pack};
+use crate::form::{DEVICE, Form, PACK, bits_of, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::{Table, table_key};
@@ -21,8 +21,9 @@ use crate::version::Version;
 use crate::write_behind::WriteBehind;
 use crate::written::Written;
 
-mod recheck;
+pub(crate) mod recheck;
 pub(crate) mod small;
+mod writer;
 
 /// Chunks of one layer that may be written at once.
 const WRITERS: usize = 16;
@@ -101,9 +102,9 @@ impl Layer {
             ..Self::new(reference, directory.to_owned(), index, &sealed, device)
         };
         let chunks = layer.chunks()?;
-        layer.check_lengths(&chunks)?;
-        layer.set_zero_chunks(&chunks)?;
-        let kept = layer.count_kept(&chunks) + Self::overhead_bytes(sealed.len(), chunks.len());
+        check_lengths(&layer, &chunks)?;
+        set_zero_chunks(&layer, &chunks)?;
+        let kept = count_kept(&layer, &chunks) + Self::overhead_bytes(sealed.len(), chunks.len());
         layer.kept.add(kept);
         Ok(layer)
     }
@@ -317,148 +318,13 @@ impl Layer {
         self.device.file.read_exact_at(out, offset)
     }
 
-    /// Keeps a chunk that the caller has verified. The device first: readers wait for it, other peers do not.
-    pub(crate) fn keep(&self, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
-        self.keep_data(number, data)?;
-        self.keep_frame(number, frame)
-    }
-
-    /// The bytes that a chunk takes on disk.
-    pub(crate) fn cost(&self, frame: &[u8], data: &[u8]) -> u64 {
-        let frame = if self.pack.is_some() { frame.len() } else { 0 };
-        (frame + data.len()) as u64
-    }
-
-    pub(crate) fn keep_frame(&self, number: u32, frame: &[u8]) -> Result<(), StoreError> {
-        // A file's frames are its data.
-        let Some(pack) = &self.pack else { return self.keep_data(number, frame) };
-        let offset = self.chunk(number)?.pack_offset;
-        self.write(pack, number, frame, offset)
-    }
-
-    /// A valid chunk is not written again: it may be mounted.
-    pub(crate) fn keep_data(&self, number: u32, data: &[u8]) -> Result<(), StoreError> {
-        let offset = self.chunk(number)?.device_range().offset;
-        self.write(&self.device, number, data, offset)
-    }
-
-    fn write(&self, form: &Form, number: u32, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
-        let _writing = self.writing(number);
-        if form.bits.get(number) {
-            return Ok(());
-        }
-        form.write(bytes, offset).map_err(StoreError::io(form.path(&self.directory)))?;
-        if self.is_uncompressed() {
-            self.write_behind.wrote(&form.file, bytes.len() as u64);
-        }
-        self.vouch(form, number, bytes.len() as u64)
-    }
-
-    /// Lets the chunk share the blocks of another layer's, on a file system that can. False when what lies there then is
-    /// not the chunk.
-    pub(crate) fn clone_data(&self, number: u32, source: &Layer, of: u32) -> Result<bool, StoreError> {
-        let _writing = self.writing(number);
-        if self.device.bits.get(number) {
-            return Ok(true);
-        }
-        let chunk = self.chunk(number)?;
-        let from = source.chunk(of)?.device_range().offset;
-        let to = (&*self.device.file, chunk.device_range().offset);
-        let cloned = clone_range((&source.device.file, from), to, chunk.bytes());
-        cloned.map_err(StoreError::io(self.device.path(&self.directory)))?;
-        if !self.device_matches(&chunk) {
-            return Ok(false);
-        }
-        self.vouch(&self.device, number, chunk.bytes())?;
-        Ok(true)
-    }
-
-    pub(crate) fn device(&self) -> &File {
-        &self.device.file
-    }
-
     /// True when frames lie in a file of their own.
     pub(crate) fn has_pack(&self) -> bool {
         self.pack.is_some()
     }
 
-    /// Writes what a chunk's bit vouches for over what lies there instead: whoever has the device mounted reads on in the
-    /// same file.
-    pub(crate) fn mend_data(&self, number: u32, offset: u64, data: &[u8]) -> io::Result<()> {
-        let _writing = self.writing(number);
-        self.version.change(|| self.device.file.write_all_at(data, offset))
-    }
-
     pub(crate) fn files(&self) -> [&File; 2] {
         [&self.device.file, &self.frames().file]
-    }
-
-    fn writing(&self, number: u32) -> parking_lot::MutexGuard<'_, ()> {
-        self.writing[number as usize % WRITERS].lock()
-    }
-
-    fn vouch(&self, form: &Form, number: u32, bytes: u64) -> Result<(), StoreError> {
-        self.written.note(number);
-        if form.vouch(number).map_err(StoreError::io(&self.directory))? {
-            self.kept.add(bytes);
-        }
-        Ok(())
-    }
-
-    /// Chunks of zeros are holes: readable and shareable from the start.
-    fn set_zero_chunks(&self, chunks: &[Chunk]) -> Result<(), StoreError> {
-        let zeros = || (0u32..).zip(chunks).filter(|(_, c)| c.codec == Codec::Zero).map(|(n, _)| n);
-        for form in self.forms() {
-            if zeros().any(|n| !form.bits.get(n)) {
-                form.bits.set_all(zeros()).map_err(StoreError::io(&self.directory))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses files that end before the data that they should hold.
-    fn check_lengths(&self, chunks: &[Chunk]) -> Result<(), StoreError> {
-        let pack_bytes = |pack: &Form| {
-            let claimed = |n: &u32| pack.bits.get(*n) && chunks[*n as usize].codec != Codec::Zero;
-            let last = (0..pack.bits.len()).rev().find(claimed).map(|n| &chunks[n as usize]);
-            last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
-        };
-        let pack = self.pack.iter().map(|pack| (pack, pack_bytes(pack)));
-        for (form, least) in std::iter::once((&self.device, self.device_bytes)).chain(pack) {
-            let path = form.path(&self.directory);
-            if form.file.metadata().map_err(StoreError::io(&path))?.len() < least {
-                return Err(StoreError::Damaged { path, problem: "it is shorter than expected" });
-            }
-        }
-        Ok(())
-    }
-
-    fn count_kept(&self, chunks: &[Chunk]) -> u64 {
-        let kept = |n: u32, chunk: &Chunk| {
-            let is_data = self.device.may_have(n) && chunk.codec != Codec::Zero;
-            let is_frame = self.pack.as_ref().is_some_and(|pack| pack.may_have(n));
-            let frame = if is_frame { u64::from(chunk.frame_bytes) } else { 0 };
-            frame + if is_data { chunk.bytes() } else { 0 }
-        };
-        (0u32..).zip(chunks).map(|(n, chunk)| kept(n, chunk)).sum()
-    }
-
-    /// Nobody is given a frame that was found damaged; the next one that comes takes its place.
-    pub(crate) fn withdraw_frame(&self, number: u32) -> Result<(), StoreError> {
-        let Some(pack) = &self.pack else { return self.withdraw_data(number) };
-        if pack.bits.clear(number).map_err(StoreError::io(&self.directory))? {
-            let bytes = u64::from(self.chunk(number)?.frame_bytes);
-            self.kept.subtract(bytes);
-        }
-        Ok(())
-    }
-
-    /// The chunk is not readable until it has been fetched and written anew, in the same place.
-    pub(crate) fn withdraw_data(&self, number: u32) -> Result<(), StoreError> {
-        if self.version.change(|| self.device.bits.clear(number)).map_err(StoreError::io(&self.directory))? {
-            self.kept.subtract(self.chunk(number)?.bytes());
-        }
-        Ok(())
     }
 
     /// True when a reader may find the chunk on this disk: the device may turn out to hold it, there is a frame, or another
@@ -494,4 +360,42 @@ fn hash_table(chunks: &[Chunk]) -> TableHash {
         hasher.update(&chunk.encode());
     }
     TableHash(*hasher.finalize().as_bytes())
+}
+
+/// Chunks of zeros are holes: readable and shareable from the start.
+fn set_zero_chunks(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
+    let zeros = || (0u32..).zip(chunks).filter(|(_, c)| c.codec == Codec::Zero).map(|(n, _)| n);
+    for form in layer.forms() {
+        if zeros().any(|n| !form.bits.get(n)) {
+            form.bits.set_all(zeros()).map_err(StoreError::io(&layer.directory))?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses files that end before the data that they should hold.
+fn check_lengths(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
+    let pack_bytes = |pack: &Form| {
+        let claimed = |n: &u32| pack.bits.get(*n) && chunks[*n as usize].codec != Codec::Zero;
+        let last = (0..pack.bits.len()).rev().find(claimed).map(|n| &chunks[n as usize]);
+        last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
+    };
+    let pack = layer.pack.iter().map(|pack| (pack, pack_bytes(pack)));
+    for (form, least) in std::iter::once((&layer.device, layer.device_bytes)).chain(pack) {
+        let path = form.path(&layer.directory);
+        if form.file.metadata().map_err(StoreError::io(&path))?.len() < least {
+            return Err(StoreError::Damaged { path, problem: "it is shorter than expected" });
+        }
+    }
+    Ok(())
+}
+
+fn count_kept(layer: &Layer, chunks: &[Chunk]) -> u64 {
+    let kept = |n: u32, chunk: &Chunk| {
+        let is_data = layer.device.may_have(n) && chunk.codec != Codec::Zero;
+        let is_frame = layer.pack.as_ref().is_some_and(|pack| pack.may_have(n));
+        let frame = if is_frame { u64::from(chunk.frame_bytes) } else { 0 };
+        frame + if is_data { chunk.bytes() } else { 0 }
+    };
+    (0u32..).zip(chunks).map(|(n, chunk)| kept(n, chunk)).sum()
 }

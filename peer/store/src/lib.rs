@@ -33,9 +33,11 @@
 
 mod access;
 mod bitmap;
+mod budget;
 mod catalogue;
 mod chunks;
 mod claims;
+mod contents;
 mod dedup;
 mod disk;
 mod error;
@@ -62,18 +64,21 @@ mod written;
 
 pub use access::Visibility;
 pub use bitmap::Bitmap;
+pub use budget::outlook::Tenure;
+pub use budget::{Budget, Usage};
+pub use contents::StoreOptions;
 pub use error::StoreError;
 pub use format::stored_format;
+pub use layer::recheck::Recheck;
 pub use layer::{Layer, LayerPaths};
 pub use reference::FrameLocation;
 pub use room::{RESERVE_BYTES, Shortage, file_system_bytes, free_bytes};
 pub use scrub::{Scrub, Scrubbed};
 pub use segment::SMALL_FILE_BYTES;
 pub use staging::Staging;
-pub use store::outlook::Tenure;
 pub use store::scratch::Scratch;
 pub use store::small::Page;
-pub use store::{Recovered, Store, StoreOptions, Usage};
+pub use store::{Recovered, Store};
 pub use summary::Summary;
 pub use verify::{VerifyError, decode_chunk, verified};
 pub use written::Unwritten;

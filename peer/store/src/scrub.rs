@@ -56,7 +56,7 @@ impl Scrub {
             // Its record was hashed when it was loaded.
             if layer.is_small() {
                 return layer
-                    .device()
+                    .device_file()
                     .try_clone()
                     .map(Uncached::in_memory)
                     .map_err(StoreError::io(layer.file(name)));
@@ -128,7 +128,7 @@ impl Scrub {
         }
         if let Some(None) = frame {
             self.store.found_damage(&layer, number);
-            layer.withdraw_frame(number)?;
+            layer.writer().withdraw_frame(number)?;
             scrubbed.frame_mended = self.take_frame_from_data(number, chunk)?;
             scrubbed.frame_lost = !scrubbed.frame_mended;
         }
@@ -156,12 +156,13 @@ impl Scrub {
 
     /// Writes the chunk's place anew, and gives it up when that was of no use.
     fn mend(&mut self, number: u32, chunk: &Chunk, data: Option<&[u8]>) -> Result<bool, StoreError> {
-        let written =
-            data.is_some_and(|data| self.layer.mend_data(number, chunk.device_range().offset, data).is_ok());
+        let written = data.is_some_and(|data| {
+            self.layer.writer().mend_data(number, chunk.device_range().offset, data).is_ok()
+        });
         if written && self.data_is(chunk) {
             return Ok(true);
         }
-        self.layer.withdraw_data(number)?;
+        self.layer.writer().withdraw_data(number)?;
         Ok(false)
     }
 
@@ -176,7 +177,7 @@ impl Scrub {
         if hash(data) != chunk.hash {
             return Ok(false);
         }
-        self.layer.keep_frame(number, data).map(|()| true)
+        self.layer.writer().keep_frame(number, data).map(|()| true)
     }
 
     /// Zeros are holes; where there are none, or something has got into one, what is there is read.
@@ -190,7 +191,7 @@ impl Scrub {
             if !zeros {
                 damaged = true;
                 let path = StoreError::io(self.layer.file("device"));
-                self.layer.mend_data(number, found, &vec![0; bytes]).map_err(path)?;
+                self.layer.writer().mend_data(number, found, &vec![0; bytes]).map_err(path)?;
             }
             at = found + bytes as u64;
         }

@@ -1,48 +1,17 @@
-use std::collections::{HashMap, HashSet};
 use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use d7y_types::Sha256Digest;
-use parking_lot::Mutex;
 
-use crate::disk::{self, Lock, Refused};
+use crate::budget::{Budget, Usage};
+use crate::contents::{Contents, StoreOptions};
+use crate::disk;
 use crate::error::StoreError;
-use crate::files::Unfinished;
 use crate::format;
 use crate::layer::Layer;
-use crate::room::{FreeSpace, OfImages, Short};
-use crate::segments::Segments;
-
-/// Layers and files with a directory: two to four descriptors each, of half a million that a process may have, and a quarter of what a
-/// scheduler takes of one peer.
-const MOST_TASKS: usize = 16_384;
-
-#[derive(Debug, Clone)]
-pub struct StoreOptions {
-    pub directory: PathBuf,
-    /// Most bytes on disk.
-    pub limit_bytes: u64,
-    /// Nodes mount devices; a pure seed only passes frames on.
-    pub devices: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub struct Usage {
-    pub kept_bytes: u64,
-    pub limit_bytes: u64,
-    pub layers: usize,
-    pub evicted_layers: u64,
-    /// The number of times that there was no room for something, and no layer that could be evicted, since the start.
-    pub lacked_room: u64,
-    /// Of frames that were taken from other layers instead of being fetched, since the start.
-    pub reused_bytes: u64,
-    /// Chunks, frames and files that were found not to be what was written, since the start.
-    pub damaged_chunks: u64,
-}
 
 /// The result of looking for a chunk on this disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,47 +25,14 @@ pub enum Recovered {
 /// All layers of this peer. Cheap to share; every method blocks on disk for as long as its I/O takes.
 #[derive(Debug)]
 pub struct Store {
-    pub(crate) options: StoreOptions,
-    limit_bytes: AtomicU64,
+    pub(crate) contents: Arc<Contents>,
+    pub(crate) budget: Budget,
     uncompressed_from_bytes: AtomicU64,
-    most_tasks: AtomicUsize,
     boot: String,
-    layers: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
-    segments: Arc<Segments>,
-    most_small_tasks: AtomicUsize,
-    /// The small files that are in use, or were a moment ago. Taken before the catalogue of `segments`.
-    loaded: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
-    /// Of all in `layers` but those that `images` spares.
-    layer_bytes: Arc<AtomicU64>,
-    images: OfImages,
-    free: FreeSpace,
-    pub(crate) short: Short,
-    pinned: Mutex<HashSet<Sha256Digest>>,
-    /// In bytes, by application.
-    quotas: Mutex<HashMap<String, u64>>,
-    clock: AtomicU64,
-    evicted_layers: AtomicU64,
-    lacked_room: AtomicU64,
-    staged: AtomicU64,
-    staged_bytes: Arc<AtomicU64>,
-    /// Files of which a part is here.
-    unfinished: Unfinished,
-    /// The bytes in the directory besides layers.
-    beside_bytes: AtomicU64,
-    /// Of layers that are being deleted.
-    leaving_bytes: AtomicU64,
-    /// Held by who makes room; taken before `naming`.
-    evicting: Mutex<()>,
-    /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
-    /// which readers need and which nobody holds while he waits for the disk.
-    pub(crate) naming: Mutex<()>,
     /// True when files of this file system can share blocks.
     clones: bool,
     pub(crate) reused_bytes: AtomicU64,
     pub(crate) damaged_chunks: AtomicU64,
-    /// The last write that was refused, for want of anything but room.
-    pub(crate) refused: Mutex<Option<Refused>>,
-    pub(crate) lock: Mutex<Lock>,
 }
 
 impl Store {
@@ -104,45 +40,18 @@ impl Store {
     /// again, and one bad layer must not keep the peer from starting. A layer that cannot be opened for another reason
     /// stays on disk; a lack of descriptors or memory is no layer's fault and keeps the store from opening.
     pub fn open(options: StoreOptions) -> Result<Self, StoreError> {
-        let directory = &options.directory;
-        fs::create_dir_all(directory).map_err(StoreError::io(directory))?;
-        let lock = Lock::take(directory)?;
-        format::check(directory)?;
-        let staging = directory.join("staging");
-        let staged_bytes = Arc::default();
-        let unfinished = Unfinished::open(&staging, &staged_bytes).map_err(StoreError::io(&staging))?;
-        disk::make_private_directories(directory)?;
+        let contents = Arc::new(Contents::open(options)?);
+        let [uncompressed_from_bytes, reused_bytes, damaged_chunks] = Default::default();
+        let (budget, clones) =
+            (Budget::new(&contents), disk::can_clone(&contents.options.directory.join("staging")));
         let store = Self {
-            limit_bytes: AtomicU64::new(options.limit_bytes),
-            uncompressed_from_bytes: AtomicU64::new(0),
-            most_tasks: AtomicUsize::new(MOST_TASKS),
-            segments: Arc::new(Segments::open(directory.join("segments"))?),
-            most_small_tasks: AtomicUsize::new(small::MOST_SMALL_TASKS),
-            loaded: Mutex::default(),
-            options,
+            contents,
+            budget,
+            uncompressed_from_bytes,
             boot: disk::boot_id(),
-            layers: Mutex::default(),
-            layer_bytes: Arc::default(),
-            images: OfImages::default(),
-            free: FreeSpace::default(),
-            short: Short::default(),
-            pinned: Mutex::default(),
-            quotas: Mutex::default(),
-            clock: AtomicU64::new(1),
-            evicted_layers: AtomicU64::new(0),
-            lacked_room: AtomicU64::new(0),
-            staged: AtomicU64::new(0),
-            staged_bytes,
-            unfinished,
-            beside_bytes: AtomicU64::new(0),
-            leaving_bytes: AtomicU64::new(0),
-            evicting: Mutex::default(),
-            naming: Mutex::default(),
-            clones: disk::can_clone(&staging),
-            reused_bytes: AtomicU64::new(0),
-            damaged_chunks: AtomicU64::new(0),
-            refused: Mutex::default(),
-            lock: Mutex::new(lock),
+            clones,
+            reused_bytes,
+            damaged_chunks,
         };
         store.open_layers()?;
         Ok(store)
@@ -156,9 +65,9 @@ impl Store {
 
     /// Waits for no disk, and so finds no small file that is at rest: [`Self::load`] does.
     pub fn layer(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
-        let layer = self.layers.lock().get(&digest).cloned();
-        let layer = layer.or_else(|| self.loaded.lock().get(&digest).cloned())?;
-        layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
+        let layer = self.contents.layers.lock().get(&digest).cloned();
+        let layer = layer.or_else(|| self.contents.loaded.lock().get(&digest).cloned())?;
+        layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         Some(layer)
     }
 
@@ -166,21 +75,19 @@ impl Store {
         &self.boot
     }
 
-    /// The directory in which others may keep what [`Self::count_beside`] is told of.
+    /// The directory in which others may keep what [`Budget::count_beside`] is told of.
     pub fn directory(&self) -> &Path {
-        &self.options.directory
+        &self.contents.options.directory
     }
 
     /// All but the small files that are at rest.
     pub fn layers(&self) -> Vec<Arc<Layer>> {
-        let mut all: Vec<_> = self.layers.lock().values().cloned().collect();
-        all.extend(self.loaded.lock().values().cloned());
-        all
+        self.contents.all()
     }
 
     /// True when this is still the store's own; false after an eviction.
     pub fn holds(&self, layer: &Arc<Layer>) -> bool {
-        let all = if layer.is_small() { &self.loaded } else { &self.layers };
+        let all = if layer.is_small() { &self.contents.loaded } else { &self.contents.layers };
         all.lock().get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer))
     }
 
@@ -190,11 +97,11 @@ impl Store {
         let paths = layer.paths();
         let whole = layer.is_small()
             || [paths.index, paths.device, paths.device_bits].iter().all(|path| path.exists());
-        if whole || self.pinned.lock().contains(&layer.digest()) || !self.holds(layer) {
+        if whole || self.contents.pinned.lock().contains(&layer.digest()) || !self.holds(layer) {
             return false;
         }
         tracing::warn!(layer = %layer.digest(), "a layer was deleted from the store by another process; it will be downloaded again");
-        self.layers.lock().remove(&layer.digest());
+        self.contents.layers.lock().remove(&layer.digest());
         layer.kept.leave();
         true
     }
@@ -213,12 +120,15 @@ impl Store {
             return self.keep_small(layer, data);
         }
         // All of such a layer comes this way, and a seed unpacks only what is mounted there.
-        if layer.has_spans() && !self.options.devices && !self.pinned.lock().contains(&layer.digest()) {
-            self.make_room(frame.len() as u64, layer.digest())?;
-            return self.noted(layer.keep_frame(number, frame));
+        if layer.has_spans()
+            && !self.contents.options.devices
+            && !self.contents.pinned.lock().contains(&layer.digest())
+        {
+            self.budget.make_room(frame.len() as u64, layer.digest())?;
+            return self.contents.noted(layer.writer().keep_frame(number, frame));
         }
-        self.make_room_for(layer.cost(frame, data), layer.reference(), layer.digest())?;
-        self.noted(layer.keep(number, frame, data))
+        self.budget.make_room_for(layer.writer().cost(frame, data), layer.reference(), layer.digest())?;
+        self.contents.noted(layer.writer().keep(number, frame, data))
     }
 
     /// Keeps only the uncompressed form of a verified chunk: its frame is not the one in the index.
@@ -226,13 +136,13 @@ impl Store {
         if layer.is_small() {
             return self.keep_small(layer, data);
         }
-        self.make_room_for(data.len() as u64, layer.reference(), layer.digest())?;
-        self.noted(layer.keep_data(number, data))
+        self.budget.make_room_for(data.len() as u64, layer.reference(), layer.digest())?;
+        self.contents.noted(layer.writer().keep_data(number, data))
     }
 
     /// Makes a chunk readable from what is here of it: what an earlier boot wrote, a frame, or another layer.
     pub fn recover(&self, layer: &Layer, number: u32) -> Result<Recovered, StoreError> {
-        layer.recheck_data(number)?;
+        layer.recheck().data(number)?;
         if layer.readable().get(number) {
             return Ok(Recovered::Here);
         }
@@ -247,18 +157,18 @@ impl Store {
     }
 
     fn recover_frame(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        layer.recheck_frame(number)?;
+        layer.recheck().frame(number)?;
         if !layer.shareable().get(number) {
             return Ok(false);
         }
         let frame = layer.read_frame(number)?;
         let Ok(data) = crate::decode_chunk(&layer.chunk(number)?, &frame) else {
-            layer.withdraw_frame(number)?;
+            layer.writer().withdraw_frame(number)?;
             self.found_damage(layer, number);
             return Ok(false);
         };
-        self.make_room(data.len() as u64, layer.digest())?;
-        self.noted(layer.keep_data(number, &data))?;
+        self.budget.make_room(data.len() as u64, layer.digest())?;
+        self.contents.noted(layer.writer().keep_data(number, &data))?;
         Ok(true)
     }
 
@@ -269,7 +179,7 @@ impl Store {
 
     /// True when layers are kept to be mounted, rather than only to be passed on.
     pub(crate) fn keeps_devices(&self) -> bool {
-        self.options.devices
+        self.contents.options.devices
     }
 
     /// True when the store's file system shares blocks between files.
@@ -279,18 +189,18 @@ impl Store {
 
     /// Layers that must not be evicted: those that are mounted. Replaces the earlier set.
     pub fn pin(&self, digests: impl IntoIterator<Item = Sha256Digest>) {
-        *self.pinned.lock() = digests.into_iter().collect();
+        *self.contents.pinned.lock() = digests.into_iter().collect();
     }
 
     pub fn pinned(&self) -> Vec<Arc<Layer>> {
-        let pinned = self.pinned.lock().clone();
+        let pinned = self.contents.pinned.lock().clone();
         self.layers().into_iter().filter(|layer| pinned.contains(&layer.digest())).collect()
     }
 
     /// Lets go of what is held in memory of layers that are not mounted and that nobody has used for a while.
     pub fn rest(&self, unused_for: Duration) {
         self.rest_small(unused_for);
-        let pinned = self.pinned.lock().clone();
+        let pinned = self.contents.pinned.lock().clone();
         let idle =
             |layer: &Arc<Layer>| !pinned.contains(&layer.digest()) && !layer.last_use.is_within(unused_for);
         self.layers().iter().filter(|layer| idle(layer)).for_each(|layer| layer.table.rest());
@@ -298,23 +208,21 @@ impl Store {
 
     /// A task that was needed once: it is the first one to go when room is wanted.
     pub fn is_done_with(&self, task: Sha256Digest) {
-        if let Some(task) = self.layers.lock().get(&task) {
+        if let Some(task) = self.contents.layers.lock().get(&task) {
             task.last_use.is_over();
         }
     }
 
     pub fn usage(&self) -> Usage {
-        let with_directory = self.layers.lock().len();
-        Usage {
-            kept_bytes: self.kept_bytes() + self.images.bytes.load(Ordering::Relaxed),
-            limit_bytes: self.limit_bytes.load(Ordering::Relaxed),
-            layers: with_directory + self.segments.len(),
-            evicted_layers: self.evicted_layers.load(Ordering::Relaxed),
-            lacked_room: self.lacked_room.load(Ordering::Relaxed),
-            reused_bytes: self.reused_bytes.load(Ordering::Relaxed),
-            damaged_chunks: self.damaged_chunks.load(Ordering::Relaxed)
-                + self.segments.damaged.load(Ordering::Relaxed),
-        }
+        let damaged = [&self.damaged_chunks, &self.contents.segments.damaged]
+            .map(|count| count.load(Ordering::Relaxed));
+        let reused_bytes = self.reused_bytes.load(Ordering::Relaxed);
+        Usage { reused_bytes, damaged_chunks: damaged.iter().sum(), ..self.budget.usage() }
+    }
+
+    /// The limits and the eviction.
+    pub fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     /// Drops a layer that cannot be opened again, or that no image has. False when it is mounted: it stays.
@@ -322,9 +230,9 @@ impl Store {
         if layer.is_small() {
             return self.drop_small(layer).map(|()| true);
         }
-        let _naming = self.naming.lock();
-        let mut layers = self.layers.lock();
-        if self.pinned.lock().contains(&layer.digest()) {
+        let _naming = self.contents.naming.lock();
+        let mut layers = self.contents.layers.lock();
+        if self.contents.pinned.lock().contains(&layer.digest()) {
             return Ok(false);
         }
         if !layers.get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer)) {
@@ -333,12 +241,12 @@ impl Store {
         layers.remove(&layer.digest());
         drop(layers);
         layer.kept.leave();
-        self.delete_layer(layer)?;
+        self.contents.delete_layer(layer)?;
         Ok(true)
     }
 
     fn open_layers(&self) -> Result<(), StoreError> {
-        let directory = self.options.directory.join("layers");
+        let directory = self.contents.options.directory.join("layers");
         for entry in fs::read_dir(&directory).map_err(StoreError::io(&directory))? {
             let path = entry.map_err(StoreError::io(&directory))?.path();
             match self.open_layer(&path) {
@@ -347,14 +255,14 @@ impl Store {
                         self.found_damaged_file(&layer, "device.bits or pack.bits");
                     }
                     layer.table.rest();
-                    self.take_in(Arc::new(layer));
+                    self.contents.take_in(Arc::new(layer));
                 }
                 Err(error) if error.is_shortage() => return Err(error),
                 Err(error) if error.is_damage() => {
                     let error = &error as &dyn std::error::Error;
                     tracing::warn!(path = %path.display(), error, "removing a damaged layer; it will be downloaded again");
                     self.damaged_chunks.fetch_add(1, Ordering::Relaxed);
-                    self.set_aside(&path)?.iter().for_each(|path| disk::delete(path));
+                    self.contents.set_aside(&path)?.iter().for_each(|path| disk::delete(path));
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
@@ -365,60 +273,15 @@ impl Store {
         Ok(())
     }
 
-    /// The layer is this store's own, and what it keeps is counted.
-    fn take_in(&self, layer: Arc<Layer>) {
-        let mut layers = self.layers.lock();
-        layer.kept.join(self.total_of(layer.digest()));
-        layers.insert(layer.digest(), layer);
-    }
-
-    fn total_of(&self, layer: Sha256Digest) -> &Arc<AtomicU64> {
-        if self.images.spares(layer) { &self.images.bytes } else { &self.layer_bytes }
-    }
-
-    /// After a change of what is spared.
-    fn count_anew(&self) {
-        let layers = self.layers.lock();
-        layers.values().for_each(|layer| layer.kept.join(self.total_of(layer.digest())));
-    }
-
     fn open_layer(&self, path: &Path) -> Result<Layer, StoreError> {
         let layer = Layer::open(path, &self.boot)?;
-        match path == self.layer_path(layer.digest()) {
+        match path == self.contents.layer_path(layer.digest()) {
             true => Ok(layer),
             false => Err(StoreError::Damaged { path: path.to_owned(), problem: "it holds another layer" }),
-        }
-    }
-
-    fn layer_path(&self, digest: Sha256Digest) -> PathBuf {
-        self.options.directory.join("layers").join(digest.to_hex())
-    }
-
-    /// A fresh name in the directory that is emptied at start.
-    fn staging_path(&self, name: &str) -> PathBuf {
-        let number = self.staged.fetch_add(1, Ordering::Relaxed);
-        self.options.directory.join("staging").join(format!("{name}.{number}"))
-    }
-
-    /// Takes a layer's name away from its directory in one step; what is there then only needs to be deleted.
-    /// Leaves the directory of another peer alone, that has made its store where this one's was deleted.
-    fn set_aside(&self, path: &Path) -> Result<Option<PathBuf>, StoreError> {
-        if !self.lock.lock().is_of(&self.options.directory) {
-            return Ok(None);
-        }
-        let aside = self.staging_path("gone");
-        match fs::rename(path, &aside) {
-            Ok(()) => Ok(Some(aside)),
-            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(other) => Err(StoreError::io(path)(other)),
         }
     }
 }
 
 mod commit;
-mod evict;
-mod images;
-pub(crate) mod outlook;
-mod quotas;
 pub(crate) mod scratch;
 pub(crate) mod small;

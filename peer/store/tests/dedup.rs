@@ -128,8 +128,8 @@ fn an_evicted_layer_gives_nothing_and_a_foreign_frame_is_not_passed_on() {
     assert!(layer.frame(0).is_none(), "peers would refuse the other builder's frame");
 
     store.pin([second.reference.digest]);
-    store.set_limit(layer.kept_bytes() + CHUNK_BYTES as u64);
-    store.count_beside(1).unwrap();
+    store.budget().set_limit(layer.kept_bytes() + CHUNK_BYTES as u64);
+    store.budget().count_beside(1).unwrap();
     assert!(!store.holds(&source));
     assert_eq!(store.recover(&layer, 1).unwrap(), Recovered::No);
     assert!(!layer.counts_on(1) && layer.with_duplicates().is_empty());

@@ -62,8 +62,8 @@ fn a_disk_that_is_short_evicts_idle_layers() {
     );
     assert!(store.holds(&idle), "it was used a moment ago: its image may be about to start");
 
-    store.spare_for(std::time::Duration::ZERO);
-    store.relieve_disk();
+    store.budget().spare_for(std::time::Duration::ZERO);
+    store.budget().relieve_disk();
     assert!(!store.holds(&idle), "what nobody has used for long goes first");
     assert!(store.holds(&pinned), "what is in use stays");
 }
@@ -73,15 +73,15 @@ fn a_disk_that_is_short_evicts_idle_layers() {
 fn what_images_have_stays_while_the_disk_has_room() {
     let (_directory, store) = new_store(1 << 30);
     let [of_image, preheated] = [1, 2].map(|name| commit(&store, &fixture(name), 4));
-    store.set_images([of_image.digest()]);
-    store.spare_images(true);
+    store.budget().set_images([of_image.digest()]);
+    store.budget().spare_images(true);
     let all = store.usage().kept_bytes;
     assert_eq!(all, of_image.kept_bytes() + preheated.kept_bytes());
-    store.set_limit(1);
-    store.count_beside(0).unwrap();
+    store.budget().set_limit(1);
+    store.budget().count_beside(0).unwrap();
     assert!(store.holds(&of_image) && !store.holds(&preheated), "they count towards no limit");
-    store.spare_images(false);
-    store.count_beside(0).unwrap();
+    store.budget().spare_images(false);
+    store.budget().count_beside(0).unwrap();
     assert!(!store.holds(&of_image), "a limit that somebody has set holds for all");
 }
 
@@ -95,19 +95,22 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
         let large =
             |name| commit(&store, &fixture::layer_of(name, vec![vec![name; CHUNK_BYTES]; 200], 1), 200);
         let [of_image, preheated] = [1, 2].map(large);
-        store.set_images([of_image.digest()]);
-        store.spare_images(!has_limit);
-        store.keep_free(20);
-        store.spare_for(std::time::Duration::ZERO);
+        store.budget().set_images([of_image.digest()]);
+        store.budget().spare_images(!has_limit);
+        store.budget().keep_free(20);
+        store.budget().spare_for(std::time::Duration::ZERO);
         let leave_free = |percent: u64| {
             let stat = rustix::fs::statvfs(&scratch.mounted).unwrap();
             let bytes = (stat.f_bavail - stat.f_blocks * percent / 100) * stat.f_frsize;
             let filler = fs::File::create(scratch.mounted.join(format!("{percent} percent"))).unwrap();
             rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
-            store.relieve_disk();
+            store.budget().relieve_disk();
         };
-        assert_eq!(store.floor_bytes(of_image.digest()), RESERVE_BYTES);
-        assert!((380 << 20..410 << 20).contains(&store.floor_bytes(preheated.digest())), "20 % of the disk");
+        assert_eq!(store.budget().floor_bytes(of_image.digest()), RESERVE_BYTES);
+        assert!(
+            (380 << 20..410 << 20).contains(&store.budget().floor_bytes(preheated.digest())),
+            "20 % of the disk"
+        );
         leave_free(21);
         assert!(store.holds(&preheated));
         leave_free(19);
@@ -132,13 +135,13 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
         let stored = commit(&store, &layer, 0);
         let keep = || store.keep(&stored, 0, &layer.frames[0], &layer.data[0]);
         assert!(matches!(keep(), Err(StoreError::Full(Shortage::Floor))), "it is cache");
-        assert!(!store.make_room_above_floor(100 << 20));
-        store.set_images([stored.digest(), of_image.digest()]);
+        assert!(!store.budget().make_room_above_floor(100 << 20));
+        store.budget().set_images([stored.digest(), of_image.digest()]);
         keep().expect("an image's layer is stored below the floor");
 
         leave_free(1);
         assert!(store.holds(&of_image), "a full disk takes no image away");
-        assert_eq!(store.room_for_images(), (0, Shortage::Disk));
+        assert_eq!(store.budget().room_for_images(), (0, Shortage::Disk));
     }
 }
 
@@ -146,11 +149,11 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
 fn eviction_takes_the_cache_first_then_what_peers_lack_then_images() {
     let (_directory, store) = new_store(1 << 30);
     let layers = [1, 2, 3].map(|name| commit(&store, &fixture(name), 4));
-    store.set_images([layers[0].digest()]);
-    store.set_lacked([layers[1].digest()]);
+    store.budget().set_images([layers[0].digest()]);
+    store.budget().set_lacked([layers[1].digest()]);
     for held in [[true, true, false], [true, false, false], [false; 3]] {
-        store.set_limit(store.usage().kept_bytes - 1);
-        store.count_beside(0).unwrap();
+        store.budget().set_limit(store.usage().kept_bytes - 1);
+        store.budget().count_beside(0).unwrap();
         assert_eq!(layers.each_ref().map(|layer| store.holds(layer)), held);
     }
 }
@@ -161,10 +164,10 @@ fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
     let (store, image) = (open(directory.path(), 1 << 30), fixture(1));
     let layer = commit(&store, &image, 0);
     commit(&store, &fixture(2), 4).retain().unwrap();
-    store.set_images([layer.digest()]);
-    store.set_limit(1);
-    assert_eq!(store.room_for_images(), (0, Shortage::Limit));
-    store.spare_images(true);
+    store.budget().set_images([layer.digest()]);
+    store.budget().set_limit(1);
+    assert_eq!(store.budget().room_for_images(), (0, Shortage::Limit));
+    store.budget().spare_images(true);
     let missing = layer.missing_chunks();
     store.keep(&layer, 0, &image.frames[0], &image.data[0]).unwrap();
     assert_eq!(layer.missing_chunks(), missing - 1);
@@ -174,10 +177,10 @@ fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
 #[test]
 fn a_small_cache_stays_on_a_disk_that_is_below_the_floor() {
     let (_directory, store) = new_store(1 << 30);
-    store.keep_free(100);
-    store.spare_for(std::time::Duration::ZERO);
+    store.budget().keep_free(100);
+    store.budget().spare_for(std::time::Duration::ZERO);
     let layers = [1, 2].map(|name| commit(&store, &fixture(name), 4));
-    store.relieve_disk();
+    store.budget().relieve_disk();
     assert!(layers.iter().all(|layer| store.holds(layer)));
 }
 
@@ -219,8 +222,8 @@ fn a_frozen_disk_holds_up_nobody_who_only_looks() {
     freeze("-f");
     let (say, said) = std::sync::mpsc::channel();
     let heard = std::thread::scope(|scope| {
-        store.set_limit(store.usage().kept_bytes - 1);
-        scope.spawn(|| store.count_beside(0).unwrap());
+        store.budget().set_limit(store.usage().kept_bytes - 1);
+        scope.spawn(|| store.budget().count_beside(0).unwrap());
         scope.spawn(|| {
             while store.layers().iter().any(|layer| layer.digest() == oldest) {
                 std::thread::yield_now();
@@ -272,7 +275,7 @@ fn a_start_counts_and_evicts_nothing() {
     let digest = layer.digest();
     drop((layer, first));
     let store = open(directory.path(), 1);
-    store.begin_beside(1000);
+    store.budget().begin_beside(1000);
     assert!(store.layer(digest).is_some());
     assert!(store.usage().kept_bytes > 1000);
 }
@@ -308,8 +311,8 @@ fn a_flood_of_small_tasks_leaves_large_and_retained_ones_also_after_a_restart() 
     commit(&store, &fixture(2), 0).retain().unwrap();
     drop(store);
     let store = open(directory.path(), 1 << 30);
-    store.set_most_tasks(3);
-    store.spare_for(std::time::Duration::ZERO);
+    store.budget().set_most_tasks(3);
+    store.budget().spare_for(std::time::Duration::ZERO);
     (3..9).for_each(|name| drop(commit(&store, &fixture(name), 0)));
     let mut left: Vec<_> = store.layers().iter().map(|task| task.digest().0[0]).collect();
     left.sort_unstable();

@@ -38,7 +38,7 @@ fn held<const N: usize>(store: &Store, tasks: &[Task; N]) -> [bool; N] {
 #[test]
 fn a_new_file_pushes_out_the_oldest_of_its_own_that_is_whole() {
     let (_directory, store) = new_store(1 << 30);
-    store.set_quotas([("a".to_owned(), QUOTA)]);
+    store.budget().set_quotas([("a".to_owned(), QUOTA)]);
     let tasks = [file(1, "b", 10), file(2, "a", 10), file(3, "a", 10)];
     tasks.iter().zip([10, 9, 10]).for_each(|(task, pieces)| keep(&store, task, pieces));
     for (new, expected) in [
@@ -46,7 +46,7 @@ fn a_new_file_pushes_out_the_oldest_of_its_own_that_is_whole() {
         (file(5, "a", 26), [true; 3]),
         (file(6, "a", 10), [true, true, false]),
     ] {
-        store.make_room_in_quota(&new.content).unwrap();
+        store.budget().make_room_in_quota(&new.content).unwrap();
         assert_eq!(held(&store, &tasks), expected);
     }
 }
@@ -56,10 +56,10 @@ fn what_is_beyond_a_quota_goes_once_it_is_idle_and_one_file_that_is_too_large_co
     let (_directory, store) = new_store(1 << 30);
     let tasks = [file(1, "a", 10), file(2, "a", 10), file(3, "a", 10), file(4, "a", 30)];
     tasks.iter().for_each(|task| keep(&store, task, task.pieces.len()));
-    store.set_quotas([("a".to_owned(), QUOTA)]);
-    store.relieve_disk();
+    store.budget().set_quotas([("a".to_owned(), QUOTA)]);
+    store.budget().relieve_disk();
     assert_eq!(held(&store, &tasks), [true; 4]);
-    store.spare_for(Duration::ZERO);
-    store.relieve_disk();
+    store.budget().spare_for(Duration::ZERO);
+    store.budget().relieve_disk();
     assert_eq!(held(&store, &tasks), [false, true, true, false]);
 }

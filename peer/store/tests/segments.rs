@@ -170,14 +170,14 @@ fn the_oldest_segment_goes_but_for_what_is_pinned_or_was_used() {
     flood_until_gone(2);
     assert_eq!(here(), [true, true, false, false]);
     flood_until_gone(1);
-    store.set_limit(0);
-    store.count_beside(0).unwrap_err();
+    store.budget().set_limit(0);
+    store.budget().count_beside(0).unwrap_err();
     assert_eq!(store.usage().layers, 1);
     drop(store);
     let store = open(directory.path(), 0);
     assert!(gives(&store, &files[0]));
     store.layer(files[0].content.task()).unwrap().release().unwrap();
-    store.count_beside(0).unwrap();
+    store.budget().count_beside(0).unwrap();
     assert!(!gives(&store, &files[0]));
 }
 
@@ -188,8 +188,8 @@ fn segments_and_layers_go_in_the_order_of_their_use() {
     let task = put(&store, 0..1)[0].content.task();
     let newer = commit(&store, &fixture(2), 4);
     for expected in [[false, true, true], [false, false, true]] {
-        store.set_limit(store.usage().kept_bytes - 1);
-        store.count_beside(0).unwrap();
+        store.budget().set_limit(store.usage().kept_bytes - 1);
+        store.budget().count_beside(0).unwrap();
         assert_eq!([store.holds(&older), store.has_whole(task), store.holds(&newer)], expected);
     }
 }
@@ -206,7 +206,7 @@ fn many_files_are_few_in_memory_listed_page_by_page_and_bounded() {
         (next, pages) = (page.next, pages + 1);
     }
     assert!(pages > 1 && listed.iter().eq(files.iter().rev().map(|file| &file.content)));
-    store.set_most_small_tasks(300);
+    store.budget().set_most_small_tasks(300);
     put(&store, 300..301);
     assert!(store.usage().layers < 300 && !gives(&store, &files[0]) && gives(&store, &files[299]));
 }

@@ -191,11 +191,11 @@ fn a_new_boot_withdraws_what_the_disk_lost() {
     let zeros = vec![false, false, true, false];
     assert_eq!(bits(&layer), [zeros.clone(), zeros], "no other process may read what was not confirmed");
     assert_eq!(layer.kept_bytes(), kept, "it takes its space all the same");
-    assert_eq!(layer.claimed(), [0, 1, 3]);
+    assert_eq!(layer.recheck().claimed(), [0, 1, 3]);
 
-    layer.recheck(0).unwrap();
+    layer.recheck().chunk(0).unwrap();
     assert_eq!(bits(&layer), [vec![true, false, true, false], vec![true, false, true, false]]);
-    layer.recheck(1).unwrap();
+    layer.recheck().chunk(1).unwrap();
     assert!(!layer.readable().get(1), "the damaged chunk must be fetched again");
     assert!(layer.frame(1).is_some(), "its frame is whole");
     assert_eq!(layer.kept_bytes(), kept - CHUNK_BYTES as u64);
@@ -214,21 +214,21 @@ fn claims_outlive_kills_and_crashes_until_they_are_settled() {
     let again = |settled: &[u32]| {
         let store = open(directory.path(), 1 << 30);
         let layer = store.layer(fixture.reference.digest).unwrap();
-        settled.iter().for_each(|n| layer.recheck(*n).unwrap());
+        settled.iter().for_each(|n| layer.recheck().chunk(*n).unwrap());
         layer
     };
     again(&[0]);
-    assert_eq!(again(&[]).claimed(), [1, 3], "after a kill");
+    assert_eq!(again(&[]).recheck().claimed(), [1, 3], "after a kill");
     crash(&path, "one more boot");
-    assert_eq!(again(&[]).claimed(), [0, 1, 3], "after a crash nothing is sure");
+    assert_eq!(again(&[]).recheck().claimed(), [0, 1, 3], "after a crash nothing is sure");
     // Killed in the middle of setting the bits aside.
     crash(&path, "yet another boot");
     fs::remove_file(path.join("device.bits")).unwrap();
     let layer = again(&[]);
-    assert!(layer.begin_recheck());
-    assert!(!layer.begin_recheck(), "one is enough");
+    assert!(layer.recheck().begin());
+    assert!(!layer.recheck().begin(), "one is enough");
     drop(layer);
-    again(&[0, 1, 3]).end_recheck().unwrap();
+    again(&[0, 1, 3]).recheck().end().unwrap();
     assert!(again(&[]).readable().is_full() && !path.join("device.claims").exists());
 }
 
@@ -261,7 +261,7 @@ fn a_claimed_chunk_that_is_fetched_is_counted_once() {
     let store = open(directory.path(), 1 << 30);
     let layer = store.layer(fixture.reference.digest).unwrap();
     store.keep(&layer, 0, &fixture.frames[0], &fixture.data[0]).unwrap();
-    assert_eq!((layer.kept_bytes(), layer.claimed()), (kept, vec![1, 3]));
+    assert_eq!((layer.kept_bytes(), layer.recheck().claimed()), (kept, vec![1, 3]));
     assert!(layer.readable().get(0) && layer.frame(0).is_some());
 }
 
@@ -294,7 +294,7 @@ fn an_index_is_kept_where_all_room_is_in_use() {
     let (_directory, store) = new_store(1 << 30);
     commit(&store, &mounted, 4);
     store.pin([mounted.reference.digest]);
-    store.set_limit(store.usage().kept_bytes);
+    store.budget().set_limit(store.usage().kept_bytes);
     let layer = commit(&store, &new, 0);
     let full = store.keep(&layer, 0, &new.frames[0], &new.data[0]);
     assert!(matches!(full, Err(StoreError::Full(_))), "chunks are not: {full:?}");
@@ -399,12 +399,12 @@ fn the_index_has_room_before_chunks_and_others_before_nothing() {
     assert!(kept <= limit_bytes, "{kept} bytes of {limit_bytes}");
 
     store.pin([fixture.reference.digest]);
-    assert!(matches!(store.count_beside(limit_bytes - kept + 1), Err(StoreError::Full(_))));
+    assert!(matches!(store.budget().count_beside(limit_bytes - kept + 1), Err(StoreError::Full(_))));
     assert_eq!(store.usage().kept_bytes, kept);
-    store.count_beside(limit_bytes - kept).unwrap();
+    store.budget().count_beside(limit_bytes - kept).unwrap();
     assert_eq!(store.usage().kept_bytes, limit_bytes);
     store.pin([]);
-    store.count_beside(limit_bytes).unwrap();
+    store.budget().count_beside(limit_bytes).unwrap();
     assert!(store.layer(fixture.reference.digest).is_none(), "layers give way");
 }
 
@@ -443,8 +443,8 @@ fn a_store_that_was_deleted_evicts_nothing_of_the_peer_that_came_after() {
     fs::remove_dir_all(&place).unwrap();
     let second = open(&place, 1 << 30);
     let layer = commit(&second, &fixture, 1);
-    first.set_limit(0);
-    let _ = first.count_beside(0);
+    first.budget().set_limit(0);
+    let _ = first.budget().count_beside(0);
     assert!(first.layers().is_empty(), "its own is forgotten");
     assert!(layer.paths().index.exists());
 }
@@ -471,7 +471,7 @@ fn the_running_total_is_the_sum_of_the_layers() {
 #[test]
 fn many_small_tasks_push_the_oldest_out() {
     let (_directory, store) = new_store(1 << 30);
-    store.set_most_tasks(3);
+    store.budget().set_most_tasks(3);
     let layers: Vec<_> = (1..=5).map(|name| commit(&store, &fixture(name), 0)).collect();
     assert_eq!(
         layers.iter().map(|layer| store.holds(layer)).collect::<Vec<_>>(),

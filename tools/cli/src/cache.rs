@@ -54,12 +54,12 @@ pub fn push(Args { directory, key }: &Args, peer: &NodePeer) -> Result<ExitCode>
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let (mut descriptors, mut all, mut new) = (Vec::new(), 0, 0);
         for (number, layer) in layers(&entries).enumerate() {
-            let (blob, was_there) = origin.push_missing(key, pack(directory, layer)?).await.with_context(|| format!("cannot push to {key}"))?;
+            let (blob, was_there) = origin.publisher().push_missing(key, pack(directory, layer)?).await.with_context(|| format!("cannot push to {key}"))?;
             (all, new) = (all + blob.bytes, new + if was_there { 0 } else { blob.bytes });
             let annotations = json!({ TITLE: format!("{number}.tar.zst") });
             descriptors.push(json!({ "mediaType": CACHE_LAYER, "digest": blob.digest, "size": blob.bytes, "annotations": annotations }));
         }
-        let digest = origin.push_artifact(key, CONFIG, descriptors).await.with_context(|| format!("cannot push to {key}"))?;
+        let digest = origin.publisher().push_artifact(key, CONFIG, descriptors).await.with_context(|| format!("cannot push to {key}"))?;
         eprintln!("{key}: {} files in {}, of which {} were new", entries.len(), amount(all), amount(new));
         println!("{}", ImageName { version: Version::Digest(digest), ..key.clone() });
         Ok(ExitCode::SUCCESS)

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use crate::content::OriginReads;
 use crate::failure::OpenFailure;
-use crate::meter::Meter;
 use crate::metrics::Source;
+use crate::progress::meter::Meter;
 
 /// Body parts between the network and the builder: about 16 x 16 KiB.
 const READ_AHEAD: usize = 16;

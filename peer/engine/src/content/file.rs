@@ -18,14 +18,14 @@ use parking_lot::Mutex;
 
 use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
+use crate::content::names::Name;
 use crate::content::{Missing, OriginReads, is_guarded, stage};
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
-use crate::meter::Meter;
-use crate::names::Name;
-use crate::openings::Reporter;
 use crate::pipeline::{FileDigest, FilePieces, keep_verified};
 use crate::progress::Provenance;
+use crate::progress::meter::Meter;
+use crate::progress::reporter::Reporter;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
 const PIECES: u64 = 256;
@@ -142,7 +142,7 @@ impl OriginReads {
     }
 
     /// Stores a file whose bytes another read downloads. Leaves nothing behind if they end early or have another digest.
-    pub(super) async fn store_copy(
+    pub async fn store_copy(
         &self,
         file: &FileRef,
         copy: Stream,

@@ -17,10 +17,10 @@ use crate::content::body::{Body, Stream};
 use crate::content::{OriginReads, parallel, stage};
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
-use crate::meter::Meter;
-use crate::openings::Reporter;
 use crate::pipeline::sinks::{MissingSink, StagingSink};
 use crate::progress::Provenance;
+use crate::progress::meter::Meter;
+use crate::progress::reporter::Reporter;
 
 /// A layer gets two workers, and one more for each this many bytes of its blob: an image's many small layers are built at
 /// the same time, and each worker has about 2 MiB of tables and buffers.
@@ -65,7 +65,7 @@ impl OriginReads {
     }
 
     /// Builds them from a copy of the blob, which peers pass on or this host has. A fault of the copy is not the layer's.
-    pub(super) async fn read_copy(
+    pub async fn read_copy(
         &self,
         layer: &LayerRef,
         reporter: &Reporter,
@@ -76,7 +76,7 @@ impl OriginReads {
     }
 
     /// Stores the missing chunks of a layer from a copy of its blob.
-    pub(super) async fn fill_from_copy(
+    pub async fn fill_from_copy(
         &self,
         layer: &Arc<Layer>,
         name: &LayerRef,

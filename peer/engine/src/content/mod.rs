@@ -1,24 +1,26 @@
-//! Origin reads for each kind of content: the only modules that know what a layer or a file is.
+//! Reads each kind of content from its origin.
+//!
+//! [`OriginReads`] streams a layer or file into the pipeline and commits its index, or reads the missing pieces of a known one again.
+//! `layer`, `seekable`, `published` and `file` each handle one kind. `names` remembers where a task can be read, and `slots` limits the
+//! reads that run at once.
 
-mod blob_copy;
-mod body;
+pub mod answers;
+pub mod body;
 mod file;
 pub mod key;
 mod layer;
 mod local;
-mod local_blob;
-mod mirrored;
+pub mod names;
 mod parallel;
 mod published;
 pub mod ranges;
 mod recent;
 mod seekable;
-mod shared_blob;
+pub mod slots;
 
 pub use body::{IsAlive, Parts};
 pub use local::{is_guarded, is_local, plain_file};
 pub use recent::RecentTasks;
-pub use shared_blob::containerd_can_pull;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,13 +32,15 @@ use d7y_store::{Layer, Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
 use tokio::sync::mpsc;
 
+use crate::config::EngineParts;
+use crate::content::names::{Asker, Name, Names};
 use crate::content::ranges::Ranges;
+use crate::content::slots::ReadSlots;
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::metrics::Metrics;
-use crate::names::Name;
-use crate::openings::Reporter;
 use crate::pipeline::Workers;
+use crate::progress::reporter::Reporter;
 use crate::rates::Rates;
 use crate::trust::Trust;
 
@@ -50,6 +54,10 @@ pub struct OriginReads {
     pub rates: Arc<Rates>,
     pub ranges: Ranges,
     pub workers: Workers,
+    pub names: Arc<Names>,
+    pub slots: Arc<ReadSlots>,
+    /// True when the peers of other machines reach this one.
+    is_reachable: bool,
     pub zstd_level: i32,
     pub layer_connections: usize,
     /// True when this peer's layers are mounted, rather than only passed on.
@@ -65,6 +73,43 @@ struct Missing<'a> {
 }
 
 impl OriginReads {
+    pub fn new(store: &Arc<Store>, parts: &EngineParts) -> Self {
+        let EngineParts { config, origin, trust, metrics, rates, .. } = parts.clone();
+        let names = Arc::new(Names::new());
+        let ranges = Ranges {
+            origin: origin.clone(),
+            names: names.clone(),
+            metrics: metrics.clone(),
+            rates: rates.clone(),
+            with_metadata: Arc::default(),
+        };
+        Self {
+            origin,
+            store: store.clone(),
+            trust,
+            metrics,
+            rates,
+            ranges,
+            workers: Workers::default(),
+            names,
+            slots: Arc::default(),
+            is_reachable: config.reachable,
+            zstd_level: config.zstd_level,
+            layer_connections: config.layer_connections,
+            devices: !config.seed,
+            blob_copy: None,
+        }
+    }
+
+    /// A registry that only another machine has named must not lead to addresses that only this machine reaches.
+    pub fn named_by(&self, asker: Asker) -> Self {
+        let mut reads = self.clone();
+        if asker == Asker::Peer && self.is_reachable {
+            reads.origin = Arc::new(reads.origin.for_strangers());
+        }
+        reads
+    }
+
     /// Makes the index of a task that nobody in reach has, and all its pieces, from one of at most `replies` replies.
     pub async fn read(
         &self,
@@ -171,6 +216,11 @@ pub fn blob_of(content: &Content) -> Option<LayerRef> {
         Content::Layer(layer) => Some(layer.clone()),
         Content::File(file) => file.blob(),
     }
+}
+
+/// True for a layer that is read whole, and that containerd pulls and unpacks itself when d7y fails to open it.
+pub fn containerd_can_pull(content: &Content) -> bool {
+    matches!(content, Content::Layer(layer) if layer.format.is_tar() && !layer.format.is_seekable())
 }
 
 /// True when the content's digest in its index is a diff id that was checked.

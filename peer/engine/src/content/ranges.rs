@@ -8,12 +8,11 @@ use d7y_origin::{Origin, OriginError, ProtocolFault};
 use d7y_types::{ByteRange, Content, FailureCode, Format, LayerRef, Sha256Digest};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::answers::{Answers, id_of};
+use crate::content::answers::{Answers, id_of};
+use crate::content::names::{self, Names};
 use crate::failure::{self, OpenFailure};
 use crate::metrics::{Metrics, Source};
-use crate::names::Names;
 use crate::rates::Rates;
-use crate::shown;
 
 #[derive(Clone)]
 pub struct Ranges {
@@ -52,7 +51,7 @@ impl Ranges {
         range: ByteRange,
     ) -> Result<Vec<u8>, OpenFailure> {
         let mut refused = None;
-        for name in self.names.of(task).into_iter().filter(|name| shown::is_same(&name.content, task)) {
+        for name in self.names.of(task).into_iter().filter(|name| names::is_same(&name.content, task)) {
             let Content::Layer(layer) = &name.content else { continue };
             let read = async {
                 let bytes =

@@ -23,6 +23,10 @@ impl RecentTasks {
         self.0.lock().put(task, ());
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
     pub fn has(&self, task: TaskId) -> bool {
         self.0.lock().contains(&task)
     }

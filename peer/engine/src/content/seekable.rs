@@ -6,11 +6,11 @@ use d7y_image::Fault;
 use d7y_store::Layer;
 use d7y_types::LayerRef;
 
-use crate::answers::id_of;
+use crate::content::answers::id_of;
 use crate::content::{OriginReads, stage};
 use crate::failure::{self, OpenFailure};
 use crate::metrics::opened;
-use crate::openings::Reporter;
+use crate::progress::reporter::Reporter;
 
 impl OriginReads {
     /// A tar whose table of contents is of no use is read as any other.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
 use crate::content::ranges::Ranges;
-use crate::haves::Haves;
+use crate::fetch::haves::Haves;
 use crate::metrics::Metrics;
 use crate::pipeline::Workers;
 
@@ -77,7 +77,7 @@ pub fn stock(layer: &Layer, role: Role) -> Stock {
         count: layer.readable().count() + layer.shareable().count(),
         is_whole: if role == Role::Seed { has_all_frames } else { layer.readable().is_full() },
         has_all_frames,
-        has_unchecked: !layer.claimed().is_empty() || !layer.with_duplicates().is_empty(),
+        has_unchecked: !layer.recheck().claimed().is_empty() || !layer.with_duplicates().is_empty(),
     }
 }
 

@@ -7,7 +7,7 @@ use d7y_types::{Lane, PackId, TaskId};
 
 use super::FetchLoop;
 use super::context::inventory_state;
-use super::handle::{FetchError, Job, Work};
+use super::handle::{FetchError, Job, ReadKind, Work};
 use crate::clock;
 
 impl FetchLoop {
@@ -113,7 +113,10 @@ impl FetchLoop {
 
     pub(super) fn release(&mut self, reader: ReaderId) {
         let Some(waiter) = self.waiters.remove(&reader) else { return };
-        self.context.metrics.waited(clock::now().since(waiter.since).as_secs_f64());
+        // The wait for a whole file says nothing about the latency of reads.
+        if !matches!(waiter.kind, ReadKind::Stored(_)) {
+            self.context.metrics.waited(clock::now().since(waiter.since).as_secs_f64());
+        }
         let _ = waiter.reply.send(Ok(waiter.brought));
     }
 

@@ -12,9 +12,9 @@ use d7y_transfer::Client;
 use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::content::slots::Slot;
 use crate::failure::chain;
 use crate::pipeline::Settled;
-use crate::slots::Slot;
 
 /// Commands that may wait for the loop; a full queue slows whoever sends.
 const MAX_COMMANDS: usize = 4096;
@@ -216,12 +216,7 @@ impl Fetcher {
         self.send(Command::Add(layer, Interest::Recount { background })).await;
     }
 
-    /// All that is missing of a task, behind everything that somebody waits for.
-    pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
-        self.complete_in(Lane::Preheat, layer, missing).await;
-    }
-
-    /// The same in any lane.
+    /// Fetches the `missing` pieces of a task in this lane, without a waiter.
     pub async fn complete_in(&self, lane: Lane, layer: Arc<Layer>, missing: Vec<u32>) {
         self.send(Command::Add(layer, Interest::Complete(lane, missing))).await;
     }

@@ -5,8 +5,8 @@ use d7y_types::Role;
 
 use super::*;
 use crate::cluster::Cluster;
+use crate::content::names::Names;
 use crate::content::ranges::Ranges;
-use crate::names::Names;
 use crate::pipeline::Settled;
 use crate::testing::TestStore;
 
@@ -32,7 +32,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         cluster: Arc::new(Cluster::new(Arc::default())),
         role: Role::Node,
     };
-    FetchLoop::new(context, &channel().0, |_| {})
+    FetchLoop::new(context, &Fetcher::new().0, |_| {})
 }
 
 #[test]

@@ -9,7 +9,7 @@ use d7y_store::{Layer, Staging, Store};
 
 use super::keep_verified;
 use crate::fetch::Fetcher;
-use crate::openings::Reporter;
+use crate::progress::reporter::Reporter;
 
 /// While more chunks are under way, followers are woken once for this many.
 const REPORT_CHUNKS: u32 = 8;

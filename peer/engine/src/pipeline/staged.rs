@@ -14,9 +14,9 @@ use d7y_types::{BLOCK_BYTES, Content, FailureCode};
 use crate::content::stage;
 use crate::failure::OpenFailure;
 use crate::metrics::{Metrics, Source};
-use crate::openings::Reporter;
 use crate::pipeline::ordered::Ordered;
 use crate::pipeline::workers::Workers;
+use crate::progress::reporter::Reporter;
 use crate::trust::Trust;
 
 /// Chunks taken in advance, in order. A full disk ends the taking; what is missing is fetched later.

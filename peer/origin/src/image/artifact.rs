@@ -14,6 +14,7 @@ use crate::error::OriginError;
 use crate::fetch::Object;
 use crate::origin::Origin;
 use crate::payload::Payload;
+use crate::push::Publisher;
 
 /// The annotations that name a layer's file: ModelPack's, its forerunner's, and that of the OCI image specification.
 const NAMES: [&str; 3] = ["org.cncf.model.filepath", "org.cnai.model.filepath", TITLE];
@@ -76,7 +77,9 @@ impl Origin {
         };
         Ok((digest, manifest.layers.into_iter().map(layer).collect()))
     }
+}
 
+impl Publisher<'_> {
     /// Pushes a blob unless the repository has it, and says whether it had.
     ///
     /// # Errors
@@ -112,7 +115,7 @@ impl Origin {
         content: Payload,
     ) -> Result<bool, OriginError> {
         let place = place(name, blob);
-        let was_there = self.probe(&place).await.is_ok();
+        let was_there = self.origin.probe(&place).await.is_ok();
         if !was_there {
             self.push(&place, Object::Blob(blob.digest), content).await?;
         }

@@ -16,6 +16,7 @@ use crate::fetch::{Object, location};
 use crate::origin::Origin;
 use crate::patience::Patience;
 use crate::payload::Payload;
+use crate::push::Publisher;
 use crate::refusal::refusal;
 use crate::token::Target;
 use crate::transport::{Ask, Lane, Paused, Reply};
@@ -77,7 +78,9 @@ impl Origin {
         let blob = LayerRef { digest: index.digest, size: index.size, ..layer.clone() };
         self.read_part(&blob, ByteRange::new(0, blob.size)).await.map(Some)
     }
+}
 
+impl Publisher<'_> {
     /// Pushes a blob into the repository of a layer, in one request.
     ///
     /// # Errors
@@ -112,7 +115,7 @@ impl Origin {
         body: Payload,
     ) -> Result<(), OriginError> {
         let mut route =
-            self.route(&beside.registry, &beside.repository, Capability::Pull).await?.registry_only();
+            self.origin.route(&beside.registry, &beside.repository, Capability::Pull).await?.registry_only();
         loop {
             let (endpoint, patience) = route.next().await?;
             match self
@@ -157,7 +160,7 @@ impl Origin {
         upload: Upload<'_>,
         patience: &mut Patience,
     ) -> Result<Reply, OriginError> {
-        let (tokens, is_registry) = (&self.fetcher.tokens, target.endpoint.owns(&upload.url));
+        let (tokens, is_registry) = (&self.origin.fetcher.tokens, target.endpoint.owns(&upload.url));
         let (mut authorization, mut may_renew) = (tokens.current(target), is_registry);
         loop {
             let mut headers = tokens.own_headers(target);
@@ -180,7 +183,7 @@ impl Origin {
                 headers,
                 body,
             };
-            let reply = self.fetcher.transport.send(ask, patience).await?;
+            let reply = self.origin.fetcher.transport.send(ask, patience).await?;
             match Challenge::choose(&reply.headers) {
                 _ if reply.status.is_success() => return Ok(reply),
                 Some(challenge)

@@ -72,7 +72,7 @@ async fn https_through_a_tunnel_and_http_in_absolute_form() {
         assert_reads(&through(&address, entry.clone()), &layer, &blob).await;
         assert!(seen.lock().iter().all(|line| line.starts_with(asked)), "{:?}", seen.lock());
         assert!(!seen.lock().is_empty());
-        let places = through(&address, entry).places(NAME).await.unwrap();
+        let places = through(&address, entry).diagnosis().places(NAME).await.unwrap();
         let file = dir.path().join("cert.pem");
         let way = format!(
             "proxy {address}, CAs of the system and of {}, credentials: none (/nonexistent/config.json is not there)",

@@ -77,9 +77,9 @@ async fn what_is_published_is_the_documented_artifact_and_is_found_by_its_layer(
     let registry = registry(|_| None);
     let (origin, layer) = publisher(&registry);
     assert_eq!(origin.published_index(&layer, 100).await.unwrap(), None);
-    let first = origin.push_blob(&layer, b"first".into()).await.unwrap();
-    let second = origin.push_blob(&layer, b"second".into()).await.unwrap();
-    origin.publish(&layer, b"index".into(), &[first, second]).await.unwrap();
+    let first = origin.publisher().push_blob(&layer, b"first".into()).await.unwrap();
+    let second = origin.publisher().push_blob(&layer, b"second".into()).await.unwrap();
+    origin.publisher().publish(&layer, b"index".into(), &[first, second]).await.unwrap();
     let put = registry.asked().pop().unwrap();
     assert_eq!(put.target, format!("/v2/app/manifests/d7y-{}", layer.task().to_hex()));
     let config = format!("{{\"layer\":\"{}\"}}", layer.digest);
@@ -129,7 +129,7 @@ async fn an_upload_at_another_host_is_shown_no_login_even_when_it_asks() {
         let to = storage.url("/upload");
         let registry = registry(move |it| it.header("authorization").map(|_| Reply::redirect(202, &to)));
         let (origin, layer) = publisher(&registry);
-        assert_eq!(origin.push_blob(&layer, b"blob".into()).await.is_ok(), is_taken);
+        assert_eq!(origin.publisher().push_blob(&layer, b"blob".into()).await.is_ok(), is_taken);
         assert_eq!(
             (storage.seen("authorization").concat(), &*storage.asked()[0].body),
             ("-".into(), &b"blob"[..])
@@ -151,7 +151,7 @@ async fn no_manifest_names_a_blob_that_was_not_taken() {
     for (instead, expected, requests) in table {
         let registry = registry(instead);
         let (origin, layer) = publisher(&registry);
-        let end = kind(&origin.publish(&layer, b"index".into(), &[]).await);
+        let end = kind(&origin.publisher().publish(&layer, b"index".into(), &[]).await);
         let has_manifest = registry.asked().iter().any(|asked| asked.target.contains("/manifests/"));
         assert_eq!(
             (end.as_str(), registry.asked().len(), has_manifest),

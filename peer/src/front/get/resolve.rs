@@ -1,27 +1,17 @@
 //! Turns a request for a file into a task: finds the version at the origin, and decides who may share it.
 
-use std::cmp::Reverse;
-
 use d7y_origin::{FileAccess, FileIdentity, OriginError, Sharing, TreeProtocol, is_resumable, origin_url};
 use d7y_proto::local::{File, GetFile};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion};
 
-use super::user;
 use crate::services::Services;
+use d7y_peer_engine::access::user::{self, Requester};
 use d7y_peer_engine::failure::{OpenFailure, of_origin};
 
 /// Ends the tag that a client is told to send next if its file is the same without its headers. The origin is then not asked again
-/// at each poll. It is no part of the task's name.
+/// for the next request. It is no part of the task's name.
 const PUBLIC: &str = "\npublic";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Requester {
-    /// Root, or the peer's own user.
-    Owner,
-    /// A member of `local.group`.
-    User,
-}
 
 pub struct Resolved {
     pub file: FileRef,
@@ -42,10 +32,10 @@ pub async fn resolve(
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
     let asked = wanted.file.unwrap_or_default();
     let file = file_from_wire(asked.clone()).map_err(|error| invalid(error.to_string()))?;
-    services.engine.blocklist().admit(&Content::File(file.clone()))?;
+    services.engine.access.blocklist().admit(&Content::File(file.clone()))?;
     let restrict = |access: FileAccess| if client == Requester::User { access.restricted() } else { access };
     if client == Requester::User {
-        user::admit(services, &file).await?;
+        user::admit(&services.engine.access, &file).await?;
     }
     let mut it =
         Resolved { file, access: restrict(FileAccess::default()), is_stale: false, notice: None, asked };
@@ -84,7 +74,7 @@ pub async fn resolve(
     }
     it.file.is_private = it.access.has_headers();
     if it.file.is_private && it.is_http() {
-        services.engine.keep_private(&mut it.file, &it.access);
+        services.engine.access.keep_private(&mut it.file, &it.access);
     }
     Ok(it)
 }
@@ -124,7 +114,8 @@ impl Resolved {
         if !error.is_outage() || !self.is_http() || self.access.has_headers() || fresh {
             return Err(failure);
         }
-        self.file.version = last_version(services, &self.file).await.ok_or_else(|| failure.clone())?;
+        self.file.version =
+            services.engine.cache.last_version(&self.file).await.ok_or_else(|| failure.clone())?;
         self.is_stale = true;
         tracing::warn!(
             url = self.file.without_query(),
@@ -162,26 +153,4 @@ impl Resolved {
         self.notice =
             Some(format!("a file from {} is downloaded without sharing: {reason}", self.file.host()));
     }
-}
-
-/// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
-async fn last_version(services: &Services, wanted: &FileRef) -> Option<FileVersion> {
-    let (store, wanted) = (services.store.clone(), wanted.clone());
-    let find = move || {
-        let mut tasks = store.layers();
-        tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
-        let content = Content::File(wanted.clone());
-        let known = tasks.iter().map(|task| task.reference().clone()).chain(store.small_versions(&content));
-        let mut files = known.filter_map(|known| match known {
-            Content::File(file) => Some(file),
-            Content::Layer(_) => None,
-        });
-        let is_same = |file: &FileRef| {
-            FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == wanted
-                && (file.digest.is_some()
-                    || (file.version.bytes.is_some() && is_resumable(&file.version, None)))
-        };
-        files.find(is_same).map(|file| file.version)
-    };
-    tokio::task::spawn_blocking(find).await.ok()?
 }

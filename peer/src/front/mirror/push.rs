@@ -48,7 +48,7 @@ impl Mirror {
         let body = body.map_err(io::Error::other).boxed_unsync();
         let push = Push { method: head.method, path: what.path(), query, mounts_from, headers, body };
         let Pushed { answer, location_below } =
-            match self.origin.pass_push_on(&client.registry, &client.repository, push).await {
+            match self.origin.publisher().pass_push_on(&client.registry, &client.repository, push).await {
                 Ok(pushed) => pushed,
                 Err(error) => return refuse_for(&error),
             };

@@ -8,7 +8,7 @@ use url::{Position, Url};
 use crate::config::ProxyConfig;
 use crate::front::gateway::Bypass;
 use crate::front::web;
-use d7y_peer_engine::blocklist::plain;
+use d7y_peer_engine::access::blocklist::plain;
 
 /// Of a URL, a tag and an application together: a task's description has to fit into one request between peers.
 const MAX_NAME_BYTES: usize = 6 << 10;
@@ -156,7 +156,7 @@ impl Rules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use d7y_peer_engine::blocklist::Blocklist;
+    use d7y_peer_engine::access::blocklist::Blocklist;
 
     fn rules(json: &str) -> Rules {
         Rules::new(&serde_json::from_str(json).unwrap()).unwrap()

@@ -7,18 +7,13 @@ use crate::claims::Claims;
 use crate::error::StoreError;
 use crate::form::Form;
 
-impl Layer {
-    /// True once, when there are chunks in [`Self::claimed`]: the caller is to recheck them all.
-    pub fn begin_recheck(&self) -> bool {
-        let is_claimed = self.forms().any(|form| !form.claims.is_empty());
-        is_claimed && !self.is_rechecked.swap(true, Ordering::Relaxed)
-    }
+pub struct Recheck<'a> {
+    layer: &'a Layer,
+}
 
-    /// Chunks of which an earlier boot has claimed something that is not confirmed yet.
-    pub fn claimed(&self) -> Vec<u32> {
-        let is_claimed = |n: &u32| self.forms().any(|form| form.claims.get(*n));
-        let any = self.forms().any(|form| !form.claims.is_empty());
-        (0..if any { self.chunk_count() } else { 0 }).filter(is_claimed).collect()
+impl Layer {
+    pub fn recheck(&self) -> Recheck<'_> {
+        Recheck { layer: self }
     }
 
     /// The number of chunks that are not on the device. Those that an earlier boot wrote count as present until they are hashed.
@@ -32,39 +27,56 @@ impl Layer {
             self.device_bytes / u64::from(self.chunk_count().max(1)) * u64::from(self.missing_chunks());
         if self.pack.is_some() { on_device + on_device / 3 } else { on_device }
     }
+}
+
+impl Recheck<'_> {
+    /// True once, when there are chunks in [`Self::claimed`]: the caller is to recheck them all.
+    pub fn begin(&self) -> bool {
+        let is_claimed = self.layer.forms().any(|form| !form.claims.is_empty());
+        is_claimed && !self.layer.is_rechecked.swap(true, Ordering::Relaxed)
+    }
+
+    /// Chunks of which an earlier boot has claimed something that is not confirmed yet.
+    pub fn claimed(&self) -> Vec<u32> {
+        let is_claimed = |n: &u32| self.layer.forms().any(|form| form.claims.get(*n));
+        let any = self.layer.forms().any(|form| !form.claims.is_empty());
+        (0..if any { self.layer.chunk_count() } else { 0 }).filter(is_claimed).collect()
+    }
 
     /// All chunks are confirmed or withdrawn.
-    pub fn end_recheck(&self) -> Result<(), StoreError> {
-        let mut forms = self.forms();
+    pub fn end(&self) -> Result<(), StoreError> {
+        let mut forms = self.layer.forms();
         forms
-            .try_for_each(|form| Claims::end(&self.directory, form.name))
-            .map_err(StoreError::io(&self.directory))
+            .try_for_each(|form| Claims::end(&self.layer.directory, form.name))
+            .map_err(StoreError::io(&self.layer.directory))
     }
 
     /// Hashes what an earlier boot claims of a chunk: what is as the index says counts from now on, the rest is absent.
-    pub fn recheck(&self, number: u32) -> Result<(), StoreError> {
-        self.recheck_data(number)?;
-        self.recheck_frame(number)
+    pub fn chunk(&self, number: u32) -> Result<(), StoreError> {
+        self.data(number)?;
+        self.frame(number)
     }
 
-    pub(crate) fn recheck_data(&self, number: u32) -> Result<(), StoreError> {
-        if !self.device.claims.get(number) {
+    pub(crate) fn data(&self, number: u32) -> Result<(), StoreError> {
+        if !self.layer.device.claims.get(number) {
             return Ok(());
         }
-        let chunk = self.chunk(number)?;
-        self.decide(&self.device, number, self.device_matches(&chunk), chunk.bytes())
+        let chunk = self.layer.chunk(number)?;
+        self.decide(&self.layer.device, number, self.layer.device_matches(&chunk), chunk.bytes())
     }
 
-    pub(crate) fn recheck_frame(&self, number: u32) -> Result<(), StoreError> {
-        let Some(pack) = self.pack.as_ref().filter(|pack| pack.claims.get(number)) else { return Ok(()) };
-        let chunk = self.chunk(number)?;
-        self.decide(pack, number, self.pack_matches(number, &chunk), u64::from(chunk.frame_bytes))
+    pub(crate) fn frame(&self, number: u32) -> Result<(), StoreError> {
+        let Some(pack) = self.layer.pack.as_ref().filter(|pack| pack.claims.get(number)) else {
+            return Ok(());
+        };
+        let chunk = self.layer.chunk(number)?;
+        self.decide(pack, number, self.layer.pack_matches(number, &chunk), u64::from(chunk.frame_bytes))
     }
 
     fn decide(&self, form: &Form, n: u32, is_valid: bool, bytes: u64) -> Result<(), StoreError> {
-        if form.decide(n, is_valid).map_err(StoreError::io(&self.directory))? {
-            self.kept.subtract(bytes);
-            tracing::warn!(layer = %self.digest(), chunk = n, "discarding a corrupt chunk on disk; it will be downloaded again");
+        if form.decide(n, is_valid).map_err(StoreError::io(&self.layer.directory))? {
+            self.layer.kept.subtract(bytes);
+            tracing::warn!(layer = %self.layer.digest(), chunk = n, "discarding a corrupt chunk on disk; it will be downloaded again");
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ impl Layer {
         let sealed_bytes = small.sealed.len() as u64;
         let bare = Self::new(reference, directory, index.clone(), &small.sealed, device);
         let layer = Self { small: Some(small), ..bare };
-        layer.set_zero_chunks(&index.chunks)?;
+        super::set_zero_chunks(&layer, &index.chunks)?;
         layer.kept.add(sealed_bytes);
         Ok(layer)
     }
@@ -46,9 +46,10 @@ impl Layer {
     /// Makes the verified piece of a small file readable. Nobody who is given the device can change it afterwards.
     pub(crate) fn fill(&self, data: &[u8]) -> Result<(), StoreError> {
         if !self.readable().is_full() {
-            self.keep_data(0, data)?;
+            self.writer().keep_data(0, data)?;
         }
-        let sealed = fcntl_add_seals(self.device(), SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW);
+        let sealed =
+            fcntl_add_seals(self.device_file(), SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW);
         sealed.map_err(|errno| StoreError::io(&self.directory)(errno.into()))
     }
 

@@ -47,7 +47,8 @@ impl Store {
                 if Record::may_hold(&small)
                     && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) =>
             {
-                let (directory, total) = (self.staging_path("small"), self.staged_bytes.clone());
+                let (directory, total) =
+                    (self.contents.staging_path("small"), self.contents.staged_bytes.clone());
                 Staging::in_memory(directory, small, total).map(Arc::new)
             }
             content => self.stage_on_disk(content),
@@ -55,25 +56,29 @@ impl Store {
     }
 
     fn stage_on_disk(&self, content: Content) -> Result<Arc<Staging>, StoreError> {
-        self.make_directories()?;
+        self.contents.make_directories()?;
         let task = content.task();
         if content.is_verbatim() {
-            self.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
-            return self.noted(self.unfinished.stage(task, || {
-                let directory = self.options.directory.join("staging").join(Unfinished::name(task));
-                Staging::create(directory, content, Keep::Device, self.staged_bytes.clone())
+            self.contents.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
+            return self.contents.noted(self.contents.unfinished.stage(task, || {
+                let directory = self.contents.options.directory.join("staging").join(Unfinished::name(task));
+                Staging::create(directory, content, Keep::Device, self.contents.staged_bytes.clone())
             }));
         }
-        let keep = match self.options.devices {
+        let keep = match self.contents.options.devices {
             is_mounted if content.bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) => {
                 Keep::LargeLayer { is_mounted }
             }
             true => Keep::FramesAndDevice,
             false => Keep::Frames,
         };
-        let staging =
-            Staging::create(self.staging_path(&task.to_hex()), content, keep, self.staged_bytes.clone());
-        self.noted(staging.map(Arc::new))
+        let staging = Staging::create(
+            self.contents.staging_path(&task.to_hex()),
+            content,
+            keep,
+            self.contents.staged_bytes.clone(),
+        );
+        self.contents.noted(staging.map(Arc::new))
     }
 
     /// Adds the next chunk of a layer being staged and returns its number. The hash is the sender's claim; `data` must
@@ -85,8 +90,12 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        self.make_room_for(staging.cost_of(&chunk), staging.reference(), staging.reference().task())?;
-        self.noted(staging.push(chunk, frame, data))
+        self.budget.make_room_for(
+            staging.cost_of(&chunk),
+            staging.reference(),
+            staging.reference().task(),
+        )?;
+        self.contents.noted(staging.push(chunk, frame, data))
     }
 
     /// The same of a layer that nobody else has and somebody waits for: a container would not start. When all else is in use the limit
@@ -99,12 +108,11 @@ impl Store {
         data: &[u8],
     ) -> Result<u32, StoreError> {
         let bytes = staging.cost_of(&chunk);
-        match self.make_room(bytes, staging.reference().task()) {
-            Err(StoreError::Full(Shortage::Limit)) if !self.free.is_short(&self.options.directory, bytes) => {
-            }
+        match self.budget.make_room(bytes, staging.reference().task()) {
+            Err(StoreError::Full(Shortage::Limit)) if !self.budget.is_disk_short(bytes) => {}
             made => made?,
         }
-        self.noted(staging.push(chunk, frame, data))
+        self.contents.noted(staging.push(chunk, frame, data))
     }
 
     /// Turns a staged layer into a layer. `index` must have been verified; `sealed` is its encoding.
@@ -128,7 +136,7 @@ impl Store {
         staging.hand_over();
         if staging.keep == Keep::Device {
             staging.discard();
-            self.unfinished.forget(index.layer);
+            self.contents.unfinished.forget(index.layer);
         }
         Ok(layer)
     }
@@ -140,12 +148,12 @@ impl Store {
         sealed: &[u8],
     ) -> Result<Arc<Layer>, StoreError> {
         let overhead = Layer::overhead_bytes(sealed.len(), index.chunks.len());
-        match self.keep_to_limit(overhead, Some(index.layer)) {
+        match self.budget.keep_to_limit(overhead, Some(index.layer)) {
             // Chunks can be fetched again; without its index no container that needs the layer starts. When all else is in use the
             // limit gives way to it.
             Err(StoreError::Full(_)) => {
                 staging.shrink(overhead)?;
-                match self.keep_to_limit(overhead, Some(index.layer)) {
+                match self.budget.keep_to_limit(overhead, Some(index.layer)) {
                     Ok(()) | Err(StoreError::Full(_)) => {}
                     Err(error) => return Err(error),
                 }
@@ -154,24 +162,24 @@ impl Store {
         }
         staging.count(overhead);
         staging.settle(index, sealed, &self.boot)?;
-        let target = self.layer_path(index.layer);
+        let target = self.contents.layer_path(index.layer);
         let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
         layer.version.inherit(&staging.version);
         layer.note_all_written();
-        layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
-        self.keep_few(index.layer)?;
-        let _naming = self.naming.lock();
-        if let Some(layer) = self.layers.lock().get(&index.layer) {
+        layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
+        self.budget.keep_few(index.layer)?;
+        let _naming = self.contents.naming.lock();
+        if let Some(layer) = self.contents.layers.lock().get(&index.layer) {
             return Ok(layer.clone());
         }
         // Whoever deleted the store may have done so since.
-        self.make_directories()?;
+        self.contents.make_directories()?;
         // What could not be opened at the start is no use to anybody.
-        let leftover = self.set_aside(&target)?;
+        let leftover = self.contents.set_aside(&target)?;
         fs::rename(&staging.directory, &target).map_err(StoreError::io(&target))?;
-        self.take_in(layer.clone());
+        self.contents.take_in(layer.clone());
         staging.hand_over();
-        self.unfinished.forget(index.layer);
+        self.contents.unfinished.forget(index.layer);
         leftover.iter().for_each(|path| disk::delete(path));
         Ok(layer)
     }

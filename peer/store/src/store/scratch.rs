@@ -20,7 +20,7 @@ pub struct Scratch<'a> {
 
 impl Store {
     pub fn scratch(&self, task: TaskId) -> io::Result<Scratch<'_>> {
-        let path = self.staging_path("scratch");
+        let path = self.contents.staging_path("scratch");
         let file = File::create_new(&path)?;
         fs::remove_file(path)?;
         Ok(Scratch { store: self, task, file, bytes: AtomicU64::new(0) })
@@ -33,9 +33,9 @@ impl FileExt for Scratch<'_> {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        self.store.make_room(bytes.len() as u64, self.task).map_err(io::Error::other)?;
+        self.store.budget.make_room(bytes.len() as u64, self.task).map_err(io::Error::other)?;
         let written = self.file.write_at(bytes, offset)?;
-        for count in [&self.bytes, &self.store.staged_bytes] {
+        for count in [&self.bytes, &self.store.contents.staged_bytes] {
             count.fetch_add(written as u64, Ordering::Relaxed);
         }
         Ok(written)
@@ -44,6 +44,6 @@ impl FileExt for Scratch<'_> {
 
 impl Drop for Scratch<'_> {
     fn drop(&mut self) {
-        self.store.staged_bytes.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
+        self.store.contents.staged_bytes.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }
 }

@@ -11,12 +11,10 @@ use super::Store;
 use crate::error::StoreError;
 use crate::layer::{Layer, small::Small};
 use crate::segment::{Record, Slot};
-use crate::segments::{Moment, Stored};
+use crate::segments::Stored;
 use crate::staging::Staging;
 use crate::summary::Summary;
 
-/// In segments: 9 MiB of catalogue, and 16 MiB of tables to be read at a start.
-pub(super) const MOST_SMALL_TASKS: usize = 262_144;
 /// In memory though nobody uses them: a descriptor each, and 16 MiB at most.
 const MOST_IDLE: usize = 256;
 /// In memory at all. Whoever has one that is dropped reads on.
@@ -36,22 +34,22 @@ impl Store {
         if let Some(layer) = self.layer(task) {
             return Ok(Some(layer));
         }
-        let Some(Stored { slot, record }) = self.segments.read(task)? else { return Ok(None) };
+        let Some(Stored { slot, record }) = self.contents.segments.read(task)? else { return Ok(None) };
         let layer = self.small_layer(record.reference, &record.index, record.sealed)?;
         layer.fill(&record.data)?;
         layer.retained.store(slot.is_pinned, Ordering::Relaxed);
-        self.segments.note_use(task);
+        self.contents.segments.note_use(task);
         let layer = self.hold(layer);
         // Somebody has removed it meanwhile.
-        if !self.segments.has(task) {
-            self.loaded.lock().remove(&task);
+        if !self.contents.segments.has(task) {
+            self.contents.loaded.lock().remove(&task);
         }
         Ok(Some(layer))
     }
 
     /// True when the task has a record, as far as is known without a look at the disk.
     pub fn is_in_segment(&self, task: TaskId) -> bool {
-        self.segments.has(task)
+        self.contents.segments.has(task)
     }
 
     /// True when the task's table is here, in use or at rest. Waits for no disk.
@@ -67,7 +65,7 @@ impl Store {
     /// At least so many files, unless there are no more. The first page is that from `u64::MAX`.
     pub fn page(&self, from: u64, least: usize) -> Page {
         let (mut tasks, mut next) = (Vec::new(), from);
-        while let Some((name, records)) = self.segments.before(next) {
+        while let Some((name, records)) = self.contents.segments.before(next) {
             if tasks.len() >= least.max(1) {
                 return Page { tasks, next: Some(next) };
             }
@@ -79,12 +77,7 @@ impl Store {
 
     /// The files in segments that have this one's URL, the one that was written last first.
     pub fn small_versions(&self, file: &Content) -> impl Iterator<Item = Content> {
-        self.segments.named(file).map(|stored| stored.record.reference)
-    }
-
-    /// Of files that nobody has pinned, no more are kept in segments than this.
-    pub fn set_most_small_tasks(&self, tasks: usize) {
-        self.most_small_tasks.store(tasks, Ordering::Relaxed);
+        self.contents.segments.named(file).map(|stored| stored.record.reference)
     }
 
     /// A piece for which there is no room is missing afterwards, as of any other task.
@@ -108,7 +101,7 @@ impl Store {
 
     pub(super) fn keep_small(&self, layer: &Layer, data: &[u8]) -> Result<(), StoreError> {
         let is_held =
-            self.loaded.lock().get(&layer.digest()).is_some_and(|held| std::ptr::eq(&**held, layer));
+            self.contents.loaded.lock().get(&layer.digest()).is_some_and(|held| std::ptr::eq(&**held, layer));
         if is_held && !layer.readable().is_full() {
             self.append(layer, data, 0)?;
         }
@@ -118,47 +111,27 @@ impl Store {
     /// The record goes also where the layer has been let go of; it stays where another layer has taken its place.
     pub(super) fn drop_small(&self, layer: &Layer) -> Result<(), StoreError> {
         let task = layer.digest();
-        if self.loaded.lock().get(&task).is_some_and(|held| held.pack() != layer.pack()) {
+        if self.contents.loaded.lock().get(&task).is_some_and(|held| held.pack() != layer.pack()) {
             return Ok(());
         }
-        let removed = self.segments.remove(task);
-        self.loaded.lock().remove(&task);
+        let removed = self.contents.segments.remove(task);
+        self.contents.loaded.lock().remove(&task);
         removed
     }
 
     pub(super) fn rest_small(&self, unused_for: Duration) {
-        self.let_go(|layer| Arc::strong_count(layer) == 1 && !layer.last_use.is_within(unused_for));
-    }
-
-    /// Deletes the oldest segment, and says what that gives. `evicting` is held.
-    pub(super) fn evict_segment(&self) -> Result<Option<u64>, StoreError> {
-        let Some(written) = self.segments.oldest(Duration::ZERO) else { return Ok(None) };
-        let loaded: Vec<_> = self.loaded.lock().values().cloned().collect();
-        let used = loaded.iter().filter(|layer| layer.last_use() > written);
-        used.for_each(|layer| self.segments.note_use(layer.digest()));
-        let before = self.segments.len();
-        let Some(bytes) = self.segments.evict(self.moment())? else { return Ok(None) };
-        let tasks = before.saturating_sub(self.segments.len());
-        self.let_go(|layer| layer.readable().is_full() && !self.segments.has(layer.digest()));
-        self.evicted_layers.fetch_add(tasks as u64, Ordering::Relaxed);
-        self.free.freed(bytes);
-        tracing::info!(tasks, bytes, "evicted unused small files from the cache");
-        Ok(Some(bytes))
+        self.contents.let_go(|layer| Arc::strong_count(layer) == 1 && !layer.last_use.is_within(unused_for));
     }
 
     /// Writes a file's record, of which so many bytes are counted already.
     fn append(&self, layer: &Layer, data: &[u8], counted_bytes: u64) -> Result<(), StoreError> {
         let record = Record::encode(layer.reference(), &layer.sealed_index()?, data);
-        self.make_room((record.len() as u64).saturating_sub(counted_bytes), layer.digest())?;
-        let are_many = || self.segments.len() >= self.most_small_tasks.load(Ordering::Relaxed);
-        if are_many() {
-            let _evicting = self.evicting.lock();
-            while are_many() && self.evict_segment()?.is_some() {}
-        }
-        self.make_directories()?;
+        self.budget.make_room((record.len() as u64).saturating_sub(counted_bytes), layer.digest())?;
+        self.budget.keep_few_small()?;
+        self.contents.make_directories()?;
         let mut slot = Slot::new(layer.reference(), &record);
         slot.is_pinned = layer.is_retained();
-        self.noted(self.segments.put(slot, &record, self.moment()))
+        self.contents.noted(self.contents.segments.put(slot, &record, self.budget.moment()))
     }
 
     fn small_layer(
@@ -167,14 +140,15 @@ impl Store {
         index: &LayerIndex,
         sealed: Vec<u8>,
     ) -> Result<Layer, StoreError> {
-        let layer = Layer::in_memory(reference, index, Small { sealed, segments: self.segments.clone() })?;
-        layer.last_use.is_now(self.clock.fetch_add(1, Ordering::Relaxed));
+        let layer =
+            Layer::in_memory(reference, index, Small { sealed, segments: self.contents.segments.clone() })?;
+        layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         Ok(layer)
     }
 
     /// Returns the layer that the task has from now on: who came first stays.
     fn hold(&self, layer: Layer) -> Arc<Layer> {
-        let mut loaded = self.loaded.lock();
+        let mut loaded = self.contents.loaded.lock();
         let layer = loaded.entry(layer.digest()).or_insert_with(|| Arc::new(layer)).clone();
         if loaded.len() > MOST_IDLE {
             let may_go = |held: &&Arc<Layer>| Arc::strong_count(held) == 1 || loaded.len() > MOST_LOADED;
@@ -182,14 +156,5 @@ impl Store {
             oldest.map(|oldest| oldest.digest()).and_then(|oldest| loaded.remove(&oldest));
         }
         layer
-    }
-
-    fn let_go(&self, is_to_go: impl Fn(&Arc<Layer>) -> bool) {
-        self.loaded.lock().retain(|_, layer| !is_to_go(layer));
-    }
-
-    fn moment(&self) -> Moment {
-        let limit_bytes = self.limit_bytes.load(Ordering::Relaxed);
-        Moment { limit_bytes, place: self.clock.fetch_add(1, Ordering::Relaxed) }
     }
 }

@@ -177,7 +177,7 @@ impl World {
     fn open(&mut self) {
         let (directory, devices) = (self.directory.clone(), self.role == Role::Node);
         let store = Store::open(StoreOptions { directory, limit_bytes: self.limit_bytes, devices }).unwrap();
-        store.begin_beside(self.beside_bytes);
+        store.budget().begin_beside(self.beside_bytes);
         self.store = Some(store);
         self.tell_mounts();
     }

@@ -40,9 +40,13 @@ impl World {
     fn start(&mut self) {
         self.open();
         for layer in self.store().layers() {
-            if layer.begin_recheck() {
-                layer.claimed().into_iter().for_each(|number| layer.recheck(number).unwrap());
-                layer.end_recheck().unwrap();
+            if layer.recheck().begin() {
+                layer
+                    .recheck()
+                    .claimed()
+                    .into_iter()
+                    .for_each(|number| layer.recheck().chunk(number).unwrap());
+                layer.recheck().end().unwrap();
             }
         }
         let begun: Vec<usize> = (0..TASKS.len()).filter(|task| self.states[*task].begun.is_some()).collect();

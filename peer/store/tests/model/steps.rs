@@ -18,7 +18,7 @@ impl World {
             Step::Commit => return Some(self.commit(task)),
             Step::Keep(n) | Step::KeepData(n) | Step::Recover(n) => return self.keep(task, n % pieces, step),
             Step::Beside(bytes) => {
-                if had_room(self.store().count_beside(bytes)).is_some() {
+                if had_room(self.store().budget().count_beside(bytes)).is_some() {
                     assert!(self.store().usage().kept_bytes <= self.limit_bytes);
                     self.beside_bytes = bytes;
                 }
@@ -53,7 +53,7 @@ impl World {
             Step::Remove => self.remove(task),
             Step::Rest => self.store().rest(Duration::ZERO),
             Step::Limit(bytes) => {
-                self.store().set_limit(bytes);
+                self.store().budget().set_limit(bytes);
                 self.limit_bytes = bytes;
             }
             Step::Kill => self.kill(),

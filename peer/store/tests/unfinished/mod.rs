@@ -144,8 +144,8 @@ fn a_part_that_nobody_works_on_goes_before_any_whole_task() {
     let (idle, worked_on) = (begin(&store, &files[1], 2), begin(&store, &files[2], 2));
     let _reader = store.stage(&files[2].content).unwrap();
     for expected in [[false, true, true], [false, false, true]] {
-        store.set_limit(store.usage().kept_bytes - 1);
-        store.count_beside(0).unwrap();
+        store.budget().set_limit(store.usage().kept_bytes - 1);
+        store.budget().count_beside(0).unwrap();
         assert_eq!([idle.exists(), store.has_whole(files[0].id()), worked_on.exists()], expected);
     }
 }
@@ -167,7 +167,7 @@ fn the_limit_gives_way_to_a_layer_that_somebody_waits_for_but_idle_tasks_do_firs
     let (directory, layer) = (tempfile::tempdir().unwrap(), Task::layer(1, &[1]));
     let (store, idle) = (open(directory.path(), ROOMY), Task::file(1, &[1, 2, 3, 4, 5]));
     finish(&store, &idle);
-    store.set_limit(PIECE_BYTES);
+    store.budget().set_limit(PIECE_BYTES);
     let (staging, Piece { chunk, frame, data }) = (store.stage(&layer.content).unwrap(), &layer.pieces[0]);
     assert_eq!(store.push_needed(&staging, *chunk, frame, data).unwrap(), 0);
     assert_eq!(store.usage().kept_bytes, (frame.len() + data.len()) as u64);

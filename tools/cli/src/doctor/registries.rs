@@ -56,7 +56,7 @@ pub async fn check(settings: &Settings, more: &[String], now: SystemTime) -> Vec
     }
     let skew = asked.iter().find_map(|asked| clock_skew(asked.pong()?, now + asked.after));
     checks.extend(asked.into_iter().map(|asked| registry(settings, asked)));
-    for fault in origin.certs_faults() {
+    for fault in origin.diagnosis().certs_faults() {
         let directories = &config.origin.certs_directory;
         let directory = std::env::split_paths(directories).next().unwrap_or_default();
         let (directories, directory) = (directories.display(), directory.display());
@@ -91,7 +91,7 @@ async fn ask(
     registry: &str,
     (asked, began): (&mut Vec<Asked>, Instant),
 ) -> Result<(), OriginError> {
-    for place in origin.places(registry).await? {
+    for place in origin.diagnosis().places(registry).await? {
         let known = asked.iter().position(|asked| asked.place.url == place.url);
         let at = match known {
             Some(at) => {
@@ -99,7 +99,7 @@ async fn ask(
                 at
             }
             None => {
-                let answer = timeout(PATIENCE, origin.ping(&place)).await.ok();
+                let answer = timeout(PATIENCE, origin.diagnosis().ping(&place)).await.ok();
                 asked.push(Asked { place, answer, after: began.elapsed() });
                 asked.len() - 1
             }

@@ -12,14 +12,10 @@ use std::time::{Duration, Instant};
 use d7y_proto::local::FileProgress;
 use rustix::fs::FallocateFlags;
 
-use super::LOOK_EVERY;
-
-/// Then the command can be ended, and asks the peer again.
+/// Then the command can be ended, and takes the next progress report.
 const STEP: Duration = Duration::from_millis(200);
 /// As the peer cuts files; of longer pieces none is copied ahead.
 const MAX_PIECE_BYTES: u64 = 1 << 20;
-/// The pieces of the last two intervals between requests are copied after the download, so these intervals are short.
-const LOOK_NEAR_END: Duration = Duration::from_millis(50);
 const EXT4_MAGIC: u64 = 0xef53;
 
 pub struct Ahead {
@@ -115,24 +111,6 @@ impl Ahead {
     }
 }
 
-/// Chooses the interval between two requests for progress.
-#[derive(Default)]
-pub struct Pace {
-    bytes_done: Option<u64>,
-}
-
-impl Pace {
-    /// The interval is short if, at the rate of the `last` one, the rest of the file arrives within two long ones.
-    pub fn next_wait(&mut self, progress: &FileProgress, last: Duration) -> Duration {
-        let FileProgress { bytes_done, bytes_total, .. } = *progress;
-        let gained =
-            self.bytes_done.replace(bytes_done).map_or(0, |before| bytes_done.saturating_sub(before));
-        let arrives = u128::from(gained) * 2 * LOOK_EVERY.as_millis() / last.as_millis();
-        let left = u128::from(bytes_total.saturating_sub(bytes_done));
-        if (1..=arrives).contains(&left) { LOOK_NEAR_END } else { LOOK_EVERY }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;
@@ -152,16 +130,6 @@ mod tests {
             piece_hashes,
             bytes_total: 7,
             ..Default::default()
-        }
-    }
-
-    #[test]
-    fn requests_are_frequent_only_while_the_end_is_near() {
-        let (mut pace, mut wait) = (Pace::default(), LOOK_EVERY);
-        for (bytes_done, millis) in [(500, 250), (600, 250), (800, 50), (840, 50), (840, 250), (1000, 250)] {
-            wait =
-                pace.next_wait(&FileProgress { bytes_done, bytes_total: 1000, ..Default::default() }, wait);
-            assert_eq!(wait.as_millis(), millis, "at {bytes_done}");
         }
     }
 

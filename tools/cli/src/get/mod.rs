@@ -29,7 +29,7 @@ use futures_util::{StreamExt, stream};
 use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
 
-use self::ahead::{Ahead, Pace};
+use self::ahead::Ahead;
 use self::args::Priority;
 use self::checksum::hex;
 use self::output::{Draft, Target};
@@ -40,8 +40,6 @@ use crate::source::{self, Download, Located, Source};
 use crate::status::table::amount;
 use crate::{node_peer, signals};
 
-/// How often the peer says how far it is.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
 const UNSTABLE: &str =
@@ -343,7 +341,7 @@ async fn from_peer(
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
     let mut once = single_response(&first);
     let (mut begun, mut so_far): (Option<(Draft, Ahead)>, _) = (None, None);
-    let (mut wait, mut pace) = (LOOK_EVERY, Pace::default());
+    let (mut reports, mut may_copy_ahead) = (peer.reports(), true);
     loop {
         let copying = async {
             let (from, progress) = so_far.take()?;
@@ -355,7 +353,7 @@ async fn from_peer(
             begun = Some((draft, step.await.ok()?));
             Some(())
         };
-        let (answer, _) = tokio::join!(peer.ask(ask.clone(), wait, bar), copying);
+        let (answer, _) = tokio::join!(peer.next_report(&mut reports, ask.clone(), bar), copying);
         let notices = answer.iter().flat_map(|(progress, _)| &progress.notices);
         notices.for_each(|notice| peer.say(notice, bar));
         match answer {
@@ -373,13 +371,12 @@ async fn from_peer(
                 bar.set_length(progress.bytes_total);
                 bar.set_position(progress.bytes_done);
                 ask.file = progress.file.take();
-                if let (Some(from), None) = (&from, &begun) {
+                if let (Some(from), None, true) = (&from, &begun, may_copy_ahead) {
                     begun = target.begin().ok().and_then(|draft| {
                         Ahead::begin(from, &progress, &draft.file).map(|ahead| (draft, ahead))
                     });
-                    ask.ahead = begun.is_some();
+                    may_copy_ahead = begun.is_some();
                 }
-                wait = if ask.ahead { pace.next_wait(&progress, wait) } else { LOOK_EVERY };
                 so_far = from.zip(Some(progress));
             }
             // Another version has taken its place.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use d7y_peer_client::{ClientError, LinkState, LocalClient};
+use d7y_peer_client::{ClientError, FileReports, LinkState, LocalClient};
 use d7y_proto::local::{FileProgress, GetFile, Reason};
 use d7y_types::Mentions;
 use indicatif::ProgressBar;
@@ -10,6 +10,8 @@ use tokio::time::timeout;
 
 use crate::node_peer;
 
+/// The interval at which the peer reports the progress of a download.
+const REPORT_EVERY: Duration = Duration::from_millis(250);
 /// The longest time for one request, with all of the peer's retries and restarts.
 const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// The wait for a lost peer before the origin is read directly. systemd restarts the peer after 100 ms.
@@ -39,13 +41,17 @@ impl Peer {
         *self.client.link().borrow() != LinkState::Down
     }
 
-    pub async fn ask(
+    pub fn reports(&self) -> FileReports {
+        self.client.file_reports()
+    }
+
+    pub async fn next_report(
         &self,
+        reports: &mut FileReports,
         request: GetFile,
-        wait: Duration,
         bar: &ProgressBar,
     ) -> Result<(FileProgress, Option<std::fs::File>), ClientError> {
-        let call = self.client.get_file(request, wait, ANSWER_WITHIN);
+        let call = reports.next(request, REPORT_EVERY, ANSWER_WITHIN);
         tokio::select! {
             biased;
             answer = node_peer::unless_forwarded(&self.client, call) => answer,

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::checksum::hex;
 use super::output::{Draft, Target};
 use super::peer::Peer;
-use super::{Failed, LOOK_EVERY, SIGNALLED, bar, failed, from_peer, say};
+use super::{Failed, SIGNALLED, bar, failed, from_peer, say};
 use crate::signals;
 
 /// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
@@ -63,6 +63,7 @@ pub(super) async fn receive(
 ) -> Result<Draft, Failed> {
     let mut draft = target.begin().map_err(|error| Failed::File(format!("{error:#}")))?;
     let (mut part, mut hash, mut at) = (std::mem::take(&mut whole.sent), Sha256::new(), 0);
+    let mut reports = peer.reports();
     bar.set_length(whole.bytes_total);
     loop {
         hash.update(&part);
@@ -77,7 +78,7 @@ pub(super) async fn receive(
         }
         let rest = GetFile { file: whole.file.clone(), send_from: Some(at), ..ask.clone() };
         // Without bytes while the peer fetches again what it has evicted meanwhile.
-        let (next, _) = peer.ask(rest, LOOK_EVERY, bar).await.map_err(failed)?;
+        let (next, _) = peer.next_report(&mut reports, rest, bar).await.map_err(failed)?;
         if next.done && next.sent.is_empty() {
             return Err(failed(ClientError::Malformed));
         }

@@ -67,7 +67,7 @@ pub fn convert(
     *config.pointer_mut("/rootfs/diff_ids").context("the image's config lists no layers")? =
         json!(new.diff_ids);
     runtime
-        .block_on(origin.push_image(target, config.to_string().into(), new.descriptors))
+        .block_on(origin.publisher().push_image(target, config.to_string().into(), new.descriptors))
         .with_context(|| not_pushed(target))
 }
 
@@ -167,8 +167,8 @@ impl NewImage<'_> {
             return Ok(());
         };
         let pushed = Pushed { digest: blob.digest(), bytes: blob.bytes() };
-        let pushing =
-            self.registry.origin.push_missing_file(self.target, blob.into_inner().into_inner()?, pushed);
+        let publisher = self.registry.origin.publisher();
+        let pushing = publisher.push_missing_file(self.target, blob.into_inner().into_inner()?, pushed);
         self.registry.runtime.block_on(pushing).with_context(|| not_pushed(self.target))?;
         eprintln!("{was} -> {} {}", short(&pushed.digest.to_string()), amount(pushed.bytes));
         (descriptor["digest"], descriptor["size"]) = (json!(pushed.digest), json!(pushed.bytes));

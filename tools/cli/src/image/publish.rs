@@ -67,7 +67,10 @@ pub fn publish(
         amount(sealed.len() as u64),
         amount(pack_bytes)
     );
-    runtime.block_on(origin.publish(layer, sealed, &pack.pushed)).context(NOT_PUSHED).map(|()| said)
+    runtime
+        .block_on(origin.publisher().publish(layer, sealed, &pack.pushed))
+        .context(NOT_PUSHED)
+        .map(|()| said)
 }
 
 struct Pack<'a> {
@@ -80,7 +83,8 @@ struct Pack<'a> {
 
 impl Pack<'_> {
     fn push(&mut self) -> Result<()> {
-        let pushing = self.registry.origin.push_blob(self.layer, std::mem::take(&mut self.part));
+        let publisher = self.registry.origin.publisher();
+        let pushing = publisher.push_blob(self.layer, std::mem::take(&mut self.part));
         self.pushed.push(self.registry.runtime.block_on(pushing).context(NOT_PUSHED)?);
         Ok(())
     }

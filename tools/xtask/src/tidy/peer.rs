@@ -11,7 +11,17 @@ const ENGINE: &str = "peer/engine/src/";
 /// The one file of the engine that sleeps, between two tries to reach a parent.
 const DIALLING: &str = "peer/engine/src/fetch/links.rs";
 /// The rooms that tell one kind of content from another.
-const KNOW_KINDS: [&str; 3] = ["peer/engine/src/content/", "peer/src/front/", "peer/origin/"];
+const KNOW_KINDS: [&str; 9] = [
+    "peer/engine/src/access/user.rs",
+    "peer/engine/src/cache/mod.rs",
+    "peer/engine/src/content/",
+    "peer/engine/src/open/blob_copy.rs",
+    "peer/engine/src/open/local_blob.rs",
+    "peer/engine/src/open/shared_blob.rs",
+    "peer/engine/src/read/",
+    "peer/src/front/",
+    "peer/origin/",
+];
 
 /// A check of one line of a file that is no test: the fault, if there is one.
 type Rule = fn(path: &str, line: &str) -> Option<&'static str>;

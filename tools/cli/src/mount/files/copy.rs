@@ -19,8 +19,8 @@ use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State};
 const HOLD: Duration = Duration::from_secs(10);
 /// The same of a copy outside of the store, which would have to come from the origin again.
 const HOLD_OWN: Duration = Duration::from_secs(3600);
-/// The peer is asked how far a file is.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval at which the peer reports the progress of a file.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 impl Files {
     pub(super) async fn whole(self: &Arc<Self>, number: usize) -> Result<Arc<File>> {
@@ -87,7 +87,7 @@ impl Files {
     }
 
     async fn bring(&self, number: usize) -> Result<File> {
-        let (file, mut bytes_done) = (&self.all[number], 0);
+        let (file, mut bytes_done, mut reports) = (&self.all[number], 0, self.peer.file_reports());
         loop {
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
@@ -100,9 +100,8 @@ impl Files {
                 return Err(Mute.into());
             }
             let before = *self.peer.link().borrow();
-            match self
-                .peer
-                .get_file(wanted, LOOK_EVERY, if file.is_small() { self.patience } else { ANSWER_TIMEOUT })
+            match reports
+                .next(wanted, REPORT_EVERY, if file.is_small() { self.patience } else { ANSWER_TIMEOUT })
                 .await
             {
                 Ok((progress, None)) => {

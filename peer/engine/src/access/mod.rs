@@ -1,0 +1,339 @@
+//! Decides who may have private content (`docs/adr/0023`, `docs/adr/0024`).
+//!
+//! A task counts as private until it is known to need no login. [`Access`] asks origins, and remembers their answers. The rules for
+//! each kind of requester have one file:
+//!
+//! | Requester | File | Rule |
+//! |---|---|---|
+//! | Another peer | `pass` | It shows a ticket, which is made of a key that only the origin or the index gives. |
+//! | A container of this node | [`proofs`] | The image's repository has recently let this node read the layer. |
+//! | A user without root | [`user`] | The origin gives the file to the user's own URL and headers. |
+//! | An image of another registry | `shown` | That registry shows two parts of the blob. |
+//!
+//! This file has the keys, and `visibility` finds out what is public. [`logins`] and `grants` hold the credentials that this peer uses
+//! or lends. [`blocklist`] refuses content to every requester.
+
+pub mod blocklist;
+mod grants;
+pub mod logins;
+pub(crate) mod pass;
+pub mod proofs;
+mod registry_check;
+mod shown;
+pub mod user;
+mod visibility;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_chassis::tasks::Tasks;
+use d7y_identity::Identity;
+use d7y_origin::{FileAccess, Origin, OriginError, TreeProtocol};
+use d7y_store::{Layer, Store, Visibility};
+use d7y_transfer::AccessKey;
+use d7y_types::{ChunkHash, Content, FileRef, Moment, PackId, TaskId};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use self::blocklist::Blocklist;
+use self::shown::Shown;
+use crate::clock;
+use crate::config::{EngineConfig, EngineParts, PrivateContent};
+use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
+use crate::content::key::{self, KeyKind};
+use crate::content::names::Names;
+use crate::content::{OriginReads, blob_of, is_guarded, plain_file};
+use crate::failure::{OpenFailure, chain, of_origin};
+use crate::progress::Provenance;
+
+/// A registry that has not said whether a blob is public is asked again this often, however many want it.
+const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
+/// For the answer to a request without a login; after it the asker is asked for a ticket.
+const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct Access {
+    config: EngineConfig,
+    origin: Arc<Origin>,
+    store: Arc<Store>,
+    names: Arc<Names>,
+    origin_reads: OriginReads,
+    identity: Identity,
+    tasks: Tasks,
+    blocklist: Blocklist,
+    shown: Shown,
+    /// The names of guarded files whose URL is known to open them.
+    opening_urls: Mutex<LruCache<blake3::Hash, ()>>,
+    /// The checks of such URLs that are under way.
+    checking_urls: Answers<bool>,
+    /// By name, and never by task: anybody can name a task at a registry of his own.
+    probed: Answers<AccessKey>,
+    /// The digest of a blob's end, by name as well.
+    ends: Answers<Vec<ChunkHash>>,
+    /// Or the time at which the registry gave none.
+    public: Answers<Result<Visibility, Moment>>,
+    /// By table.
+    indexed: Answers<Option<AccessKey>>,
+    /// The probes for proofs of access that are under way.
+    probing: Answers<Result<(), OpenFailure>>,
+    /// By repository: the last request without a login for a layer that had just arrived, with its time and its answer.
+    repositories: Answers<(Moment, TaskId, Option<Visibility>)>,
+    /// Small blobs, which lose their mark whenever they are at rest.
+    small_public: Mutex<LruCache<PackId, ()>>,
+}
+
+impl Access {
+    pub(crate) fn new(parts: &EngineParts, reads: &OriginReads) -> Arc<Self> {
+        let (probed, ends, public, indexed, probing, repositories) = Default::default();
+        Arc::new(Self {
+            config: parts.config,
+            origin: reads.origin.clone(),
+            store: reads.store.clone(),
+            names: reads.names.clone(),
+            origin_reads: reads.clone(),
+            identity: parts.identity.clone(),
+            tasks: parts.tasks.clone(),
+            blocklist: Blocklist::default(),
+            shown: Shown::new(),
+            opening_urls: LruCache::new(MAX_REMEMBERED).into(),
+            checking_urls: Answers::default(),
+            probed,
+            ends,
+            public,
+            indexed,
+            probing,
+            repositories,
+            small_public: LruCache::new(MAX_REMEMBERED).into(),
+        })
+    }
+
+    /// False where all members of the cluster are given everything.
+    pub fn asks_for_tickets(&self) -> bool {
+        self.config.private_content == PrivateContent::Proven
+    }
+
+    pub fn blocklist(&self) -> &Blocklist {
+        &self.blocklist
+    }
+
+    /// Makes `file` a task that only requests with the same headers on this node find.
+    pub fn keep_private(&self, file: &mut FileRef, access: &FileAccess) {
+        self.origin_reads.keep_private(file, access);
+    }
+
+    /// The key that the registry of this name gives this peer. Many who want it cost one probe.
+    pub(crate) async fn key_by(&self, name: &Content, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
+        let end = self.ends.cell(id_of(name));
+        if kind == KeyKind::End {
+            return key::of_parts(
+                end.get_or_try_init(|| key::at_registry(&self.origin, name, kind, None)).await?,
+            );
+        }
+        let probe = || async {
+            match plain_file(name) {
+                Some(file) => key::at_origin(&self.origin, file, &self.access_for(name)).await,
+                None => {
+                    let end = end.get().and_then(|parts| parts.last().copied());
+                    key::of_parts(&key::at_registry(&self.origin, name, kind, end).await?)
+                }
+            }
+        };
+        self.probed.cell(id_of(name)).get_or_try_init(probe).await.copied()
+    }
+
+    /// The key that peers of every release accept.
+    pub(crate) async fn key_for_all(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
+        self.key_by(name, KeyKind::MiddleAndEnd).await
+    }
+
+    /// True when `fits` accepts a key that the registry of this name gives.
+    async fn is_key_by(&self, name: &Content, fits: impl Fn(AccessKey) -> bool) -> Result<bool, OpenFailure> {
+        for kind in KeyKind::of(name) {
+            if fits(self.key_by(name, *kind).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The same for a task that is here.
+    async fn is_key_of(
+        &self,
+        layer: &Arc<Layer>,
+        fits: impl Fn(AccessKey) -> bool,
+    ) -> Result<bool, OpenFailure> {
+        for kind in KeyKind::of(layer.reference()) {
+            if fits(self.key_of(layer, *kind).await?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// True when the URL in another peer's request opens the guarded file that this peer holds under the name `held`. A URL that
+    /// this peer has not used or checked before costs the origin one request for one byte.
+    async fn is_opened_by(&self, held: &Content, asked: &Content) -> bool {
+        let (Some(file), Some(bytes)) = (plain_file(asked), held.bytes()) else { return false };
+        if !is_guarded(held) || !held.is_at_same_place(asked) {
+            return false;
+        }
+        if self.opening_urls.lock().get(&id_of(asked)).is_some() {
+            return true;
+        }
+        let probe = || async {
+            let opens =
+                tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.opens_file(file, bytes)));
+            let opens = opens.await.unwrap_or(false);
+            if opens {
+                self.note_opening_url(asked);
+            }
+            opens
+        };
+        self.checking_urls.once_for_all(id_of(asked), probe).await
+    }
+
+    /// True when a user of this node who has asked for `asked` could read the same bytes at the origin. Unlike [`Self::is_opened_by`], it
+    /// asks the origin each time, because the peer has used the URLs of all its users.
+    async fn may_read(&self, asked: &Content, held: &Arc<Layer>) -> bool {
+        let Some(file) = plain_file(asked) else { return false };
+        if !is_guarded(held.reference()) && !held.reference().is_blob() {
+            return true;
+        }
+        if held.reference().is_at_same_place(asked)
+            && Box::pin(self.origin.opens_file(file, held.content_bytes())).await
+        {
+            return true;
+        }
+        let own = key::at_origin(&self.origin, file, &self.access_for(asked)).await;
+        matches!((own, self.key_of(held, KeyKind::MiddleAndEnd).await), (Ok(own), Ok(held)) if own.0 == held.0)
+    }
+
+    /// The origin's refusal of a file's URL, if it refuses it now.
+    pub(crate) async fn origin_refusal(&self, name: &Content) -> Option<OpenFailure> {
+        let error = Box::pin(self.origin.find_file(name.url()?, &self.access_for(name))).await.err()?;
+        matches!(error, OriginError::NoAccess { .. }).then(|| of_origin(&error))
+    }
+
+    fn access_for(&self, name: &Content) -> FileAccess {
+        let own = self.names.of(name).into_iter().find(|known| known.content == *name);
+        own.map(|own| own.access).unwrap_or_default()
+    }
+
+    /// Notes the URLs under which this peer has read the file to its end. The URL in `name` may have been refused on the way.
+    fn note_used_urls(&self, name: &Content) {
+        for used in self.names.of(name).iter().filter(|known| known.was_read) {
+            self.note_opening_url(&used.content);
+        }
+    }
+
+    /// Notes that the URL of this name opens its file. Other protocols than HTTP need a login beside the URL.
+    fn note_opening_url(&self, name: &Content) {
+        if is_guarded(name) && name.url().and_then(TreeProtocol::of).is_none() {
+            self.opening_urls.lock().put(id_of(name), ());
+        }
+    }
+
+    /// The key for which the registry has been asked before. All peers accept the one of two parts.
+    pub(crate) fn known_key(&self, name: &Content) -> Option<(KeyKind, AccessKey)> {
+        let end = || Some((KeyKind::End, key::of_parts(self.ends.cell(id_of(name)).get()?).ok()?));
+        self.probed.cell(id_of(name)).get().map(|key| (KeyKind::MiddleAndEnd, *key)).or_else(end)
+    }
+
+    /// Notes that a parent wants a ticket for a blob. That parent has just requested it without a login in vain, so this peer need not.
+    pub(crate) fn note_ticket_wanted(&self, name: &Content) {
+        let _ = self.public.cell(id_of(name)).set(Ok(Visibility::Private));
+    }
+
+    /// True when the registry or a parent has said since this peer's start that the blob needs a login.
+    fn is_known_private(&self, name: &Content) -> bool {
+        self.public.cell(id_of(name)).get() == Some(&Ok(Visibility::Private))
+    }
+
+    /// The registry may have sent a wrong byte.
+    pub(crate) fn forget_key(&self, name: &Content) {
+        self.probed.forget(id_of(name));
+        self.ends.forget(id_of(name));
+    }
+
+    /// The key of a task that is here. The index of a seekable layer does not have it.
+    async fn key_of(&self, layer: &Arc<Layer>, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
+        let read = || async {
+            let layer = layer.clone();
+            let key = tokio::task::spawn_blocking(move || key::in_index(&layer, kind)).await;
+            key.map_err(|panic| OpenFailure::internal(&panic))?.map_err(|error| OpenFailure::internal(&error))
+        };
+        let id = blake3::keyed_hash(&layer.pack().table.0, &[&layer.digest().0[..], &[kind as u8]].concat());
+        match self.indexed.cell(id).get_or_try_init(read).await? {
+            Some(key) => Ok(*key),
+            None => self.key_by(layer.reference(), kind).await,
+        }
+    }
+
+    /// True when a task that is here needs no ticket, as far as is known without a request. Files that are neither blobs nor guarded need none.
+    pub(crate) fn is_known_public(&self, layer: &Layer) -> bool {
+        !(layer.reference().is_blob() || is_guarded(layer.reference()))
+            || layer.is_public()
+            || (layer.is_small() && self.small_public.lock().get(&layer.pack()).is_some())
+    }
+
+    /// The same; the registry is asked where it is not known.
+    pub async fn is_public(&self, layer: &Arc<Layer>) -> bool {
+        if self.is_known_public(layer) {
+            return true;
+        }
+        let is_public = self.is_given_to_anybody(layer.reference()).await;
+        if is_public {
+            self.mark_public(layer).await;
+        }
+        is_public
+    }
+
+    /// The same for staged pieces.
+    async fn are_public(&self, pieces: &Provenance) -> bool {
+        match pieces {
+            Provenance::Free => true,
+            Provenance::Registry(name) => self.was_anonymous(name) || self.is_given_to_anybody(name).await,
+            Provenance::Unknown(name) => self.is_given_to_anybody(name).await,
+        }
+    }
+
+    /// True when this peer has used no login for what it has read under this name.
+    pub(crate) fn was_anonymous(&self, name: &Content) -> bool {
+        !is_guarded(name) && blob_of(name).is_none_or(|blob| self.origin.was_anonymous(&blob))
+    }
+
+    /// True when the origin gives this content without a login.
+    async fn is_given_to_anybody(&self, name: &Content) -> bool {
+        let id = id_of(name);
+        if let Some(Err(asked)) = self.public.cell(id).get()
+            && clock::now().since(*asked) >= ASK_AGAIN_EVERY
+        {
+            self.public.forget(id);
+        }
+        let ask = || async { self.ask_anonymously(name).await.ok_or_else(clock::now) };
+        *self.public.cell(id).get_or_init(ask).await == Ok(Visibility::Public)
+    }
+
+    /// Requests one byte without a login. `None` when the registry is unreachable, fails or is too slow.
+    async fn ask_anonymously(&self, name: &Content) -> Option<Visibility> {
+        if is_guarded(name) {
+            return Some(Visibility::Private);
+        }
+        let Some(blob) = blob_of(name) else { return Some(Visibility::Public) };
+        let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
+        Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })
+    }
+
+    pub(crate) async fn mark_public(&self, layer: &Arc<Layer>) {
+        if self.is_known_public(layer) {
+            return;
+        }
+        if layer.is_small() {
+            self.small_public.lock().put(layer.pack(), ());
+            return;
+        }
+        let (store, marked) = (self.store.clone(), layer.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_public(&marked)).await {
+            tracing::debug!(layer = %layer.digest(), error = chain(&error), "failed to record on disk that an image layer needs no registry login");
+        }
+    }
+}

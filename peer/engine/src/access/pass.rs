@@ -1,0 +1,156 @@
+//! The check of an asker's ticket (`docs/adr/0023`).
+//!
+//! It is made against what is about to be sent, and never against the name that the asker gives: while a task is opened, its pieces come
+//! now from one source and now from another.
+
+use std::sync::Arc;
+
+use d7y_store::Layer;
+use d7y_transfer::{AccessKey, Channel, Feeder, Open, Opening, Ticket};
+use d7y_types::{Content, FailureCode, TaskId};
+use tokio::sync::watch;
+
+use super::Access;
+use crate::failure::{OpenFailure, failed, unavailable};
+use crate::progress::{self, Progress, Provenance, WORKING_EVERY};
+
+/// An asker's right to the task that it opens. A refusal is the last word to it.
+pub enum Pass {
+    /// This peer asks for no tickets.
+    Member,
+    Checked(Box<Check>),
+}
+
+pub struct Check {
+    access: Arc<Access>,
+    task: TaskId,
+    /// The asker's name for the task. A signed URL in it can stand in for a ticket.
+    asked: Content,
+    ticket: Option<Ticket>,
+    channel: Channel,
+    /// The staged pieces that it was last let at.
+    admitted: Option<Arc<Provenance>>,
+    /// The registry did not give the key: the asker gets no staged pieces, and is checked by the index.
+    is_left_to_index: bool,
+}
+
+impl Pass {
+    pub fn new(access: &Arc<Access>, open: &Open, channel: Channel) -> Self {
+        if !access.asks_for_tickets() {
+            return Self::Member;
+        }
+        let (access, task, ticket) = (access.clone(), open.content.task(), open.ticket);
+        let asked = open.content.clone();
+        Self::Checked(Box::new(Check {
+            access,
+            task,
+            asked,
+            ticket,
+            channel,
+            admitted: None,
+            is_left_to_index: false,
+        }))
+    }
+
+    /// Ok when the asker may have the index and the pieces of a task that is here. Its opening may still be `running`.
+    pub async fn check_task(
+        &self,
+        layer: &Arc<Layer>,
+        running: Option<watch::Receiver<Progress>>,
+        send: &Feeder,
+    ) -> Result<(), Opening> {
+        let Self::Checked(check) = self else { return Ok(()) };
+        let access = &check.access;
+        // A task is in the store a moment before it is marked.
+        if !access.is_known_public(layer)
+            && let Some(progress) = running
+        {
+            let _ = tokio::time::timeout(WORKING_EVERY, progress::outcome(progress)).await;
+        }
+        if access.is_known_public(layer) {
+            return Ok(());
+        }
+        let is_open = async {
+            access.is_opened_by(layer.reference(), &check.asked).await || access.is_public(layer).await
+        };
+        check.admit(access.is_key_of(layer, |key| check.has_ticket_of(key)), is_open, send).await
+    }
+
+    /// True when the asker may have staged pieces and their seals; false while it is not known how they have come.
+    pub async fn check_staged(
+        &mut self,
+        pieces: Option<&Arc<Provenance>>,
+        progress: &watch::Receiver<Progress>,
+        send: &Feeder,
+    ) -> Result<bool, Opening> {
+        let Self::Checked(check) = self else { return Ok(true) };
+        let Some(pieces) = pieces.filter(|_| !check.is_left_to_index) else { return Ok(false) };
+        if let Provenance::Registry(name) | Provenance::Unknown(name) = &**pieces
+            && !check.admitted.as_ref().is_some_and(|admitted| Arc::ptr_eq(admitted, pieces))
+        {
+            let access = &check.access;
+            if matches!(**pieces, Provenance::Registry(_)) {
+                access.note_opening_url(name);
+            }
+            let is_open =
+                async { access.is_opened_by(name, &check.asked).await || access.are_public(pieces).await };
+            let admitting =
+                check.admit(access.is_key_by(name, |key| check.has_ticket_of(key)), is_open, send);
+            // The index has the key, and may be there before a slow registry has answered.
+            let admitted = tokio::select! {
+                admitted = admitting => admitted,
+                _ = progress::outcome(progress.clone()) => return Ok(false),
+            };
+            check.is_left_to_index =
+                matches!(admitted, Err(Opening::Failed { code: FailureCode::Unavailable, .. }));
+            if check.is_left_to_index {
+                return Ok(false);
+            }
+            admitted?;
+            check.admitted = Some(pieces.clone());
+        }
+        Ok(true)
+    }
+}
+
+impl Check {
+    fn has_ticket_of(&self, key: AccessKey) -> bool {
+        self.ticket.is_some_and(|ticket| key.has_made(ticket, self.task, self.channel))
+    }
+
+    /// The key is worked out only for who has a ticket, and the registry asked as anybody only for who has no right one.
+    async fn admit(
+        &self,
+        is_valid: impl Future<Output = Result<bool, OpenFailure>>,
+        is_open: impl Future<Output = bool>,
+        send: &Feeder,
+    ) -> Result<(), Opening> {
+        let mut refusal = Opening::TicketWanted;
+        if self.ticket.is_some() {
+            match while_asked(is_valid, send).await? {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                // A seed without a login is brought a token for this.
+                Err(failure) => refusal = failed(failure),
+            }
+        }
+        if while_asked(is_open, send).await? {
+            return Ok(());
+        }
+        if self.ticket.is_some() && matches!(refusal, Opening::TicketWanted) {
+            self.access.origin_reads.metrics.refused_tickets.inc();
+        }
+        Err(refusal)
+    }
+}
+
+/// Shows signs of life while a registry takes its time, and ends when the asker has gone.
+async fn while_asked<T>(work: impl Future<Output = T>, send: &Feeder) -> Result<T, Opening> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        if let Ok(done) = tokio::time::timeout(WORKING_EVERY, &mut work).await {
+            return Ok(done);
+        }
+        send.send(Opening::Working).await.map_err(|_| unavailable("the requesting peer disconnected"))?;
+    }
+}

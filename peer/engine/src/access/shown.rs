@@ -1,0 +1,86 @@
+//! The registries that have shown that they have a layer.
+//!
+//! An image can name any digest. If that alone opened a layer, whoever knows the digest of somebody else's private one would push a
+//! manifest with it to a registry of his own, and have it from the swarm. So a peer gives a layer to those only who name a registry from
+//! which it came. Asked by another name, it has that registry show two parts of the blob first, of which the layer's index holds the
+//! digests: who has not got the blob cannot.
+
+use std::collections::HashMap;
+use std::num::NonZeroUsize;
+
+use d7y_store::Layer;
+use d7y_types::{Content, FailureCode, OpenFailure, TaskId, registry_host};
+use lru::LruCache;
+use parking_lot::Mutex;
+use rand::RngExt;
+use tokio::sync::watch;
+
+use crate::content::names::is_of_same_registry;
+use crate::progress::reporter::Reporter;
+use crate::progress::{Outcome, Progress};
+
+/// Of more, a registry shows the layer once more.
+const MAX_SHOWN: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
+
+/// Looks at registries at once.
+const MAX_LOOKS: usize = 1024;
+
+/// A layer and the registry that is to have it.
+type Claim = (TaskId, String);
+
+/// Beside the registry that each layer came from first.
+#[derive(Debug)]
+pub struct Shown {
+    shown: Mutex<LruCache<Claim, ()>>,
+    /// The checks in progress: many askers cost a registry one check.
+    looking: Mutex<HashMap<Claim, watch::Receiver<Progress>>>,
+    /// So that nobody knows which part he is asked for, however often he tries.
+    salt: [u8; 32],
+}
+
+impl Shown {
+    pub fn new() -> Self {
+        let shown = Mutex::new(LruCache::new(MAX_SHOWN));
+        Self { shown, looking: Mutex::default(), salt: rand::rng().random() }
+    }
+
+    /// True when the layer came from the named registry, or that registry has shown it. For a file, each asker has asked its host.
+    pub fn is_by(&self, known: &Layer, content: &Content) -> bool {
+        is_of_same_registry(known.reference(), content) || self.shown.lock().get(&claim(content)).is_some()
+    }
+
+    /// Joins the look at a registry; with a reporter, the caller has to look.
+    pub fn look(&self, content: &Content) -> (watch::Receiver<Progress>, Option<Reporter>) {
+        let mut looking = self.looking.lock();
+        if let Some(progress) = looking.get(&claim(content)) {
+            return (progress.clone(), None);
+        }
+        let (progress, reporter) = Reporter::new(false);
+        if looking.len() >= MAX_LOOKS {
+            let busy = "too many layer checks at registries are in progress; try again";
+            reporter.end(Outcome::Failed(OpenFailure::new(FailureCode::Unavailable, busy)));
+            return (progress, None);
+        }
+        looking.insert(claim(content), progress.clone());
+        (progress, Some(reporter))
+    }
+
+    pub fn end(&self, content: &Content, reporter: &Reporter, outcome: Outcome) {
+        if matches!(outcome, Outcome::Ready(_)) {
+            self.shown.lock().put(claim(content), ());
+        }
+        self.looking.lock().remove(&claim(content));
+        reporter.end(outcome);
+    }
+
+    /// Decides which part of the blob is looked at: always the same one of a layer at a registry.
+    pub fn choice(&self, content: &Content) -> u64 {
+        let (task, registry) = claim(content);
+        let hash = blake3::keyed_hash(&self.salt, &[&task.0, registry.as_bytes()].concat());
+        u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes are more than 8"))
+    }
+}
+
+fn claim(content: &Content) -> Claim {
+    (content.task(), registry_host(content.host()).to_owned())
+}

@@ -1,0 +1,69 @@
+//! What a user without root may download through the peer: only files that the origin would give to that user.
+//!
+//! A refusal here has the code `Unavailable`, on which `d7y get` reads the origin with the user's own rights.
+
+use std::sync::Arc;
+
+use d7y_origin::TreeProtocol;
+use d7y_store::Layer;
+use d7y_types::{Content, FailureCode, FileRef};
+
+use super::Access;
+use crate::content::is_guarded;
+use crate::failure::OpenFailure;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Requester {
+    /// Root, or the peer's own user.
+    Owner,
+    /// A member of `local.group`.
+    User,
+}
+
+/// Refuses what the peer would read with its own logins or file permissions, or with another user's `ssh`.
+pub async fn admit(access: &Access, file: &FileRef) -> Result<(), OpenFailure> {
+    let problem = if file.blob().is_some() {
+        if access.is_given_to_anybody(&file.clone().into()).await {
+            return Ok(());
+        }
+        "without root the peer serves only public artifacts"
+    } else if !file.has_origin() || TreeProtocol::of(&file.url).is_some() {
+        "without root the peer reads only HTTP origins"
+    } else {
+        return Ok(());
+    };
+    Err(OpenFailure::new(FailureCode::Unavailable, problem))
+}
+
+/// Ties a download that is not shared to the whole URL, including its signature. It then needs no proof, which a link that is valid for
+/// one GET could not give.
+pub fn bind_to_url(file: &mut FileRef) {
+    if is_unshared(file) {
+        file.tag = format!("{}\n{}", file.tag, blake3::hash(file.url.as_bytes()).to_hex());
+    }
+}
+
+/// True when the name alone could find a copy that was downloaded with another user's signature or login.
+pub(crate) fn needs_proof(content: &Content) -> bool {
+    let Content::File(file) = content else { return true };
+    !content.is_blob() && !is_unshared(file) && (content.claims_digest() || is_guarded(content))
+}
+
+/// Ok when the user's own URL and headers open the file that the node holds, by the proofs that another peer would have to give.
+pub(crate) async fn prove(access: &Access, asked: &Content, held: &Arc<Layer>) -> Result<(), OpenFailure> {
+    if access.may_read(asked, held).await {
+        return Ok(());
+    }
+    // The URL may have expired during the download. On this code the client renews it.
+    match access.origin_refusal(asked).await {
+        Some(refusal) => Err(refusal),
+        None => Err(OpenFailure::new(
+            FailureCode::Unavailable,
+            "the origin does not confirm that this URL gives access to the file that the node has cached",
+        )),
+    }
+}
+
+fn is_unshared(file: &FileRef) -> bool {
+    file.digest.is_none() && file.version.step.is_some()
+}

@@ -1,0 +1,241 @@
+//! Makes every image of this node complete, and reports the layers for which that is not happening.
+//!
+//! containerd was told that these layers are on the node. Their first download may end early: the disk was full, the peer restarted, or
+//! the seed and the registry were away. [`Completer`] therefore checks each incomplete layer every second. It opens a layer that has no index,
+//! and tells the core that the rest of a layer is owed. The core's [`Completion`] decides when to try again and when a layer is at risk.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use d7y_peer_core::policy::COMPLETION_EVERY;
+use d7y_peer_core::{Completion, TaskEvent};
+use d7y_store::{Layer, Shortage, Store, StoreError};
+use d7y_types::{Content, FailureCode, Moment, OpenFailure, TaskId};
+use parking_lot::Mutex;
+use tokio::time::MissedTickBehavior;
+
+use super::images::Images;
+use crate::clock;
+use crate::config::{EngineConfig, EngineParts};
+use crate::content::names::Asker;
+use crate::fetch::downloader::Downloader;
+use crate::metrics::Metrics;
+use crate::open::Opener;
+use crate::progress::Outcome;
+
+/// The layers of this node's images. A snapshotter of an earlier release names only their tasks.
+pub type ImageLayers = BTreeMap<TaskId, Option<Content>>;
+
+pub struct Completer {
+    config: EngineConfig,
+    store: Arc<Store>,
+    metrics: Arc<Metrics>,
+    opener: Arc<Opener>,
+    downloader: Arc<Downloader>,
+    images: Arc<Images>,
+    layers: Mutex<Arc<ImageLayers>>,
+    incomplete: Mutex<Arc<[Incomplete]>>,
+}
+
+/// A layer of an image that is not all on this node.
+#[derive(Debug, Clone)]
+pub struct Incomplete {
+    pub task: TaskId,
+    /// Its registry and repository.
+    pub repository: String,
+    /// Nothing arrives at present, and the disk has room: a local blob would help.
+    pub is_stalled: bool,
+    /// The reason why it is at risk, if it is.
+    pub risk: Option<String>,
+}
+
+/// The state of one incomplete layer between two checks.
+struct Watched {
+    completion: Completion,
+    /// The last failure since data of the layer arrived.
+    failure: Option<OpenFailure>,
+    /// The failure of the last opening has been noted.
+    knows_failure: bool,
+    checked: Moment,
+    was_at_risk: bool,
+}
+
+impl Completer {
+    pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
+        let (openings, (_, downloader), (layers, incomplete)) =
+            (opener.clone(), opener.parts(), Default::default());
+        let images = Arc::new(Images::open(store.clone(), move |layer| openings.is_opening(layer)));
+        let (config, store, metrics, opener) =
+            (parts.config, store.clone(), parts.metrics.clone(), opener.clone());
+        Arc::new(Self { config, store, metrics, opener, downloader, images, layers, incomplete })
+    }
+
+    /// Replaces the list of layers. Returns when the space of those that no image has any more is free.
+    pub async fn set_layers(&self, layers: ImageLayers) {
+        // A seed has its layers for other peers.
+        if self.config.seed {
+            return;
+        }
+        let tasks = layers.keys().copied().collect();
+        let layers = Arc::new(layers);
+        let before = std::mem::replace(&mut *self.layers.lock(), layers.clone());
+        before.keys().filter(|task| !layers.contains_key(task)).for_each(|task| self.opener.release(*task));
+        self.images.have(tasks).await.closed().await;
+    }
+
+    /// Notes that a local blob has supplied a layer, so that the layer is dropped if its image has been removed meanwhile.
+    pub async fn adopt(&self, task: TaskId) {
+        self.images.adopt(task).await;
+    }
+
+    /// The result of the last check.
+    pub fn incomplete(&self) -> Arc<[Incomplete]> {
+        self.incomplete.lock().clone()
+    }
+
+    /// False with `fetch.background: false`. Layers then stay incomplete by the operator's choice, and are not at risk.
+    pub fn is_enabled(&self) -> bool {
+        self.config.background
+    }
+
+    /// Runs for as long as the peer does.
+    pub async fn run(self: Arc<Self>) {
+        let (mut every, mut watched) = (tokio::time::interval(COMPLETION_EVERY), HashMap::new());
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            every.tick().await;
+            self.images.look_again().await;
+            let incomplete = self.check_all(&mut watched).await;
+            let at_risk = incomplete.iter().filter(|layer| layer.risk.is_some()).count();
+            self.metrics.incomplete_image_layers.set(incomplete.len() as i64);
+            self.metrics.image_layers_at_risk.set(at_risk as i64);
+            *self.incomplete.lock() = incomplete.into();
+        }
+    }
+
+    async fn check_all(&self, watched: &mut HashMap<TaskId, Watched>) -> Vec<Incomplete> {
+        let (missing, mut before) = (self.missing(), std::mem::take(watched));
+        if missing.is_empty() {
+            return Vec::new();
+        }
+        let store = self.store.clone();
+        let room = tokio::task::spawn_blocking(move || store.budget().room_for_images()).await;
+        let (mut room_bytes, bound) = room.unwrap_or((0, Shortage::Disk));
+        let mut incomplete = Vec::new();
+        for (content, stored) in missing {
+            let (task, now) = (content.task(), clock::now());
+            let mut state = before.remove(&task).unwrap_or_else(|| Watched {
+                completion: Completion::new(self.config.policy(), now),
+                failure: None,
+                knows_failure: false,
+                checked: now,
+                was_at_risk: false,
+            });
+            // A layer that does not fit would be downloaded and discarded, or evict another image's layer, again and again.
+            let whole_bytes = || self.store.least_bytes(&content);
+            let left =
+                room_bytes.checked_sub(stored.as_deref().map_or_else(whole_bytes, Layer::missing_bytes));
+            room_bytes = left.unwrap_or(room_bytes);
+            let shortage = left.is_none().then_some(bound);
+            match &stored {
+                Some(layer) => self.fetch_rest(layer, &mut state, shortage).await,
+                None => self.open(&content, &mut state, shortage).await,
+            }
+            incomplete.push(self.report(&content, &mut state, shortage));
+            watched.insert(task, Watched { checked: now, ..state });
+        }
+        incomplete
+    }
+
+    /// The incomplete layers, each with the part that the store has.
+    fn missing(&self) -> Vec<(Content, Option<Arc<Layer>>)> {
+        let layers = self.layers.lock().clone();
+        // `Store::layer` would count as a use, and keep the tables of idle layers in memory.
+        let stored = self.store.layers().into_iter();
+        let mut stored: HashMap<_, _> = stored.map(|layer| (layer.digest(), layer)).collect();
+        let missing = layers.iter().filter_map(|(task, content)| match stored.remove(task) {
+            Some(layer) => (layer.missing_chunks() > 0).then(|| (layer.reference().clone(), Some(layer))),
+            None => Some((content.clone()?, None)),
+        });
+        missing.collect()
+    }
+
+    async fn fetch_rest(&self, layer: &Arc<Layer>, state: &mut Watched, shortage: Option<Shortage>) {
+        let (downloader, task, now) = (&self.downloader, layer.digest(), clock::now());
+        state.note_progress(u64::MAX - u64::from(layer.missing_chunks()), now);
+        if !self.is_enabled() {
+            return;
+        }
+        if !downloader.is_engaged(layer) {
+            let Ok(_table) = downloader.wake(layer).await else { return };
+            match shortage {
+                None => downloader.engage(layer).await,
+                // The connection to the seed alone makes it evict the layer last.
+                Some(_) => downloader.fetcher().engage(layer.clone(), false).await,
+            }
+        }
+        if shortage.is_some() || state.completion.is_paused(now) {
+            return;
+        }
+        downloader.tell(task, TaskEvent::Owed).await;
+        if let Some(failure) = downloader.origin_failure(task, state.checked).await {
+            // The chunks that did arrive are kept.
+            state.completion.note_failure(failure.code, false, now);
+            state.failure = Some(failure);
+        }
+        if state.completion.take_attempt(now) {
+            // The core does not fetch chunks that other layers hold, and copying them ends when the disk is full.
+            downloader.dedup().look_and_take(layer).await;
+        }
+    }
+
+    async fn open(&self, content: &Content, state: &mut Watched, shortage: Option<Shortage>) {
+        let now = clock::now();
+        let progress = self.opener.running(content.task()).map(|progress| progress.borrow().clone());
+        match progress.map(|progress| (progress.headway(), progress.outcome)) {
+            Some((headway, None)) => return state.note_progress(headway, now),
+            Some((headway, Some(Outcome::Failed(failure)))) if !state.knows_failure => {
+                state.knows_failure = true;
+                state.completion.note_failure(failure.code, headway > 0, now);
+                state.failure = Some(failure);
+            }
+            _ => {}
+        }
+        if self.is_enabled() && shortage.is_none() && state.completion.take_attempt(now) {
+            state.knows_failure = false;
+            if let Err(failure) = self.opener.open(content, Asker::Local).await {
+                state.failure = Some(failure);
+            }
+        }
+    }
+
+    fn report(&self, content: &Content, state: &mut Watched, shortage: Option<Shortage>) -> Incomplete {
+        let (task, now) = (content.task(), clock::now());
+        let failure = state.failure.as_ref();
+        let is_unsupported = failure.is_some_and(|failure| failure.code == FailureCode::NotTaken);
+        let cause = shortage.map(|shortage| StoreError::Full(shortage).to_string());
+        let cause = cause.or(failure.map(|failure| failure.message.clone()));
+        let is_at_risk = self.is_enabled() && state.completion.is_at_risk(cause.is_some(), now);
+        let risk =
+            is_at_risk.then(|| cause.unwrap_or_else(|| "no peer or registry sends its data".to_owned()));
+        let repository = format!("{}/{}", content.host(), content.repository());
+        if let Some(risk) = risk.as_ref().filter(|_| !state.was_at_risk) {
+            tracing::warn!(layer = %task, repository, "an image is at risk because the download of its layer is stuck: {risk}");
+        }
+        state.was_at_risk = is_at_risk;
+        Incomplete {
+            task,
+            repository,
+            is_stalled: shortage.is_none() && !is_unsupported && state.completion.is_stalled(now),
+            risk,
+        }
+    }
+}
+
+impl Watched {
+    fn note_progress(&mut self, progress: u64, now: Moment) {
+        if self.completion.note_progress(progress, now) {
+            self.failure = None;
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! The layers that this node's images have, as its snapshotter says.
+//!
+//! The kubelet makes room by removing images. It looks at the disk right after that, and evicts pods when it is still full.
+//! So a layer goes with the last image that has it, at once, whatever room the store has. One that no image has had yet
+//! stays while there is room, because it was preheated; so does what is mounted, until it is not. What images have had is on disk: they may be
+//! removed while no peer runs.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d7y_chassis::durable::{self, Readers};
+use d7y_store::{Layer, Store};
+use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use tokio::sync::Mutex;
+
+use crate::content::blob_of;
+use crate::failure::chain;
+
+/// The fetch loop lets go of the files of a layer that has gone within a second, and only then is their space free.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_millis(25);
+
+pub struct Images {
+    store: Arc<Store>,
+    /// True for a layer that is being opened: it will be in the store, even if its image has gone meanwhile.
+    is_coming: Box<dyn Fn(Sha256Digest) -> bool + Send + Sync>,
+    file: PathBuf,
+    /// An async lock: callers that wait for a stalled disk queue here, and take no thread for it.
+    layers: Arc<Mutex<OfImages>>,
+}
+
+#[derive(Default)]
+struct OfImages {
+    /// As the snapshotter said last; nothing before it has spoken.
+    now: Option<BTreeSet<Sha256Digest>>,
+    /// Those of all its lists that have not been dropped since.
+    ever: BTreeSet<Sha256Digest>,
+}
+
+/// Layers that have been dropped, and may still be open.
+#[derive(Default)]
+pub struct Dropped(Vec<Weak<Layer>>);
+
+impl Images {
+    pub fn open(store: Arc<Store>, is_coming: impl Fn(Sha256Digest) -> bool + Send + Sync + 'static) -> Self {
+        let file = store.directory().join("image-layers");
+        let text = durable::read(&file).ok().flatten().unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let ever: BTreeSet<Sha256Digest> = text.lines().filter_map(|line| line.parse().ok()).collect();
+        // Until the snapshotter speaks.
+        store.budget().set_images(ever.iter().copied());
+        Self {
+            store,
+            is_coming: Box::new(is_coming),
+            file,
+            layers: Arc::new(Mutex::new(OfImages { now: None, ever })),
+        }
+    }
+
+    /// Takes a new list in the place of the last one, and drops the layers that are in no image any more.
+    pub async fn have(self: &Arc<Self>, layers: BTreeSet<Sha256Digest>) -> Dropped {
+        self.in_turn(|images, of_images| {
+            let known = of_images.ever.len();
+            of_images.ever.extend(&layers);
+            if of_images.ever.len() > known {
+                images.remember(&of_images.ever);
+            }
+            images.store.budget().set_images(layers.iter().copied());
+            of_images.now = Some(layers);
+            images.drop_removed(of_images)
+        })
+        .await
+    }
+
+    /// Notes a layer that has reached the store for an image, which may have been removed meanwhile.
+    pub async fn adopt(self: &Arc<Self>, layer: Sha256Digest) {
+        self.in_turn(move |images, of_images| {
+            of_images.ever.insert(layer);
+            images.drop_removed(of_images)
+        })
+        .await;
+    }
+
+    /// Drops what was mounted when its last image was removed, and is not any more.
+    pub async fn look_again(self: &Arc<Self>) {
+        self.in_turn(Self::drop_removed).await;
+    }
+
+    async fn in_turn(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut OfImages) -> Dropped + Send + 'static,
+    ) -> Dropped {
+        let (images, mut of_images) = (self.clone(), self.layers.clone().lock_owned().await);
+        let dropped = tokio::task::spawn_blocking(move || work(&images, &mut of_images));
+        dropped.await.unwrap_or_default()
+    }
+
+    fn drop_removed(&self, OfImages { now, ever }: &mut OfImages) -> Dropped {
+        let Some(now) = now else { return Dropped(Vec::new()) };
+        let (mut dropped, known) = (Vec::new(), ever.len());
+        let removed: Vec<_> = ever.difference(now).copied().collect();
+        for digest in &removed {
+            let layer = self.store.layer(*digest);
+            // The task of a tar layer is the digest of its blob.
+            let blob = layer.as_ref().and_then(|it| blob_of(it.reference())).map_or(*digest, |it| it.digest);
+            let is_gone = match &layer {
+                Some(layer) => self.drop_layer(layer, &mut dropped),
+                None => !(self.is_coming)(*digest),
+            };
+            if is_gone && self.drop_blob(blob, &mut dropped) {
+                ever.remove(digest);
+            }
+        }
+        if ever.len() < known {
+            self.remember(ever);
+        }
+        Dropped(dropped)
+    }
+
+    /// Returns false if the layer stays.
+    fn drop_layer(&self, layer: &Arc<Layer>, dropped: &mut Vec<Weak<Layer>>) -> bool {
+        let (digest, bytes) = (layer.digest(), layer.kept_bytes());
+        match self.store.drop_damaged(layer) {
+            Ok(true) => {
+                tracing::info!(layer = %digest, bytes, "removed a layer that no image uses any more");
+                dropped.push(Arc::downgrade(layer));
+                return true;
+            }
+            Ok(false) => {
+                tracing::debug!(layer = %digest, "keeping a layer that no image uses because it is mounted")
+            }
+            Err(error) => {
+                tracing::warn!(layer = %digest, error = chain(&error), "failed to remove a layer that no image uses");
+            }
+        }
+        false
+    }
+
+    /// Drops the copy of a blob that was fetched for containerd. Returns false while its download has not ended.
+    fn drop_blob(&self, digest: Sha256Digest, dropped: &mut Vec<Weak<Layer>>) -> bool {
+        let task =
+            FileRef { digest: Some(digest), ..FileRef::new(String::new(), FileVersion::default()) }.task();
+        let has_ended = !(self.is_coming)(task);
+        self.store.budget().drop_unfinished_blob(digest);
+        let copy = self.store.layer(task).filter(|copy| !copy.is_retained());
+        let copy = copy.filter(|copy| self.store.drop_damaged(copy).unwrap_or(false));
+        dropped.extend(copy.as_ref().map(Arc::downgrade));
+        has_ended
+    }
+
+    /// Without this file they stay until the store has no room.
+    fn remember(&self, layers: &BTreeSet<Sha256Digest>) {
+        let text: String = layers.iter().map(|layer| format!("{layer}\n")).collect();
+        if let Err(error) = durable::replace(&self.file, text.as_bytes(), Readers::None) {
+            tracing::debug!(%error, "failed to save the list of layers that images use");
+        }
+    }
+}
+
+impl Dropped {
+    /// Waits until nobody has them open: an open file keeps its space.
+    pub async fn closed(self) {
+        let closed = async {
+            let mut every = tokio::time::interval(LOOK_EVERY);
+            while self.0.iter().any(|layer| layer.strong_count() > 0) {
+                every.tick().await;
+            }
+        };
+        let _ = tokio::time::timeout(CLOSING_TIMEOUT, closed).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestStore;
+
+    fn names(layers: &[&Arc<Layer>]) -> BTreeSet<Sha256Digest> {
+        layers.iter().map(|layer| layer.digest()).collect()
+    }
+
+    #[tokio::test]
+    async fn a_layer_goes_with_its_last_image_and_a_preheated_one_stays() {
+        let test = TestStore::new();
+        let store = &test.store;
+        let [base, app, preheated] = [1, 2, 3].map(|name| test.commit(name));
+        let images = Arc::new(Images::open(store.clone(), |_| false));
+        images.have(names(&[&base, &app])).await;
+        let held = || [&base, &app, &preheated].map(|layer| store.holds(layer));
+        images.have(names(&[&base])).await;
+        assert_eq!(held(), [true, false, true]);
+
+        store.pin([base.digest()]);
+        images.have(names(&[])).await;
+        assert_eq!(held(), [true, false, true], "a container reads it");
+        store.pin([]);
+        images.look_again().await;
+        assert_eq!(held(), [false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn an_image_that_is_removed_while_no_peer_runs_goes_when_one_does() {
+        let test = TestStore::new();
+        let [removed, kept] = [1, 2].map(|name| test.commit(name));
+        Arc::new(Images::open(test.store.clone(), |_| false)).have(names(&[&removed, &kept])).await;
+        let images = Arc::new(Images::open(test.store.clone(), |_| false));
+        images.look_again().await;
+        assert!(test.store.holds(&removed), "nobody has said yet which images there are");
+        images.have(names(&[&kept])).await;
+        assert_eq!([&removed, &kept].map(|layer| test.store.holds(layer)), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_layer_that_comes_after_its_image_has_gone_is_dropped_too() {
+        let test = TestStore::new();
+        let late = Sha256Digest([1; 32]);
+        let images = Arc::new(Images::open(test.store.clone(), move |layer| layer == late));
+        images.have([late].into()).await;
+        images.have(BTreeSet::new()).await;
+        let layer = test.commit(1);
+        images.look_again().await;
+        assert!(!test.store.holds(&layer));
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_blob_is_dropped_when_its_download_has_ended() {
+        let test = TestStore::new();
+        let layer = test.commit(1);
+        let blob = d7y_types::LayerRef { size: 1 << 20, ..blob_of(layer.reference()).unwrap() };
+        let download = test.store.stage(FileRef::of_blob(&blob)).unwrap();
+        let (running, task) = (Arc::new(()), download.reference().task());
+        let is_running = Arc::downgrade(&running);
+        let is_coming = move |asked| asked == task && is_running.strong_count() > 0;
+        let images = Arc::new(Images::open(test.store.clone(), is_coming));
+        let unfinished = || std::fs::read_dir(test.store.directory().join("staging")).unwrap().count();
+        images.have(names(&[&layer])).await;
+        images.have(names(&[])).await;
+        assert_eq!((test.store.holds(&layer), unfinished()), (false, 1));
+        drop((download, running));
+        images.look_again().await;
+        assert_eq!(unfinished(), 0);
+    }
+}

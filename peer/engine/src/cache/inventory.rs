@@ -1,0 +1,34 @@
+//! The inventory: nobody reports evictions and mended frames, so the store is compared with what the scheduler was told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_proto::scheduler::inventory::State;
+use tokio::time::MissedTickBehavior;
+
+use super::Cache;
+use crate::fetch::inventory_state;
+
+const INVENTORY_EVERY: Duration = Duration::from_secs(2);
+
+impl Cache {
+    /// Runs for as long as the peer does.
+    pub async fn keep_inventory(self: Arc<Self>) {
+        let mut every = tokio::time::interval(INVENTORY_EVERY);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            every.tick().await;
+            self.downloader.protect_followed();
+            let held = self.store.layers();
+            let gone = self
+                .cluster
+                .keep_inventory(held.iter().map(|layer| (layer.digest(), inventory_state(layer))));
+            // A task that is being opened is announced before the store has it.
+            let is_here = |task| self.opener.running(task).is_some() || self.store.layer(task).is_some();
+            for task in gone.into_iter().filter(|task| !is_here(*task)) {
+                tracing::debug!(layer = %task, "the layer is no longer in the store");
+                self.cluster.announce(task, State::None);
+            }
+        }
+    }
+}

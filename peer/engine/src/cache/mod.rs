@@ -1,0 +1,135 @@
+//! The stored content, as operators and the snapshotter see it.
+//!
+//! [`Cache`] lists, pins and removes tasks, and keeps the scheduler's `inventory` true. [`completion`] makes this node's images
+//! complete, and `images` removes their layers when they go.
+
+pub mod completion;
+mod images;
+mod inventory;
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use d7y_chassis::tasks::Tasks;
+use d7y_origin::is_resumable;
+use d7y_store::{Layer, Page, Store, Tenure, Usage};
+use d7y_types::{Content, FileRef, FileVersion, TaskId};
+
+use crate::cluster::Cluster;
+use crate::config::EngineParts;
+use crate::failure::OpenFailure;
+use crate::fetch::downloader::Downloader;
+use crate::open::Opener;
+use crate::{background, stored};
+
+pub struct Cache {
+    store: Arc<Store>,
+    cluster: Arc<Cluster>,
+    tasks: Tasks,
+    opener: Arc<Opener>,
+    downloader: Arc<Downloader>,
+}
+
+/// An operator's change to a stored file.
+#[derive(Debug, Clone, Copy)]
+pub enum FileChange {
+    Remove,
+    Pin,
+    Unpin,
+}
+
+impl Cache {
+    pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
+        let (cluster, tasks, (_, downloader)) = (parts.cluster.clone(), parts.tasks.clone(), opener.parts());
+        Arc::new(Self { store: store.clone(), cluster, tasks, opener: opener.clone(), downloader })
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.store.usage()
+    }
+
+    /// The task, if it is in use. This counts as a use, so other tasks are evicted first.
+    pub fn layer(&self, task: TaskId) -> Option<Arc<Layer>> {
+        self.store.layer(task)
+    }
+
+    /// The same, or a small file that has to be read from the disk first.
+    pub async fn load(&self, task: TaskId) -> Option<Arc<Layer>> {
+        stored::load(&self.store, task).await
+    }
+
+    /// All tasks that are in use.
+    pub fn layers(&self) -> Vec<Arc<Layer>> {
+        self.store.layers()
+    }
+
+    /// The same, each with the reason why it stays. Blocks.
+    pub fn outlook(&self) -> Vec<(Arc<Layer>, Tenure)> {
+        self.store.budget().outlook()
+    }
+
+    /// One page of all tasks. Page 0 has those in use, the most recent first; later pages have about `small_files` each. Blocks.
+    pub fn page(&self, from: u64, small_files: usize) -> Page {
+        if from != 0 {
+            return self.store.page(from, small_files);
+        }
+        Page {
+            tasks: by_last_use(&self.store).iter().map(|task| task.summary()).collect(),
+            next: Some(u64::MAX),
+        }
+    }
+
+    /// Replaces the list of mounted layers. Their missing chunks are fetched, also after a restart of the peer.
+    pub fn set_mounted(self: &Arc<Self>, tasks: Vec<TaskId>) {
+        self.store.pin(tasks.iter().copied());
+        let this = self.clone();
+        background::finish(&self.tasks, "engage pinned layers", async move {
+            for layer in tasks.into_iter().filter_map(|task| this.store.layer(task)) {
+                // A mounted layer keeps its index in memory, because the file may be damaged when it is needed.
+                let _ = this.downloader.wake(&layer).await;
+                this.downloader.engage(&layer).await;
+            }
+        });
+    }
+
+    pub async fn change(&self, file: Arc<Layer>, change: FileChange) -> Result<(), OpenFailure> {
+        let store = self.store.clone();
+        let changing = tokio::task::spawn_blocking(move || match change {
+            FileChange::Remove => store.drop_damaged(&file).map(drop),
+            FileChange::Pin => file.retain(),
+            FileChange::Unpin => file.release(),
+        });
+        changing
+            .await
+            .map_err(|panic| OpenFailure::internal(&panic))?
+            .map_err(|error| OpenFailure::internal(&error))
+    }
+
+    /// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.
+    pub async fn last_version(&self, wanted: &FileRef) -> Option<FileVersion> {
+        let (store, wanted) = (self.store.clone(), wanted.clone());
+        let find = move || {
+            let tasks = by_last_use(&store);
+            let content = Content::File(wanted.clone());
+            let known =
+                tasks.iter().map(|task| task.reference().clone()).chain(store.small_versions(&content));
+            let mut files = known.filter_map(|known| match known {
+                Content::File(file) => Some(file),
+                Content::Layer(_) => None,
+            });
+            let is_same = |file: &FileRef| {
+                FileRef { version: wanted.version.clone(), is_proxied: false, ..file.clone() } == wanted
+                    && (file.digest.is_some()
+                        || (file.version.bytes.is_some() && is_resumable(&file.version, None)))
+            };
+            files.find(is_same).map(|file| file.version)
+        };
+        tokio::task::spawn_blocking(find).await.ok()?
+    }
+}
+
+fn by_last_use(store: &Store) -> Vec<Arc<Layer>> {
+    let mut tasks = store.layers();
+    tasks.sort_by_cached_key(|task| Reverse(task.last_use()));
+    tasks
+}

@@ -1,0 +1,71 @@
+//! The engine's settings, and the services that it is built from.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_chassis::tasks::Tasks;
+use d7y_identity::Identity;
+use d7y_origin::Origin;
+use d7y_peer_core::Policy;
+use d7y_store::Layer;
+use d7y_types::Role;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Cluster;
+use crate::cluster::seeds::SeedBook;
+use crate::metrics::Metrics;
+use crate::rates::Rates;
+use crate::trust::Trust;
+
+#[derive(Debug, Clone, Copy)]
+pub struct EngineConfig {
+    pub seed: bool,
+    /// By the peers of other machines.
+    pub reachable: bool,
+    pub background: bool,
+    pub origin_fallback_after: Duration,
+    pub zstd_level: i32,
+    pub layer_connections: usize,
+    pub private_content: PrivateContent,
+    pub proof_lifetime: Duration,
+}
+
+impl EngineConfig {
+    pub fn policy(&self) -> Policy {
+        Policy { patience: self.origin_fallback_after }
+    }
+
+    pub fn role(&self) -> Role {
+        if self.seed { Role::Seed } else { Role::Node }
+    }
+
+    /// True when the layer is complete in the form that this peer keeps: frames on a seed, readable data on a node.
+    pub(crate) fn is_whole(&self, layer: &Layer) -> bool {
+        let bits = if self.seed { layer.shareable() } else { layer.readable() };
+        bits.is_full()
+    }
+}
+
+/// The peers that are given private content.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PrivateContent {
+    #[default]
+    Proven,
+    Members,
+}
+
+/// The services that the daemon creates, and shares with the engine.
+#[derive(Clone)]
+pub struct EngineParts {
+    pub config: EngineConfig,
+    pub identity: Identity,
+    pub trust: Arc<Trust>,
+    pub origin: Arc<Origin>,
+    pub cluster: Arc<Cluster>,
+    pub seeds: Arc<SeedBook>,
+    pub metrics: Arc<Metrics>,
+    pub rates: Arc<Rates>,
+    pub tasks: Tasks,
+}

@@ -1,0 +1,151 @@
+//! The core's errands for tasks that no peer holds whole: another peer is asked to read the origin, or this one does.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use d7y_peer_core::{Consent, Errand, Parent, TaskEvent};
+use d7y_store::{Layer, Scrub, StoreError};
+
+use super::Downloader;
+use super::bring::Lost;
+use super::requests::NoConsent;
+use crate::background;
+use crate::content::is_local;
+use crate::content::names::Asker;
+use crate::failure::{OpenFailure, chain};
+use crate::fetch::context::stock;
+use crate::fetch::handle::{Job, Work};
+
+impl Downloader {
+    /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
+    pub(crate) async fn asked_to_read(
+        &self,
+        layer: Arc<Layer>,
+        asker: Arc<str>,
+        first: Option<u32>,
+    ) -> Result<(), OpenFailure> {
+        // The loop does not wait for the disk.
+        let _awake = if self.config.is_whole(&layer) { None } else { self.wake(&layer).await.ok() };
+        self.fetcher.asked_to_read(layer, asker, first).await
+    }
+
+    /// Does a job in a task of its own, and tells the loop of its end.
+    pub(super) fn begin(self: &Arc<Self>, job: Job) {
+        let this = self.clone();
+        background::spawn(&self.tasks, "back to source", async move { this.work(job).await });
+    }
+
+    async fn work(&self, Job { layer, work }: Job) {
+        let role = self.config.role();
+        let event = match work {
+            Work::Errand(Errand::Ask { peer, first }) => {
+                let answer = self.ask_to_read(&peer, &layer, first).await;
+                TaskEvent::Answered(peer, answer)
+            }
+            Work::Errand(Errand::Gather) => {
+                self.gather(&layer).await;
+                TaskEvent::Gathered(stock(&layer, role))
+            }
+            Work::Errand(Errand::TakeSlot) => return self.take_slot(layer).await,
+            Work::Errand(Errand::Recheck) => return self.find_damage(&layer).await,
+            Work::Read { slot: _slot, pieces } => {
+                let is_unreachable = || {
+                    let names = self.origin_reads.names.of(layer.reference());
+                    names.iter().all(|name| self.origin_reads.origin.is_unreachable(name.content.host()))
+                };
+                match self.read_again(&layer, pieces).await {
+                    Err(failure) if is_unreachable() => TaskEvent::OriginUnreachable(failure),
+                    outcome => TaskEvent::OriginRead(outcome, stock(&layer, role)),
+                }
+            }
+        };
+        self.fetcher.ended(layer, event).await;
+    }
+
+    async fn ask_to_read(&self, peer: &Parent, layer: &Layer, first: Option<u32>) -> Consent {
+        let (task, content, address) = (layer.digest(), layer.reference(), &*peer.address);
+        if is_local(content) {
+            return Consent::Refuses;
+        }
+        // The token that it was lent for the layer's metadata may have ended since.
+        let grant = if layer.has_spans() { self.access.grant_for(peer, content).await } else { None };
+        let Err(error) = self.request_read(address, content, first, grant).await else {
+            tracing::debug!(layer = %task, peer = address, "another peer will download a layer's missing data from the origin");
+            return Consent::SeesToIt;
+        };
+        tracing::debug!(layer = %task, peer = address, error = chain(&error), "a peer refused or failed to download missing pieces from the origin");
+        match error {
+            NoConsent::Refused(_) => Consent::Refuses,
+            NoConsent::Unanswered(_) => Consent::Silent,
+        }
+    }
+
+    /// Of a seekable layer the asker says which pieces it wants.
+    async fn gather(&self, layer: &Arc<Layer>) {
+        if layer.has_spans() {
+            return self.engage(layer).await;
+        }
+        self.rechecker.start(layer);
+        self.dedup.look_and_take(layer).await;
+        let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
+        let missing = (0..bits.len()).filter(|number| !bits.get(*number)).collect();
+        self.complete(layer.clone(), missing).await;
+    }
+
+    async fn take_slot(&self, layer: Arc<Layer>) {
+        let content = layer.reference();
+        let (slots, registry, repository) =
+            (self.origin_reads.slots.back_to_source(content), content.host(), content.repository());
+        let (slot, has_waited) = match slots.try_acquire(registry, repository) {
+            Some(slot) => (slot, false),
+            None => (slots.acquire(registry, repository).await, true),
+        };
+        self.fetcher.has_slot(layer, slot, has_waited).await;
+    }
+
+    /// Under each of the task's names, until one helps.
+    async fn read_again(&self, layer: &Arc<Layer>, pieces: Range<u32>) -> Result<(), OpenFailure> {
+        let (_under_way, task) = (background::delay_stop(&self.tasks), layer.digest());
+        tracing::warn!(layer = %task, "no peer has the requested data; downloading it from the origin again");
+        let mut refused = None;
+        for name in self.origin_reads.names.of(layer.reference()) {
+            let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
+            let mut reads = self.origin_reads.named_by(if is_foreign { Asker::Peer } else { Asker::Local });
+            reads.origin = Arc::new(reads.origin.for_containers());
+            match reads.read_again(layer, &name, &self.fetcher, pieces.clone()).await {
+                Ok(()) => return Ok(()),
+                Err(failure) => drop(refused.get_or_insert(failure)),
+            }
+        }
+        let Some(failure) = refused else { return Ok(()) };
+        tracing::warn!(layer = %task, error = failure.message, "failed to download the missing pieces from the origin");
+        Err(failure)
+    }
+
+    /// Hashes all of a task: pieces that the disk has changed are found now, and asked for.
+    async fn find_damage(&self, layer: &Arc<Layer>) {
+        let _turn = self.hashing_turn().await;
+        let (store, checked) = (self.store.clone(), layer.clone());
+        let files = move || Scrub::begin(&store, &checked)?.check_files();
+        if let Ok(Ok(false)) = tokio::task::spawn_blocking(files).await
+            && let Err(error) = self.replace_index(layer).await
+        {
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to replace a layer's damaged index");
+        }
+        let (store, checked) = (self.store.clone(), layer.clone());
+        let check = move || {
+            let (mut scrub, mut lost) = (Scrub::begin(&store, &checked)?, Lost::default());
+            for number in 0..checked.chunk_count() {
+                lost.note(number, &scrub.check(number)?);
+            }
+            Ok::<_, StoreError>(lost)
+        };
+        match tokio::task::spawn_blocking(check).await {
+            Ok(Ok(lost)) => drop(self.refetch(layer, lost).await),
+            Ok(Err(error)) => {
+                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a cached layer");
+            }
+            Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Brings what is missing of an open layer: from what lies on this disk already, else from the swarm.
+
+use std::sync::Arc;
+
+use d7y_image::Chunk;
+use d7y_store::{Layer, Recovered, Scrubbed, StoreError};
+use d7y_types::{ByteRange, Caller, Lane};
+
+use super::Downloader;
+use crate::fetch::handle::{Brought, FetchError, Giver, unreadable};
+
+/// Chunks that were no longer here as they were.
+#[derive(Debug, Default)]
+pub struct Lost {
+    pub data: Vec<u32>,
+    pub frames: Vec<u32>,
+    /// Frames that could be made anew: peers that were sent the damaged ones may ask again.
+    pub mended: Vec<u32>,
+}
+
+impl Lost {
+    pub fn note(&mut self, number: u32, look: &Scrubbed) {
+        self.data.extend(look.data_lost.then_some(number));
+        self.frames.extend(look.frame_lost.then_some(number));
+        self.mended.extend(look.frame_mended.then_some(number));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.data.is_empty() && self.frames.is_empty() && self.mended.is_empty()
+    }
+}
+
+impl Downloader {
+    /// Makes a range of the device readable: from what this node has of it, else from the swarm. Has no end of its own: the
+    /// caller drops it at the read's deadline.
+    pub async fn make_readable(
+        &self,
+        layer: &Arc<Layer>,
+        range: ByteRange,
+        caller: Option<Caller>,
+    ) -> Result<Brought, FetchError> {
+        let _awake = self.wake(layer).await?;
+        let chunks = layer.chunks_in(range).map_err(unreadable)?;
+        self.bring(layer, chunks, async |wanted| self.fetcher.ensure(layer, wanted, caller).await).await
+    }
+
+    /// The same for the next part of a download that goes on to the end: it is traded with other nodes.
+    pub(crate) async fn make_next_readable(
+        &self,
+        layer: &Arc<Layer>,
+        part: ByteRange,
+        lane: Lane,
+    ) -> Result<Brought, FetchError> {
+        let _awake = self.wake(layer).await?;
+        let chunks = layer.chunks_in(part).map_err(unreadable)?;
+        self.bring(layer, chunks, async |wanted| self.fetcher.ensure_next(layer, wanted, lane).await).await
+    }
+
+    /// The chunk table of a layer, which stays in memory for as long as somebody has it. It may have to come from the disk.
+    pub async fn wake(&self, layer: &Arc<Layer>) -> Result<Arc<[Chunk]>, FetchError> {
+        if let Some(held) = layer.held_chunks() {
+            return Ok(held);
+        }
+        let layer = layer.clone();
+        let read = tokio::task::spawn_blocking(move || layer.chunks()).await;
+        read.map_err(|_| FetchError::Stopping)?.map_err(unreadable)
+    }
+
+    /// The same for all of a task, none of it before the rest, and no faster than its limit says. Ends when the store refuses a piece.
+    pub async fn make_whole(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
+        let (all, chunks) = (0..layer.chunk_count(), self.wake(layer).await?);
+        let fetch = async |mut wanted: Vec<u32>| {
+            let (task, mut brought) = (layer.digest(), Brought::default());
+            wanted.sort_unstable();
+            while !wanted.is_empty() && brought.uncached.is_empty() {
+                let count = self.origin_reads.rates.pay_ahead(task, &wanted, &chunks).await;
+                let now = wanted.drain(..count).collect();
+                brought.uncached.extend(self.fetcher.ensure_all(layer, now, lane).await?.uncached);
+            }
+            Ok(brought)
+        };
+        self.bring(layer, all, fetch).await
+    }
+
+    /// Brings what is missing of these chunks, with `fetch` what is nowhere on this disk.
+    async fn bring(
+        &self,
+        layer: &Arc<Layer>,
+        chunks: std::ops::Range<u32>,
+        fetch: impl AsyncFnOnce(Vec<u32>) -> Result<Brought, FetchError>,
+    ) -> Result<Brought, FetchError> {
+        let missing: Vec<u32> = chunks.filter(|number| !layer.readable().get(*number)).collect();
+        if missing.is_empty() {
+            return Ok(Brought::default());
+        }
+        self.dedup.look(layer).await;
+        let (here, elsewhere): (Vec<u32>, Vec<u32>) =
+            missing.into_iter().partition(|number| layer.may_be_here(*number));
+        let mut wanted = elsewhere;
+        let mut last_from = None;
+        if !here.is_empty() {
+            let (lost, reused) = self.recover(layer, here).await;
+            wanted.extend(lost);
+            last_from = reused.then_some(Giver::OtherLayer);
+        }
+        if wanted.is_empty() {
+            return Ok(Brought { last_from, ..Brought::default() });
+        }
+        // After a restart of the peer, containers read from layers that nobody has opened since.
+        self.engage(layer).await;
+        fetch(wanted).await
+    }
+
+    /// Fetches what the disk has lost, and says what is here again. Data with the urgency of a read: the device may be mounted, and then nobody asks.
+    pub async fn refetch(&self, layer: &Arc<Layer>, lost: Lost) -> Result<(), FetchError> {
+        lost.mended.iter().for_each(|number| self.haves.announce(layer.pack(), *number));
+        if !lost.frames.is_empty() {
+            self.fetcher.refetch(layer.clone(), lost.frames).await;
+        }
+        if lost.data.is_empty() {
+            return Ok(());
+        }
+        self.engage(layer).await;
+        let deadline = self.config.policy().refetch_within();
+        let fetched = tokio::time::timeout(deadline, self.fetcher.ensure(layer, lost.data, None)).await;
+        fetched.map_err(|_| FetchError::Deadline)?.map(drop)
+    }
+
+    /// Replaces a damaged index: from another peer that has the layer, else the layer goes and is opened anew when it is
+    /// wanted. False when neither can be done, because it is mounted and nobody else has it.
+    pub async fn replace_index(&self, layer: &Arc<Layer>) -> Result<bool, StoreError> {
+        for parent in self.fetcher.holders(layer.digest()).await {
+            match self.receive_index(&parent.address, layer).await {
+                Ok(()) => return Ok(true),
+                Err(failure) => {
+                    tracing::debug!(parent = %parent.address, error = failure.message, "failed to download a layer's or file's index from a parent peer");
+                }
+            }
+        }
+        let (store, damaged) = (self.store.clone(), layer.clone());
+        // The process is ending: nothing is dropped.
+        tokio::task::spawn_blocking(move || store.drop_damaged(&damaged)).await.unwrap_or(Ok(false))
+    }
+
+    /// Returns those of the chunks that are not on this disk after all, and true if dedup took any of the rest from another layer.
+    async fn recover(&self, layer: &Arc<Layer>, numbers: Vec<u32>) -> (Vec<u32>, bool) {
+        let (store, known, asked) = (self.store.clone(), layer.clone(), numbers.clone());
+        let recover = move || asked.iter().map(|number| store.recover(&known, *number)).collect::<Vec<_>>();
+        let Ok(outcomes) = tokio::task::spawn_blocking(recover).await else { return (numbers, false) };
+        let (mut lost, mut reused) = (Vec::new(), false);
+        for (number, outcome) in numbers.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(Recovered::Here) => {}
+                Ok(Recovered::OtherLayer) => {
+                    reused = true;
+                    if layer.shareable().get(number) {
+                        self.haves.announce(layer.pack(), number);
+                    }
+                }
+                Ok(Recovered::No) | Err(_) => lost.push(number),
+            }
+        }
+        (lost, reused)
+    }
+}

@@ -1,0 +1,188 @@
+//! [`Downloader`], the owner of the fetch loop and of the searches for chunks on this disk.
+//!
+//! `bring` and `reread` serve readers. `back_to_source` runs the core's errands for chunks that no peer has, and `requests` has the
+//! single requests to other peers that these need.
+
+mod back_to_source;
+pub mod bring;
+mod requests;
+mod reread;
+
+use std::sync::Arc;
+
+use d7y_chassis::tasks::Tasks;
+use d7y_identity::Identity;
+use d7y_peer_core::{Event, TaskEvent};
+use d7y_store::{Layer, Store};
+use d7y_transfer::HaveReader;
+use d7y_types::{Lane, Moment, PackId, TaskId};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::access::Access;
+use crate::cluster::Cluster;
+use crate::config::{EngineConfig, EngineParts};
+use crate::content::OriginReads;
+use crate::decoding::Decoding;
+use crate::failure::OpenFailure;
+use crate::fetch::FetchLoop;
+use crate::fetch::context::{Engaged, FetchContext, inventory_state};
+use crate::fetch::dedup::Dedup;
+use crate::fetch::handle::Fetcher;
+use crate::fetch::haves::Haves;
+use crate::fetch::recheck::Rechecker;
+
+pub struct Downloader {
+    config: EngineConfig,
+    identity: Identity,
+    store: Arc<Store>,
+    cluster: Arc<Cluster>,
+    tasks: Tasks,
+    access: Arc<Access>,
+    origin_reads: OriginReads,
+    decoding: Decoding,
+    fetcher: Fetcher,
+    engaged: Arc<Engaged>,
+    haves: Arc<Haves>,
+    rechecker: Rechecker,
+    dedup: Dedup,
+}
+
+impl Downloader {
+    /// Also returns the fetch loop.
+    pub(crate) fn new(
+        parts: &EngineParts,
+        reads: &OriginReads,
+        access: &Arc<Access>,
+    ) -> (Arc<Self>, impl Future<Output = ()> + Send + use<>) {
+        let EngineParts { config, identity, trust, cluster, tasks, .. } = parts.clone();
+        let (store, (fetcher, commands)) = (reads.store.clone(), Fetcher::new());
+        let (haves, engaged) = <(Arc<Haves>, Arc<Engaged>)>::default();
+        let context = FetchContext {
+            download: parts.rates.download.clone(),
+            ranges: reads.ranges.clone(),
+            workers: reads.workers.clone(),
+            policy: config.policy(),
+            identity: identity.clone(),
+            store: store.clone(),
+            metrics: parts.metrics.clone(),
+            haves: haves.clone(),
+            cluster: cluster.clone(),
+            engaged: engaged.clone(),
+            role: config.role(),
+        };
+        let rechecker = Rechecker {
+            store: store.clone(),
+            fetcher: fetcher.clone(),
+            haves: haves.clone(),
+            cluster: cluster.clone(),
+            tasks: tasks.clone(),
+            background: config.background,
+            turn: Arc::new(Semaphore::new(1)),
+        };
+        store.layers().iter().for_each(|layer| cluster.announce(layer.digest(), inventory_state(layer)));
+        let this = Arc::new(Self {
+            dedup: Dedup::new(store.clone(), trust, config.background),
+            access: access.clone(),
+            origin_reads: reads.clone(),
+            decoding: Decoding::default(),
+            fetcher: fetcher.clone(),
+            config,
+            identity,
+            store,
+            cluster,
+            tasks,
+            engaged,
+            haves,
+            rechecker,
+        });
+        let worker = this.clone();
+        let fetch_loop = FetchLoop::new(context, &fetcher, move |job| worker.begin(job));
+        (this, fetch_loop.run(commands, parts.seeds.subscribe()))
+    }
+
+    /// Tells the core that a task is about to be read. Waits only for the loop, and may be cancelled.
+    pub async fn engage(&self, layer: &Arc<Layer>) {
+        self.rechecker.start(layer);
+        if self.config.is_whole(layer) || self.engaged.has(layer) {
+            return;
+        }
+        self.dedup.look(layer).await;
+        // A task with a rate limit is fetched only where it is read.
+        let background = self.config.background && self.origin_reads.rates.portion(layer.digest()).is_none();
+        self.fetcher.engage(layer.clone(), background).await;
+    }
+
+    /// Whether the fetch loop works on the layer.
+    pub(crate) fn is_engaged(&self, layer: &Arc<Layer>) -> bool {
+        self.engaged.has(layer)
+    }
+
+    /// Tells the scheduler and the connected peers about a task that has just got its index.
+    pub(crate) fn announce(&self, ready: &Arc<Layer>) {
+        self.cluster.announce(ready.digest(), inventory_state(ready));
+        self.haves.announce_all(ready);
+    }
+
+    /// Fetches the `missing` pieces in the background.
+    pub async fn complete(&self, layer: Arc<Layer>, missing: Vec<u32>) {
+        self.fetcher.complete_in(Lane::Preheat, layer, missing).await;
+    }
+
+    /// Fetches pieces in this order, behind those that readers wait for.
+    pub async fn prefetch(&self, pieces: Vec<(TaskId, u32)>) {
+        self.fetcher.prefetch(pieces).await;
+    }
+
+    pub async fn feed(&self, event: Event) {
+        self.fetcher.feed(event).await;
+    }
+
+    pub async fn tell(&self, task: TaskId, event: TaskEvent) {
+        self.fetcher.tell(task, event).await;
+    }
+
+    /// The task's last failure at its origin, if there was one after `since`.
+    pub async fn origin_failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
+        self.fetcher.origin_failure(task, since).await
+    }
+
+    /// The numbers of the pieces that arrive from now on.
+    pub fn arrivals(&self, pack: PackId) -> HaveReader {
+        self.haves.follow(pack)
+    }
+
+    /// Makes the store evict last the tasks that connected peers still lack.
+    pub(crate) fn protect_followed(&self) {
+        self.store.budget().set_lacked(self.haves.followed());
+    }
+
+    /// Starts to verify the pieces that were written before the last reboot.
+    pub(crate) fn recheck(&self, layer: &Arc<Layer>) {
+        self.rechecker.start(layer);
+    }
+
+    /// Waits until no other maintenance task hashes stored pieces.
+    pub async fn hashing_turn(&self) -> SemaphorePermit<'_> {
+        self.rechecker.turn.acquire().await.expect("the semaphore is never closed")
+    }
+
+    pub fn dedup(&self) -> &Dedup {
+        &self.dedup
+    }
+
+    /// Announces the chunks that were copied from other layers, and fetches those that could not be copied.
+    pub async fn duplicates_taken(&self, layer: Arc<Layer>) {
+        self.haves.announce_all(&layer);
+        self.fetcher.recount(layer, true).await;
+    }
+
+    /// The queue of the fetch loop, for the groups that send it commands of their own.
+    pub(crate) fn fetcher(&self) -> &Fetcher {
+        &self.fetcher
+    }
+
+    /// The memory budget that all indexes share while they are decoded.
+    pub(crate) fn decoding(&self) -> &Decoding {
+        &self.decoding
+    }
+}

@@ -1,0 +1,72 @@
+//! Single requests to other peers about a task whose index is known.
+
+use std::sync::Arc;
+
+use d7y_peer_core::policy::{PARENT_GREETS, SILENT_PARENT};
+use d7y_store::Layer;
+use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
+use d7y_types::{Content, FailureCode};
+
+use super::Downloader;
+use crate::failure::{OpenFailure, unreachable};
+
+/// The reason why a peer that was asked does not go back to source for a layer.
+#[derive(Debug, thiserror::Error)]
+pub enum NoConsent {
+    #[error("{0}")]
+    Refused(String),
+    /// It was not reached, or gave no answer.
+    #[error("the peer does not answer")]
+    Unanswered(#[from] ClientError),
+}
+
+impl Downloader {
+    /// Asks a peer to read a layer again of which no peer holds what this one wants, this chunk first. Ok when it sees to it.
+    pub(crate) async fn request_read(
+        &self,
+        at: &str,
+        content: &Content,
+        first: Option<u32>,
+        grant: Option<Grant>,
+    ) -> Result<(), NoConsent> {
+        let open = Open { grant, ..Open::back_to_source(content, first) };
+        let stream = OpenStream::connect(at, &self.identity, &open, PARENT_GREETS);
+        match stream.await?.next(SILENT_PARENT).await? {
+            Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
+    /// damaged.
+    pub(super) async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
+        let open = Open::new(layer.reference());
+        let ask = async |key| {
+            let stream = OpenStream::connect_with(from, &self.identity, &open, key, PARENT_GREETS);
+            stream.await.map_err(unreachable)?.next(SILENT_PARENT).await.map_err(unreachable)
+        };
+        let answer = match ask(None).await? {
+            Opened::TicketWanted => ask(Some(self.access.key_for_all(layer.reference()).await?)).await?,
+            answer => answer,
+        };
+        let sealed = match answer {
+            Opened::Index(sealed) => sealed,
+            Opened::Failed { code, message } => return Err(OpenFailure::new(code, message)),
+            _ => {
+                return Err(OpenFailure::new(
+                    FailureCode::Unavailable,
+                    "the requested peer does not have the layer or file yet",
+                ));
+            }
+        };
+        let room = self.decoding.room_for(&sealed).await;
+        let (this, layer) = (self.origin_reads.clone(), layer.clone());
+        let mend = move || {
+            let index = this.trust.open(layer.reference(), &sealed, &room);
+            index.map_err(|error| OpenFailure::internal(&error))?;
+            this.store.mend_index(&layer, &sealed).map_err(|error| OpenFailure::internal(&error))
+        };
+        let done = tokio::task::spawn_blocking(mend).await;
+        done.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+    }
+}

@@ -1,0 +1,329 @@
+//! Gets the missing chunks of content that has an index.
+//!
+//! [`downloader::Downloader`] is the group's owner. It looks for a chunk on this disk first (`dedup`, `recheck`), and otherwise asks the
+//! loop in this file. The loop turns commands into events for the core, and carries out the core's actions (`exec`). It decides nothing.
+//!
+//! One task owns the core, the connections to parents and the ways back to all who wait. Commands come in over a bounded queue;
+//! decoding, hashing and writing happen on the blocking pool, errands in tasks of their own, and both come back as commands. The
+//! loop ends with the daemon; waiters then see their channel close.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_image::Chunk;
+use d7y_peer_core::policy::LINK_COMPRESSION;
+use d7y_peer_core::{Action, Bits, Core, Event, Headway, Layout, Order, Parent, ReaderId, Seeds, TaskEvent};
+use d7y_store::Layer;
+use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+use self::context::FetchContext;
+pub(crate) use self::context::inventory_state;
+pub(crate) use self::handle::Fetcher;
+pub use self::handle::{Brought, FetchError, Giver, Uncached};
+use self::handle::{Command, Interest, Job, ReadKind, Wanted, Work, unreadable};
+use self::links::Links;
+use self::spans::Seekable;
+use crate::clock;
+use crate::content::slots::Slot;
+
+/// Commands that are applied before anything is asked for: parents that never stop must not keep everybody else waiting.
+const MAX_BATCH: usize = 4096;
+const TICKS_IN_A_ROW: usize = 3;
+
+struct FetchLoop {
+    context: FetchContext,
+    core: Core,
+    /// The tasks that the core knows.
+    entries: HashMap<TaskId, Entry>,
+    links: Links,
+    waiters: HashMap<ReaderId, Waiter>,
+    last_reader: u64,
+    openings: HashMap<TaskId, mpsc::Sender<Order>>,
+    inquirers: HashMap<TaskId, Vec<oneshot::Sender<Vec<Parent>>>>,
+    /// An event has been applied since the last tick.
+    is_to_tick: bool,
+    commands: mpsc::Sender<Command>,
+    /// Requests to origins; they end with the loop.
+    span_reads: JoinSet<()>,
+    begin: Box<dyn Fn(Job) + Send>,
+}
+
+struct Entry {
+    layer: Arc<Layer>,
+    chunks: Arc<[Chunk]>,
+    seekable: Seekable,
+}
+
+struct Waiter {
+    kind: ReadKind,
+    brought: Brought,
+    reply: oneshot::Sender<Result<Brought, FetchError>>,
+    since: Moment,
+    caller: Option<Caller>,
+}
+
+impl FetchLoop {
+    /// `begin` starts a job in a task of its own.
+    fn new(context: FetchContext, fetcher: &Fetcher, begin: impl Fn(Job) + Send + 'static) -> Self {
+        Self {
+            links: Links::new(&context, fetcher.commands()),
+            core: Core::new(context.identity.name().clone(), context.role, context.policy),
+            context,
+            entries: HashMap::new(),
+            waiters: HashMap::new(),
+            last_reader: 0,
+            openings: HashMap::new(),
+            inquirers: HashMap::new(),
+            is_to_tick: false,
+            commands: fetcher.commands(),
+            span_reads: JoinSet::new(),
+            begin: Box::new(begin),
+        }
+    }
+
+    async fn run(mut self, mut commands: mpsc::Receiver<Command>, mut seeds: watch::Receiver<Seeds>) {
+        seeds.mark_changed();
+        let mut batch = Vec::new();
+        loop {
+            let wake = if self.is_to_tick { Duration::ZERO } else { self.core.wake(clock::now()) };
+            let have_seeds_changed = tokio::select! {
+                biased;
+                Ok(()) = seeds.changed() => true,
+                _ = tokio::time::timeout(wake, commands.recv_many(&mut batch, MAX_BATCH)) => false,
+            };
+            if have_seeds_changed {
+                let known = seeds.borrow_and_update().clone();
+                self.feed(Event::Seeds(known));
+            }
+            batch.drain(..).for_each(|command| self.apply(command));
+            self.tick();
+        }
+    }
+
+    /// A tick may cause events, which want another one. Commands do not wait for more than a few.
+    fn tick(&mut self) {
+        for _ in 0..TICKS_IN_A_ROW {
+            self.is_to_tick = false;
+            self.core.apply(Event::Tick, clock::now()).into_iter().for_each(|action| self.carry_out(action));
+            if !self.is_to_tick {
+                break;
+            }
+        }
+        self.context.metrics.hedged_chunks.inc_by(self.core.take_hedged());
+        self.context.metrics.waiting_reads.set(self.waiters.len() as i64);
+    }
+
+    fn feed(&mut self, event: Event) {
+        self.is_to_tick = true;
+        self.core.apply(event, clock::now()).into_iter().for_each(|action| self.carry_out(action));
+    }
+
+    fn tell(&mut self, task: TaskId, event: TaskEvent) {
+        self.feed(Event::Task(task, event));
+    }
+
+    fn apply(&mut self, command: Command) {
+        match command {
+            Command::Event(event) => {
+                if let Event::Task(task, TaskEvent::Opening(Headway::Ended)) = &event {
+                    self.openings.remove(task);
+                }
+                self.feed(event);
+            }
+            Command::Open { task, kind, has_room, orders } => {
+                self.openings.insert(task, orders);
+                self.tell(task, TaskEvent::Open { kind, has_room });
+            }
+            Command::Inquire { task, reply } => {
+                self.inquirers.entry(task).or_default().push(reply);
+                self.tell(task, TaskEvent::Inquire);
+            }
+            Command::Zone { task, reply } => drop(reply.send(self.core.zone(task))),
+            Command::Add(layer, interest) => self.add(&layer, interest),
+            Command::Ensure { layer, wanted, reply } => self.ensure(&layer, wanted, reply),
+            Command::Prefetch(chunks) => {
+                for run in chunks.chunk_by(|one, next| one.0 == next.0) {
+                    let pieces = run.iter().map(|(_, number)| *number).collect();
+                    self.tell(run[0].0, TaskEvent::Wanted(Lane::Prefetch, pieces));
+                }
+            }
+            Command::AskedToRead { layer, asker, first, reply } => {
+                drop(reply.send(self.asked_to_read(layer, asker, first)))
+            }
+            Command::Ended(layer, event) if self.is_current(&layer) => self.tell(layer.digest(), event),
+            Command::Slot { layer, slot, has_waited } if self.is_current(&layer) => {
+                self.has_slot(layer, slot, has_waited)
+            }
+            Command::Spans(layer, command) if self.is_current(&layer) => {
+                self.apply_to_spans(layer.digest(), command)
+            }
+            Command::Settled { from, layer, number, outcome } if self.is_current(&layer) => {
+                self.settled(from, &layer, number, outcome);
+            }
+            // Evicted meanwhile, perhaps opened again: the one that is here now has nothing of it.
+            Command::Ended(..) | Command::Slot { .. } | Command::Spans(..) | Command::Settled { .. } => {}
+            Command::Dialled { link, client } => self.dialled(link, client),
+            Command::Said { link, said, reservation } => self.said(link, said, reservation),
+            Command::OriginFailure { task, since, reply } => {
+                drop(reply.send(self.core.origin_failure(task, since)))
+            }
+        }
+    }
+
+    /// The core does not know a task that is whole, so its actions are for this very entry of the store.
+    fn asked_to_read(
+        &mut self,
+        layer: Arc<Layer>,
+        asker: Arc<str>,
+        first: Option<u32>,
+    ) -> Result<(), OpenFailure> {
+        let (stock, mut answer) = (self.context.stock(&layer), Ok(()));
+        if !stock.is_whole {
+            // Without its table the core declines.
+            let _ = self.know(&layer);
+        }
+        for action in self
+            .core
+            .apply(Event::Task(layer.digest(), TaskEvent::AskedToRead { asker, first, stock }), clock::now())
+        {
+            match action {
+                Action::Reply(reply) => answer = reply,
+                Action::Errand(_, errand) => {
+                    (self.begin)(Job { layer: layer.clone(), work: Work::Errand(errand) })
+                }
+                other => self.carry_out(other),
+            }
+        }
+        answer
+    }
+
+    /// The slot is given back unless the core has the origin read.
+    fn has_slot(&mut self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
+        let (stock, mut wanted) = (self.context.stock(&layer), None);
+        for action in
+            self.core.apply(Event::Task(layer.digest(), TaskEvent::Slot { has_waited, stock }), clock::now())
+        {
+            match action {
+                Action::ReadOrigin(_, pieces) => wanted = Some(pieces),
+                other => self.carry_out(other),
+            }
+        }
+        if let Some(pieces) = wanted {
+            (self.begin)(Job { layer, work: Work::Read { slot, pieces } });
+        }
+    }
+
+    fn add(&mut self, layer: &Arc<Layer>, interest: Interest) {
+        let task = layer.digest();
+        let is_done = match interest {
+            Interest::Engage { .. } => self.context.engaged.has(layer),
+            Interest::Another(..) | Interest::ReadAlone => !self.context.store.holds(layer),
+            _ => false,
+        };
+        if is_done || self.know(layer).is_err() {
+            return;
+        }
+        match interest {
+            Interest::Engage { background } => {
+                self.context.engaged.add(layer);
+                self.tell(task, TaskEvent::Engaged);
+                self.recount(layer, background);
+            }
+            Interest::Recount { background } => self.recount(layer, background),
+            Interest::Complete(lane, missing) => {
+                self.recount(layer, false);
+                self.tell(task, TaskEvent::Wanted(lane, missing));
+            }
+            Interest::Refetch(lost) => {
+                self.tell(task, TaskEvent::Absent(lost.clone()));
+                self.tell(task, TaskEvent::Wanted(Lane::Background, lost));
+            }
+            Interest::Another(lane, pieces) => self.tell(task, TaskEvent::WantedByAnother(lane, pieces)),
+            Interest::ReadAlone => self.tell(task, TaskEvent::ReadAlone),
+        }
+    }
+
+    /// An earlier boot, or another task, may have promised more than the disk holds.
+    fn recount(&mut self, layer: &Layer, background: bool) {
+        let absent = (0..layer.chunk_count()).filter(|number| !self.context.counts_on(layer, *number));
+        self.tell(layer.digest(), TaskEvent::Absent(absent.collect()));
+        if background {
+            self.tell(layer.digest(), TaskEvent::RestWanted);
+        }
+    }
+
+    fn ensure(
+        &mut self,
+        layer: &Arc<Layer>,
+        wanted: Wanted,
+        reply: oneshot::Sender<Result<Brought, FetchError>>,
+    ) {
+        if let Err(error) = self.know(layer) {
+            return drop(reply.send(Err(error)));
+        }
+        let Wanted { mut pieces, kind, caller } = wanted;
+        pieces.retain(|number| !layer.readable().get(*number));
+        if pieces.is_empty() {
+            return drop(reply.send(Ok(Brought::default())));
+        }
+        self.last_reader += 1;
+        let reader = ReaderId(self.last_reader);
+        self.waiters
+            .insert(reader, Waiter { kind, brought: Brought::default(), reply, since: clock::now(), caller });
+        let read = match kind {
+            ReadKind::Pieces => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
+            ReadKind::Stored(lane) => TaskEvent::Read { reader, lane, pieces },
+            ReadKind::Download(lane) => TaskEvent::Download { reader, lane, pieces },
+        };
+        self.tell(layer.digest(), read);
+    }
+
+    /// Makes the core know this very entry of the store.
+    fn know(&mut self, layer: &Arc<Layer>) -> Result<(), FetchError> {
+        let task = layer.digest();
+        if self.is_current(layer) {
+            return Ok(());
+        }
+        self.tell(task, TaskEvent::Evicted);
+        let chunks = layer.chunks().map_err(unreadable).inspect_err(|error| {
+            tracing::warn!(layer = %task, %error, "failed to start fetching a layer");
+        })?;
+        let shrinks_by = if layer.is_uncompressed() { LINK_COMPRESSION } else { 1 };
+        let frame_bytes = chunks.iter().map(|chunk| chunk.frame_bytes.div_ceil(shrinks_by)).collect();
+        let mut present = Bits::new(layer.chunk_count());
+        (0..present.len())
+            .filter(|number| self.context.counts_on(layer, *number))
+            .for_each(|number| present.set(number));
+        let layout = match (layer.has_spans(), layer.reference().is_seekable()) {
+            (false, _) => Layout::Stream,
+            (true, true) => Layout::Spans,
+            (true, false) => Layout::Published,
+        };
+        if layout != Layout::Stream {
+            self.load_spans(layer);
+        }
+        self.entries.insert(task, Entry { layer: layer.clone(), chunks, seekable: Seekable::default() });
+        self.tell(task, TaskEvent::Stored { frame_bytes, present, layout });
+        Ok(())
+    }
+
+    fn is_current(&self, layer: &Arc<Layer>) -> bool {
+        self.entries.get(&layer.digest()).is_some_and(|entry| Arc::ptr_eq(&entry.layer, layer))
+    }
+}
+
+mod context;
+pub mod dedup;
+pub mod downloader;
+mod exec;
+mod handle;
+mod haves;
+mod links;
+mod pieces;
+mod recheck;
+mod spans;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,86 @@
+//! Keeps a layer's blob while the layer is indexed, for nodes that give the blob to containerd (`docs/adr/0027`).
+//!
+//! Chunks cannot be turned back into the registry's gzip, so without this copy the registry would send the layer twice. The copy is an ordinary
+//! file of the cluster. If it fails, the first request for the blob reads the registry.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_proto::scheduler::inventory::State;
+use d7y_types::{Content, FailureCode, FileRef};
+use futures_util::{StreamExt, stream};
+use tokio::sync::mpsc;
+
+use super::Opener;
+use super::openings::Join;
+use crate::background;
+use crate::content::body::Stream;
+use crate::content::names::Asker;
+use crate::failure::OpenFailure;
+use crate::progress::Outcome;
+
+/// Parts of the registry's response that may wait for the copy. With more, the download waits too.
+const WAITING_PARTS: usize = 32;
+
+impl Opener {
+    /// Notes that a layer's blob will be requested. It has an effect only before the layer's download begins.
+    pub fn want_blob(&self, layer: &Content) {
+        if self.config.background {
+            self.upstream.wanted_blobs.add(layer.task());
+        }
+    }
+
+    /// The same for a preheat, which no snapshotter has announced. The blob is kept if any was wanted since this peer's start, because
+    /// clusters that only run pods want none.
+    pub fn expect_blob(&self, layer: &Content) {
+        if !layer.is_verbatim() && !self.upstream.wanted_blobs.is_empty() {
+            self.want_blob(layer);
+        }
+    }
+
+    /// Returns the channel for a copy of the layer's download, if its blob is wanted.
+    pub(super) fn begin_blob_copy(self: &Arc<Self>, content: &Content) -> Option<mpsc::Sender<Bytes>> {
+        let Content::Layer(layer) = content else { return None };
+        if !self.keeps_blob_of(layer) {
+            return None;
+        }
+        let (copy, parts) = mpsc::channel(WAITING_PARTS);
+        background::spawn(&self.tasks, "copy a blob", self.clone().copy_blob(FileRef::of_blob(layer), parts));
+        Some(copy)
+    }
+
+    async fn copy_blob(self: Arc<Self>, file: FileRef, mut parts: mpsc::Receiver<Bytes>) {
+        // Nothing comes if the registry fails, or has a published index.
+        let Some(first) = parts.recv().await else { return };
+        let (task, content, size) =
+            (file.task(), Content::from(file.clone()), file.version.bytes.unwrap_or(0));
+        let store = self.store.clone();
+        let is_needed = move || !store.has(task) && store.budget().make_room_above_floor(size);
+        if !tokio::task::spawn_blocking(is_needed).await.unwrap_or(false) {
+            return;
+        }
+        let Ok(Join::Lead(_, reporter)) = self.openings.join(&content, Asker::Command) else { return };
+        self.cluster.announce(task, State::Ingesting);
+        let rest = stream::poll_fn(move |context| parts.poll_recv(context));
+        let copy = Stream::local(stream::iter([first]).chain(rest).map(Ok).boxed(), size);
+        let outcome = match reporter.while_working(self.origin_reads.store_copy(&file, copy, &reporter)).await
+        {
+            Ok(ready) => {
+                self.access.classify_read(&ready, &content).await;
+                self.downloader.announce(&ready);
+                Outcome::Ready(ready)
+            }
+            Err(failure) => {
+                tracing::debug!(%task, error = failure.message, "failed to keep a copy of a layer's blob");
+                self.cluster.announce(task, State::None);
+                reporter.let_go().await;
+                let problem = "the copy of the blob was interrupted; try again";
+                Outcome::Failed(OpenFailure {
+                    passing: true,
+                    ..OpenFailure::new(FailureCode::Unavailable, problem)
+                })
+            }
+        };
+        self.openings.end(task, &reporter, outcome);
+    }
+}

@@ -1,0 +1,418 @@
+//! Opening a layer at another peer: chunks while it is still being read there, then its signed index.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_identity::Identity;
+use d7y_image::{IndexError, TrustError};
+use d7y_peer_core::policy::{self, LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
+use d7y_peer_core::{FetchSettings, Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
+use d7y_store::{Layer, Staging, Store};
+use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened};
+use d7y_types::{Content, FailureCode, Moment, TaskId};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::access::Access;
+use crate::clock;
+use crate::cluster::seeds::SeedBook;
+use crate::content::{RecentTasks, is_guarded};
+use crate::decoding::Decoding;
+use crate::failure::{OpenFailure, chain, unreachable};
+use crate::fetch::Fetcher;
+use crate::metrics::{Metrics, Source};
+use crate::pipeline::Workers;
+use crate::pipeline::staged::{Destination, Staged, Step};
+use crate::progress::Provenance;
+use crate::progress::reporter::Reporter;
+use crate::rates::Rates;
+use crate::trust::Trust;
+
+/// Of many pieces in a row the core hears this often.
+const SIGN_EVERY: Duration = Duration::from_millis(100);
+
+/// The opening of a task at a parent.
+struct Following<'a> {
+    task: TaskId,
+    reporter: &'a Reporter,
+    /// The way to say who has the pieces; gone once that was said.
+    relay: Option<oneshot::Sender<String>>,
+    /// The last sign of life that the core was told.
+    told: Option<(Sign, Moment)>,
+    silence: Silence,
+}
+
+#[derive(Clone)]
+pub struct Upstream {
+    pub identity: Identity,
+    pub store: Arc<Store>,
+    pub trust: Arc<Trust>,
+    pub seeds: Arc<SeedBook>,
+    pub metrics: Arc<Metrics>,
+    pub rates: Arc<Rates>,
+    /// True when all of a task is fetched, not only the parts that are read.
+    pub background: bool,
+    pub decoding: Decoding,
+    pub workers: Workers,
+    pub fetcher: Fetcher,
+    pub access: Arc<Access>,
+    /// The layers whose blobs will be requested too.
+    pub wanted_blobs: Arc<RecentTasks>,
+}
+
+/// The kind of a task, and the proofs with which it is opened at a parent.
+#[derive(Clone)]
+pub struct Terms {
+    pub kind: Kind,
+    pub key: Option<AccessKey>,
+    pub grant: Option<Grant>,
+}
+
+/// The end of an opening at a parent that has not given the task.
+#[derive(Debug)]
+pub enum NotReceived {
+    TicketWanted,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for NotReceived {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+pub fn gives_up(why: &str) -> Refusal {
+    Refusal::Failed(OpenFailure::new(FailureCode::Unavailable, why))
+}
+
+impl Upstream {
+    /// Follows the opening of a task at a parent until its index is here.
+    pub async fn receive(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        Terms { kind, key, grant }: Terms,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, NotReceived> {
+        // Of a file some pieces may be here.
+        let begun = match content.is_verbatim() {
+            true => Some(self.stage(parent, content, reporter).await?),
+            false => None,
+        };
+        let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
+        let relay = self.relay(content, kind);
+        // What has come of a file is of use before the rest.
+        let index_only = relay.is_none() && !content.is_verbatim();
+        let open = Open { from, grant, relay, index_only, ..self.open_in_zone(content).await };
+        let connected =
+            OpenStream::connect_with(&*parent.address, &self.identity, &open, key, PARENT_GREETS).await;
+        let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
+        self.tell(content.task(), Headway::Reached).await;
+        let id = stream.peer_id().clone();
+        self.seeds.heard(&parent.address, &id);
+        if id == *self.identity.name() {
+            return Err(
+                gives_up("the address of the peer to download from is this peer's own address").into()
+            );
+        }
+        reporter.follows([id.to_string()]);
+        let mut staged = match begun {
+            Some(staged) => staged,
+            None => self.stage(parent, content, reporter).await?,
+        };
+        let (from_relay, staging) = (staged.of_relay(), staged.staging.clone());
+        // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
+        let is_free = key.is_none() && stream.asks_for_tickets();
+        reporter.came(|| match key {
+            // The parent has accepted the URL in place of a ticket.
+            _ if is_free && is_guarded(content) => Provenance::Registry(content.clone()),
+            _ if is_free && staging.is_empty() => Provenance::Free,
+            Some(_) if stream.asks_for_tickets() => Provenance::Registry(content.clone()),
+            _ => Provenance::Unknown(content.clone()),
+        });
+        let (name, named) = oneshot::channel();
+        let enough = CancellationToken::new();
+        let followed = async {
+            let following = Following {
+                task: content.task(),
+                reporter,
+                relay: Some(name),
+                told: None,
+                silence: Silence::new(parent.seed),
+            };
+            let sealed = self.follow(following, &mut stream, &mut staged).await;
+            // The next parent continues the same staging files, so no write may still be running.
+            let _ = staged.flush().await;
+            enough.cancel();
+            sealed
+        };
+        let (sealed, ()) = tokio::join!(followed, self.take_pieces(named, from_relay, key, &enough));
+        let sealed = sealed?;
+        let ready = self.take(parent, content, staging, sealed.clone()).await?;
+        if is_free && content.is_blob() {
+            self.note_free(&ready, sealed).await;
+        }
+        Ok(ready)
+    }
+
+    async fn open_in_zone(&self, content: &Content) -> Open {
+        let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
+        Open { zone, keep_blob: self.wanted_blobs.has(content.task()), ..Open::new(content) }
+    }
+
+    /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
+    async fn note_free(&self, ready: &Arc<Layer>, sealed: Bytes) {
+        let layer = ready.clone();
+        let is_same = tokio::task::spawn_blocking(move || layer.has_index(&sealed));
+        if is_same.await.unwrap_or(false) {
+            self.access.mark_public(ready).await;
+        }
+    }
+
+    /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked.
+    fn relay(&self, content: &Content, kind: Kind) -> Option<String> {
+        let is_of_image = |known: &Content| {
+            !known.is_verbatim()
+                && (known.host(), known.repository()) == (content.host(), content.repository())
+        };
+        let may_have_most = || {
+            let layers = self.store.layers();
+            let of_image = layers.iter().map(|known| known.reference()).filter(|known| is_of_image(known));
+            policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
+        };
+        let is_rate_limited = self.rates.portion(content.task()).is_some();
+        let takes_all = kind.takes_pieces_early(
+            FetchSettings { fetches_all: self.background, is_rate_limited },
+            may_have_most,
+        );
+        takes_all.then(|| self.seeds.own_address().to_owned())
+    }
+
+    /// Listens to a parent until it sends the index.
+    async fn follow(
+        &self,
+        mut following: Following<'_>,
+        stream: &mut OpenStream,
+        staged: &mut Staged,
+    ) -> Result<Bytes, NotReceived> {
+        let id = stream.peer_id().clone();
+        loop {
+            let said = self.next_answer(&mut following, stream, staged).await?;
+            let Following { task, reporter, relay, silence, .. } = &mut following;
+            stream.limit_silence(match &said {
+                Opened::Following(chain) => silence.after_chain(!chain.is_empty()),
+                _ => silence.after_answer(),
+            });
+            match said {
+                Opened::Staged { .. } if relay.is_none() => {
+                    return Err(gives_up("another peer sent data that this peer did not request").into());
+                }
+                Opened::Staged { number, record, frame } => {
+                    let wire_bytes = stream.frame_wire_bytes();
+                    self.rates.download.pay(wire_bytes).await;
+                    self.rates.pay(staged.staging.reference().task(), wire_bytes as u64).await;
+                    if let Err(refusal) = staged.push(number, &record, frame, wire_bytes) {
+                        return Err(staged.flush().await.err().unwrap_or(refusal).into());
+                    }
+                }
+                Opened::OtherZone => staged.is_from_other_zone = true,
+                Opened::Working => {
+                    self.tell(*task, Headway::Sign(Sign::Working)).await;
+                    reporter.working();
+                }
+                Opened::Supplied => {
+                    self.tell(*task, Headway::Sign(Sign::Supplied)).await;
+                    reporter.parent_supplied();
+                }
+                Opened::Following(chain) if chain.len() >= LONGEST_CHAIN => {
+                    return Err(gives_up(
+                        "the download would pass through too many peers that are all still waiting for it",
+                    )
+                    .into());
+                }
+                Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
+                Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal),
+                Opened::Index(sealed) => return Ok(sealed),
+                // Another peer's pieces begin with the first.
+                Opened::PiecesAt(_) if !staged.staging.is_empty() => {
+                    return Err(gives_up(
+                        "the sending peer redirected to another peer in the middle of a download",
+                    )
+                    .into());
+                }
+                Opened::PiecesAt(address) => {
+                    // Whoever takes them has ended when it does not listen any more.
+                    let _ = relay.take().map(|relay| relay.send(address));
+                }
+                Opened::Elsewhere(address) => {
+                    return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
+                }
+                Opened::Failed { code, message } => {
+                    self.tell(*task, Headway::Declined(message.clone())).await;
+                    return Err(Refusal::Failed(OpenFailure::new(code, message)).into());
+                }
+                Opened::TicketWanted => return Err(NotReceived::TicketWanted),
+            }
+        }
+    }
+
+    /// The parent's next answer. Earlier pieces are verified and written meanwhile, and all of them before an answer that is no piece.
+    async fn next_answer(
+        &self,
+        following: &mut Following<'_>,
+        stream: &mut OpenStream,
+        staged: &mut Staged,
+    ) -> Result<Opened, Refusal> {
+        let mut receiving = std::pin::pin!(stream.next(SILENT_PARENT));
+        let answer = loop {
+            match staged.beside(&mut receiving).await? {
+                Step::Received(answer) => break answer,
+                Step::Written(sign) => self.report(following, sign).await,
+            }
+        };
+        if !matches!(answer, Ok(Opened::Staged { .. } | Opened::Seal { .. })) {
+            let sign = staged.flush().await?;
+            self.report(following, sign).await;
+        }
+        answer.map_err(|error| Refusal::Broken(unreachable(error)))
+    }
+
+    /// Reports the progress that a written piece shows, at most once in [`SIGN_EVERY`].
+    async fn report(&self, following: &mut Following<'_>, sign: Option<Sign>) {
+        let Some(sign) = sign else { return };
+        if !following.told.is_some_and(|(last, at)| last == sign && clock::now().since(at) < SIGN_EVERY) {
+            following.told = Some((sign, clock::now()));
+            self.tell(following.task, Headway::Sign(sign)).await;
+        }
+    }
+
+    /// Tells the core how the opening of a task goes.
+    pub async fn tell(&self, task: TaskId, headway: Headway) {
+        self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
+    }
+
+    /// Takes a layer's pieces from the peer that is named, until there are enough or it has no more. What is wrong with it costs nothing
+    /// but them.
+    async fn take_pieces(
+        &self,
+        named: oneshot::Receiver<String>,
+        mut staged: Staged,
+        key: Option<AccessKey>,
+        enough: &CancellationToken,
+    ) {
+        let Some(Ok(relay)) = enough.run_until_cancelled(named).await else { return };
+        let open = self.open_in_zone(staged.staging.reference()).await;
+        let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, PARENT_GREETS);
+        let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
+        enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged)).await;
+        // No piece may be written while the staging files are committed.
+        let _ = staged.flush().await;
+    }
+
+    /// Ends when the relay has no more pieces, fails, or the store is full.
+    async fn receive_pieces(&self, stream: &mut OpenStream, staged: &mut Staged) -> Option<()> {
+        while !staged.is_full() {
+            let answer = {
+                let mut receiving = std::pin::pin!(stream.next(SILENT_PARENT));
+                loop {
+                    if let Step::Received(answer) = staged.beside(&mut receiving).await.ok()? {
+                        break answer.ok()?;
+                    }
+                }
+            };
+            match answer {
+                Opened::Staged { number, record, frame } => {
+                    let wire_bytes = stream.frame_wire_bytes();
+                    self.rates.download.pay(wire_bytes).await;
+                    staged.push(number, &record, frame, wire_bytes).ok()?;
+                }
+                Opened::OtherZone => staged.is_from_other_zone = true,
+                Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
+                    break;
+                }
+                _ => {}
+            }
+        }
+        Some(())
+    }
+
+    /// Takes a task's index from a parent, and with it what has been staged.
+    async fn take(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        staging: Arc<Staging>,
+        sealed: Bytes,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let committed = self.commit(content, staging, sealed.clone()).await;
+        match &committed {
+            // Files are believed whoever has signed them.
+            Ok(_) if parent.seed && !content.is_verbatim() => {
+                self.trust.believes_seed(&parent.address);
+            }
+            Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
+                self.trust.doubts_seed(&parent.address, &sealed);
+            }
+            _ => {}
+        }
+        committed
+    }
+
+    async fn stage(
+        &self,
+        parent: &Parent,
+        content: &Content,
+        reporter: &Reporter,
+    ) -> Result<Staged, Refusal> {
+        let source = if parent.seed { Source::seed } else { Source::node };
+        let to = Destination { store: &self.store, metrics: &self.metrics, workers: &self.workers };
+        Staged::begin(to, content, reporter, source).await.map_err(Refusal::Unkept)
+    }
+
+    /// Has a seed open a task, of which it then fetches all by itself. False where it does not.
+    pub async fn have_opened(&self, seed: &str, content: &Content) -> bool {
+        let open = Open { index_only: true, ..Open::new(content) };
+        let Ok(mut stream) = OpenStream::connect(seed, &self.identity, &open, PARENT_GREETS).await else {
+            return false;
+        };
+        loop {
+            match stream.next(SILENT_PARENT).await {
+                Ok(Opened::Index(_)) => return true,
+                Ok(Opened::Failed { .. } | Opened::TicketWanted) | Err(_) => return false,
+                Ok(_) => {}
+            }
+        }
+    }
+
+    async fn commit(
+        &self,
+        content: &Content,
+        staging: Arc<Staging>,
+        sealed: Bytes,
+    ) -> Result<Arc<Layer>, Refusal> {
+        let room = self.decoding.room_for(&sealed).await;
+        let (this, content) = (self.clone(), content.clone());
+        let commit = move || {
+            let index = this.trust.open(&content, &sealed, &room).map_err(|error| match error {
+                TrustError::UnknownKey => {
+                    Refusal::Failed(OpenFailure::new(FailureCode::Untrusted, chain(&error)))
+                }
+                TrustError::Index(IndexError::Magic | IndexError::Limit(_)) => {
+                    Refusal::Unfit(OpenFailure::internal(&error))
+                }
+                _ => Refusal::Lied(OpenFailure::internal(&error)),
+            })?;
+            let is_file = content.is_verbatim();
+            if index.layer != content.task() || !content.accepts(index.diff_id) || index.is_file() != is_file
+            {
+                let problem = "another peer sent the metadata of a different layer or file, or the image's config is wrong";
+                return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
+            }
+            let committed = this.store.commit(&staging, &index, &sealed);
+            committed.map_err(|error| Refusal::Unkept(OpenFailure::internal(&error)))
+        };
+        let done = tokio::task::spawn_blocking(commit).await;
+        done.unwrap_or_else(|panic| Err(Refusal::Broken(OpenFailure::internal(&panic))))
+    }
+}

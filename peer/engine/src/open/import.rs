@@ -1,0 +1,118 @@
+//! Files that no origin has: they are put into one peer, and found through the scheduler.
+//!
+//! An import is an opening that this peer leads without the core, so that nothing else stages the same task meanwhile. It is all or
+//! nothing: a task that is whole, pinned and on the disk, or none.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use d7y_store::{Layer, StoreError};
+use d7y_types::{Content, FileRef};
+
+use super::Opener;
+use super::openings::Join;
+use crate::background;
+use crate::content::names::Asker;
+use crate::failure::OpenFailure;
+use crate::progress::reporter::Reporter;
+use crate::progress::{self, Open, Outcome};
+use crate::stored::digest_of;
+
+/// The name of the mark that a seed leaves beside a copy that it has hashed. No repository has this name.
+const VERIFIED: &str = "digest of an import";
+
+impl Opener {
+    /// Reads `from`, which has to have the digest and the length of `file`. Dropped, it is broken off.
+    pub async fn import(self: &Arc<Self>, file: FileRef, from: File) -> Result<(), OpenFailure> {
+        let (task, content) = (file.task(), Content::from(file.clone()));
+        let (progress, reporter) = loop {
+            match self.openings.join(&content, Asker::Command)? {
+                Join::Lead(progress, reporter) => break (progress, reporter),
+                Join::Follow(progress) => drop(progress::outcome(progress).await),
+            }
+        };
+        let (_ends_with_caller, this) = (reporter.given_up.clone().drop_guard(), self.clone());
+        background::finish(&self.tasks, "import a file", async move {
+            let (opener, reports) = (this.clone(), reporter.clone());
+            let kept = tokio::task::spawn_blocking(move || opener.keep_import(&file, &from, &reports)).await;
+            let kept = kept.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)));
+            if let Ok(ready) = &kept {
+                tracing::info!(%task, bytes = ready.content_bytes(), "imported a file");
+                this.downloader.announce(ready);
+            }
+            this.openings.end(task, &reporter, kept.map_or_else(Outcome::Failed, Outcome::Ready));
+        });
+        Open::Following(progress).ready().await.map(drop)
+    }
+
+    fn keep_import(
+        &self,
+        file: &FileRef,
+        from: &File,
+        reporter: &Reporter,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let internal = |error: StoreError| OpenFailure::internal(&error);
+        let task = match self.store.layer(file.task()) {
+            Some(known) if is_sound(&known) => known,
+            known => {
+                known.map(|known| self.store.drop_damaged(&known)).transpose().map_err(internal)?;
+                self.origin_reads.import(file, from, reporter)?
+            }
+        };
+        task.retain().and_then(|()| task.sync()).map_err(internal)?;
+        Ok(task)
+    }
+
+    /// Has so many seeds begin to fetch a file that is here; returns the ids of those that do.
+    pub async fn replicate(&self, file: &Content, replicas: usize) -> Vec<String> {
+        let seeds = self.cluster.holders(file.task()).await.map(|told| told.seeds).unwrap_or_default();
+        let mut begun = Vec::new();
+        for seed in seeds.into_iter().filter(|seed| *seed.peer_id != **self.upstream.identity.name()) {
+            // A plain opening would be refused: the seed takes the index from the very peer that asks for it.
+            if begun.len() < replicas
+                && self.downloader.request_read(&seed.address, file, None, None).await.is_ok()
+            {
+                begun.push(seed.peer_id);
+            }
+        }
+        begun
+    }
+
+    /// Resumes the checks that a restart of this seed has interrupted.
+    pub(super) fn verify_stored_replicas(self: &Arc<Self>) {
+        let layers = self.store.layers();
+        let replicas = layers.iter().filter(|task| self.config.seed && !task.reference().has_origin());
+        for replica in replicas.filter(|replica| replica.proven_at(VERIFIED).is_none()) {
+            self.verify_replica(replica);
+        }
+    }
+
+    /// Hashes a seed's copy of an import once it is whole, and drops it if it has another digest. Any member may sign the index of an
+    /// import, and a wrong copy on a seed would fail every export.
+    pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
+        let (mut arrivals, replica) = (self.downloader.arrivals(replica.pack()), Arc::downgrade(replica));
+        let (store, patience) = (self.store.clone(), self.config.origin_fallback_after);
+        let verify = async move {
+            while replica.upgrade().is_some_and(|task| !task.readable().is_full()) {
+                // An eviction is not announced.
+                let _ = tokio::time::timeout(patience, arrivals.next(usize::MAX)).await;
+            }
+            let check = move || {
+                let task = replica.upgrade()?;
+                if is_sound(&task) {
+                    // A mark that is lost costs one more check.
+                    return store.mark_proven(&task, VERIFIED).ok();
+                }
+                tracing::warn!(task = %task.digest(), "removing a copy of an imported file that does not match its digest");
+                store.drop_damaged(&task).ok().map(drop)
+            };
+            let _ = tokio::task::spawn_blocking(check).await;
+        };
+        background::spawn(&self.tasks, "verify the copy of an import", verify);
+    }
+}
+
+/// A copy that is here may be another peer's word, or have been changed by the disk.
+fn is_sound(task: &Layer) -> bool {
+    task.readable().is_full() && digest_of(task).is_ok_and(|found| task.reference().accepts(found))
+}

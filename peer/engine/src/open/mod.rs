@@ -1,0 +1,355 @@
+//! Gets the index of a layer or file. Content with an index is *open*: it can be mounted or read, and `fetch` gets its chunks.
+//!
+//! [`Opener::open`] finds the index in the store, joins the opening that is running, or leads a new one. `openings` is the table of
+//! running openings. The leader carries out the core's orders (`obtain`): it follows a parent (`follow`) or reads the origin.
+//!
+//! A node that does not trust another peer's index builds its own from the layer's blob (`shared_blob`, `inherited`). It reads that blob
+//! as a file of the cluster, which is the one place where this group uses `read`. `blob_copy` keeps the blob for such readers.
+//! `import` and `local_blob` open content from a file on this host.
+
+mod blob_copy;
+mod follow;
+mod import;
+mod inherited;
+mod local_blob;
+mod obtain;
+mod openings;
+mod shared_blob;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use d7y_chassis::quotas::Party;
+use d7y_chassis::tasks::Tasks;
+use d7y_origin::FileAccess;
+use d7y_peer_core::{Headway, TaskEvent};
+use d7y_proto::scheduler::inventory::State;
+use d7y_store::{Layer, Store};
+use d7y_types::{Content, FailureCode, TaskId};
+use tokio::sync::watch;
+
+use self::follow::Upstream;
+use self::openings::{Join, Openings};
+use crate::access::Access;
+use crate::cluster::Cluster;
+use crate::config::{EngineConfig, EngineParts};
+use crate::content::names::{Asker, Names};
+use crate::content::{IsAlive, OriginReads, RecentTasks, is_guarded, is_local};
+use crate::failure::OpenFailure;
+use crate::fetch::Fetcher;
+use crate::fetch::downloader::Downloader;
+use crate::metrics::{Metrics, opened};
+use crate::progress::reporter::Reporter;
+use crate::progress::{self, Open, Outcome, Progress, Supply};
+use crate::rates::Rates;
+use crate::{background, stored};
+
+pub struct Opener {
+    config: EngineConfig,
+    store: Arc<Store>,
+    cluster: Arc<Cluster>,
+    metrics: Arc<Metrics>,
+    rates: Arc<Rates>,
+    tasks: Tasks,
+    access: Arc<Access>,
+    downloader: Arc<Downloader>,
+    fetcher: Fetcher,
+    origin_reads: OriginReads,
+    names: Arc<Names>,
+    upstream: Upstream,
+    openings: Openings,
+    /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
+    mirrored_blobs: RecentTasks,
+}
+
+impl Opener {
+    pub(crate) fn new(
+        parts: &EngineParts,
+        reads: &OriginReads,
+        access: &Arc<Access>,
+        downloader: &Arc<Downloader>,
+    ) -> Arc<Self> {
+        let EngineParts { config, identity, trust, cluster, seeds, metrics, rates, tasks, .. } =
+            parts.clone();
+        let upstream = Upstream {
+            identity,
+            store: reads.store.clone(),
+            trust,
+            seeds,
+            metrics: metrics.clone(),
+            rates: rates.clone(),
+            background: config.background,
+            decoding: downloader.decoding().clone(),
+            workers: reads.workers.clone(),
+            fetcher: downloader.fetcher().clone(),
+            access: access.clone(),
+            wanted_blobs: Arc::default(),
+        };
+        let this = Arc::new(Self {
+            config,
+            store: reads.store.clone(),
+            cluster,
+            metrics,
+            rates,
+            tasks,
+            access: access.clone(),
+            downloader: downloader.clone(),
+            fetcher: downloader.fetcher().clone(),
+            origin_reads: reads.clone(),
+            names: reads.names.clone(),
+            upstream,
+            openings: Openings::default(),
+            mirrored_blobs: RecentTasks::default(),
+        });
+        this.verify_stored_replicas();
+        this
+    }
+
+    /// Opens a layer for this node's snapshotter, and waits for its index.
+    pub async fn open_layer(self: &Arc<Self>, layer: &Content) -> Result<Arc<Layer>, OpenFailure> {
+        loop {
+            let progress = match self.open(layer, Asker::Local).await? {
+                Open::Ready(ready) => return Ok(ready),
+                Open::Following(progress) => progress,
+            };
+            match progress::outcome(progress).await {
+                Outcome::Ready(ready) if layer.accepts(ready.content_digest()) => return Ok(ready),
+                // It was opened for another image, whose config has another diff ID.
+                Outcome::Ready(_) => {}
+                // The opening was already running, for another registry.
+                Outcome::Failed(_) if self.openings.failed_elsewhere(layer) => {}
+                Outcome::Failed(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Opens content for another peer. A host that has begun its share of openings still gets what is here or on its way.
+    pub(crate) async fn open_for_peer(
+        self: &Arc<Self>,
+        content: &Content,
+        party: &Party,
+    ) -> Result<Open, OpenFailure> {
+        // It would need no ticket, and count as the place of the blob that it resembles.
+        if !content.is_blob() && !content.repository().is_empty() {
+            return Err(OpenFailure::new(FailureCode::NotFound, "the request does not name a valid blob"));
+        }
+        // On this code the asker reads the origin itself.
+        if is_local(content) {
+            return Err(OpenFailure::new(FailureCode::Unauthorized, "this file is not shared between peers"));
+        }
+        let (task, share) = (content.task(), self.openings.share_of(party));
+        if share.is_none() && !self.is_here_or_coming(task) {
+            let problem = "this peer is already opening too many layers for the requesting host; try again";
+            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+        }
+        let opened = self.open(content, Asker::Peer).await?;
+        if let Some(share) = share {
+            self.openings.charge(task, share);
+        }
+        Ok(opened)
+    }
+
+    /// Opens a file that somebody on this node may read with these headers.
+    pub(crate) async fn open_file(
+        self: &Arc<Self>,
+        file: &Content,
+        access: FileAccess,
+    ) -> Result<Open, OpenFailure> {
+        if self.names.note(file, Some(access)) {
+            self.forget_expiry(file);
+        }
+        self.rates.charge(file.task(), file.application());
+        self.open(file, Asker::Command).await
+    }
+
+    /// A signed URL that is new here may open the file that the last one no longer did.
+    fn forget_expiry(&self, content: &Content) {
+        if is_guarded(content) {
+            self.openings.forget_denial(content.task());
+        }
+    }
+
+    /// Finds the layer here, joins the work on it, or starts that work.
+    pub async fn open(self: &Arc<Self>, content: &Content, asker: Asker) -> Result<Open, OpenFailure> {
+        let task = content.task();
+        // An image can name any blob, and a client of the mirror any registry.
+        let has_to_show = asker == Asker::Peer || content.claims_digest();
+        let is_new_name =
+            if asker == Asker::Peer { self.names.hear(content) } else { self.names.note(content, None) };
+        if is_new_name {
+            self.forget_expiry(content);
+        }
+        if let Some(known) = stored::load_intact(&self.store, task).await {
+            if !is_as_named(&known, content) {
+                let problem = "the layer's content does not match the diff id in the image's config";
+                return Err(OpenFailure::new(FailureCode::Misnamed, problem));
+            }
+            self.downloader.recheck(&known);
+            if asker != Asker::Peer {
+                if is_new_name {
+                    self.fetcher.tell(task, TaskEvent::Renewed).await;
+                }
+                self.downloader.engage(&known).await;
+            }
+            return Ok(match !has_to_show || self.access.is_at_registry(&known, content) {
+                true => Open::Ready(known),
+                false => Open::Following(self.access.check_registry(content, asker, self.running(task))),
+            });
+        }
+        if has_to_show && self.openings.is_read_elsewhere(content) {
+            return Ok(Open::Following(self.access.check_registry(content, asker, self.running(task))));
+        }
+        if asker == Asker::Peer && !self.config.seed {
+            let running = self.openings.running(task).map(Open::Following);
+            let absent =
+                || OpenFailure::new(FailureCode::NotHeld, "this node does not have the layer or file");
+            return running.ok_or_else(absent);
+        }
+        if asker == Asker::Peer && self.tasks.shutdown().has_begun() {
+            return Err(OpenFailure::new(FailureCode::Unavailable, "this peer is stopping"));
+        }
+        match self.openings.join(content, asker)? {
+            Join::Follow(progress) => Ok(Open::Following(progress)),
+            Join::Lead(progress, reporter) => {
+                let (this, content) = (self.clone(), content.clone());
+                // It has some 60 KiB, which would be on the stack several times.
+                let leading = async move { Box::pin(this.lead(content, reporter)).await };
+                background::spawn(&self.tasks, "open layer", leading);
+                Ok(Open::Following(progress))
+            }
+        }
+    }
+
+    async fn lead(self: Arc<Self>, content: Content, reporter: Reporter) {
+        let (began, task) = (Instant::now(), content.task());
+        // Another opening may have ended since the store was asked.
+        let fits =
+            |known: &Arc<Layer>| is_as_named(known, &content) && self.access.is_at_registry(known, &content);
+        if let Some(known) = self.store.layer(task).filter(fits) {
+            return self.openings.end(task, &reporter, Outcome::Ready(known));
+        }
+        // Evicted, perhaps, since the inventory was looked at last. Whoever else opens the layer now must not be sent here:
+        // peers that wait for each other read nothing.
+        self.cluster.announce(task, State::None);
+        self.rates.charge(task, content.application());
+        self.make_room_in_quota(&content).await;
+        let obtained = tokio::select! {
+            obtained = self.obtain(&content, &reporter) => obtained,
+            () = reporter.given_up() => {
+                Err(OpenFailure::new(FailureCode::Unavailable, "no peer or registry supplied the layer in time, so it is pulled without d7y"))
+            }
+            () = reporter.deserted() => {
+                Err(OpenFailure::new(FailureCode::Unavailable, "the download was cancelled because no client waits for it"))
+            }
+        };
+        let outcome = match obtained {
+            Ok(ready) => {
+                tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready, so its data can be read on demand");
+                self.downloader.announce(&ready);
+                self.downloader.engage(&ready).await;
+                self.access.classify_new(&ready, &content);
+                if self.config.seed && !content.has_origin() {
+                    self.verify_replica(&ready);
+                }
+                Outcome::Ready(ready)
+            }
+            Err(failure) => {
+                tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
+                let stays = self.kind_of(&content).keeps_lease(self.config.role(), failure.code);
+                let state = if stays { State::None } else { State::Failed };
+                self.cluster.announce(task, state);
+                self.metrics.opened(opened::FAILED);
+                reporter.let_go().await;
+                Outcome::Failed(failure)
+            }
+        };
+        self.upstream.tell(task, Headway::Ended).await;
+        self.openings.end(task, &reporter, outcome);
+    }
+
+    async fn make_room_in_quota(&self, content: &Content) {
+        if self.store.budget().quota_of(content.application()).is_none() {
+            return;
+        }
+        let (store, content) = (self.store.clone(), content.clone());
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || store.budget().make_room_in_quota(&content)).await
+        {
+            tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to evict files to meet an application's quota"
+            );
+        }
+    }
+}
+
+/// The state of the openings.
+impl Opener {
+    /// Waits at most `within` to learn whether a source supplies the content.
+    pub async fn supply(&self, content: &Content, within: Duration) -> Supply {
+        self.openings.supply(content, within).await
+    }
+
+    /// The progress of the task's opening, while it runs or its failure stands.
+    pub(crate) fn running(&self, task: TaskId) -> Option<watch::Receiver<Progress>> {
+        self.openings.running(task)
+    }
+
+    pub(crate) fn is_opening(&self, task: TaskId) -> bool {
+        self.openings.is_running(task)
+    }
+
+    pub(crate) fn is_here_or_coming(&self, task: TaskId) -> bool {
+        self.is_opening(task) || self.store.has(task)
+    }
+
+    /// Notes that no image of this node needs the task any more, so that its opening ends with its last follower.
+    pub(crate) fn release(&self, task: TaskId) {
+        self.openings.release(task);
+    }
+
+    /// Takes the token that another peer lends, and forgets a denial that it may end.
+    pub(crate) fn take_grant(&self, content: &Content, grant: &d7y_transfer::Grant) {
+        if self.access.take_grant(content, grant) {
+            self.openings.forget_denial(content.task());
+        }
+    }
+
+    /// Notes that the client of this blob reads the registry itself if this peer fails.
+    pub(crate) fn note_mirrored(&self, blob: TaskId) {
+        self.mirrored_blobs.add(blob);
+    }
+
+    /// Asks the task's seeds in turn to open it, until `replicas` of them have.
+    pub(crate) async fn open_on_seeds(&self, content: &Content, mut replicas: u8) {
+        for seed in self.upstream.seeds.of(content.task()) {
+            if replicas > 0 && self.upstream.have_opened(&seed.address, content).await {
+                replicas -= 1;
+            }
+        }
+    }
+
+    /// The owners below this one, for the groups above it.
+    pub(crate) fn parts(&self) -> (Arc<Access>, Arc<Downloader>) {
+        (self.access.clone(), self.downloader.clone())
+    }
+
+    /// Signs of life of a task: the reader of its origin may serve others first but reports work; once the table is here, any piece counts.
+    pub(crate) fn signs_of(self: &Arc<Self>, task: TaskId) -> IsAlive {
+        let (this, mut seen) = (self.clone(), (0, 0));
+        Box::new(move || {
+            let running = this.openings.running(task);
+            let fetched = this.store.layer(task).map_or(0, |task| task.readable().count());
+            let now = running.map_or((0, fetched), |progress| {
+                let progress = progress.borrow();
+                (progress.signs, progress.staged_chunks)
+            });
+            std::mem::replace(&mut seen, now) != now
+        })
+    }
+}
+
+/// True when a task that is here has the kind and the digest that this name for it claims.
+fn is_as_named(known: &Layer, content: &Content) -> bool {
+    content.accepts(known.content_digest()) && content.is_of_kind(known.reference())
+}

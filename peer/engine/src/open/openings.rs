@@ -1,0 +1,316 @@
+//! Layers on their way to an index.
+//!
+//! At most one opening of a layer runs at a time, whoever asks for it: the snapshotter of this node, or other peers.
+//! All of them watch its progress; peers are also given the chunks that are staged meanwhile (cut-through). A failed
+//! opening is remembered for a moment, so that a crowd of askers costs the origin one refusal and not one each.
+//!
+//! An opening that another peer has begun counts against that peer's address and certified name until it ends, also while nobody follows it any more.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use d7y_chassis::quotas::{Party, Quota, Quotas};
+use d7y_peer_core::{Signs, Word, policy};
+use d7y_types::FailureCode;
+use d7y_types::{Content, Sha256Digest};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::content::names::{self, Asker};
+use crate::failure::OpenFailure;
+use crate::open::inherited::Inherited;
+use crate::progress::reporter::Reporter;
+use crate::progress::{Outcome, Progress, Supply};
+
+/// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
+const MAX_OPENINGS: usize = 4096;
+/// Failures that are remembered at once: of more, each costs the origin one more refusal.
+const MAX_FAILURES: usize = 4096;
+
+struct Registered {
+    /// As it was asked for first: a forged config must not stand between others and their layer.
+    content: Content,
+    progress: watch::Receiver<Progress>,
+    given_up: CancellationToken,
+    /// This node's snapshotter or a preheat wants it: they come back to ask.
+    wanted_here: Arc<AtomicBool>,
+    /// Until when its failure stands.
+    failed_until: Option<Instant>,
+    /// Of the host that asked for it first, while it runs.
+    share: Option<Quota>,
+}
+
+impl Registered {
+    /// True when its failure says anything of this layer. What another registry refused, this one may have; only the layer's
+    /// own bytes are the same everywhere.
+    fn speaks_for(&self, content: &Content) -> bool {
+        let of_bytes = matches!(
+            &self.progress.borrow().outcome,
+            Some(Outcome::Failed(OpenFailure { code: FailureCode::NotTaken, .. }))
+        );
+        self.content.is_same_as(content)
+            && self.content.is_at_same_place(content)
+            && (source(&self.content) == source(content) || of_bytes)
+    }
+
+    fn is_supplied(&self) -> bool {
+        let progress = self.progress.borrow();
+        progress.supplied && progress.outcome.is_none()
+    }
+}
+
+/// Registry and repository, or the host of a file.
+fn source(content: &Content) -> (&str, &str) {
+    (content.host(), content.repository())
+}
+
+pub struct Openings {
+    table: Mutex<Table>,
+    shares: Quotas,
+    inherited: Inherited,
+}
+
+impl Default for Openings {
+    fn default() -> Self {
+        let each = MAX_OPENINGS / (policy::FREE_FOR_EACH_HELD + 1);
+        Self {
+            table: Mutex::default(),
+            shares: Quotas::new(each).of_all(MAX_OPENINGS),
+            inherited: Inherited::default(),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Table {
+    by_task: HashMap<Sha256Digest, Registered>,
+    /// Those of them that have failed, by the end of their failure.
+    failures: BTreeSet<(Instant, Sha256Digest)>,
+}
+
+impl Table {
+    fn get(&self, task: &Sha256Digest) -> Option<&Registered> {
+        self.by_task.get(task)
+    }
+
+    fn running(&self) -> usize {
+        self.by_task.len() - self.failures.len()
+    }
+
+    fn remove(&mut self, task: Sha256Digest) {
+        if let Some(until) = self.by_task.remove(&task).and_then(|opening| opening.failed_until) {
+            self.failures.remove(&(until, task));
+        }
+    }
+
+    fn fail(&mut self, task: Sha256Digest, until: Instant) {
+        let Some(opening) = self.by_task.get_mut(&task) else { return };
+        opening.share = None;
+        if let Some(before) = opening.failed_until.replace(until) {
+            self.failures.remove(&(before, task));
+        }
+        self.failures.insert((until, task));
+    }
+
+    fn forget_failures(&mut self, now: Instant) {
+        while let Some(&(until, task)) = self.failures.first()
+            && until <= now
+        {
+            self.remove(task);
+        }
+    }
+}
+
+/// The caller's part in an opening: it does the work, or follows.
+pub enum Join {
+    Follow(watch::Receiver<Progress>),
+    Lead(watch::Receiver<Progress>, Reporter),
+}
+
+impl Openings {
+    /// Joins the opening of a layer, or makes the caller its leader.
+    pub fn join(&self, content: &Content, asker: Asker) -> Result<Join, OpenFailure> {
+        let (mut openings, task) = (self.table.lock(), content.task());
+        openings.forget_failures(Instant::now());
+        if openings.get(&task).is_some_and(|known| known.failed_until.is_some() && !known.speaks_for(content))
+        {
+            openings.remove(task);
+        }
+        if let Some(opening) = openings.get(&task) {
+            if !opening.content.is_at_same_place(content) {
+                return Err(OpenFailure {
+                    passing: true,
+                    ..OpenFailure::new(
+                        FailureCode::Unavailable,
+                        "the same content is being downloaded from another repository or URL; try again",
+                    )
+                });
+            }
+            opening.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
+            return Ok(Join::Follow(opening.progress.clone()));
+        }
+        if openings.running() >= MAX_OPENINGS {
+            let problem = "this peer has too many downloads in progress; try again";
+            return Err(OpenFailure::new(FailureCode::Unavailable, problem));
+        }
+        let (progress, reporter) = Reporter::new(asker == Asker::Local);
+        let opening = Registered {
+            content: content.clone(),
+            progress: progress.clone(),
+            given_up: reporter.given_up.clone(),
+            wanted_here: reporter.wanted_here.clone(),
+            failed_until: None,
+            share: None,
+        };
+        openings.by_task.insert(task, opening);
+        Ok(Join::Lead(progress, reporter))
+    }
+
+    /// The right to begin one more opening; nothing when the host has begun its share.
+    pub fn share_of(&self, party: &Party) -> Option<Quota> {
+        self.shares.take(party, 1)
+    }
+
+    /// Keeps the share until the opening ends. It is free again at once where none runs, or another peer has paid for it.
+    pub fn charge(&self, task: Sha256Digest, share: Quota) {
+        let mut openings = self.table.lock();
+        if let Some(opening) =
+            openings.by_task.get_mut(&task).filter(|opening| opening.failed_until.is_none())
+        {
+            opening.share.get_or_insert(share);
+        }
+    }
+
+    pub(crate) fn inherited(&self) -> &Inherited {
+        &self.inherited
+    }
+
+    /// The failure of the task's last opening, while it stands.
+    pub fn failure(&self, task: Sha256Digest) -> Option<OpenFailure> {
+        let openings = self.table.lock();
+        let opening = openings.get(&task).filter(|opening| opening.failed_until > Some(Instant::now()))?;
+        match &opening.progress.borrow().outcome {
+            Some(Outcome::Failed(failure)) => Some(failure.clone()),
+            _ => None,
+        }
+    }
+
+    /// True from the beginning of an opening to its outcome.
+    pub fn is_running(&self, task: Sha256Digest) -> bool {
+        self.table.lock().get(&task).is_some_and(|opening| opening.failed_until.is_none())
+    }
+
+    /// Waits until it shows whether somebody can give the layer; without that the opening is given up.
+    pub async fn supply(&self, content: &Content, within: Duration) -> Supply {
+        let Some(mut progress) = self.running(content.task()) else { return Supply::Shown };
+        let (began, mut before) = (tokio::time::Instant::now(), Duration::ZERO);
+        let refused = loop {
+            let now = progress.borrow_and_update().clone();
+            if let Some(Outcome::Failed(failure)) = now.outcome {
+                return Supply::Failed(failure);
+            }
+            let signs = Signs { supplied: now.supplied || now.outcome.is_some(), refusals: now.refused.0 };
+            let waited = began.elapsed();
+            let told = std::mem::replace(&mut before, waited);
+            match signs.word(told, waited, within, || self.is_read(content)) {
+                Word::Yes => return Supply::Shown,
+                Word::No => break now.refused.1,
+                Word::Later(pause) => {
+                    let changed = tokio::time::timeout(pause, progress.changed()).await;
+                    if matches!(changed, Ok(Err(_))) {
+                        return Supply::Shown;
+                    }
+                }
+            }
+        };
+        self.give_up(content.task());
+        Supply::NotShown(match refused.is_empty() {
+            true => "neither the origin nor a peer has sent any data".into(),
+            false => refused,
+        })
+    }
+
+    /// True when any layer of the same repository is on its way.
+    fn is_read(&self, content: &Content) -> bool {
+        let same = |opening: &&Registered| source(&opening.content) == source(content);
+        self.table.lock().by_task.values().filter(same).any(Registered::is_supplied)
+    }
+
+    /// True when the layer was refused to somebody who asked for it elsewhere: then it is worth opening.
+    pub fn failed_elsewhere(&self, content: &Content) -> bool {
+        let openings = self.table.lock();
+        openings
+            .get(&content.task())
+            .is_some_and(|opening| opening.failed_until.is_some() && !opening.speaks_for(content))
+    }
+
+    /// The opening that runs now, if one does.
+    pub fn running(&self, layer: Sha256Digest) -> Option<watch::Receiver<Progress>> {
+        self.table.lock().get(&layer).map(|opening| opening.progress.clone())
+    }
+
+    /// Ends the task's opening, if one is running.
+    pub fn give_up(&self, task: Sha256Digest) {
+        if let Some(opening) = self.table.lock().get(&task) {
+            opening.given_up.cancel();
+        }
+    }
+
+    /// Notes that no image of this node needs the task any more, so that its opening ends with its last follower.
+    pub fn release(&self, task: Sha256Digest) {
+        if let Some(opening) = self.table.lock().get(&task) {
+            opening.wanted_here.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Somebody has brought what opens the layer.
+    pub fn forget_denial(&self, layer: Sha256Digest) {
+        let mut openings = self.table.lock();
+        let is_denied = |opening: &Registered| {
+            let progress = opening.progress.borrow();
+            let code = |outcome: &Outcome| match outcome {
+                Outcome::Failed(failure) => Some(failure.code),
+                Outcome::Ready(_) => None,
+            };
+            progress.outcome.as_ref().and_then(code) == Some(FailureCode::Unauthorized)
+        };
+        if openings.get(&layer).is_some_and(is_denied) {
+            openings.remove(layer);
+        }
+    }
+
+    /// True when the layer is on its way from another registry than the one that is named.
+    pub fn is_read_elsewhere(&self, content: &Content) -> bool {
+        let openings = self.table.lock();
+        let running = openings.get(&content.task()).filter(|opening| opening.failed_until.is_none());
+        running.is_some_and(|opening| !names::is_same(&opening.content, content))
+    }
+
+    pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
+        let mut openings = self.table.lock();
+        // There is no origin to be spared, and the file may be imported the next moment.
+        let has_origin = openings.get(&layer).is_none_or(|opening| opening.content.has_origin());
+        let is_whole_blob = openings
+            .get(&layer)
+            .is_some_and(|it| !it.content.repository().is_empty() && !it.content.is_seekable());
+        match &outcome {
+            // From now on the store has the layer.
+            Outcome::Ready(_) => openings.remove(layer),
+            Outcome::Failed(_) if !has_origin || openings.failures.len() >= MAX_FAILURES => {
+                openings.remove(layer)
+            }
+            Outcome::Failed(OpenFailure { code: FailureCode::BadReply, .. }) if is_whole_blob => {
+                openings.fail(layer, Instant::now() + policy::BAD_LAYER_STANDS)
+            }
+            Outcome::Failed(failure) => openings.fail(layer, Instant::now() + policy::stands_for(failure)),
+        }
+        drop(openings);
+        reporter.end(outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,146 @@
+//! The progress of an opening, for those who wait for it.
+//!
+//! The worker of an opening writes a [`Progress`] through its `Reporter`, and each waiter watches it. The `Meter` measures the worker's
+//! reads of the origin.
+
+pub(crate) mod meter;
+pub(crate) mod reporter;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use d7y_image::Seal;
+use d7y_peer_core::Relay;
+pub use d7y_peer_core::policy::WORKING_EVERY;
+use d7y_store::{Layer, Staging};
+use d7y_types::{Content, FailureCode};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::failure::OpenFailure;
+
+#[derive(Debug, Clone)]
+pub enum Outcome {
+    Ready(Arc<Layer>),
+    Failed(OpenFailure),
+}
+
+/// The state of an opening as seen from outside.
+#[derive(Debug, Clone, Default)]
+pub struct Progress {
+    /// The peer that the layer is received from at present, the one that it receives it from, and so on.
+    pub chain: Arc<[String]>,
+    /// Grows whenever whoever reads the origin shows that it is at work, through whatever peers in between. A peer
+    /// adds nothing of its own to what it only waits for: peers that waited for each other would wait for ever.
+    pub signs: u64,
+    /// Those of them that said that pieces have come to a parent, which has sent none here.
+    pub supplies: u64,
+    /// The staging area of the chunks, once there is one; replaced when another source is tried.
+    pub(crate) staging: Option<Arc<Staging>>,
+    pub staged_chunks: u32,
+    /// True while no staged chunk is to be sent: the build is limited by CPU, and its followers start sooner if it ends sooner.
+    pub withholds_chunks: bool,
+    /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
+    pub provenance: Option<Arc<Provenance>>,
+    /// The place of the one follower that is sent the chunks of a layer as they are staged.
+    pub ahead: Ahead,
+    /// The same of those who pass them on: who stands first in their line.
+    pub head: Ahead,
+    /// The line of followers that pass the task on to each other.
+    pub relay: Arc<Mutex<Relay>>,
+    /// Of a file: by whose word its first so many pieces are proven. All of them, for who follows far behind.
+    pub seals: Arc<Mutex<BTreeMap<u32, Seal>>>,
+    /// Nothing more is staged: the store has no room.
+    pub is_full: bool,
+    /// True when bytes of the layer have come: from the origin, or from a peer that gets them from there.
+    pub supplied: bool,
+    /// The number of refusals by peers that read the origin for others, and the text of the last one.
+    pub refused: (u32, Arc<str>),
+    pub outcome: Option<Outcome>,
+}
+
+/// The way by which staged pieces have come, which decides who is given them.
+#[derive(Debug)]
+pub enum Provenance {
+    /// Without a ticket, from a peer that asks for tickets.
+    Free,
+    /// From the registry of this name, or for a ticket that was made of its answer.
+    Registry(Content),
+    /// Under this name, from a peer that asks for no tickets, or in part from an earlier attempt.
+    Unknown(Content),
+}
+
+/// One peer at a time gets a layer's chunks before there is an index: the others could use none of them, all would be sent the same, and
+/// the link would have no room left for what comes from the origin. With the index each fetches what the others do not have.
+#[derive(Debug, Clone, Default)]
+pub struct Ahead(Arc<AtomicBool>);
+
+/// The place of the one who gets them, until this is dropped.
+#[derive(Debug)]
+pub struct Taken(Ahead);
+
+impl Ahead {
+    pub fn take(&self) -> Option<Taken> {
+        (!self.0.swap(true, Ordering::Relaxed)).then(|| Taken(self.clone()))
+    }
+}
+
+impl Drop for Taken {
+    fn drop(&mut self) {
+        self.0.0.store(false, Ordering::Relaxed);
+    }
+}
+
+impl Progress {
+    /// Grows with the pieces that come here, or to a parent.
+    pub fn headway(&self) -> u64 {
+        u64::from(self.staged_chunks) + self.supplies
+    }
+
+    /// The bytes of the staged chunks as they are stored. Chunks are staged in the order of the pack.
+    pub fn staged_bytes(&self) -> u64 {
+        let last = self.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
+        last.map_or(0, |(_, frame)| frame.offset + u64::from(frame.length))
+    }
+
+    /// True when this peer itself is reading the layer from its origin.
+    pub fn reads_origin(&self) -> bool {
+        self.staging.is_some() && self.chain.is_empty()
+    }
+}
+
+/// The availability of a layer, as far as its opening shows.
+#[derive(Debug, Clone)]
+pub enum Supply {
+    Shown,
+    Failed(OpenFailure),
+    /// Nobody has given any of it, for this reason.
+    NotShown(Arc<str>),
+}
+
+/// Waits for the outcome of an opening.
+pub async fn outcome(mut progress: watch::Receiver<Progress>) -> Outcome {
+    let lost = || OpenFailure::new(FailureCode::Unavailable, "the peer is stopping; try again");
+    let ended = progress.wait_for(|progress| progress.outcome.is_some()).await;
+    ended.ok().and_then(|progress| progress.outcome.clone()).unwrap_or_else(|| Outcome::Failed(lost()))
+}
+
+/// A task that is here, or its opening.
+pub enum Open {
+    Ready(Arc<Layer>),
+    Following(watch::Receiver<Progress>),
+}
+
+impl Open {
+    /// Waits for the task's table.
+    pub async fn ready(self) -> Result<Arc<Layer>, OpenFailure> {
+        match self {
+            Self::Ready(task) => Ok(task),
+            Self::Following(progress) => match outcome(progress).await {
+                Outcome::Ready(task) => Ok(task),
+                Outcome::Failed(failure) => Err(failure),
+            },
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The reports from the worker of an opening to those who wait for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use d7y_image::Seal;
+use d7y_peer_core::Followers;
+use d7y_peer_core::policy::LOOK_FOR_FOLLOWERS;
+use d7y_store::Staging;
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+use crate::progress::meter::Meter;
+use crate::progress::{Outcome, Progress, Provenance, WORKING_EVERY};
+
+/// The writing end of an opening's progress.
+#[derive(Debug, Clone)]
+pub struct Reporter {
+    progress: Arc<watch::Sender<Progress>>,
+    pub given_up: CancellationToken,
+    pub wanted_here: Arc<AtomicBool>,
+    pub meter: Arc<Meter>,
+}
+
+impl Reporter {
+    /// With the end that is read. `wanted_here`: this node's own wants it.
+    pub fn new(wanted_here: bool) -> (watch::Receiver<Progress>, Self) {
+        let (send, progress) = watch::channel(Progress::default());
+        let (given_up, wanted_here) = (CancellationToken::new(), Arc::new(AtomicBool::new(wanted_here)));
+        (progress, Self { progress: Arc::new(send), given_up, wanted_here, meter: Arc::default() })
+    }
+
+    /// Returns when all who wanted the layer have gone, and none of them was this node's own.
+    pub async fn deserted(&self) {
+        let mut followers = Followers::default();
+        let mut every = tokio::time::interval_at(Instant::now() + LOOK_FOR_FOLLOWERS, LOOK_FOR_FOLLOWERS);
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            every.tick().await;
+            if followers.are_gone(self.followers() > 0) {
+                return;
+            }
+        }
+    }
+
+    /// The number of callers that wait for the opening. It is at least one if this node wants the layer.
+    pub fn followers(&self) -> u32 {
+        // The list of openings follows, too.
+        let waiting = self.progress.receiver_count().saturating_sub(1) as u32;
+        waiting.max(self.wanted_here.load(Ordering::Relaxed).into())
+    }
+
+    /// Shows what another opening shows until that has ended. Nothing of its own: who only waits is no sign of life.
+    pub async fn follow(&self, mut other: watch::Receiver<Progress>) {
+        let (mut signs, mut headway) = (0, 0);
+        loop {
+            let now = other.borrow_and_update().clone();
+            if now.outcome.is_some() {
+                return;
+            }
+            self.follows(now.chain.iter().cloned());
+            if now.supplied {
+                self.supplied();
+            }
+            let is_alive = std::mem::replace(&mut signs, now.signs) != now.signs;
+            if std::mem::replace(&mut headway, now.headway()) < now.headway() {
+                self.parent_supplied();
+            } else if is_alive {
+                self.working();
+            }
+            if other.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns when nobody needs the layer any more.
+    pub async fn given_up(&self) {
+        self.given_up.cancelled().await;
+    }
+
+    pub fn supplied(&self) {
+        self.progress.send_if_modified(|progress| !std::mem::replace(&mut progress.supplied, true));
+    }
+
+    /// A peer that reads the origin for others says that it cannot.
+    pub fn refused(&self, why: &str) {
+        self.progress.send_modify(|progress| progress.refused = (progress.refused.0 + 1, why.into()));
+    }
+
+    pub fn staging(&self, staging: &Arc<Staging>) {
+        self.progress.send_modify(|progress| {
+            progress.staging = Some(staging.clone());
+            // Of a file that was begun before some are here already.
+            progress.staged_chunks = staging.len();
+            (progress.seals, progress.is_full, progress.provenance, progress.withholds_chunks) =
+                Default::default();
+        });
+    }
+
+    /// Says how the staged chunks have come, unless that was said since [`Self::staging`].
+    pub fn came(&self, provenance: impl FnOnce() -> Provenance) {
+        self.progress.send_if_modified(|progress| {
+            let is_new = progress.provenance.is_none();
+            progress.provenance.get_or_insert_with(|| Arc::new(provenance()));
+            is_new
+        });
+    }
+
+    pub fn staged(&self, chunks: u32) {
+        self.progress.send_modify(|progress| {
+            progress.staged_chunks = chunks;
+            progress.signs += 1;
+        });
+    }
+
+    pub fn withhold_chunks(&self, withholds: bool) {
+        self.progress.send_if_modified(|progress| {
+            std::mem::replace(&mut progress.withholds_chunks, withholds) != withholds
+        });
+    }
+
+    pub fn sealed(&self, pieces: u32, seal: Seal) {
+        self.progress.send_modify(|progress| {
+            progress.seals.lock().insert(pieces, seal);
+        });
+    }
+
+    pub fn lacks_room(&self) {
+        self.progress.send_modify(|progress| progress.is_full = true);
+    }
+
+    pub fn working(&self) {
+        self.progress.send_modify(|progress| progress.signs += 1);
+    }
+
+    /// A sign of life which says that pieces have come to the parent.
+    pub fn parent_supplied(&self) {
+        self.progress.send_modify(|progress| {
+            progress.supplies += 1;
+            progress.signs += 1;
+        });
+    }
+
+    /// Says of whom the layer is received from now on, and of whom that peer receives it.
+    pub fn follows(&self, chain: impl IntoIterator<Item = String>) {
+        let chain: Arc<[String]> = chain.into_iter().collect();
+        self.progress.send_if_modified(|progress| {
+            let new = progress.chain != chain;
+            progress.chain = chain;
+            new
+        });
+    }
+
+    /// Notes that this peer reads the origin, so that it lines its followers up by zone.
+    pub fn reads_in(&self, zone: Option<Arc<str>>) {
+        self.progress.borrow().relay.lock().reads_in(zone);
+    }
+
+    /// Shows that this very peer is at work, for as long as it is.
+    pub async fn while_working<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        let mut every = tokio::time::interval(WORKING_EVERY);
+        loop {
+            tokio::select! {
+                done = &mut work => return done,
+                _ = every.tick() => self.working(),
+            }
+        }
+    }
+
+    /// Lets go of what is staged, where blocking is allowed: the last one who does removes its directory, and a frozen disk takes its time.
+    pub async fn let_go(&self) {
+        let mut staging = None;
+        self.progress.send_if_modified(|progress| {
+            staging = progress.staging.take();
+            false
+        });
+        if staging.is_some() {
+            let _ = tokio::task::spawn_blocking(move || drop(staging)).await;
+        }
+    }
+
+    pub fn end(&self, outcome: Outcome) {
+        self.progress.send_modify(|progress| {
+            progress.staging = None;
+            progress.outcome = Some(outcome);
+        });
+    }
+}

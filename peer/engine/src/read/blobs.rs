@@ -1,0 +1,123 @@
+//! Reads a layer's blob for containerd's content store.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_types::{FailureCode, FileRef, LayerRef, Sha256Digest, registry_host};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use sha2::{Digest, Sha256};
+
+use super::Files;
+use crate::content::body::Stream;
+use crate::content::{Parts, blob_of};
+use crate::failure::{OpenFailure, chain, of_origin};
+use crate::metrics::Source;
+use crate::{background, stored};
+
+/// The wait for a blob's first bytes, during which a failure can still be reported with its cause. Clients wait for a minute.
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub type BlobParts = BoxStream<'static, io::Result<Bytes>>;
+
+impl Files {
+    /// Starts to read a layer's blob, and has `send` pass it on in the background. The digest is for the receiver to check.
+    pub async fn send_blob<F>(
+        self: &Arc<Self>,
+        layer: LayerRef,
+        send: impl FnOnce(BlobParts) -> F,
+    ) -> Result<(), OpenFailure>
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let mut blob = Box::pin(self.blob(layer.clone())).await?.fuse();
+        let first = tokio::time::timeout(FIRST_BYTES_TIMEOUT, blob.next()).await.unwrap_or(None);
+        if let Some(Err(error)) = &first {
+            return Err(OpenFailure::new(FailureCode::Unavailable, chain(error)));
+        }
+        let (this, sending) = (self.clone(), send(stream::iter(first).chain(blob).boxed()));
+        background::spawn(&self.tasks, "give a whole blob", async move {
+            let _under_way = background::delay_stop(&this.tasks);
+            let sent = sending.await;
+            this.store.is_done_with(FileRef::of_blob(&layer).task());
+            if let Err(error) = sent {
+                tracing::warn!(layer = %layer.digest, error = chain(&error), "failed to send a layer's blob to a local client");
+            }
+        });
+        Ok(())
+    }
+
+    /// A layer's blob as it is: of the cluster where this node may have that, else of its registry. The digest is for the caller to check.
+    async fn blob(self: &Arc<Self>, layer: LayerRef) -> Result<BlobParts, OpenFailure> {
+        let layer = self.as_opened(layer);
+        if !self.may_share(&layer).await {
+            return self.blob_of_registry(&layer).await;
+        }
+        let this = self.clone();
+        let later = async move {
+            match this.whole_blob(&layer).await {
+                Some(parts) => Ok(Stream::Peers(parts).parts()),
+                None => {
+                    this.blob_of_registry(&layer).await.map_err(|failure| io::Error::other(failure.message))
+                }
+            }
+        };
+        Ok(stream::once(later).try_flatten().boxed())
+    }
+
+    /// The same blob with its registry spelled as when the layer was opened. containerd's labels omit the port, and a peer that kept the
+    /// blob under the other spelling would first have to ask the registry for it.
+    fn as_opened(&self, layer: LayerRef) -> LayerRef {
+        let opened = self.store.layer(layer.task()).and_then(|here| blob_of(here.reference()));
+        let is_same = |opened: &LayerRef| {
+            opened.repository == layer.repository && opened.registry == registry_host(&layer.registry)
+        };
+        match opened.filter(is_same) {
+            Some(LayerRef { registry, .. }) => LayerRef { registry, ..layer },
+            None => layer,
+        }
+    }
+
+    async fn blob_of_registry(&self, layer: &LayerRef) -> Result<BlobParts, OpenFailure> {
+        let blob = self.origin.open_blob(layer, 0).await.map_err(|error| of_origin(&error))?;
+        let (metrics, task) = (self.metrics.clone(), layer.task());
+        let count = move |part: &Bytes| {
+            metrics.received(Source::origin, part.len() as u64);
+            metrics.tally.received(task, Source::origin, part.len() as u64);
+        };
+        Ok(Stream::from(blob).parts().inspect_ok(count).boxed())
+    }
+
+    /// True when a layer's blob may be had as a file of the cluster under this name: a copy may be here, or come, by somebody else's login.
+    async fn may_share(self: &Arc<Self>, layer: &LayerRef) -> bool {
+        if !self.opener.shares_blob_of(layer) {
+            return false;
+        }
+        // Of other formats the task does not show that anybody has had the blob.
+        match self.store.layer(layer.task()).filter(|_| layer.format.is_tar()) {
+            Some(here) => self.access.admit_layer(&here, &layer.into()).await.is_ok(),
+            None if self.access.asks_for_tickets() => {
+                self.origin.gives_first_byte(layer).await.unwrap_or(false)
+            }
+            None => true,
+        }
+    }
+
+    /// The blob as a file of the cluster, once all of it is here and has its digest.
+    async fn whole_blob(self: &Arc<Self>, layer: &LayerRef) -> Option<Parts> {
+        let (mut parts, mut hash) =
+            (Stream::Peers(self.opener.parts_of(layer).await?).parts(), Sha256::new());
+        while let Some(part) = parts.next().await {
+            let part = part.ok()?;
+            hash = tokio::task::spawn_blocking(move || hash.chain_update(part)).await.ok()?;
+        }
+        if Sha256Digest(hash.finalize().into()) != layer.digest {
+            tracing::warn!(layer = %layer.digest, "the blob from peers does not match its digest; downloading it from the registry");
+            stored::discard(&self.store, self.store.layer(FileRef::of_blob(layer).task())).await;
+            return None;
+        }
+        self.opener.parts_of(layer).await
+    }
+}

@@ -1,0 +1,58 @@
+//! Runs the check of a whole file's digest once, however many requests wait for it.
+
+use std::num::NonZeroUsize;
+
+use d7y_types::PackId;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use crate::failure::OpenFailure;
+
+const MAX_CHECKS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+
+/// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
+pub struct Checks(Mutex<LruCache<PackId, Check>>);
+
+type Check = Shared<BoxFuture<'static, Result<(), OpenFailure>>>;
+
+impl Default for Checks {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(MAX_CHECKS)))
+    }
+}
+
+impl Checks {
+    /// A table that was found right stays so; a failure is forgotten once somebody has heard of it.
+    pub async fn once(
+        &self,
+        table: PackId,
+        check: impl FnOnce() -> Result<(), OpenFailure> + Send + 'static,
+    ) -> Result<(), OpenFailure> {
+        let begin = || {
+            let checking = tokio::task::spawn_blocking(check);
+            checking
+                .map(|ended| ended.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic))))
+                .boxed()
+                .shared()
+        };
+        let checking = self.0.lock().get_or_insert(table, begin).clone();
+        checking.await.inspect_err(|_| drop(self.0.lock().pop(&table)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each question began to hash the file anew, and none lasted until that was done.
+    #[tokio::test]
+    async fn a_check_outlasts_the_question_that_began_it() {
+        let (checks, (end, ended)) = (Checks::default(), std::sync::mpsc::channel());
+        let table = PackId { layer: d7y_types::Sha256Digest([1; 32]), table: d7y_types::TableHash([2; 32]) };
+        assert!(checks.once(table, move || ended.recv().unwrap()).now_or_never().is_none());
+        end.send(Ok(())).unwrap();
+        checks.once(table, || panic!("begun anew")).await.unwrap();
+    }
+}

@@ -1,0 +1,306 @@
+//! Downloads of this node's programs, carried out as [`Delivery`] decides.
+
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use d7y_origin::{FileAccess, Forwarder, OriginError, Parts, Renewal, SignedUrl};
+use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
+use d7y_peer_core::{Await, Delivery, Stall};
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, Priority, TaskId};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use lru::LruCache;
+use parking_lot::Mutex;
+use ring::digest::{Context, SHA256};
+
+use super::Files;
+use super::reader::Part;
+use crate::content::IsAlive;
+use crate::failure::{OpenFailure, chain};
+use crate::metrics::Source;
+use crate::{clock, stored};
+
+/// Of more faults the oldest are forgotten before their time.
+const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+
+pub struct Deliveries {
+    files: Arc<Files>,
+    forwarder: Arc<Forwarder>,
+    patience: Duration,
+    /// Hosts with a file of which the swarm did not even begin.
+    silent: Mutex<LruCache<String, Instant>>,
+    /// Files of which a program was sent bytes that turned out not to have their digest.
+    spoiled: Mutex<LruCache<TaskId, ()>>,
+    /// Files whose beginning a program has asked for. Who asks for a part far ahead then wants all parts, side by side, as S3's clients do.
+    wanted_whole: Mutex<LruCache<TaskId, ()>>,
+}
+
+/// The reasons for which the swarm is not asked at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unshared {
+    /// For the store, or for its application's quota.
+    TooLarge,
+    /// A few bytes of a large file that nobody here has asked for.
+    Glance,
+}
+
+/// A file, and the means to read it at its origin.
+pub struct Located {
+    pub file: FileRef,
+    pub access: FileAccess,
+    /// Signs the file's URL again when it has expired.
+    pub renewal: Option<Renewal>,
+}
+
+impl Deliveries {
+    pub fn new(files: Arc<Files>, forwarder: Arc<Forwarder>) -> Arc<Self> {
+        let patience = files.config.policy().patience_of_programs();
+        let (silent, spoiled) =
+            (Mutex::new(LruCache::new(MAX_FAULTS)), Mutex::new(LruCache::new(MAX_FAULTS)));
+        Arc::new(Self {
+            files,
+            forwarder,
+            patience,
+            silent,
+            spoiled,
+            wanted_whole: Mutex::new(LruCache::new(MAX_FAULTS)),
+        })
+    }
+
+    /// A range of a file whose URL leads to it without a redirect. A whole file whose digest is known ends with an error instead of
+    /// its last bytes when it has another one.
+    pub fn begin(
+        self: &Arc<Self>,
+        Located { file, access, renewal }: Located,
+        range: ByteRange,
+        priority: Priority,
+    ) -> BoxStream<'static, io::Result<Bytes>> {
+        if range.offset == 0 && range.length >= GLANCE_BYTES && Some(range.length) < file.version.bytes {
+            self.expect_all(file.task());
+        }
+        let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
+        let task = file.task();
+        self.files.rates.charge(task, &file.application);
+        let mut download = Download {
+            all: self.clone(),
+            task,
+            delivery: Delivery::new(range, self.patience, clock::now()),
+            swarm: stream::pending().boxed(),
+            is_alive: self.files.opener.signs_of(task),
+            has_begun: false,
+            origin: None,
+            origin_bytes: 0,
+            hash: is_checked.then(|| Context::new(&SHA256)),
+            url: SignedUrl::new(file.url.clone(), renewal),
+            file,
+            access,
+            priority,
+        };
+        match self.unshared(&download.file, range) {
+            Some(_) => download.delivery.swarm_failed(),
+            None => download.ask_swarm(),
+        }
+        let silent_since = self.silent.lock().peek(download.file.host()).copied();
+        if silent_since.is_some_and(|since| since.elapsed() < DELIVERY_FAULT_STANDS)
+            && !self.files.is_here(task)
+        {
+            download.delivery.stalled(Stall::Silent, clock::now());
+        }
+        stream::try_unfold(download, async |mut it| Ok(it.next().await?.map(|bytes| (bytes, it)))).boxed()
+    }
+
+    /// A program is about to ask for all parts of a file, side by side.
+    pub fn expect_all(&self, task: TaskId) {
+        self.wanted_whole.lock().put(task, ());
+    }
+
+    pub fn unshared(&self, file: &FileRef, range: ByteRange) -> Option<Unshared> {
+        match file.version.bytes? {
+            _ if self.files.is_in_use(file.task()) => None,
+            _ if self.files.is_too_large(file) => Some(Unshared::TooLarge),
+            size => (size > FAR_AHEAD_BYTES && range.length < GLANCE_BYTES).then_some(Unshared::Glance),
+        }
+    }
+
+    /// True when a program may hold a wrong beginning of the file, and must not be given the rest alone.
+    pub fn is_spoiled(&self, task: TaskId) -> bool {
+        self.spoiled.lock().contains(&task)
+    }
+}
+
+struct Download {
+    all: Arc<Deliveries>,
+    /// With the URL that the swarm was given last.
+    file: FileRef,
+    task: TaskId,
+    access: FileAccess,
+    url: SignedUrl,
+    priority: Priority,
+    delivery: Delivery,
+    swarm: BoxStream<'static, Result<Part, OpenFailure>>,
+    is_alive: IsAlive,
+    /// The swarm has brought something.
+    has_begun: bool,
+    origin: Option<Parts>,
+    origin_bytes: u64,
+    hash: Option<Context>,
+}
+
+enum Stir {
+    Swarm(Option<Result<Part, OpenFailure>>),
+    Stalled,
+    Origin(Option<Result<(u64, Bytes), OriginError>>),
+}
+
+impl Download {
+    async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        self.delivery.asked(clock::now());
+        loop {
+            let event = match self.delivery.awaits(clock::now()) {
+                Await::Done => return Ok(None),
+                Await::Failed => {
+                    return Err(io::Error::other(
+                        "failed to download the file from both other peers and the origin server",
+                    ));
+                }
+                Await::Swarm(patience) => {
+                    self.origin = None;
+                    tokio::time::timeout(patience, self.swarm.next()).await.map_or(Stir::Stalled, Stir::Swarm)
+                }
+                Await::Origin(rest) => {
+                    let origin = self.origin.take().unwrap_or_else(|| self.ask_origin(rest));
+                    tokio::select! {
+                        biased;
+                        part = self.swarm.next() => Stir::Swarm(part),
+                        part = self.origin.insert(origin).next() => Stir::Origin(part),
+                    }
+                }
+            };
+            if matches!(&event, Stir::Swarm(Some(Err(failure))) if failure.code == FailureCode::Unauthorized)
+                && self.url.renew(&self.file.url).await
+            {
+                self.ask_swarm();
+                continue;
+            }
+            if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
+                let rates = &self.all.files.rates;
+                rates.back_to_source.pay(bytes.len()).await;
+                if let Some(rate) = rates.of_application(self.task) {
+                    rate.pay(bytes.len()).await;
+                }
+            }
+            if let Some(bytes) = self.apply(event).filter(|bytes| !bytes.is_empty()) {
+                self.url.note_progress();
+                return self.check(bytes).await.map(Some);
+            }
+        }
+    }
+
+    fn apply(&mut self, event: Stir) -> Option<Bytes> {
+        let url = self.file.without_query();
+        match event {
+            Stir::Swarm(Some(Ok(Part::Bytes(at, bytes)))) => {
+                (self.has_begun, self.origin) = (true, None);
+                let new = bytes.slice(self.delivery.swarm_brought(at, bytes.len()));
+                if new.is_empty() {
+                    self.ask_swarm();
+                }
+                return Some(new);
+            }
+            Stir::Swarm(Some(Ok(Part::FarAhead)))
+                if self.has_begun || self.all.wanted_whole.lock().get(&self.task).is_some() => {}
+            Stir::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => {
+                self.delivery.stalled(Stall::Silent, clock::now())
+            }
+            Stir::Swarm(ended) => {
+                let error = ended.and_then(Result::err).map(|failure| failure.message);
+                tracing::warn!(
+                    url,
+                    error,
+                    "failed to download a file from other peers; requesting the rest from the origin server"
+                );
+                self.swarm = stream::pending().boxed();
+                self.delivery.swarm_failed();
+            }
+            Stir::Stalled => {
+                let stall = self.all.files.stall(&self.file, (self.is_alive)());
+                if self.origin_bytes == 0 && stall != Stall::Limited {
+                    tracing::warn!(
+                        url,
+                        ?stall,
+                        "the download of a file from other peers has stalled; requesting it from the origin server too"
+                    );
+                }
+                if !self.has_begun && stall == Stall::Silent {
+                    self.all.silent.lock().put(self.file.host().to_owned(), Instant::now());
+                }
+                self.delivery.stalled(stall, clock::now());
+            }
+            // It was asked for less than is wanted of it by now.
+            Stir::Origin(None) => self.origin = None,
+            Stir::Origin(Some(Ok((at, bytes)))) => {
+                self.origin_bytes += bytes.len() as u64;
+                self.all.files.metrics.received(Source::origin, bytes.len() as u64);
+                return Some(bytes.slice(self.delivery.origin_brought(at, bytes.len())));
+            }
+            Stir::Origin(Some(Err(error))) => {
+                tracing::warn!(
+                    url,
+                    error = chain(&error),
+                    "failed to download the rest of a file from the origin"
+                );
+                self.origin = None;
+                self.delivery.origin_failed(clock::now());
+            }
+        }
+        None
+    }
+
+    /// From the byte on that the program lacks.
+    fn ask_swarm(&mut self) {
+        self.file.url = self.url.current();
+        let file = Content::from(self.file.clone());
+        self.swarm =
+            self.all.files.sources.read(file, self.access.clone(), self.delivery.rest(), self.priority);
+    }
+
+    fn ask_origin(&self, rest: ByteRange) -> Parts {
+        self.all.files.metrics.hedged_downloads.inc();
+        match self.all.forwarder.direct(self.file.clone(), self.access.clone(), self.url.clone()) {
+            Ok(file) => file.range(rest),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
+    }
+
+    async fn check(&mut self, bytes: Bytes) -> io::Result<Bytes> {
+        let Some(mut hash) = self.hash.take() else { return Ok(bytes) };
+        let hashing = tokio::task::spawn_blocking(move || {
+            hash.update(&bytes);
+            (hash, bytes)
+        });
+        let (hash, bytes) = hashing.await?;
+        if self.delivery.rest().length > 0 {
+            self.hash = Some(hash);
+            return Ok(bytes);
+        }
+        if self.file.digest.is_some_and(|wanted| wanted.0 == hash.finish().as_ref()) {
+            self.all.spoiled.lock().pop(&self.task);
+            return Ok(bytes);
+        }
+        tracing::error!(
+            url = self.file.without_query(),
+            "a file does not match the digest that its origin reported; aborting the response"
+        );
+        self.all.spoiled.lock().put(self.task, ());
+        if self.origin_bytes == 0 {
+            stored::discard(&self.all.files.store, self.all.files.store.layer(self.task)).await;
+        }
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file does not match the digest that its origin reported",
+        ))
+    }
+}

@@ -1,0 +1,433 @@
+//! The bytes of a file in order, as soon as they are here: for who cannot wait until it is whole.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
+use d7y_image::Chunk;
+use d7y_origin::FileAccess;
+use d7y_peer_core::Stall;
+use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
+use d7y_store::{Layer, Staging, Store};
+use d7y_types::{ByteRange, Content, FailureCode, Priority};
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::sequential::SequentialReads;
+use crate::failure::{OpenFailure, no_room};
+use crate::fetch::downloader::Downloader;
+use crate::fetch::{FetchError, Uncached};
+use crate::open::Opener;
+use crate::priorities::{lane, unattended_lane};
+use crate::progress::{Open, Outcome, Progress};
+use crate::rates::Rates;
+use crate::stored;
+
+/// Made readable at once: whole pieces, of whatever length.
+const WINDOW_BYTES: u64 = 1 << 20;
+/// Read from the disk at once. A client that takes nothing holds two of them.
+const PART_BYTES: u64 = 256 << 10;
+/// So many readers of this process take a window at once, with a quarter of the changes of thread. Stalled, they hold 24 MiB.
+static WIDE: Semaphore = Semaphore::const_new(8);
+
+#[derive(Debug)]
+pub(crate) enum Part {
+    /// From this byte on.
+    Bytes(u64, Bytes),
+    /// The file is being read from its beginning on, and that is far from what is wanted. Said once at most, before any bytes.
+    FarAhead,
+    /// The store is full: nothing more comes until the file is whole elsewhere. Said once at most.
+    NoRoom,
+}
+
+/// The parts of the engine that a reader uses.
+#[derive(Clone)]
+pub(crate) struct Sources {
+    store: Arc<Store>,
+    rates: Arc<Rates>,
+    opener: Arc<Opener>,
+    downloader: Arc<Downloader>,
+    sequential: Arc<SequentialReads>,
+}
+
+impl Sources {
+    pub fn new(store: &Arc<Store>, rates: &Arc<Rates>, opener: &Arc<Opener>) -> Self {
+        let (store, rates, (_, downloader)) = (store.clone(), rates.clone(), opener.parts());
+        Self { store, rates, opener: opener.clone(), downloader, sequential: Arc::default() }
+    }
+
+    /// Refuses a copy whose length is not the one that the origin reported. Without a digest the copy is removed too, because an older
+    /// peer may have stored another response under this version.
+    pub async fn check_length(&self, file: &Content, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+        if file.bytes().is_none_or(|bytes| bytes == task.content_bytes()) {
+            return Ok(());
+        }
+        if !file.claims_digest() {
+            stored::discard(&self.store, Some(task.clone())).await;
+        }
+        let problem = "the length of the cluster's copy differs from the length that the origin reported";
+        Err(OpenFailure::new(FailureCode::Changed, problem))
+    }
+
+    /// A range of a file. Nothing is read from the disk before it is asked for. A file that is not whole anywhere yet comes as far as
+    /// the reader of its origin has signed it; the digest of all is for the caller to check. Ends after a failure.
+    pub fn read(
+        &self,
+        file: Content,
+        access: FileAccess,
+        range: ByteRange,
+        priority: Priority,
+    ) -> BoxStream<'static, Result<Part, OpenFailure>> {
+        let mut reader = Reader { priority, ..Reader::new(self.clone(), file, access, range) };
+        reader.is_download = range.length > WINDOW_BYTES && reader.file.bytes() == Some(range.end());
+        // Each step is a task: a caller may stop polling for minutes, and a step may hold what containers wait for.
+        let parts = stream::try_unfold(Box::new(reader), async |mut reader| {
+            let step = tokio::spawn(async move { Ok(reader.next().await?.map(|part| (part, reader))) });
+            AbortOnDropHandle::new(step).await.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))
+        });
+        parts.boxed()
+    }
+
+    /// The same of a file that is read without headers, for who waits however long it takes.
+    pub fn bytes(&self, file: Content, range: ByteRange) -> BoxStream<'static, io::Result<Bytes>> {
+        let bytes = self.read(file, FileAccess::default(), range, Priority::Normal).filter_map(
+            async |part| match part {
+                Ok(Part::Bytes(_, bytes)) => Some(Ok(bytes)),
+                Ok(Part::FarAhead | Part::NoRoom) => None,
+                Err(failure) => Some(Err(io::Error::other(failure.message))),
+            },
+        );
+        bytes.boxed()
+    }
+
+    /// All of a short range, for who can read it from the disk himself: that saves five copies.
+    pub async fn find(
+        &self,
+        file: Content,
+        access: FileAccess,
+        range: ByteRange,
+        far: Far,
+    ) -> Result<Found, OpenFailure> {
+        let mut reader = Reader::new(self.clone(), file, access, range);
+        reader.may_be_far = far == Far::Say;
+        loop {
+            match reader.state.clone() {
+                State::Closed => reader.open().await?,
+                State::Known { task, .. } => {
+                    if let Some(bytes) = self.sequential.note(task.digest(), range) {
+                        reader.is_download = true;
+                        let ahead = bytes.min(task.content_bytes().saturating_sub(range.offset));
+                        reader.fetch_ahead(&task, ByteRange::new(range.offset, ahead)).await?;
+                    }
+                    let uncached = reader.bring(&task, range).await?;
+                    let mut pieces = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+                    if pieces.all(|number| task.readable().get(number)) {
+                        return Ok(Found::In(task.device_file().clone()));
+                    }
+                    return assemble(task, range, uncached)
+                        .await
+                        .map(Found::Bytes)
+                        .map_err(|error| OpenFailure::internal(&error));
+                }
+                State::Following(progress) => {
+                    // Pieces are proven in their order.
+                    reader.rest.start = range.end() - 1;
+                    let last = reader.follow(progress.clone()).await?;
+                    let staged = progress
+                        .borrow()
+                        .staging
+                        .as_ref()
+                        .and_then(|staging| staging.proven_at(range.end() - 1));
+                    match (last, staged) {
+                        (Some(Part::FarAhead), _) => return Ok(Found::Stalled(Stall::AtWork)),
+                        (Some(Part::NoRoom), _) => return Err(no_room()),
+                        (Some(_), Some((_, place))) if place.length > 0 => return Ok(Found::In(place.file)),
+                        // Of zeros nothing is written, so the file may end before them.
+                        (Some(_), Some(_)) => return reader.gather(range).await.map(Found::Bytes),
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A short range of a file.
+pub enum Found {
+    /// At its own offset.
+    In(Arc<File>),
+    Bytes(Vec<u8>),
+    /// The swarm has not delivered the range yet.
+    Stalled(Stall),
+}
+
+/// The answer to a range that is [`Part::FarAhead`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Far {
+    Say,
+    Wait,
+}
+
+struct Reader {
+    sources: Sources,
+    file: Content,
+    access: FileAccess,
+    rest: Range<u64>,
+    /// The last parts that were given.
+    state: State,
+    failures: u32,
+    may_be_far: bool,
+    /// It is long and goes on to the file's end, or is part of a sequential run. Then the rest matters more than the next part.
+    is_download: bool,
+    priority: Priority,
+    has_room: bool,
+    wide: Option<SemaphorePermit<'static>>,
+}
+
+#[derive(Clone)]
+enum State {
+    Closed,
+    Following(watch::Receiver<Progress>),
+    /// The table stays in memory, however slowly the client takes the bytes.
+    Known {
+        task: Arc<Layer>,
+        _table: Arc<[Chunk]>,
+    },
+}
+
+impl Reader {
+    fn new(sources: Sources, file: Content, access: FileAccess, range: ByteRange) -> Self {
+        let rest = range.offset..range.end();
+        Self {
+            sources,
+            file,
+            access,
+            rest,
+            state: State::Closed,
+            failures: 0,
+            may_be_far: true,
+            is_download: false,
+            priority: Priority::Normal,
+            has_room: true,
+            wide: (range.length > WINDOW_BYTES).then(|| WIDE.try_acquire().ok()).flatten(),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Part>, OpenFailure> {
+        while !self.rest.is_empty() {
+            let part = match self.state.clone() {
+                State::Closed => self.open().await.map(|()| None)?,
+                State::Following(progress) => self.follow(progress).await?,
+                State::Known { task, .. } => Some(Part::Bytes(self.rest.start, self.read_known(task).await?)),
+            };
+            let Some(part) = part else { continue };
+            if let Part::Bytes(_, bytes) = &part {
+                self.rest.start += bytes.len() as u64;
+            }
+            self.may_be_far = false;
+            return Ok(Some(part));
+        }
+        Ok(None)
+    }
+
+    async fn gather(mut self, range: ByteRange) -> Result<Vec<u8>, OpenFailure> {
+        self.rest = range.offset..range.end();
+        let mut all = Vec::with_capacity(range.length as usize);
+        while let Some(part) = self.next().await? {
+            if let Part::Bytes(_, bytes) = part {
+                all.extend_from_slice(&bytes);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn open(&mut self) -> Result<(), OpenFailure> {
+        let task = match self.sources.opener.open_file(&self.file, self.access.clone()).await? {
+            Open::Ready(task) => task,
+            Open::Following(progress) => {
+                self.state = State::Following(progress);
+                return Ok(());
+            }
+        };
+        self.sources.check_length(&self.file, &task).await?;
+        let table = self.sources.downloader.wake(&task).await.map_err(unavailable)?;
+        if self.rest.end - self.rest.start > WINDOW_BYTES {
+            self.fetch_ahead(&task, self.up_to(u64::MAX)).await?;
+        }
+        self.state = State::Known { task, _table: table };
+        Ok(())
+    }
+
+    /// Has what is missing of a range fetched, without waiting for it.
+    async fn fetch_ahead(&self, task: &Arc<Layer>, range: ByteRange) -> Result<(), OpenFailure> {
+        let wanted = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+        let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
+        // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
+        if !missing.is_empty() && self.sources.rates.of_application(task.digest()).is_none() {
+            self.sources.downloader.engage(task).await;
+            self.sources
+                .downloader
+                .fetcher()
+                .complete_in(unattended_lane(self.priority), task.clone(), missing)
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Nothing once the opening has ended.
+    async fn follow(&mut self, mut progress: watch::Receiver<Progress>) -> Result<Option<Part>, OpenFailure> {
+        let outcome = loop {
+            let now = progress.borrow_and_update().clone();
+            if let Some(outcome) = now.outcome {
+                break outcome;
+            }
+            if let Some(staging) = now.staging
+                && let Some(part) = self.read_staged(&staging).await?
+            {
+                return Ok(Some(part));
+            }
+            if now.is_full && std::mem::take(&mut self.has_room) {
+                return Ok(Some(Part::NoRoom));
+            }
+            if progress.changed().await.is_err() {
+                return Err(OpenFailure::new(FailureCode::Unavailable, "the peer is stopping"));
+            }
+        };
+        match outcome {
+            Outcome::Ready(_) => {}
+            // Somebody else's read stood in the way, or the origin has had a bad moment.
+            Outcome::Failed(failure) if failure.passing && self.failures < REOPENINGS => self.failures += 1,
+            Outcome::Failed(failure) => return Err(failure),
+        }
+        self.state = State::Closed;
+        Ok(None)
+    }
+
+    async fn read_staged(&mut self, staging: &Staging) -> Result<Option<Part>, OpenFailure> {
+        let Some((piece, place)) = staging.proven_at(self.rest.start) else {
+            let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+            let is_far =
+                last.is_some_and(|(last, _)| self.rest.start > last.device_range().end() + FAR_AHEAD_BYTES);
+            return Ok((is_far && self.may_be_far).then_some(Part::FarAhead));
+        };
+        let part = self.up_to(PART_BYTES.min(piece.device_range().end() - self.rest.start));
+        let bytes = Self::fill(part, move |buffer| {
+            // Of zeros nothing is written.
+            if place.length == 0 {
+                buffer.fill(0);
+                return Ok(());
+            }
+            place.file.read_exact_at(buffer, part.offset)
+        });
+        Ok(Some(Part::Bytes(part.offset, bytes.await?)))
+    }
+
+    async fn read_known(&mut self, task: Arc<Layer>) -> Result<Bytes, OpenFailure> {
+        // In use: others are evicted first.
+        self.sources.store.layer(task.digest());
+        let window = self.up_to(WINDOW_BYTES - self.rest.start % WINDOW_BYTES);
+        let uncached = self.bring(&task, window).await?;
+        let part = if uncached.is_empty() && self.wide.is_none() {
+            self.up_to(PART_BYTES.min(window.length))
+        } else {
+            window
+        };
+        Self::fill(part, move |buffer| assemble_into(&task, part.offset, &uncached, buffer)).await
+    }
+
+    /// Makes a range readable, no faster than the file's application may receive.
+    async fn bring(&mut self, task: &Arc<Layer>, range: ByteRange) -> Result<Uncached, OpenFailure> {
+        if self.sources.rates.of_application(task.digest()).is_some() {
+            let table = self.sources.downloader.wake(task).await.map_err(unavailable)?;
+            let numbers = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
+            let mut unpaid: Vec<u32> = numbers.filter(|number| !task.readable().get(*number)).collect();
+            while !unpaid.is_empty() {
+                let count = self.sources.rates.pay_ahead(task.digest(), &unpaid, &table).await;
+                unpaid.drain(..count);
+            }
+        } else if self.is_download {
+            let brought = self.sources.downloader.make_next_readable(task, range, lane(self.priority)).await;
+            return Ok(brought.map_err(unavailable)?.uncached);
+        }
+        Ok(self.sources.downloader.make_readable(task, range, None).await.map_err(unavailable)?.uncached)
+    }
+
+    /// The next bytes, so many at most.
+    fn up_to(&self, bytes: u64) -> ByteRange {
+        ByteRange::new(self.rest.start, bytes.min(self.rest.end - self.rest.start))
+    }
+
+    async fn fill(
+        part: ByteRange,
+        read: impl FnOnce(&mut [u8]) -> io::Result<()> + Send + 'static,
+    ) -> Result<Bytes, OpenFailure> {
+        let filled = tokio::task::spawn_blocking(move || {
+            let mut buffer = Buffer::new(part.length as usize);
+            read(&mut buffer).map(|()| buffer.freeze())
+        });
+        let filled = filled.await.map_err(|panic| OpenFailure::internal(&panic))?;
+        filled.map_err(|error| OpenFailure::internal(&error))
+    }
+}
+
+/// The bytes of a range of which some chunks are only in memory.
+pub async fn assemble(layer: Arc<Layer>, range: ByteRange, uncached: Uncached) -> io::Result<Vec<u8>> {
+    let read = move || {
+        let mut out = vec![0; range.length as usize];
+        assemble_into(&layer, range.offset, &uncached, &mut out).map(|()| out)
+    };
+    tokio::task::spawn_blocking(read).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
+}
+
+fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]) -> io::Result<()> {
+    let range = ByteRange::new(offset, out.len() as u64);
+    // Bytes of `out` that no chunk covers would keep what an earlier user of the buffer left.
+    let covered = layer.device_bytes().saturating_sub(offset).min(range.length);
+    out[covered as usize..].fill(0);
+    let (numbers, chunks) = (layer.chunks_in(range), layer.chunks());
+    let chunks = chunks.map_err(io::Error::other)?;
+    for number in numbers.map_err(io::Error::other)? {
+        let chunk = chunks[number as usize].device_range();
+        let start = chunk.offset.max(range.offset);
+        let end = chunk.end().min(range.end());
+        let into = &mut out[(start - range.offset) as usize..(end - range.offset) as usize];
+        let held: Option<&Bytes> = uncached.iter().find(|(n, _)| *n == number).map(|(_, data)| data);
+        match held {
+            Some(data) => {
+                into.copy_from_slice(&data[(start - chunk.offset) as usize..(end - chunk.offset) as usize]);
+            }
+            None if layer.readable().get(number) => layer.read_device(into, start)?,
+            // Evicted and opened again while this read waited: a hole, not data.
+            None => return Err(io::Error::other("a chunk was evicted while the read waited; try again")),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn unavailable(error: FetchError) -> OpenFailure {
+    OpenFailure::new(FailureCode::Unavailable, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{CHUNK_BYTES, TestStore};
+
+    #[tokio::test]
+    async fn a_chunk_that_is_neither_on_disk_nor_at_hand_is_no_zeros() {
+        let store = TestStore::new();
+        let layer = store.commit(1);
+        let range = ByteRange::new(0, 2 * CHUNK_BYTES as u64);
+        let uncached = vec![(1, Bytes::from(store.data(1)))];
+        assert!(assemble(layer.clone(), range, uncached.clone()).await.is_err(), "chunk 0 is a hole");
+        store.keep(&layer, 0);
+        let read = assemble(layer, range, uncached).await.unwrap();
+        assert!(read == [store.data(0), store.data(1)].concat());
+    }
+}

@@ -1,0 +1,209 @@
+//! Downloads all of a file into the store, and verifies it.
+
+use std::fs::File;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_origin::FileAccess;
+use d7y_store::Layer;
+use d7y_types::{Content, FailureCode, FileRef, Lane, Priority, TaskId};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::Files;
+use super::reader::unavailable;
+use crate::access::user::{self, Requester};
+use crate::failure::{OpenFailure, no_room, not_held};
+use crate::priorities::{SHED, lane};
+use crate::stored;
+
+/// The time to verify an exported file after a crash. It is less than a command waits for an answer.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(150);
+
+pub struct FileRequest {
+    pub file: FileRef,
+    pub access: FileAccess,
+    pub priority: Priority,
+    /// The most bytes per second that this node receives of the file.
+    pub rate: Option<NonZeroU64>,
+    pub requester: Requester,
+}
+
+/// A running download. When it is dropped, the pieces that have arrived stay in the store.
+pub struct WholeFile {
+    files: Arc<Files>,
+    file: FileRef,
+    priority: Priority,
+    rate: Option<NonZeroU64>,
+    needs_proof: bool,
+    whole: BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>,
+}
+
+/// The part of a file that is on this node.
+#[derive(Default)]
+pub struct Arrived {
+    pub bytes: u64,
+    /// Given only to a caller that may copy pieces before the file is whole.
+    pub pieces: Option<ArrivedPieces>,
+}
+
+pub struct ArrivedPieces {
+    pub device: File,
+    pub device_version: u64,
+    pub piece_bytes: u64,
+    /// A bit for each piece that can be read from the device.
+    pub bits: Vec<u8>,
+}
+
+impl Files {
+    pub fn download(self: &Arc<Self>, request: FileRequest) -> WholeFile {
+        let FileRequest { file, access, priority, rate, requester } = request;
+        let priority = self.priorities.of(&file, priority);
+        WholeFile {
+            needs_proof: requester == Requester::User && user::needs_proof(&file.clone().into()),
+            whole: self.clone().whole(file.clone(), access, priority).boxed(),
+            files: self.clone(),
+            file,
+            priority,
+            rate,
+        }
+    }
+
+    /// Checks that a stored file is whole, and may be given out without asking its origin.
+    pub async fn check_export(&self, file: &FileRef, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+        if file.is_private || (file.blob().is_some() && !self.access.is_public(task).await) {
+            let problem =
+                "the file's origin requires a login; run `d7y get` with that login to use the cached copy";
+            return Err(OpenFailure::new(FailureCode::Unauthorized, problem));
+        }
+        // After a crash of the machine all that is here has to be hashed before it counts.
+        if (0..task.chunk_count()).all(|number| task.readable().get(number) || task.may_be_here(number)) {
+            let _ =
+                tokio::time::timeout(RECOVERY_TIMEOUT, self.downloader.make_whole(task, Lane::Preheat)).await;
+        }
+        let problem = "only a part of the file is on this node; run `d7y get` to download the rest";
+        task.readable()
+            .is_full()
+            .then_some(())
+            .ok_or_else(|| OpenFailure::new(FailureCode::NotFound, problem))
+    }
+
+    async fn whole(
+        self: Arc<Self>,
+        file: FileRef,
+        access: FileAccess,
+        priority: Priority,
+    ) -> Result<Arc<Layer>, OpenFailure> {
+        let (has_digest, content) = (file.digest.is_some(), Content::File(file));
+        let task = self.opener.open_file(&content, access).await?.ready().await?;
+        if !content.claims_digest() {
+            self.sources.check_length(&content, &task).await?;
+        }
+        if !self.downloader.make_whole(&task, lane(priority)).await.map_err(unavailable)?.uncached.is_empty()
+        {
+            return Err(no_room());
+        }
+        if has_digest {
+            let (this, checked) = (self.clone(), task.clone());
+            self.checks.once(task.pack(), move || this.check_digest(&checked)).await?;
+        }
+        Ok(task)
+    }
+
+    /// Compares a file with the digest that the caller wants, unless a trusted peer has signed its index. Blocks.
+    fn check_digest(&self, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+        let is_signed = self.trust.vouches_for(task).map_err(|error| OpenFailure::internal(&error))?;
+        if is_signed || task.reference().accepts(stored::digest_of(task)?) {
+            return Ok(());
+        }
+        self.store.drop_damaged(task).map_err(|error| OpenFailure::internal(&error))?;
+        Err(OpenFailure::new(
+            FailureCode::BadReply,
+            "the data from a peer does not match the digest; try again",
+        ))
+    }
+
+    /// True when the scheduler is sure that no peer has anything of a task. One that has all says "a part" after a reboot, until it is asked.
+    async fn is_held_by_nobody(&self, task: TaskId) -> bool {
+        let told = self.cluster.holders(task).await.filter(|told| !told.settling);
+        told.and_then(|told| told.whereabouts).is_some_and(|found| found.holders.is_empty())
+    }
+}
+
+impl WholeFile {
+    /// Waits at most `within` for the file. It must not be called again after it has returned the file or a failure.
+    pub async fn wait(&mut self, within: Duration) -> Result<Option<Arc<Layer>>, OpenFailure> {
+        let (files, task) = (&self.files, self.file.task());
+        // Checked each time, because the last holder of an imported file may leave during the download.
+        if !self.file.has_origin() && !files.is_here(task) && files.is_held_by_nobody(task).await {
+            return Err(not_held());
+        }
+        // The blocklist may have been reloaded, and another request may have changed the rate or begun a file that was shed.
+        files.access.blocklist().admit(&self.file.clone().into())?;
+        files.rates.set(task, self.rate);
+        let whole = async {
+            if files.sheds(&self.file, self.priority) {
+                // The sender lives as long as the engine.
+                let _ = files.priorities.least.subscribe().wait_for(|least| self.priority >= *least).await;
+            }
+            (&mut self.whole).await
+        };
+        let whole = tokio::time::timeout(within, whole).await.ok().transpose()?;
+        if let Some(held) = whole.as_ref().filter(|_| self.needs_proof) {
+            user::prove(&files.access, &self.file.clone().into(), held).await?;
+        }
+        Ok(whole)
+    }
+
+    /// Sentences for the user: why the download has not begun, or that no limit knows its application.
+    pub fn notices(&self) -> Vec<String> {
+        let is_shed = self.files.sheds(&self.file, self.priority);
+        let shed = is_shed.then(|| format!("{SHED}; waiting for the load to drop"));
+        shed.into_iter().chain(self.files.priorities.unknown(&self.file.application)).collect()
+    }
+
+    /// Whether the caller may see pieces before the file is whole. A user without root proves access only at the end.
+    pub fn shows_pieces(&self) -> bool {
+        !self.needs_proof
+    }
+
+    /// Blocks, because it may read the index and open the device.
+    pub fn arrived(&self, with_pieces: bool) -> Arrived {
+        let (task, with_pieces) = (self.file.task(), with_pieces && self.shows_pieces());
+        if let Some(task) = self.files.store.layer(task) {
+            let chunks = task.chunks().unwrap_or_default();
+            let here = (0..).zip(&*chunks).filter(|(number, _)| task.readable().get(*number));
+            let pieces = || {
+                // The version comes first: it must not be newer than the bits.
+                let (device_version, bits) = (task.device_version(), task.readable().to_bytes());
+                let (piece_bytes, device) = (chunks.first()?.bytes(), task.open_device().ok()?);
+                Some(ArrivedPieces { device, device_version, piece_bytes, bits })
+            };
+            return Arrived {
+                bytes: here.map(|(_, chunk)| chunk.bytes()).sum(),
+                pieces: with_pieces.then(pieces).flatten(),
+            };
+        }
+        let staging = self.files.opener.running(task).and_then(|progress| progress.borrow().staging.clone());
+        let Some(staging) = staging else { return Arrived::default() };
+        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
+        let pieces = || {
+            let (device_version, bits) =
+                (staging.device_version(), vec![u8::MAX; staging.len() as usize / 8]);
+            let (piece_bytes, device) =
+                (staging.chunk(0)?.0.bytes(), File::open(staging.device_path()).ok()?);
+            Some(ArrivedPieces { device, device_version, piece_bytes, bits })
+        };
+        Arrived {
+            bytes: last.map_or(0, |(chunk, _)| chunk.device_range().end()),
+            pieces: with_pieces.then(pieces).flatten(),
+        }
+    }
+
+    /// Removes a copy that no other request can find. Open descriptors stay valid, and a copy that cannot be removed now is evicted
+    /// like any other. Blocks.
+    pub fn discard(&self, task: &Arc<Layer>) {
+        let _ = self.files.store.drop_damaged(task);
+    }
+}

@@ -1,0 +1,215 @@
+//! Sends another peer the chunks of a running opening as they are staged, and then the index.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_store::{FrameLocation, Layer, Staging};
+use d7y_transfer::{Feeder, Open, Opening, Region};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::line::LinePlace;
+use crate::access::pass::Pass;
+use crate::failure::{OpenFailure, failed, stopping, unavailable};
+use crate::pipeline::staged::may_be_staged;
+use crate::progress::{Outcome, Progress, Taken, WORKING_EVERY};
+
+/// A peer that follows an opening here.
+pub struct Follower<'a> {
+    asker: Arc<str>,
+    pass: Pass,
+    send: &'a Feeder,
+    /// Staged chunks that it has, or was sent.
+    sent: u32,
+    /// Those of them that it knows to be proven.
+    sealed: u32,
+    /// The source of those. Another source's chunks need not be the same: after a change it gets no more of them.
+    staging: Option<Arc<Staging>>,
+    /// Its place as the one that gets chunks of a layer before the index from here.
+    ahead: Option<Taken>,
+    /// The address at which it passes them on, if it does.
+    relay: Option<String>,
+    place: LinePlace,
+    /// It wants no chunks from here, or was told who gives them to it.
+    is_provided: bool,
+    /// Signs of life that it has seen.
+    signs: u64,
+    /// The [`Progress::headway`] that it knows of.
+    known: u64,
+    /// True when it knows that bytes come from the origin.
+    supplied: bool,
+    /// The peers that this one follows, as it was told.
+    chain: Arc<[String]>,
+    closing: CancellationToken,
+}
+
+impl<'a> Follower<'a> {
+    pub fn new(
+        open: &Open,
+        asker: Arc<str>,
+        pass: Pass,
+        send: &'a Feeder,
+        closing: CancellationToken,
+    ) -> Self {
+        Self {
+            asker,
+            pass,
+            send,
+            sent: open.from,
+            sealed: 0,
+            staging: None,
+            ahead: None,
+            relay: open.relay.clone(),
+            place: LinePlace::Open,
+            is_provided: open.index_only,
+            signs: 0,
+            known: 0,
+            supplied: false,
+            chain: Arc::default(),
+            closing,
+        }
+    }
+
+    /// Passes staged chunks and signs of life on as they are made, until the index is known.
+    pub async fn follow(mut self, place: LinePlace, mut progress: watch::Receiver<Progress>) -> Opening {
+        self.place = place;
+        // At the pace of the signs themselves a look could just miss one, and the asker would hear nothing for twice as long.
+        let mut every = tokio::time::interval(WORKING_EVERY / 2);
+        loop {
+            let now = progress.borrow_and_update().clone();
+            if let Some(outcome) = now.outcome {
+                return match outcome {
+                    Outcome::Ready(layer) => self.give(layer, None).await,
+                    Outcome::Failed(failure) => failed(failure),
+                };
+            }
+            // What is read here from its origin is finished; what only passes through here comes from elsewhere too.
+            let closing = self.closing.is_cancelled();
+            if closing && !now.reads_origin() {
+                return stopping();
+            }
+            if now.chain.iter().any(|peer| **peer == *self.asker) {
+                return unavailable("this peer is itself waiting to get the layer from the requesting peer");
+            }
+            if self.chain != now.chain {
+                self.chain = now.chain.clone();
+                if self.send.send(Opening::Following(now.chain.to_vec())).await.is_err() {
+                    return unavailable("the requesting peer disconnected");
+                }
+            }
+            if now.supplied && !std::mem::replace(&mut self.supplied, true) {
+                // Who gets pieces sees it by them, and this may be all that another one gets.
+                if self.send.send(Opening::Supplied).await.is_err() {
+                    return unavailable("the requesting peer disconnected");
+                }
+            }
+            let pieces = now.provenance.as_ref().filter(|_| now.staging.is_some() && now.staged_chunks > 0);
+            let may_have = match self.pass.check_staged(pieces, &progress, self.send).await {
+                Ok(may_have) => may_have,
+                Err(refusal) => return refusal,
+            };
+            // A piece that waited for credit here would keep signs of life and the index waiting, too.
+            let has_room = self.send.has_room();
+            let passed_on = match (has_room && may_have).then(|| self.next_staged(&now)).flatten() {
+                Some(staged) => self.send.send(staged).await.is_ok(),
+                None => tokio::select! {
+                    changed = progress.changed() => match changed {
+                        Ok(()) => true,
+                        Err(_) => return stopping(),
+                    },
+                    () = self.closing.cancelled(), if !closing => true,
+                    () = self.send.closed() => false,
+                    is_there = self.send.room(), if !has_room => is_there,
+                    _ = every.tick() => self.show_signs(&now).await,
+                },
+            };
+            if !passed_on {
+                return unavailable("the requesting peer disconnected");
+            }
+        }
+    }
+
+    /// The last word on a task that is here. Its opening may still be `running`.
+    pub async fn give(self, layer: Arc<Layer>, running: Option<watch::Receiver<Progress>>) -> Opening {
+        if let Err(refusal) = self.pass.check_task(&layer, running, self.send).await {
+            return refusal;
+        }
+        send_small(&layer, self.send, self.sent, self.relay.as_deref()).await;
+        index_of(layer).await
+    }
+
+    fn next_staged(&mut self, now: &Progress) -> Option<Opening> {
+        if let Some((&pieces, &seal)) = now.seals.lock().range(..=self.sent).next_back()
+            && pieces > self.sealed
+        {
+            self.sealed = pieces;
+            return Some(Opening::Seal { pieces, seal });
+        }
+        let is_due = self.sent < now.staged_chunks && !self.is_provided && !now.withholds_chunks;
+        let staging = now.staging.as_ref().filter(|_| is_due)?;
+        // What has come of a file is of use before the rest.
+        if !staging.reference().is_verbatim() && self.ahead.is_none() {
+            let bytes = staging.reference().bytes().unwrap_or_default();
+            let before;
+            (self.ahead, before) = self.place.at_first_piece(self.relay.as_deref(), bytes, now);
+            if self.ahead.is_none() {
+                self.is_provided = before.is_some();
+                return before.map(|relay| Opening::PiecesAt(relay.to_string()));
+            }
+        }
+        if !Arc::ptr_eq(self.staging.get_or_insert_with(|| staging.clone()), staging) {
+            return None;
+        }
+        let number = self.sent;
+        let (chunk, location) =
+            staging.chunk(number).filter(|(chunk, _)| may_be_staged(staging.reference(), chunk))?;
+        self.sent += 1;
+        Some(Opening::Staged { number, record: chunk.encode(), frame: region(location) })
+    }
+
+    /// False when the asker is gone.
+    async fn show_signs(&mut self, now: &Progress) -> bool {
+        let seen = std::mem::replace(&mut self.signs, now.signs);
+        let known = std::mem::replace(&mut self.known, now.headway());
+        // Who gets no chunks hears that some have come: a peer may be at work for hours, and get nowhere.
+        let sign = if known < now.headway() { Opening::Supplied } else { Opening::Working };
+        seen == now.signs || self.send.send(sign).await.is_ok()
+    }
+}
+
+/// Sends the piece of a small file ahead of its index, which spares the asker a second connection: unless it has the piece, or names
+/// no address as a relay, and so takes nothing that it has not asked for.
+async fn send_small(file: &Layer, send: &Feeder, has: u32, relay: Option<&str>) {
+    if file.is_small()
+        && has == 0
+        && relay.is_some()
+        && let Some(record) = file.held_chunks().and_then(|chunks| Some(chunks.first()?.encode()))
+        && let Some(location) = file.frame(0)
+    {
+        // An asker that went away needs no piece.
+        let _ = send.send(Opening::Staged { number: 0, record, frame: region(location) }).await;
+    }
+}
+
+/// Read and hashed on the blocking pool: an index may be as large as 128 MiB. A thousand nodes that start one image share it.
+async fn index_of(layer: Arc<Layer>) -> Opening {
+    struct Shared(Arc<Vec<u8>>);
+    impl AsRef<[u8]> for Shared {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    match tokio::task::spawn_blocking(move || layer.shared_index()).await {
+        Ok(Ok(sealed)) => Opening::Index(Bytes::from_owner(Shared(sealed))),
+        Ok(Err(error)) => failed(OpenFailure::internal(&error)),
+        Err(panic) => failed(OpenFailure::internal(&panic)),
+    }
+}
+
+pub fn region(location: FrameLocation) -> Region {
+    let FrameLocation { file, offset, length, is_compressible } = location;
+    Region { file, offset, length, is_compressible }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+use d7y_transfer::Feed;
+use d7y_types::{FailureCode, Sha256Digest};
+
+use super::*;
+
+fn layer() -> d7y_types::LayerRef {
+    d7y_types::LayerRef {
+        registry: "r.example".into(),
+        repository: "a".into(),
+        digest: Sha256Digest([1; 32]),
+        diff_id: Sha256Digest([2; 32]),
+        size: 1,
+        compression: d7y_types::Compression::Gzip,
+        format: d7y_types::Format::Tar,
+    }
+}
+
+/// What a follower named `asker` gets within a minute.
+async fn followed(progress: watch::Receiver<Progress>, asker: &str) -> (usize, Option<Opening>) {
+    let (send, mut feed) = Feed::channel();
+    let open = Open::new(layer());
+    let follower = Follower::new(&open, asker.into(), Pass::Member, &send, CancellationToken::new());
+    let mut signs = 0;
+    let count = async {
+        loop {
+            signs += usize::from(matches!(feed.next_status().await, Opening::Working));
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = tokio::time::timeout(WORKING_EVERY * 60, follower.follow(LinePlace::Open, progress)) => outcome.ok(),
+        () = count => unreachable!(),
+    };
+    (signs, outcome)
+}
+
+#[tokio::test(start_paused = true)]
+async fn signs_of_life_are_passed_on_and_none_are_made_up() {
+    let (send, progress) = watch::channel(Progress::default());
+    let (signs, outcome) = followed(progress.clone(), "node").await;
+    assert_eq!((signs, outcome.is_none()), (0, true), "this peer only waits");
+
+    let work = async {
+        let mut every = tokio::time::interval(WORKING_EVERY);
+        loop {
+            every.tick().await;
+            send.send_modify(|progress| progress.signs += 1);
+        }
+    };
+    let (signs, _) = tokio::select! {
+        followed = followed(progress.clone(), "node") => followed,
+        () = work => unreachable!(),
+    };
+    // A tick at the very moment of a sign may see it or not.
+    assert!((30..=61).contains(&signs), "{signs} signs in 60 intervals");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_without_credit_is_given_the_outcome() {
+    let (reporter, progress) = watch::channel(Progress::default());
+    let (send, _feed) = Feed::channel();
+    while send.has_room() {
+        send.send(Opening::Seal { pieces: 0, seal: [0; 96] }).await.unwrap();
+    }
+    reporter.borrow().seals.lock().insert(1, [0; 96]);
+    let open = Open { from: 1, ..Open::new(layer()) };
+    let following = Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new())
+        .follow(LinePlace::Open, progress);
+    let mut following = std::pin::pin!(following);
+    assert!(tokio::time::timeout(WORKING_EVERY, &mut following).await.is_err());
+    let failure = OpenFailure::new(FailureCode::NotFound, "no");
+    reporter.send_modify(|progress| progress.outcome = Some(Outcome::Failed(failure)));
+    assert!(tokio::time::timeout(WORKING_EVERY, following).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_follows_a_peer_that_follows_it() {
+    let (send, progress) = watch::channel(Progress::default());
+    send.send_modify(|progress| progress.chain = ["two".to_owned(), "one".to_owned()].into());
+    let (_, outcome) = followed(progress.clone(), "one").await;
+    assert!(matches!(outcome, Some(Opening::Failed { code: FailureCode::Unavailable, .. })), "{outcome:?}");
+    let (_, outcome) = followed(progress, "three").await;
+    assert!(outcome.is_none(), "{outcome:?}");
+}

@@ -1,0 +1,245 @@
+//! Answers other peers. `peer/transfer` speaks the piece protocol, and calls [`Uploads`] for each request.
+//!
+//! A request for stored pieces is answered from the store. A request to open content goes to the `Opener`. While that opening runs, the
+//! asker gets a place in the `line` of relays, and a `Follower` sends it the staged chunks and at last the index.
+
+mod follower;
+mod line;
+mod origin_request;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_chassis::spans::{About, Spans};
+use d7y_chassis::tasks::Tasks;
+use d7y_store::{Layer, Store};
+use d7y_transfer::{
+    AccessKey, Asker as Client, Channel, Feed, Feeder, Holding, Open, Opening, Provider, Purpose, Region,
+    Served, Throttles, Ticket,
+};
+use d7y_types::{Lane, PackId, TaskId};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use self::follower::{Follower, region};
+use self::line::LinePlace;
+use self::origin_request::OriginRequest;
+use crate::access::Access;
+use crate::access::pass::Pass;
+use crate::background;
+use crate::config::{EngineConfig, EngineParts};
+use crate::content::is_local;
+use crate::failure::{OpenFailure, failed, stopping};
+use crate::fetch::downloader::Downloader;
+use crate::metrics::Metrics;
+use crate::open::Opener;
+use crate::progress::{self, Outcome, Progress};
+use crate::rates::Rates;
+use crate::trust::Trust;
+
+/// Another peer's read that is answered this late is logged at INFO.
+const SLOW_ANSWER_MS: u64 = 1000;
+
+#[derive(Clone)]
+pub struct Uploads {
+    config: EngineConfig,
+    peer_id: Arc<str>,
+    store: Arc<Store>,
+    trust: Arc<Trust>,
+    metrics: Arc<Metrics>,
+    rates: Arc<Rates>,
+    tasks: Tasks,
+    spans: Spans,
+    access: Arc<Access>,
+    opener: Arc<Opener>,
+    downloader: Arc<Downloader>,
+    /// Tasks for which a background task is already doing what another peer has requested: an origin read, or engaging the layer.
+    promised: Arc<Mutex<HashSet<TaskId>>>,
+}
+
+impl Uploads {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        parts: &EngineParts,
+        spans: Spans,
+        opener: &Arc<Opener>,
+    ) -> Arc<Self> {
+        let EngineParts { config, identity, trust, metrics, rates, tasks, .. } = parts.clone();
+        let (access, downloader) = opener.parts();
+        let (peer_id, store, opener, promised) =
+            (identity.name().clone(), store.clone(), opener.clone(), Arc::default());
+        Arc::new(Self {
+            config,
+            peer_id,
+            store,
+            trust,
+            metrics,
+            rates,
+            tasks,
+            spans,
+            access,
+            opener,
+            downloader,
+            promised,
+        })
+    }
+
+    /// The layer, when its chunks here are those that the other side means.
+    fn known(&self, pack: PackId) -> Option<Arc<Layer>> {
+        self.store.layer(pack.layer).filter(|layer| layer.pack() == pack && !is_local(layer.reference()))
+    }
+
+    /// Serves an opening, and returns its last message.
+    async fn serve(&self, open: Open, asker: Client, send: &Feeder) -> Opening {
+        let (task, closing) = (open.content.task(), self.tasks.shutdown().closing());
+        if let Some(grant) = &open.grant {
+            self.opener.take_grant(&open.content, grant);
+        }
+        if open.keep_blob {
+            self.opener.want_blob(&open.content);
+        }
+        let request = OriginRequest { asker: asker.peer_id.clone(), first: open.first_wanted() };
+        let pass = Pass::new(&self.access, &open, asker.channel);
+        let follower = Follower::new(&open, asker.peer_id, pass, send, closing.clone());
+        match (self.opener.open_for_peer(&open.content, &asker.party).await, open.purpose) {
+            (Err(failure), _) => failed(failure),
+            (Ok(progress::Open::Ready(ready)), Purpose::Index) => {
+                follower.give(ready, self.opener.running(task)).await
+            }
+            (Ok(progress::Open::Ready(ready)), Purpose::BackToSource) => {
+                request.answer(&self.downloader, ready).await
+            }
+            (Ok(progress::Open::Following(progress)), Purpose::Index) => {
+                match line::join(self.downloader.fetcher(), &open, &progress, send).await {
+                    LinePlace::Elsewhere(relay) => Opening::Elsewhere(relay.to_string()),
+                    place => follower.follow(place, progress).await,
+                }
+            }
+            (Ok(progress::Open::Following(progress)), Purpose::BackToSource) => {
+                self.promise(request.clone(), task, progress.clone());
+                let answered = request.answer_once_open(&self.downloader, progress, send);
+                closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
+            }
+        }
+    }
+
+    /// Answers a request once the task is open, whether or not the asker is still there. All who ask share one task.
+    fn promise(&self, request: OriginRequest, task: TaskId, progress: watch::Receiver<Progress>) {
+        if !self.promised.lock().insert(task) {
+            return;
+        }
+        let (promised, downloader) = (self.promised.clone(), self.downloader.clone());
+        let closing = self.tasks.shutdown().closing();
+        background::finish(&self.tasks, "back to source once open", async move {
+            let outcome = closing.run_until_cancelled(progress::outcome(progress)).await;
+            promised.lock().remove(&task);
+            if let Some(Outcome::Ready(ready)) = outcome
+                && let Opening::Failed { message, .. } = request.answer(&downloader, ready).await
+            {
+                tracing::debug!(layer = %task, error = message, "cannot download missing pieces from the origin for another peer");
+            }
+        });
+    }
+
+    /// Signs an index on the blocking pool, because that takes as long as the index is.
+    async fn vouched(&self, sealed: Bytes) -> Opening {
+        let trust = self.trust.clone();
+        match tokio::task::spawn_blocking(move || trust.vouch(sealed)).await {
+            Ok(sealed) => Opening::Index(sealed),
+            Err(panic) => failed(OpenFailure::internal(&panic)),
+        }
+    }
+}
+
+impl Provider for Uploads {
+    fn open(&self, open: Open, asker: Client) -> Feed {
+        let (this, (send, mut receive)) = (self.clone(), Feed::channel());
+        receive.rates = self.rates.of_upload(open.content.task(), open.content.application());
+        background::finish(&self.tasks, "serve an opening", async move {
+            let last = match this.serve(open, asker, &send).await {
+                Opening::Index(sealed) => this.vouched(sealed).await,
+                last => last,
+            };
+            // An asker that went away needs no answer.
+            let _ = send.send(last).await;
+        });
+        receive
+    }
+
+    fn frame(&self, pack: PackId, number: u32) -> Option<Region> {
+        self.known(pack)?.frame(number).map(region)
+    }
+
+    fn holding(&self, pack: PackId) -> Option<Holding> {
+        let known = self.known(pack)?;
+        self.downloader.recheck(&known);
+        // Listening first: what arrives in between is said twice rather than never.
+        let haves = self.downloader.arrivals(pack);
+        Some(Holding { bits: known.shareable().to_bytes(), haves })
+    }
+
+    fn wanted(&self, pack: PackId, lane: Lane, chunks: Vec<u32>) {
+        let Some(known) = self.known(pack).filter(|known| known.has_spans() && !self.config.is_whole(known))
+        else {
+            return;
+        };
+        self.downloader.fetcher().want_for_another(known.clone(), lane, chunks);
+        // After a restart nobody here has opened it.
+        if !self.downloader.is_engaged(&known) && self.promised.lock().insert(pack.layer) {
+            let (downloader, promised) = (self.downloader.clone(), self.promised.clone());
+            background::finish(&self.tasks, "engage a layer for another peer", async move {
+                downloader.engage(&known).await;
+                promised.lock().remove(&pack.layer);
+            });
+        }
+    }
+
+    fn asks_for_tickets(&self) -> bool {
+        self.access.asks_for_tickets()
+    }
+
+    fn admits(&self, pack: PackId, ticket: Option<Ticket>, channel: Channel) -> bool {
+        if !self.asks_for_tickets() {
+            return true;
+        }
+        let Some(known) = self.known(pack) else { return false };
+        let is_right = |ticket| AccessKey(known.table_key()).has_made(ticket, pack.layer, channel);
+        let is_admitted = self.access.is_known_public(&known) || ticket.is_some_and(is_right);
+        self.metrics.refused_tickets.inc_by((!is_admitted).into());
+        is_admitted
+    }
+
+    fn upload_rates(&self, pack: PackId) -> Throttles {
+        let of = |known: Arc<Layer>| self.rates.of_upload(pack.layer, known.reference().application());
+        self.known(pack).map(of).unwrap_or_default()
+    }
+
+    fn uploaded(&self, bytes: u64) {
+        self.metrics.uploaded_bytes.inc_by(bytes);
+    }
+
+    fn served(&self, served: &Served) {
+        let Served { caller, asker, pack, began, chunks, missing, bytes } = served;
+        let (request_id, layer, ms) = (caller.request, pack.layer, began.elapsed().as_millis() as u64);
+        // Quoted in the log: it is what the other side says.
+        let asker = asker.as_ref();
+        if ms >= SLOW_ANSWER_MS {
+            tracing::info!(%request_id, %layer, chunks, missing, bytes, ms, asker, "served another peer's read request slowly");
+        } else {
+            tracing::debug!(%request_id, %layer, chunks, missing, bytes, ms, asker, "served another peer's read request");
+        }
+        self.spans.end(self.spans.child(Some(*caller)).map(|span| span.at(*began)), || {
+            About::new("serve chunks")
+                .text("d7y.layer", layer)
+                .text("d7y.asker", asker)
+                .number("d7y.chunks", (*chunks).into())
+                .number("d7y.missing", (*missing).into())
+                .number("d7y.bytes", *bytes)
+        });
+    }
+
+    fn peer_id(&self) -> String {
+        self.peer_id.to_string()
+    }
+}

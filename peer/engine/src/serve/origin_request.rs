@@ -1,0 +1,58 @@
+//! Answers a peer whose readers want pieces that no peer has.
+
+use std::sync::Arc;
+
+use d7y_store::Layer;
+use d7y_transfer::{Feeder, Opening};
+use tokio::sync::watch;
+
+use crate::failure::{failed, stopping, unavailable};
+use crate::fetch::downloader::Downloader;
+use crate::progress::{Outcome, Progress};
+
+/// Another peer's request that this one reads the origin again.
+#[derive(Clone)]
+pub struct OriginRequest {
+    pub asker: Arc<str>,
+    /// The piece that its readers wait for.
+    pub first: Option<u32>,
+}
+
+impl OriginRequest {
+    pub async fn answer(self, downloader: &Downloader, layer: Arc<Layer>) -> Opening {
+        downloader
+            .asked_to_read(layer, self.asker, self.first)
+            .await
+            .map_or_else(failed, |()| Opening::Working)
+    }
+
+    /// The asker hears once that this peer is at work and follows nothing: it has the index. The task may come here without
+    /// pieces, from a peer that has no more of it than the asker.
+    pub async fn answer_once_open(
+        self,
+        downloader: &Downloader,
+        mut progress: watch::Receiver<Progress>,
+        send: &Feeder,
+    ) -> Opening {
+        let mut told = false;
+        loop {
+            let now = progress.borrow_and_update().clone();
+            match now.outcome {
+                Some(Outcome::Ready(ready)) => return self.answer(downloader, ready).await,
+                Some(Outcome::Failed(failure)) => return failed(failure),
+                None => {}
+            }
+            if !told && now.signs > 0 {
+                told = true;
+                // The task is seen to whether or not the asker is still there.
+                let _ = send.send(Opening::Working).await;
+            }
+            tokio::select! {
+                changed = progress.changed() => if changed.is_err() {
+                    return stopping();
+                },
+                () = send.closed() => return unavailable("the requesting peer disconnected"),
+            }
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Calls of the store that may wait for the disk, and must not block the runtime.
+
+use std::sync::Arc;
+
+use d7y_store::{Layer, Store};
+use d7y_types::{Sha256Digest, TaskId};
+use sha2::{Digest, Sha256};
+
+use crate::failure::{OpenFailure, chain};
+
+/// The bytes that are read and hashed at once.
+const HASHED_BYTES: u64 = 1 << 20;
+
+/// The store's task. A small file may have to be read first (`docs/adr/0020`); one that cannot be read counts as absent.
+pub async fn load(store: &Arc<Store>, task: TaskId) -> Option<Arc<Layer>> {
+    let found = store.layer(task);
+    if found.is_some() || !store.is_in_segment(task) {
+        return found;
+    }
+    let store = store.clone();
+    let loaded = tokio::task::spawn_blocking(move || store.load(task)).await.ok()?;
+    loaded
+        .inspect_err(|error| tracing::warn!(%task, error = chain(error), "failed to read a small file from the peer's cache"))
+        .ok()?
+}
+
+/// The same, unless the task's files were deleted or damaged.
+pub async fn load_intact(store: &Arc<Store>, task: TaskId) -> Option<Arc<Layer>> {
+    let (known, store) = (load(store, task).await?, store.clone());
+    let looked = known.clone();
+    let look = move || store.forget_if_deleted(&looked) || store.forget_if_damaged(&looked);
+    let deleted = tokio::task::spawn_blocking(look).await;
+    Some(known).filter(|_| !deleted.unwrap_or(false))
+}
+
+/// Removes a wrong copy, so that no other peer gets it from here. A copy that is mounted, or cannot be removed, stays.
+pub async fn discard(store: &Arc<Store>, wrong: Option<Arc<Layer>>) {
+    if let Some(wrong) = wrong {
+        let store = store.clone();
+        let _ = tokio::task::spawn_blocking(move || store.drop_damaged(&wrong)).await;
+    }
+}
+
+/// The sha256 of a whole file as it lies on the disk. Blocks.
+pub fn digest_of(task: &Layer) -> Result<Sha256Digest, OpenFailure> {
+    let (mut hash, mut buffer) = (Sha256::new(), vec![0; HASHED_BYTES as usize]);
+    for at in (0..task.content_bytes()).step_by(buffer.len()) {
+        let part = &mut buffer[..(task.content_bytes() - at).min(HASHED_BYTES) as usize];
+        task.read_device(part, at).map_err(|error| OpenFailure::internal(&error))?;
+        hash.update(part);
+    }
+    Ok(Sha256Digest(hash.finalize().into()))
+}

@@ -1,0 +1,222 @@
+//! Eviction.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use d7y_types::{Content, Sha256Digest};
+
+use super::Budget;
+use crate::error::StoreError;
+use crate::layer::Layer;
+use crate::room::{Idle, RESERVE_BYTES, Shortage, free_bytes};
+
+/// Of too many tasks those up to this size go first: a directory of small files is not to push a model or a preheated image out.
+const SMALL_BYTES: u64 = 1 << 20;
+const IN_USE: Duration = Duration::from_secs(1);
+
+impl Budget {
+    /// Each task has open files and some memory, however small it is.
+    pub(crate) fn keep_few(&self, user: Sha256Digest) -> Result<(), StoreError> {
+        let _evicting = self.evicting.lock();
+        let any = Idle { unused_for: Duration::ZERO, only_cache: false, most_bytes: u64::MAX };
+        // Not those that somebody is about to read.
+        let unused_for = IN_USE.min(*self.contents.short.spared.lock());
+        for which in [Idle { unused_for, most_bytes: SMALL_BYTES, ..any }, any] {
+            while self.contents.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
+                && self.evict_one(Some(user), which)?.is_some()
+            {}
+        }
+        Ok(())
+    }
+
+    /// Of tasks that nobody uses, no more are kept than fit into this number.
+    pub fn set_most_tasks(&self, tasks: usize) {
+        self.most_tasks.store(tasks, Ordering::Relaxed);
+    }
+
+    /// A lower limit is reached with the next chunks: each evicts until there is room again.
+    pub fn set_limit(&self, limit_bytes: u64) {
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+    }
+
+    /// False when a task of this size would not fit even if all that is kept went for it. Asks the file system.
+    pub fn could_keep(&self, bytes: u64) -> bool {
+        let free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
+        let room = free.saturating_add(self.usage().kept_bytes).saturating_sub(RESERVE_BYTES);
+        bytes <= room.min(self.limit_bytes.load(Ordering::Relaxed))
+    }
+
+    /// The bytes that count towards the limit.
+    pub(super) fn kept_bytes(&self) -> u64 {
+        [&self.contents.layer_bytes, &self.contents.staged_bytes]
+            .map(|bytes| bytes.load(Ordering::Relaxed))
+            .into_iter()
+            .chain([&self.beside_bytes, &self.leaving_bytes].map(|bytes| bytes.load(Ordering::Relaxed)))
+            .chain([self.contents.segments.bytes()])
+            .sum()
+    }
+
+    /// Counts what others keep in the store's directory towards the limit, instead of what they said before. Refused
+    /// when there is no room: then the earlier number stands.
+    pub fn count_beside(&self, bytes: u64) -> Result<(), StoreError> {
+        let before = self.beside_bytes.swap(bytes, Ordering::Relaxed);
+        self.keep_to_limit(0, None).inspect_err(|_| self.beside_bytes.store(before, Ordering::Relaxed))
+    }
+
+    /// The same at the start, when nobody has said yet what is mounted: nothing goes for it.
+    pub fn begin_beside(&self, bytes: u64) {
+        self.beside_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Room for a chunk, within the limit and on the disk.
+    pub(crate) fn make_room(&self, bytes: u64, user: Sha256Digest) -> Result<(), StoreError> {
+        self.evict_until(Some(user), || self.shortage(bytes, user))
+    }
+
+    /// Evicts until so many bytes more are within the limit.
+    pub(crate) fn keep_to_limit(&self, bytes: u64, user: Option<Sha256Digest>) -> Result<(), StoreError> {
+        self.evict_until(user, || self.exceeds_limit(bytes).then_some(Shortage::Limit))
+    }
+
+    /// The reason why something was not kept last.
+    pub fn last_shortage(&self) -> Shortage {
+        *self.contents.short.last.lock()
+    }
+
+    /// For how long layers are spared after their last use when the disk is short; a minute when not set.
+    pub fn spare_for(&self, used_within: Duration) {
+        *self.contents.short.spared.lock() = used_within;
+    }
+
+    /// Drops the part of a registry's blob that a cancelled download has left.
+    pub fn drop_unfinished_blob(&self, digest: Sha256Digest) {
+        let is_it = |content: &Content| content.is_blob() && content.is_verbatim() && content.accepts(digest);
+        self.contents.unfinished.drop_where(usize::MAX, |_, staging| is_it(staging.reference()));
+    }
+
+    /// Gives idle layers back to a disk that others fill, and those beyond a quota. To be called from time to time; without an idle layer there is
+    /// nothing to be done here, and nothing is said.
+    pub fn relieve_disk(&self) {
+        self.contents.unfinished.drop_old();
+        let relieved = self.evict_until(None, || self.is_disk_short(0).then_some(Shortage::Disk));
+        match self.keep_to_quotas().and(relieved) {
+            Ok(()) | Err(StoreError::Full(_)) => {}
+            Err(error) => tracing::warn!(
+                error = &error as &dyn std::error::Error,
+                "failed to evict layers from the cache"
+            ),
+        }
+        self.leave_room_for_pods();
+    }
+
+    fn shortage(&self, bytes: u64, user: Sha256Digest) -> Option<Shortage> {
+        if self.exceeds_limit(bytes) && !self.contents.images.spares(user) {
+            return Some(Shortage::Limit);
+        }
+        self.is_disk_short(bytes).then_some(Shortage::Disk)
+    }
+
+    fn exceeds_limit(&self, bytes: u64) -> bool {
+        self.kept_bytes() + bytes > self.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    fn evict_until(
+        &self,
+        user: Option<Sha256Digest>,
+        shortage: impl Fn() -> Option<Shortage>,
+    ) -> Result<(), StoreError> {
+        if shortage().is_none() {
+            return Ok(());
+        }
+        // One at a time, and until the space is free: others wait for it here rather than evict more.
+        let _evicting = self.evicting.lock();
+        while let Some(shortage) = shortage() {
+            if !self.contents.unfinished.drop_idle(user)
+                && self.evict_oldest(user, self.contents.short.lets_go(shortage))?.is_none()
+            {
+                self.lacks_room();
+                *self.contents.short.last.lock() = shortage;
+                return Err(StoreError::Full(shortage));
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts that what is wanted here does not fit, or not all of it at once.
+    pub fn lacks_room(&self) {
+        self.lacked_room.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Drops a layer or a segment, whichever was used longer ago, and says what that gives. `evicting` is held.
+    pub(super) fn evict_oldest(
+        &self,
+        user: Option<Sha256Digest>,
+        which: Idle,
+    ) -> Result<Option<u64>, StoreError> {
+        let is_before_layers = |segment: u64| {
+            let oldest = self.oldest(&self.contents.layers.lock(), user, which);
+            oldest.is_none_or(|layer| self.eviction_class(layer.digest()) > 0 || segment <= layer.last_use())
+        };
+        if !self.contents.segments.oldest(which.unused_for).is_some_and(is_before_layers) {
+            return self.evict_one(user, which);
+        }
+        // What is pinned in it needs room itself before it gives any.
+        self.evict_segment().or_else(|error| self.evict_one(user, which)?.map(Some).ok_or(error))
+    }
+
+    /// Drops the layer that was used longest ago, of those that nobody needs, and says what that gives. `evicting` is held.
+    fn evict_one(&self, user: Option<Sha256Digest>, which: Idle) -> Result<Option<u64>, StoreError> {
+        self.evict(|layers| self.oldest(layers, user, which))
+    }
+
+    /// Drops the layer that is chosen, and says what that gives. `evicting` is held.
+    pub(super) fn evict(
+        &self,
+        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
+    ) -> Result<Option<u64>, StoreError> {
+        let _naming = self.contents.naming.lock();
+        let mut layers = self.contents.layers.lock();
+        let Some(oldest) = choose(&layers).and_then(|chosen| layers.remove(&chosen.digest())) else {
+            return Ok(None);
+        };
+        drop(layers);
+        // Until it is deleted it takes room.
+        let bytes = oldest.kept_bytes();
+        self.leaving_bytes.fetch_add(bytes, Ordering::Relaxed);
+        oldest.kept.leave();
+        let deleted = self.contents.delete_layer(&oldest);
+        self.leaving_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        deleted?;
+        self.evicted_layers.fetch_add(1, Ordering::Relaxed);
+        self.free.freed(bytes);
+        tracing::info!(layer = %oldest.digest(), bytes, "evicted an unused layer from the cache");
+        Ok(Some(bytes))
+    }
+
+    fn oldest(
+        &self,
+        layers: &HashMap<Sha256Digest, Arc<Layer>>,
+        user: Option<Sha256Digest>,
+        which: Idle,
+    ) -> Option<Arc<Layer>> {
+        let pinned = self.contents.pinned.lock();
+        let idle =
+            layers.values().filter(|layer| Some(layer.digest()) != user && !pinned.contains(&layer.digest()));
+        idle.filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
+            .filter(|layer| !self.contents.images.spares(layer.digest()))
+            .filter(|layer| !(which.only_cache && self.contents.images.has(layer.digest())))
+            .filter(|layer| !layer.last_use.is_within(which.unused_for))
+            .min_by_key(|layer| (self.eviction_class(layer.digest()), layer.last_use.place()))
+            .cloned()
+    }
+
+    /// Lower classes are evicted first: the plain cache, then tasks that other peers still lack, then the layers of this node's images.
+    fn eviction_class(&self, task: Sha256Digest) -> u8 {
+        match self.contents.images.has(task) {
+            true => 2,
+            false => self.contents.images.lacked.lock().contains(&task).into(),
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Layers that images of this node have.
+//!
+//! containerd lists such an image as pulled, and its registry may be gone by the time it is started. These layers therefore have the same
+//! right to the disk as containerd's own: only a configured limit evicts them, and the kubelet or a user frees space by removing the image.
+//! Everything else is a cache, which the kubelet cannot remove. By default it evicts pods when less than 15 % of the disk is free, so the
+//! cache is evicted earlier, whatever the limit is.
+
+use std::sync::atomic::Ordering;
+
+use d7y_types::{Content, Sha256Digest};
+
+use super::Budget;
+use crate::error::StoreError;
+use crate::layer::Layer;
+use crate::room::{RESERVE_BYTES, Shortage, Space};
+
+/// A sweep frees this much more than the floor, so that the next one is not due at once.
+const SWEEP_PERCENT: u64 = 2;
+/// This far below the floor, only the layers of images are stored. The cache that is in use may fill the space in between.
+const REFUSAL_PERCENT: u64 = 3;
+/// A cache of 1/200 of the disk, at most 1 GiB, is never given up for the floor. It lets a peer work on a disk that others have filled.
+const LEAST_CACHE_PART: u64 = 200;
+const LEAST_CACHE_BYTES: u64 = 1 << 30;
+
+impl Budget {
+    /// The layers that images of this node have. Replaces the earlier set.
+    pub fn set_images(&self, layers: impl IntoIterator<Item = Sha256Digest>) {
+        self.contents.images.set(layers);
+        self.contents.count_anew();
+    }
+
+    /// Lets the layers of images stay whatever the limit is. False until this is called.
+    pub fn spare_images(&self, spared: bool) {
+        self.contents.images.spare(spared);
+        self.contents.count_anew();
+    }
+
+    /// Sets the part of the file system that the cache leaves free. It is 0 until this is called.
+    pub fn keep_free(&self, percent: u8) {
+        self.contents.images.keep_free_percent.store(percent.into(), Ordering::Relaxed);
+    }
+
+    /// True for a layer that goes before the kubelet begins to remove images.
+    pub fn yields_to_pods(&self, layer: Sha256Digest) -> bool {
+        self.floor_percent() > 0 && !self.contents.images.has(layer)
+    }
+
+    /// The free bytes of the file system below which a layer goes. Whoever keeps a copy of it there leaves as many.
+    pub fn floor_bytes(&self, layer: Sha256Digest) -> u64 {
+        let space = self.crowding_space().filter(|_| self.yields_to_pods(layer));
+        space.map_or(0, |space| space.percent(self.floor_percent())).max(RESERVE_BYTES)
+    }
+
+    /// The bytes of the cache that go at once when that floor is reached.
+    pub(super) fn sweep_bytes(&self) -> u64 {
+        self.crowding_space().map_or(0, |space| space.percent(SWEEP_PERCENT))
+    }
+
+    /// Evicts idle cache from a disk that is below the floor. Asks the file system.
+    pub(super) fn leave_room_for_pods(&self) {
+        let Some(space) = self.crowding_space() else { return };
+        let floor = space.percent(self.floor_percent());
+        if space.free_bytes < floor {
+            self.evict_cache(space, floor + space.percent(SWEEP_PERCENT), None);
+        }
+    }
+
+    /// The tasks that other peers still lack, which are evicted after the rest of the cache. Replaces the earlier set.
+    pub fn set_lacked(&self, tasks: impl IntoIterator<Item = Sha256Digest>) {
+        *self.contents.images.lacked.lock() = tasks.into_iter().collect();
+    }
+
+    /// The bytes that the layers of images can still get by evicting the cache, and the bound that they would reach. Asks the file system.
+    pub fn room_for_images(&self) -> (u64, Shortage) {
+        let stays = |layer: &Layer| self.is_needed(layer.digest()) || layer.is_retained();
+        let staying: u64 = self.contents.all().iter().filter(|it| stays(it)).map(|it| it.kept_bytes()).sum();
+        let free = Space::of(&self.contents.options.directory).map_or(u64::MAX, |space| space.free_bytes);
+        let cache = self
+            .usage()
+            .kept_bytes
+            .saturating_sub(staying + self.contents.staged_bytes.load(Ordering::Relaxed));
+        let on_disk = free.saturating_add(cache).saturating_sub(RESERVE_BYTES);
+        let to_limit = self.limit_bytes.load(Ordering::Relaxed).saturating_sub(staying);
+        match self.contents.images.are_spared() || on_disk < to_limit {
+            true => (on_disk, Shortage::Disk),
+            false => (to_limit, Shortage::Limit),
+        }
+    }
+
+    /// Evicts idle cache until `bytes` more fit above the floor. False when they do not. Asks the file system.
+    pub fn make_room_above_floor(&self, bytes: u64) -> bool {
+        let Some(space) =
+            (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory)).flatten()
+        else {
+            return true;
+        };
+        let wanted = self.refusal_bytes(space).saturating_add(bytes);
+        space.free_bytes >= wanted
+            || (bytes <= least_cache_bytes(space) && !self.can_give_up_cache(space))
+            || (space.free_bytes + self.kept_bytes() >= wanted
+                && self.evict_cache(space, wanted, None) >= wanted)
+    }
+
+    /// As [`Self::make_room`], and keeps the floor.
+    pub(crate) fn make_room_for(
+        &self,
+        bytes: u64,
+        content: &Content,
+        task: Sha256Digest,
+    ) -> Result<(), StoreError> {
+        self.make_room(bytes, task)?;
+        let percent = self.floor_percent();
+        let Some(space) = self.free.estimate().filter(|space| space.free_bytes < space.percent(percent))
+        else {
+            return Ok(());
+        };
+        self.evict_cache(space, space.percent(percent), Some(task));
+        if self.is_refused_by_floor(content, task) {
+            self.lacks_room();
+            *self.contents.short.last.lock() = Shortage::Floor;
+            return Err(StoreError::Full(Shortage::Floor));
+        }
+        Ok(())
+    }
+
+    /// True when the floor refuses this content now, by the last known free space.
+    ///
+    /// A blob of the mirror is checked once, with [`Self::make_room_above_floor`], because its client cannot wait for space.
+    fn is_refused_by_floor(&self, content: &Content, task: Sha256Digest) -> bool {
+        let Some(space) = self.free.estimate().filter(|space| space.free_bytes < self.refusal_bytes(*space))
+        else {
+            return false;
+        };
+        if content.is_verbatim() {
+            return !content.is_blob() && self.can_give_up_cache(space);
+        }
+        !self.is_needed(task) && self.can_give_up_cache(space)
+    }
+
+    /// True for a layer that an image has, or that is mounted.
+    fn is_needed(&self, task: Sha256Digest) -> bool {
+        self.contents.images.has(task) || self.contents.pinned.lock().contains(&task)
+    }
+
+    /// Returns the bytes that are free afterwards.
+    fn evict_cache(&self, space: Space, wanted_free_bytes: u64, user: Option<Sha256Digest>) -> u64 {
+        // A writer does not wait for an eviction that is under way, and does not repeat it.
+        let Some(_evicting) = self.evicting.try_lock() else { return space.free_bytes };
+        let (mut free_bytes, which) = (space.free_bytes, self.contents.short.lets_go(Shortage::Floor));
+        while free_bytes < wanted_free_bytes
+            && self.can_give_up_cache(space)
+            && let Ok(Some(bytes)) = self.evict_oldest(user, which)
+        {
+            free_bytes += bytes;
+        }
+        free_bytes
+    }
+
+    /// The free bytes below which writes are refused.
+    fn refusal_bytes(&self, space: Space) -> u64 {
+        space.percent(self.floor_percent().saturating_sub(REFUSAL_PERCENT))
+    }
+
+    /// The file system's space, unless there is no floor or the cache is too small to be given up for it.
+    fn crowding_space(&self) -> Option<Space> {
+        let space = (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory)).flatten();
+        space.filter(|space| self.can_give_up_cache(*space))
+    }
+
+    fn can_give_up_cache(&self, space: Space) -> bool {
+        let (kept, least) = (self.kept_bytes(), least_cache_bytes(space));
+        // Spared layers are not in that count.
+        if kept <= least || self.contents.images.are_spared() {
+            return kept > least;
+        }
+        let of_images =
+            self.contents.all().into_iter().filter(|layer| self.contents.images.has(layer.digest()));
+        kept.saturating_sub(of_images.map(|layer| layer.kept_bytes()).sum()) > least
+    }
+
+    fn floor_percent(&self) -> u64 {
+        self.contents.images.keep_free_percent.load(Ordering::Relaxed)
+    }
+}
+
+fn least_cache_bytes(space: Space) -> u64 {
+    (space.total_bytes / LEAST_CACHE_PART).min(LEAST_CACHE_BYTES)
+}

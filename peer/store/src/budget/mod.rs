@@ -1,0 +1,134 @@
+//! [`Budget`]: how much the store may keep, and what it evicts to stay within that.
+//!
+//! `evict` keeps the limits on bytes and tasks, `images` the part of the disk that must stay free, and `quotas` each application's limit.
+
+mod evict;
+mod images;
+pub(crate) mod outlook;
+mod quotas;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::contents::Contents;
+use crate::error::StoreError;
+use crate::room::FreeSpace;
+use crate::segments::Moment;
+
+/// Layers and files with a directory: two to four descriptors each, of half a million that a process may have, and a quarter of what a
+/// scheduler takes of one peer.
+const MOST_TASKS: usize = 16_384;
+/// In segments: 9 MiB of catalogue, and 16 MiB of tables to be read at a start.
+const MOST_SMALL_TASKS: usize = 262_144;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Usage {
+    pub kept_bytes: u64,
+    pub limit_bytes: u64,
+    pub layers: usize,
+    pub evicted_layers: u64,
+    /// The number of times that there was no room for something, and no layer that could be evicted, since the start.
+    pub lacked_room: u64,
+    /// Of frames that were taken from other layers instead of being fetched, since the start.
+    pub reused_bytes: u64,
+    /// Chunks, frames and files that were found not to be what was written, since the start.
+    pub damaged_chunks: u64,
+}
+
+#[derive(Debug)]
+pub struct Budget {
+    contents: Arc<Contents>,
+    limit_bytes: AtomicU64,
+    most_tasks: AtomicUsize,
+    most_small_tasks: AtomicUsize,
+    free: FreeSpace,
+    /// In bytes, by application.
+    quotas: Mutex<HashMap<String, u64>>,
+    evicted_layers: AtomicU64,
+    lacked_room: AtomicU64,
+    /// The bytes in the directory besides layers.
+    beside_bytes: AtomicU64,
+    /// Of layers that are being deleted.
+    leaving_bytes: AtomicU64,
+    /// Held by who makes room; taken before `naming`.
+    evicting: Mutex<()>,
+}
+
+impl Budget {
+    pub(crate) fn new(contents: &Arc<Contents>) -> Self {
+        let [evicted_layers, lacked_room, beside_bytes, leaving_bytes] = Default::default();
+        Self {
+            contents: contents.clone(),
+            limit_bytes: AtomicU64::new(contents.options.limit_bytes),
+            most_tasks: AtomicUsize::new(MOST_TASKS),
+            most_small_tasks: AtomicUsize::new(MOST_SMALL_TASKS),
+            free: FreeSpace::default(),
+            quotas: Mutex::default(),
+            evicted_layers,
+            lacked_room,
+            beside_bytes,
+            leaving_bytes,
+            evicting: Mutex::default(),
+        }
+    }
+
+    /// Without the counts of reused and damaged chunks, which the store adds.
+    pub(crate) fn usage(&self) -> Usage {
+        let with_directory = self.contents.layers.lock().len();
+        Usage {
+            kept_bytes: self.kept_bytes() + self.contents.images.bytes.load(Ordering::Relaxed),
+            limit_bytes: self.limit_bytes.load(Ordering::Relaxed),
+            layers: with_directory + self.contents.segments.len(),
+            evicted_layers: self.evicted_layers.load(Ordering::Relaxed),
+            lacked_room: self.lacked_room.load(Ordering::Relaxed),
+            reused_bytes: 0,
+            damaged_chunks: 0,
+        }
+    }
+
+    /// True when the disk has no room for so many more bytes.
+    pub(crate) fn is_disk_short(&self, bytes: u64) -> bool {
+        self.free.is_short(&self.contents.options.directory, bytes)
+    }
+
+    /// Evicts segments until one more small file may be kept.
+    pub(crate) fn keep_few_small(&self) -> Result<(), StoreError> {
+        let are_many = || self.contents.segments.len() >= self.most_small_tasks.load(Ordering::Relaxed);
+        if are_many() {
+            let _evicting = self.evicting.lock();
+            while are_many() && self.evict_segment()?.is_some() {}
+        }
+        Ok(())
+    }
+
+    /// Of files that nobody has pinned, no more are kept in segments than this.
+    pub fn set_most_small_tasks(&self, tasks: usize) {
+        self.most_small_tasks.store(tasks, Ordering::Relaxed);
+    }
+
+    /// Deletes the oldest segment, and says what that gives. `evicting` is held.
+    fn evict_segment(&self) -> Result<Option<u64>, StoreError> {
+        let Some(written) = self.contents.segments.oldest(Duration::ZERO) else { return Ok(None) };
+        let loaded: Vec<_> = self.contents.loaded.lock().values().cloned().collect();
+        let used = loaded.iter().filter(|layer| layer.last_use() > written);
+        used.for_each(|layer| self.contents.segments.note_use(layer.digest()));
+        let before = self.contents.segments.len();
+        let Some(bytes) = self.contents.segments.evict(self.moment())? else { return Ok(None) };
+        let tasks = before.saturating_sub(self.contents.segments.len());
+        self.contents
+            .let_go(|layer| layer.readable().is_full() && !self.contents.segments.has(layer.digest()));
+        self.evicted_layers.fetch_add(tasks as u64, Ordering::Relaxed);
+        self.free.freed(bytes);
+        tracing::info!(tasks, bytes, "evicted unused small files from the cache");
+        Ok(Some(bytes))
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        let limit_bytes = self.limit_bytes.load(Ordering::Relaxed);
+        Moment { limit_bytes, place: self.contents.clock.fetch_add(1, Ordering::Relaxed) }
+    }
+}

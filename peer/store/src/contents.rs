@@ -1,0 +1,146 @@
+//! [`Contents`]: the tasks that the store has, and their directories. The store adds to them, and its `Budget` evicts from them.
+
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use d7y_types::Sha256Digest;
+use parking_lot::Mutex;
+
+use crate::disk::{self, Lock, Refused};
+use crate::error::StoreError;
+use crate::files::Unfinished;
+use crate::format;
+use crate::layer::Layer;
+use crate::room::{OfImages, Short};
+use crate::segments::Segments;
+
+#[derive(Debug, Clone)]
+pub struct StoreOptions {
+    pub directory: PathBuf,
+    /// Most bytes on disk.
+    pub limit_bytes: u64,
+    /// Nodes mount devices; a pure seed only passes frames on.
+    pub devices: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Contents {
+    pub options: StoreOptions,
+    pub layers: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
+    /// The small files that are in use, or were a moment ago. Taken before the catalogue of `segments`.
+    pub loaded: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
+    pub segments: Arc<Segments>,
+    pub pinned: Mutex<HashSet<Sha256Digest>>,
+    /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
+    /// which readers need and which nobody holds while he waits for the disk.
+    pub naming: Mutex<()>,
+    pub clock: AtomicU64,
+    pub images: OfImages,
+    /// Of all in `layers` but those that `images` spares.
+    pub layer_bytes: Arc<AtomicU64>,
+    pub staged: AtomicU64,
+    pub staged_bytes: Arc<AtomicU64>,
+    /// Files of which a part is here.
+    pub unfinished: Unfinished,
+    pub short: Short,
+    /// The last write that was refused, for want of anything but room.
+    pub refused: Mutex<Option<Refused>>,
+    pub lock: Mutex<Lock>,
+}
+
+impl Contents {
+    /// Locks the directory, and opens all of it but the layers.
+    pub fn open(options: StoreOptions) -> Result<Self, StoreError> {
+        let directory = &options.directory;
+        fs::create_dir_all(directory).map_err(StoreError::io(directory))?;
+        let lock = Lock::take(directory)?;
+        format::check(directory)?;
+        let staging = directory.join("staging");
+        let staged_bytes = Arc::default();
+        let unfinished = Unfinished::open(&staging, &staged_bytes).map_err(StoreError::io(&staging))?;
+        disk::make_private_directories(directory)?;
+        Ok(Self {
+            segments: Arc::new(Segments::open(directory.join("segments"))?),
+            options,
+            layers: Mutex::default(),
+            loaded: Mutex::default(),
+            pinned: Mutex::default(),
+            naming: Mutex::default(),
+            clock: AtomicU64::new(1),
+            images: OfImages::default(),
+            layer_bytes: Arc::default(),
+            staged: AtomicU64::new(0),
+            staged_bytes,
+            unfinished,
+            short: Short::default(),
+            refused: Mutex::default(),
+            lock: Mutex::new(lock),
+        })
+    }
+
+    /// All but the small files that are at rest.
+    pub fn all(&self) -> Vec<Arc<Layer>> {
+        let mut all: Vec<_> = self.layers.lock().values().cloned().collect();
+        all.extend(self.loaded.lock().values().cloned());
+        all
+    }
+
+    /// The layer is this store's own, and what it keeps is counted.
+    pub fn take_in(&self, layer: Arc<Layer>) {
+        let mut layers = self.layers.lock();
+        layer.kept.join(self.total_of(layer.digest()));
+        layers.insert(layer.digest(), layer);
+    }
+
+    pub fn total_of(&self, layer: Sha256Digest) -> &Arc<AtomicU64> {
+        if self.images.spares(layer) { &self.images.bytes } else { &self.layer_bytes }
+    }
+
+    /// After a change of what is spared.
+    pub fn count_anew(&self) {
+        let layers = self.layers.lock();
+        layers.values().for_each(|layer| layer.kept.join(self.total_of(layer.digest())));
+    }
+
+    pub fn layer_path(&self, digest: Sha256Digest) -> PathBuf {
+        self.options.directory.join("layers").join(digest.to_hex())
+    }
+
+    /// A fresh name in the directory that is emptied at start.
+    pub fn staging_path(&self, name: &str) -> PathBuf {
+        let number = self.staged.fetch_add(1, Ordering::Relaxed);
+        self.options.directory.join("staging").join(format!("{name}.{number}"))
+    }
+
+    /// Takes a layer's name away from its directory in one step; what is there then only needs to be deleted.
+    /// Leaves the directory of another peer alone, that has made its store where this one's was deleted.
+    pub fn set_aside(&self, path: &Path) -> Result<Option<PathBuf>, StoreError> {
+        if !self.lock.lock().is_of(&self.options.directory) {
+            return Ok(None);
+        }
+        let aside = self.staging_path("gone");
+        match fs::rename(path, &aside) {
+            Ok(()) => Ok(Some(aside)),
+            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(other) => Err(StoreError::io(path)(other)),
+        }
+    }
+
+    /// Deletes what `layers` does not have any more; has it again when its name cannot be taken away. `naming` is held.
+    pub fn delete_layer(&self, layer: &Arc<Layer>) -> Result<(), StoreError> {
+        // Deleted in place and killed half-way, bits could outlive their data.
+        let leaving = self.set_aside(&self.layer_path(layer.digest())).inspect_err(|_| {
+            self.take_in(layer.clone());
+        })?;
+        leaving.iter().for_each(|path| disk::delete(path));
+        Ok(())
+    }
+
+    pub fn let_go(&self, is_to_go: impl Fn(&Arc<Layer>) -> bool) {
+        self.loaded.lock().retain(|_, layer| !is_to_go(layer));
+    }
+}
