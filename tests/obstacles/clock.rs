@@ -22,7 +22,7 @@ fn the_peer_keeps_its_layers_when_the_clock_jumps() {
     let place = tempfile::tempdir().unwrap();
     let (clock, address) = (place.path().join("clock"), free_address());
     let start = || {
-        let listen = format!("observability.listen=[\"{address}\"]");
+        let listen = PEER.metrics_at(&address);
         let mut command = PEER.command(place.path(), &["standalone=true", &listen]);
         command.env("LD_PRELOAD", &library).env("FAKETIME_TIMESTAMP_FILE", &clock);
         for setting in ["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"] {

@@ -133,6 +133,12 @@ fn newer_tables(place: &Path) {
 }
 
 impl Daemon {
+    /// The setting with which it serves metrics and health at this address.
+    pub fn metrics_at(&self, address: &str) -> String {
+        let (key, value) = self.listens.last().unwrap();
+        format!("{key}={}", value.replace("ADDRESS", address))
+    }
+
     /// Ready to be started in `place`, with these settings after its own.
     pub fn command(&self, place: &Path, settings: &[&str]) -> Command {
         let script: &[&str] = if self.mounts { &[PRIVATE_MOUNTS, "exec \"$@\""] } else { &[] };

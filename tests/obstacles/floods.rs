@@ -22,7 +22,7 @@ use http_body_util::{BodyExt, StreamBody};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tonic::body::Body;
 use tonic::client::GrpcService;
@@ -32,8 +32,9 @@ use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER};
 use crate::obstacles::free_address;
-use crate::running::{PATIENCE, Running};
+use crate::running::{PATIENCE, Running, get};
 use crate::sick::layer::TestLayer;
+use crate::way::from_host;
 
 pub const SECRET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/swarm/cluster.secret");
 const CONNECTIONS: usize = 5000;
@@ -78,10 +79,8 @@ impl Victim {
     pub fn with(daemon: &Daemon, settings: &[&str]) -> Self {
         let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
-        let (place, metrics, (key, value)) =
-            (tempfile::tempdir().unwrap(), free_address(), daemon.listens.last().unwrap());
-        let (listen, secret) =
-            (format!("{key}={}", value.replace("ADDRESS", &metrics)), format!("cluster.secretFile={SECRET}"));
+        let (place, metrics) = (tempfile::tempdir().unwrap(), free_address());
+        let (listen, secret) = (daemon.metrics_at(&metrics), format!("cluster.secretFile={SECRET}"));
         let own = daemon.command(place.path(), &[&[&*listen, &secret], settings].concat());
         let mut limited = Command::new("prlimit");
         limited.arg("--nofile=1024:").arg(own.get_program()).args(own.get_args());
@@ -146,7 +145,7 @@ async fn a_thousand_readers_of_one_address_that_take_nothing_cost_bounded_memory
     let opened =
         LocalClient::new(victim.place.path().join("socket/peer.sock")).open_layer(&layer, PATIENCE).await;
     let says = hostile::greedy("slow", &std::fs::read(opened.unwrap().index_path).unwrap()).unwrap();
-    let (honest, open, mut held) = (from_another_address(port).await, Open::new(layer), Vec::new());
+    let (honest, open, mut held) = (from_host(2, port).await, Open::new(layer), Vec::new());
     for _ in 0..10 {
         for _ in 0..CONNECTIONS_AT_ONCE {
             let socket = TcpSocket::new_v4().unwrap();
@@ -168,7 +167,7 @@ fn every_daemon_says_in_its_metrics_whether_it_speaks_plaintext() {
     for daemon in [&PEER, &SCHEDULER, &MANAGER] {
         for (setting, expected) in [("cluster.plaintext=true", 1), ("cluster.plaintext=false", 0)] {
             let victim = Victim::with(daemon, &[setting]);
-            let said = d7y_bench::rig::http::get(victim.metrics, "/metrics").unwrap();
+            let said = get(victim.metrics, "/metrics");
             let sample = format!("\n{}_plaintext {expected}\n", daemon.program.replace('-', "_"));
             assert!(said.contains(&sample), "{sample:?} is not in {said}");
         }
@@ -177,7 +176,7 @@ fn every_daemon_says_in_its_metrics_whether_it_speaks_plaintext() {
 
 /// Returns those that are still open.
 async fn flood(port: SocketAddr, says: &[u8], speaks: Speaks, most: usize) -> Vec<std::net::TcpStream> {
-    let (honest, mut held) = (from_another_address(port).await, Vec::new());
+    let (honest, mut held) = (from_host(2, port).await, Vec::new());
     for _ in 0..CONNECTIONS / CONNECTIONS_AT_ONCE {
         for _ in 0..CONNECTIONS_AT_ONCE {
             let mut stream = TcpStream::connect(port).await.unwrap();
@@ -220,7 +219,7 @@ async fn unfinished_messages_of_one_address_take_bounded_memory() {
         let calls = join_all(calls).await;
         // Each is sent, or refused and dropped.
         tokio::time::timeout(PATIENCE, join_all(sent)).await.unwrap();
-        is_served(from_another_address(port).await, Speaks::Grpc(component)).await;
+        is_served(from_host(2, port).await, Speaks::Grpc(component)).await;
         victim.assert_grew_less(100, path);
         let ends = tokio::time::timeout(PATIENCE, join_all(calls.into_iter().map(end))).await;
         assert!(!ends.expect("no stream waits for ever").contains(&Code::Ok));
@@ -258,7 +257,7 @@ async fn cve_2023_44487_streams_that_are_reset_at_once_pile_nothing_up() {
         for stream in (1..2 * RESETS).step_by(2) {
             said.extend([frame([1, 4], stream, &head), frame([3, 0], stream, &[0, 0, 0, 8])].concat());
         }
-        let honest = from_another_address(port).await;
+        let honest = from_host(2, port).await;
         for _ in 0..20 {
             let mut stream = TcpStream::connect(port).await.unwrap();
             let _ = stream.write_all(&said).await;
@@ -327,36 +326,11 @@ async fn is_served(port: SocketAddr, speaks: Speaks) {
             session.into_inner().message().await.unwrap().expect("a welcome");
         }
         Speaks::Http => {
-            let (mut stream, mut answer) = (TcpStream::connect(port).await.unwrap(), String::new());
-            stream
-                .write_all(b"GET /healthy HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n\r\n")
-                .await
-                .unwrap();
-            tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+            // The relay to the port needs this runtime meanwhile.
+            let answer = tokio::task::spawn_blocking(move || get(port, "/healthy")).await.unwrap();
             assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
         }
     }
-}
-
-/// An address whose connections reach the port from 127.0.0.2.
-async fn from_another_address(port: SocketAddr) -> SocketAddr {
-    from_address(2, port).await
-}
-
-/// The same from 127.0.0.`last`.
-pub async fn from_address(last: u8, port: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.bind(([127, 0, 0, last], 0).into()).unwrap();
-            let mut far = socket.connect(port).await.unwrap();
-            near.set_nodelay(true).and(far.set_nodelay(true)).unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
-        }
-    });
-    address
 }
 
 fn peak_kib(running: &Running) -> u64 {

@@ -12,16 +12,14 @@ use crate::daemon::PEER;
 use crate::obstacles::{free_address, healthy, wait_for};
 use crate::running::{PATIENCE, Running};
 
-/// Far less than the freeze lasts.
-const SOON: Duration = Duration::from_secs(5);
+/// For a read that has to fail. The disk stays frozen until the reads that have to succeed have ended.
+const BRIEFLY: Duration = Duration::from_secs(1);
 
 pub fn what_is_here_is_given() {
     let place = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let registry = runtime.block_on(FakeRegistry::start());
-    let layer = |name: &str| -> LayerRef {
-        registry.add_blob("app", crate::names::layer_of_one_file(place.path(), name))
-    };
+    let layer = |name: &str| -> LayerRef { registry.add_blob("app", crate::names::layer_of_one_file(name)) };
     let [here, wanted] = ["one", "two"].map(layer);
     let (address, disk) = (free_address(), place.path().join("disk"));
     let image = place.path().join("image");
@@ -32,7 +30,7 @@ pub fn what_is_here_is_given() {
     );
     let settings = [
         format!("store.directory={}/store", disk.display()),
-        format!("observability.listen=[\"{address}\"]"),
+        PEER.metrics_at(&address),
         "standalone=true".to_owned(),
     ];
     let command = PEER.command_after(&prepare, place.path(), &settings.each_ref().map(String::as_str));
@@ -47,12 +45,12 @@ pub fn what_is_here_is_given() {
     let frozen = Frozen::begin(running.id(), &disk);
     for _ in 0..3 {
         // As many as there are threads wait for the disk.
-        assert!(runtime.block_on(read(&wanted, SOON / 5)).is_err());
-        runtime.block_on(read(&here, SOON)).unwrap();
+        assert!(runtime.block_on(read(&wanted, BRIEFLY)).is_err());
+        runtime.block_on(read(&here, PATIENCE)).unwrap();
         assert!(healthy(&address).starts_with("HTTP/1.1 "), "{}", healthy(&address));
     }
     drop(frozen);
-    wait_for("the other layer", || runtime.block_on(read(&wanted, SOON)).is_ok());
+    wait_for("the other layer", || runtime.block_on(read(&wanted, 5 * BRIEFLY)).is_ok());
 }
 
 /// The disk thaws when this is dropped, and when the test is killed: the pipe ends.

@@ -22,6 +22,8 @@ mod signals;
 mod unreachable;
 mod upgrade;
 mod version;
+#[path = "../swarm/way.rs"]
+mod way;
 
 use daemon::{Daemon, MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
 use obstacles::OBSTACLES;
@@ -105,8 +107,7 @@ fn the_exit_codes_are_documented() {
     let mut documented: Vec<i32> =
         rows.flat_map(|codes| codes.split(", ")).filter_map(|code| code.parse().ok()).collect();
     documented.sort_unstable();
-    let known = [obstacles::CODES.as_slice(), &signals::CODES, &[0, 1]].concat();
-    let mut known: Vec<_> = known.into_iter().collect();
+    let mut known = [obstacles::CODES.as_slice(), &signals::CODES, &[0, 1]].concat();
     known.sort_unstable();
     assert_eq!(documented, known);
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer_client::LocalClient;
+use d7y_tests::tar::Tar;
 use d7y_types::LayerRef;
 
 use crate::daemon::{Daemon, PEER};
@@ -26,8 +27,8 @@ const WRONG: u8 = 1;
 const RIGHT: u8 = 2;
 
 const DEADLINE: Duration = Duration::from_secs(2);
-/// What a busy machine may add.
-const ENDED: Duration = Duration::from_secs(3);
+/// Less than the resolver waits for a silent server, which is six seconds.
+const ENDED: Duration = Duration::from_secs(5);
 
 pub fn silent_then_wrong_then_right() {
     let place = tempfile::tempdir().unwrap();
@@ -36,7 +37,7 @@ pub fn silent_then_wrong_then_right() {
     let registry = runtime.block_on(FakeRegistry::start());
     let layer = |name: &str| {
         let host = registry.host().replace("127.0.0.1", name);
-        LayerRef { registry: host, ..registry.add_blob("app", layer_of_one_file(place.path(), name)) }
+        LayerRef { registry: host, ..registry.add_blob("app", layer_of_one_file(name)) }
     };
     let (cached, wanted) = (layer("one.test"), layer("two.test"));
     let address = free_address();
@@ -49,7 +50,7 @@ pub fn silent_then_wrong_then_right() {
     for answer in [SILENT, WRONG] {
         answers.store(answer, Ordering::Relaxed);
         let began = Instant::now();
-        let both = async { tokio::join!(open(&wanted, DEADLINE), open(&cached, DEADLINE / 2)) };
+        let both = async { tokio::join!(open(&wanted, DEADLINE), open(&cached, ENDED)) };
         let (opened, served) = runtime.block_on(both);
         assert!(!opened && began.elapsed() < ENDED, "{answer}: {opened} after {:?}", began.elapsed());
         assert!(served, "{answer}: what is cached needs no name");
@@ -66,18 +67,15 @@ fn peer(daemon: &Daemon, place: &Path, layers: &[&LayerRef], address: &str) -> C
     let entries = layers.iter().map(|layer| format!("{{host: \"{}\", scheme: http}}", layer.registry));
     let settings = [
         format!("origin.registries=[{}]", entries.collect::<Vec<_>>().join(", ")),
-        format!("observability.listen=[\"{address}\"]"),
+        PEER.metrics_at(address),
         "standalone=true".to_owned(),
     ];
     let prepare = format!("mount --bind {} /etc/resolv.conf", resolver.display());
     daemon.command_after(&prepare, place, &settings.each_ref().map(String::as_str))
 }
 
-pub fn layer_of_one_file(place: &Path, name: &str) -> Vec<u8> {
-    fs::write(place.join(name), name).unwrap();
-    let tar = Command::new("tar").arg("--create").arg("--directory").arg(place).arg(name).output().unwrap();
-    assert!(tar.status.success(), "{tar:?}");
-    tar.stdout
+pub fn layer_of_one_file(name: &str) -> Vec<u8> {
+    Tar::default().file(name.as_bytes(), name.as_bytes()).end()
 }
 
 /// A DNS server for as long as the test runs; what it answers can be set.

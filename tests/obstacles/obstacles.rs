@@ -2,8 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddrV4, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ use nix::sys::signal::Signal;
 
 use crate::daemon::Daemon;
 use crate::preflight::{self, check_predicted_refusal};
-use crate::running::{self, Running, check_refusal};
+use crate::running::{self, Running, check_refusal, get};
 use crate::{signals, unreachable};
 
 /// sysexits.h, as docs/reference/errors.md explains them.
@@ -57,14 +56,8 @@ pub fn free_address() -> String {
 
 fn twice(daemon: &Daemon) {
     let place = tempfile::tempdir().unwrap();
-    let at = |address: &str| -> Vec<String> {
-        daemon.listens[..1]
-            .iter()
-            .map(|(key, value)| format!("{key}={}", value.replace("ADDRESS", address)))
-            .collect()
-    };
-    let same = at(&free_address());
-    let same: Vec<_> = same.iter().map(String::as_str).collect();
+    let (key, value) = daemon.listens[0];
+    let same = [&*format!("{key}={}", value.replace("ADDRESS", &free_address()))];
     let first = Running::start(daemon.command(place.path(), &same));
     let (code, said) = preflight::run(&daemon.command(place.path(), &same));
     assert_eq!(code, Some(0), "the check passes beside the running daemon: {said}");
@@ -140,8 +133,7 @@ fn power_cut(daemon: &Daemon) {
 fn no_descriptors(daemon: &Daemon) {
     let place = tempfile::tempdir().unwrap();
     let address = free_address();
-    let (key, value) = daemon.listens.last().unwrap();
-    let setting = format!("{key}={}", value.replace("ADDRESS", &address));
+    let setting = daemon.metrics_at(&address);
     let running = Running::start(daemon.command(place.path(), &[&setting]));
     assert!(healthy(&address).starts_with("HTTP/1.1 200"), "{}", healthy(&address));
     let limit = |most: u64| {
@@ -180,12 +172,14 @@ pub fn wait_for(what: &str, is_there: impl Fn() -> bool) {
 /// Whether whoever listens at the address has a connection open. Columns of proc_net_tcp(5).
 fn has_connection(address: &str) -> bool {
     const LISTENING: &str = "0A";
-    let port: u16 = address.rsplit_once(':').unwrap().1.parse().unwrap();
+    let address: SocketAddrV4 = address.parse().unwrap();
+    // Tests in other processes use the same ports at other addresses.
+    let wanted = format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port());
     let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
     sockets.lines().skip(1).any(|line| {
         let columns: Vec<_> = line.split_whitespace().collect();
         let (own, state, inode) = (columns[1], columns[3], columns[9]);
-        own.ends_with(&format!(":{port:04X}")) && state != LISTENING && inode != "0"
+        own == wanted && state != LISTENING && inode != "0"
     })
 }
 
@@ -205,12 +199,7 @@ fn nth_free(process: u32, before: usize) -> u64 {
 }
 
 pub fn healthy(address: &str) -> String {
-    let mut said = String::new();
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(running::PATIENCE)).unwrap();
-    stream.write_all(b"GET /healthy HTTP/1.1\r\nHost: d7y\r\n\r\n").unwrap();
-    stream.read_to_string(&mut said).unwrap();
-    said
+    get(address, "/healthy")
 }
 
 /// It sets it itself, whoever starts it.

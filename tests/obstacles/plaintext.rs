@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER};
 use crate::obstacles::free_address;
 use crate::preflight::{self, check_predicted_refusal};
-use crate::running::Running;
+use crate::running::{Running, get};
 
 const WARNING: &str = "this host has no cluster secret";
 const LOST: &[&str] = &["indicates that this host has had one", "restore the secret"];
@@ -60,8 +60,7 @@ impl Host {
         let root = self.root.path().display();
         let mounts = format!("mount -n --bind {root}/lib /var/lib && mount -n --bind {root}/etc /etc");
         let reachable = format!("{}=0.0.0.0:0", self.daemon.serves_members.unwrap());
-        let (key, value) = self.daemon.listens.last().unwrap();
-        let metrics = format!("{key}={}", value.replace("ADDRESS", &self.metrics));
+        let metrics = self.daemon.metrics_at(&self.metrics);
         let mut command = self.daemon.command_after(&mounts, self.root.path(), &[&reachable, &metrics]);
         command.envs(self.environment.iter().cloned());
         command
@@ -80,7 +79,7 @@ impl Host {
         let running = Running::start(self.command());
         let warns = running.said.iter().any(|line| line.contains(" WARN ") && line.contains(WARNING));
         assert_eq!(warns, in_plaintext, "{:#?}", running.said);
-        let metrics = d7y_bench::rig::http::get(self.metrics.parse().unwrap(), "/metrics").unwrap();
+        let metrics = get(&self.metrics, "/metrics");
         assert!(metrics.contains(&format!("_plaintext {}\n", u8::from(in_plaintext))), "{metrics}");
     }
 

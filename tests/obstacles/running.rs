@@ -1,7 +1,7 @@
 //! A daemon as a process, and what it says.
 
-use std::io::{BufRead, BufReader};
-use std::net::SocketAddr;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -38,17 +38,20 @@ impl Running {
 
     /// The line with these words, from now on.
     pub fn wait_for(&mut self, words: &str) -> String {
+        self.listen(Some(words)).unwrap_or_else(|| panic!("it never said {words:?}: {:#?}", self.said))
+    }
+
+    /// Records its log up to the line with these words. Nothing when the log ends before.
+    fn listen(&mut self, words: Option<&str>) -> Option<String> {
         let deadline = Instant::now() + PATIENCE;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let Ok(line) = self.lines.recv_timeout(left) else {
-                panic!("it never said {words:?}: {:#?}", self.said);
-            };
+        while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             self.said.push(line.clone());
-            if line.contains(words) {
-                return line;
+            if words.is_some_and(|words| line.contains(words)) {
+                return Some(line);
             }
         }
+        assert!(Instant::now() < deadline, "it neither ends nor says {words:?}: {:#?}", self.said);
+        None
     }
 
     /// The address that it has logged in this field.
@@ -78,11 +81,7 @@ impl Running {
     }
 
     pub fn status(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
-        while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            self.said.push(line);
-        }
-        assert!(Instant::now() < deadline, "it does not end: {:#?}", self.said);
+        self.listen(None);
         self.child.wait().unwrap()
     }
 }
@@ -97,12 +96,8 @@ impl Drop for Running {
 /// Whether the daemon becomes ready; else its exit code and its last words.
 pub fn ready_or_refusal(command: Command) -> Result<(), (Option<i32>, String)> {
     let mut running = Running::spawn(command);
-    let deadline = Instant::now() + PATIENCE;
-    while let Ok(line) = running.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-        running.said.push(line);
-        if running.said.last().is_some_and(|line| line.contains("is ready")) {
-            return Ok(());
-        }
+    if running.listen(Some("is ready")).is_some() {
+        return Ok(());
     }
     let code = running.code();
     Err((code, running.said.last().cloned().unwrap_or_default()))
@@ -121,4 +116,19 @@ pub fn check_refusal(command: Command, code: i32, parts: &[&str]) {
     for part in parts {
         assert!(complaint.contains(part), "{part:?} is not in {complaint:?}");
     }
+}
+
+/// The whole HTTP response, with its head.
+pub fn get(address: impl ToSocketAddrs, path: &str) -> String {
+    ask(address, &format!("GET {path}"), "", "")
+}
+
+/// As [`get`], for any method and path, with more lines of headers and a body.
+pub fn ask(address: impl ToSocketAddrs, what: &str, headers: &str, body: &str) -> String {
+    let (mut stream, mut answer) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let request = format!("{what} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n{headers}\r\n{body}");
+    stream.write_all(request.as_bytes()).unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
 }

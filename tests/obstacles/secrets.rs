@@ -1,11 +1,10 @@
 //! "Where secrets are stored" of docs/explanation/security.md: and nowhere else.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use d7y_image::IndexSigner;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login};
@@ -18,8 +17,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER};
-use crate::obstacles::{free_address, wait_for};
-use crate::running::{PATIENCE, Running};
+use crate::obstacles::{files, free_address, wait_for};
+use crate::running::{PATIENCE, Running, ask, get};
 use crate::sick::layer::TestLayer;
 
 const PASSWORD: &str = "hunter2";
@@ -47,27 +46,24 @@ impl Talker {
         config["cluster"] = json!({ "secretFile": secret });
         fs::write(secret, CLUSTER_SECRET).unwrap();
         fs::write(&file, config.to_string()).unwrap();
-        let (key, value) = daemon.listens.last().unwrap();
-        let listen = format!("{key}={}", value.replace("ADDRESS", &metrics));
+        let listen = daemon.metrics_at(&metrics);
         let mut command = daemon.command(place.path(), &["log.level=trace", &listen]);
         command.arg("--config").arg(file);
         Self { running: Running::start(command), metrics: metrics.parse().unwrap(), place, _given: given }
     }
 
-    fn get(&self, path: &str) -> String {
-        ask(self.metrics, &format!("GET {path}"), "", &Value::Null)
-    }
-
     /// Each with what it is.
     fn traces(mut self) -> Vec<(String, Vec<u8>)> {
         let pages = ["/metrics", "/healthy", "/events", "/status"];
-        let mut traces = Vec::from(pages.map(|path| (path.to_owned(), self.get(path).into_bytes())));
+        let mut traces = Vec::from(pages.map(|path| (path.to_owned(), get(self.metrics, path).into_bytes())));
         let read = |path: PathBuf| (path.display().to_string(), fs::read(path).unwrap());
         let process = PathBuf::from(format!("/proc/{}", self.running.id()));
         traces.extend(["environ", "cmdline"].map(|file| read(process.join(file))));
         self.running.signal(Signal::SIGKILL);
         self.running.code();
-        traces.extend(files(self.place.path()).into_iter().map(read));
+        traces.extend(
+            files(self.place.path()).into_iter().map(|(path, content)| (path.display().to_string(), content)),
+        );
         traces.extend(self.running.said.iter().map(|line| (line.clone(), line.clone().into_bytes())));
         traces
     }
@@ -88,7 +84,9 @@ async fn no_secret_of_a_private_pull_is_in_a_log_a_metric_a_file_or_an_environme
         let config =
             json!({ "role": role, "peerId": role, "scheduler": at, "origin": origin, "indexTrust": trust });
         let peer = Talker::start(&Daemon { settings: &PEER.settings[1..], ..PEER }, config);
-        wait_for("its session", || peer.get("/metrics").contains("\nd7y_peer_scheduler_connected 1"));
+        wait_for("its session", || {
+            get(peer.metrics, "/metrics").contains("\nd7y_peer_scheduler_connected 1")
+        });
         peer
     };
     let seed = peer("seed", json!({ "signingKey": INDEX_KEY }));
@@ -127,7 +125,12 @@ async fn no_secret_of_a_private_pull_is_in_a_log_a_metric_a_file_or_an_environme
 /// With a stored login. Returns the token by which it was asked for.
 fn preheat(rest: SocketAddr, registry: &str, image: &str) -> String {
     let call = |what: &str, login: &str, body: Value| -> Value {
-        let answer = ask(rest, what, login, &body);
+        let body = body.to_string();
+        let headers = format!(
+            "Authorization: {login}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n",
+            body.len()
+        );
+        let answer = ask(rest, what, &headers, &body);
         assert!(answer.starts_with("HTTP/1.1 200"), "{what}: {answer}");
         serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap_or_default()
     };
@@ -146,28 +149,6 @@ fn preheat(rest: SocketAddr, registry: &str, image: &str) -> String {
     wait_for("the job's end", || job()["state"] != "PENDING");
     assert_eq!(job()["state"], "SUCCESS", "{}", job());
     token.to_owned()
-}
-
-fn ask(address: SocketAddr, what: &str, login: &str, body: &Value) -> String {
-    let (body, mut answer) = (body.to_string(), String::new());
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let request = format!(
-        "{what} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\nAuthorization: {login}\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).unwrap();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
-}
-
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    paths
-        .flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] })
-        .filter(|path| path.is_file())
-        .collect()
 }
 
 #[test]

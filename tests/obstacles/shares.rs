@@ -13,10 +13,9 @@ use tokio::net::{TcpListener, TcpSocket};
 use tonic::{Code, Status};
 
 use crate::daemon::{MANAGER, PEER, SCHEDULER};
-use crate::floods::{
-    MESSAGE_BYTES, OF_MANAGER, OF_SCHEDULER, SECRET, SEED, Victim, call, connect, from_address, message,
-};
+use crate::floods::{MESSAGE_BYTES, OF_MANAGER, OF_SCHEDULER, SECRET, SEED, Victim, call, connect, message};
 use crate::running::PATIENCE;
+use crate::way::from_host;
 
 /// The last bytes of its addresses: none of them reaches its own limit.
 const ADDRESSES: [u8; 8] = [11, 12, 13, 14, 15, 16, 17, 18];
@@ -59,7 +58,7 @@ async fn one_name_from_many_addresses_has_the_call_memory_of_one_host() {
     for (daemon, field, to, path) in [OF_SCHEDULER, OF_MANAGER] {
         let victim = Victim::with(daemon, &[]);
         let port = victim.running.address(field);
-        let channel = async |me, last| connect(from_address(last, port).await, me, to).await;
+        let channel = async |me, last| connect(from_host(last, port).await, me, to).await;
         let begin = async |channel| {
             let prefix = stream::iter(message(MESSAGE_BYTES, &[0]).take(1));
             let answer = call(channel, path, prefix.chain(stream::pending())).await.unwrap();
@@ -84,7 +83,7 @@ async fn one_name_from_many_addresses_has_the_openings_of_one_host() {
     let port = victim.running.address("transfer=");
     let mut openings = Vec::new();
     for last in ADDRESSES {
-        let address = from_address(last, port).await;
+        let address = from_host(last, port).await;
         for _ in 0..=512 / ADDRESSES.len() {
             let digest = Sha256Digest::of_fields([openings.len().to_string()]);
             let open = Open::new(LayerRef {

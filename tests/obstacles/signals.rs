@@ -67,11 +67,7 @@ fn what_does_not_finish_is_cut_off_in_time(daemon: &Daemon) {
 
 fn hold_up(daemon: &Daemon, running: &Running, place: &Path) -> Box<dyn Any> {
     match daemon.held_up {
-        HeldUp::ClientAt(field) => {
-            let listening = running.said.iter().find(|line| line.contains("listening")).unwrap();
-            let address = listening.split(field).nth(1).unwrap().split(' ').next().unwrap();
-            Box::new(silent(TcpStream::connect(address).unwrap()))
-        }
+        HeldUp::ClientAt(field) => Box::new(silent(TcpStream::connect(running.address(field)).unwrap())),
         HeldUp::ClientOfSocket => {
             Box::new(silent(UnixStream::connect(place.join(daemon.socket.unwrap().1)).unwrap()))
         }

@@ -6,8 +6,7 @@ mod privileged {
     const RELEASES: [&str; 3] = ["75fd835", "7c55f28", "1ee44634"];
 
     fn check(case: &str) {
-        if !nix::unistd::geteuid().is_root() {
-            d7y_skip::test("root");
+        if !crate::privileged::is_root() {
             return;
         }
         for release in RELEASES {

@@ -1,20 +1,21 @@
 //! Rows of docs/reference/advisories.md in which a member of the cluster attacks another.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
+use std::time::Duration;
 
-use d7y_identity::{Component, Identity};
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
-use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_transfer::{Open, Opened};
 use d7y_types::{Content, FileRef, LayerRef};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, in_cluster};
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::rig::{Cluster, Peer, any, fallback_after, seed_with};
+use crate::scheduled::join_with;
 use crate::{SOON, blob_requests};
 
 const NOT_FOR_OTHERS: &str = "an address of this machine";
@@ -26,10 +27,7 @@ fn reachable(config: &mut Config) {
 
 /// The words of the refusal; none when it is given.
 async fn refusal(peer: &Peer, open: Open) -> Option<String> {
-    let me =
-        Identity::open(&in_cluster(), "hostile", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, peer.running.transfer.port()));
-    let mut stream = OpenStream::connect(address, &me, &open, SOON).await.unwrap();
+    let mut stream = peer.opening("hostile", &open).await;
     loop {
         match stream.next(SOON).await {
             Ok(Opened::Index(_)) => return None,
@@ -83,7 +81,7 @@ async fn cve_2025_59346_a_node_reads_its_own_loopback_for_its_own_images_only() 
     let (own, inner) = (FakeRegistry::start().await, FakeRegistry::start().await);
     let layer = TestLayer::random(3, 10_000);
     let reference = layer.push(&own);
-    let cluster = Cluster::new();
+    let cluster = Cluster::impatient();
     let node = cluster.start_with("node", &[], reachable).await;
     node.assert_reads(&reference, &layer).await;
     let planted = LayerRef { registry: inner.host().replace("127.0.0.1", "localhost"), ..layer.push(&inner) };
@@ -135,18 +133,13 @@ async fn cve_2025_59352_no_name_that_a_member_says_is_a_path() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2026_54637_cve_2025_59410_an_address_that_a_member_claims_hears_only_a_tls_hello() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
-    let (scheduler, trap) = (Scheduler::start(any()).await, TcpListener::bind(any()).await.unwrap());
-    let claims = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.transfer.advertise = trap.local_addr().unwrap().to_string();
-    };
+    let (scheduler, trap) = (Scheduler::start().await, TcpListener::bind(any()).await.unwrap());
+    let claims = seed_with(|config| config.transfer.advertise = trap.local_addr().unwrap().to_string());
     let seed = join_with(&cluster, scheduler.address, "seed", claims).await;
     let tiny = TestLayer::random(1, 10);
     let reference = tiny.push(&registry);
     seed.client.open_layer(&reference, SOON).await.unwrap();
-    let impatient =
-        |config: &mut Config| config.fetch.origin_fallback_after = d7y_chassis::HumanDuration::from_secs(1);
-    let node = join_with(&cluster, scheduler.address, "node", impatient).await;
+    let node = join_with(&cluster, scheduler.address, "node", fallback_after(Duration::from_secs(1))).await;
     let mut heard = Vec::new();
     let listening = async {
         while let Ok((mut stream, _)) = trap.accept().await {

@@ -1,28 +1,24 @@
 //! Chunks that readers want and that no peer holds, and peers that are there and do not help.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
-use d7y_identity::{Component, Identity};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_proto::local::Reason;
-use d7y_transfer::{Open, OpenStream, Opened, Purpose};
+use d7y_transfer::{Open, Opened, Purpose};
 use d7y_types::{ByteRange, LayerRef};
-use tokio::net::{TcpListener, TcpStream};
-use tokio_util::sync::CancellationToken;
+use futures_util::future::{join_all, try_join_all};
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, in_cluster};
-use crate::scheduled::{Scheduler, any, join_with};
-use crate::seeds::{Line, Way};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, fallback_after, seed_with, total, until};
+use crate::scheduled::{join_nodes, join_with};
+use crate::way::{Line, Way};
 use crate::{NEVER, SOON, blob_requests, refused};
-
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 
 /// A lazy node: what it lacks when its parents go, it has to get anew.
 fn lazy(config: &mut Config) {
@@ -52,50 +48,69 @@ fn small_seed(config: &mut Config) {
     config.store.limit = ByteSize::mib(5);
 }
 
-async fn wait_until_evicted(seed: &Peer, layer: &LayerRef) {
-    let deadline = Instant::now() + SOON;
-    while seed.file_of(layer, "index").exists() {
-        assert!(Instant::now() < deadline, "the seed keeps the layer");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+async fn open_at(nodes: impl IntoIterator<Item = &Peer>, layer: &LayerRef) {
+    for node in nodes {
+        read(node, layer).await;
     }
 }
 
-/// Both nodes read a piece of the layer that nobody has.
-async fn read_first_piece(nodes: [&Peer; 2], layer: &LayerRef) {
-    let range = ByteRange::new(0, 4096);
-    let [one, two] = nodes.map(|node| node.client.ensure_range(layer.digest, range, SOON));
-    let (one, two) = tokio::join!(one, two);
-    one.unwrap();
-    two.unwrap();
+/// The seed reads another layer, for which it has no room beside this one.
+async fn evict(seed: &Peer, layer: &LayerRef, other: &LayerRef) {
+    read(seed, other).await;
+    until("the layer is evicted", async || !seed.file_of(layer, "index").exists()).await;
+}
+
+/// Both nodes read a piece of the layer that no peer has, and then all of it.
+async fn read_unheld([one, two]: [&Peer; 2], reference: &LayerRef, layer: &TestLayer) {
+    let pieces =
+        [one, two].map(|node| node.client.ensure_range(reference.digest, ByteRange::new(0, 4096), SOON));
+    try_join_all(pieces).await.unwrap();
+    tokio::join!(one.assert_reads(reference, layer), two.assert_reads(reference, layer));
+}
+
+/// Two seeds that name each other. The first one is restarted to learn the second one's address.
+async fn pair_of_seeds(cluster: &Cluster, patience: Duration) -> [Peer; 2] {
+    let seed = seed_with(fallback_after(patience));
+    let first = cluster.start_with("first", &[], &seed).await;
+    let second = cluster.start_with("second", &[&first], &seed).await;
+    second.wait_for_seeds().await;
+    let address = first.crash().await;
+    let again = |config: &mut Config| {
+        seed(config);
+        config.transfer.listen = address;
+    };
+    let first = cluster.start_with("first", &[&second], again).await;
+    first.wait_for_seeds().await;
+    [first, second]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_seed_has_evicted_it_reads_again_soon() {
-    let registry = FakeRegistry::start().await;
-    let (layer, other) = (TestLayer::random(50, 50_000), TestLayer::random(100, 50_000));
-    let (reference, other_reference) = (layer.push(&registry), other.push(&registry));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let seed = join_with(&cluster, scheduler.address, "seed", small_seed).await;
+    check_evicted_layer(Some(&Scheduler::start().await)).await;
+}
+
+async fn check_evicted_layer(scheduler: Option<&Scheduler>) {
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(50, 50_000).await;
+    let other = TestLayer::random(100, 50_000).push(&registry);
+    let start = async |name: &str, seeds: &[&Peer], change: fn(&mut Config)| match scheduler {
+        Some(scheduler) => join_with(&cluster, scheduler.address, name, change).await,
+        None => cluster.start_with(name, seeds, change).await,
+    };
+    let seed = start("seed", &[], small_seed).await;
     read(&seed, &reference).await;
-    let one = join_with(&cluster, scheduler.address, "one", patient).await;
-    let two = join_with(&cluster, scheduler.address, "two", patient).await;
-    for node in [&one, &two] {
-        node.client.open_layer(&reference, SOON).await.unwrap();
-    }
-    read(&seed, &other_reference).await;
-    wait_until_evicted(&seed, &reference).await;
-    read_first_piece([&one, &two], &reference).await;
-    tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
+    let (one, two) = (start("one", &[&seed], patient).await, start("two", &[&seed], patient).await);
+    open_at([&one, &two], &reference).await;
+    evict(&seed, &reference, &other).await;
+    read_unheld([&one, &two], &reference, &layer).await;
     assert_eq!(blob_requests(&registry), 3, "each layer once, and one of them once more");
 }
 
 /// A seed that was asked for one piece first fetched all that a node had, however long that took.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_piece_that_nobody_has_does_not_wait_for_those_that_a_node_has() {
-    let registry = FakeRegistry::start().await;
-    let (layer, other) = (TestLayer::random(80, 50_000), TestLayer::random(160, 50_000));
-    let (reference, other_reference) = (layer.push(&registry), other.push(&registry));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(80, 50_000).await;
+    let other = TestLayer::random(160, 50_000).push(&registry);
+    let scheduler = Scheduler::start().await;
     let small_seed = |config: &mut Config| {
         small_seed(config);
         config.store.limit = ByteSize::mib(8);
@@ -108,18 +123,15 @@ async fn a_piece_that_nobody_has_does_not_wait_for_those_that_a_node_has() {
         config.transfer.advertise = way.address.to_string();
     };
     let one = join_with(&cluster, scheduler.address, "one", behind_it).await;
-    *way.seed.lock() = Some(one.running.transfer);
+    way.lead_to(one.running.transfer);
     let two = join_with(&cluster, scheduler.address, "two", patient).await;
-    for node in [&one, &two] {
-        node.client.open_layer(&reference, SOON).await.unwrap();
-    }
+    open_at([&one, &two], &reference).await;
     let half = layer.device.len() as u64 / 2;
     one.client.ensure_range(reference.digest, ByteRange::new(0, half), SOON).await.unwrap();
-    read(&seed, &other_reference).await;
-    wait_until_evicted(&seed, &reference).await;
+    evict(&seed, &reference, &other).await;
     // The half takes seven seconds.
-    *way.line.lock() = Line::Slow;
-    let held = one.metric("d7y_peer_received_chunks_total").await;
+    way.set(Line::Slow(Duration::from_millis(50)));
+    let held = f64::from(one.client.status(SOON).await.unwrap().layers[0].chunks_present);
     two.client.ensure_range(reference.digest, ByteRange::new(half + (1 << 20), 4096), SOON).await.unwrap();
     let fetched = seed.metric("d7y_peer_received_chunks_total{source=\"node\"}").await;
     assert!(fetched < held, "the seed first fetched {fetched} of the node's {held} chunks");
@@ -128,23 +140,18 @@ async fn a_piece_that_nobody_has_does_not_wait_for_those_that_a_node_has() {
 /// The scheduler has a node read the registry meanwhile, which has nothing any more: its readers got I/O errors.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_is_started_again_is_waited_for_when_the_registry_has_nothing() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, _layer, reference) = Cluster::new().with_layer(10, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let as_seed = |config: &mut Config| config.role = Role::Seed;
     let seed = join_with(&cluster, scheduler.address, "seed", as_seed).await;
     read(&seed, &reference).await;
-    let as_installed =
-        |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(10);
+    let as_installed = fallback_after(Duration::from_secs(10));
     let node = join_with(&cluster, scheduler.address, "node", as_installed).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
     let address = seed.crash().await;
     registry.always(Turn::status(404));
     let back = async {
-        while blob_requests(&registry) < 2 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("the node asks the registry", async || blob_requests(&registry) >= 2).await;
         let again = |config: &mut Config| (config.role, config.transfer.listen) = (Role::Seed, address);
         join_with(&cluster, scheduler.address, "seed", again).await
     };
@@ -155,22 +162,7 @@ async fn a_seed_that_is_started_again_is_waited_for_when_the_registry_has_nothin
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_seed_has_evicted_it_reads_again_soon_without_a_scheduler() {
-    let registry = FakeRegistry::start().await;
-    let (layer, other) = (TestLayer::random(50, 50_000), TestLayer::random(100, 50_000));
-    let (reference, other_reference) = (layer.push(&registry), other.push(&registry));
-    let cluster = Cluster::new();
-    let seed = cluster.start_with("seed", &[], small_seed).await;
-    read(&seed, &reference).await;
-    let one = cluster.start_with("one", &[&seed], patient).await;
-    let two = cluster.start_with("two", &[&seed], patient).await;
-    for node in [&one, &two] {
-        node.client.open_layer(&reference, SOON).await.unwrap();
-    }
-    read(&seed, &other_reference).await;
-    wait_until_evicted(&seed, &reference).await;
-    read_first_piece([&one, &two], &reference).await;
-    tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
-    assert_eq!(blob_requests(&registry), 3, "each layer once, and one of them once more");
+    check_evicted_layer(None).await;
 }
 
 /// A container that needs the end of a large layer waited for all that comes before it, and got an I/O error at its deadline.
@@ -205,45 +197,24 @@ async fn the_end_of_a_large_layer_is_read_again_without_its_beginning() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn when_the_seed_that_has_a_layer_is_dead_another_one_reads_it_soon() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let holder = join_with(&cluster, scheduler.address, "holder", patient_seed).await;
     read(&holder, &reference).await;
     let spare = join_with(&cluster, scheduler.address, "spare", patient_seed).await;
     let one = join_with(&cluster, scheduler.address, "one", patient).await;
     let two = join_with(&cluster, scheduler.address, "two", patient).await;
-    for node in [&one, &two] {
-        node.client.open_layer(&reference, SOON).await.unwrap();
-    }
+    open_at([&one, &two], &reference).await;
     holder.crash().await;
-    read_first_piece([&one, &two], &reference).await;
-    tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
+    read_unheld([&one, &two], &reference, &layer).await;
     assert_eq!(blob_requests(&registry), 2, "the first seed's read and the second one's");
-    assert_eq!(spare.metric(FROM_ORIGIN).await, reference.size as f64);
+    spare.assert_metric(FROM_ORIGIN, reference.size as f64).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_scheduler_the_next_seed_reads_what_only_a_dead_one_had() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let role = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.fetch.origin_fallback_after = HumanDuration::from_secs(10);
-    };
-    let first = cluster.start_with("first", &[], role).await;
-    let second = cluster.start_with("second", &[&first], role).await;
-    second.wait_for_seeds().await;
-    let address = first.crash().await;
-    let again = |config: &mut Config| {
-        role(config);
-        config.transfer.listen = address;
-    };
-    let first = cluster.start_with("first", &[&second], again).await;
-    first.wait_for_seeds().await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let [first, second] = pair_of_seeds(&cluster, Duration::from_secs(10)).await;
     // Asked by a node, the seed that wins the rendezvous reads the layer, and it alone.
     let scout = cluster.start_with("scout", &[&first, &second], patient).await;
     scout.wait_for_seeds().await;
@@ -259,18 +230,15 @@ async fn without_a_scheduler_the_next_seed_reads_what_only_a_dead_one_had() {
     assert!(holds(&first) != holds(&second));
     let (holder, spare) = if holds(&first) { (first, second) } else { (second, first) };
     holder.crash().await;
-    read_first_piece([&one, &two], &reference).await;
-    tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
+    read_unheld([&one, &two], &reference, &layer).await;
     assert_eq!(blob_requests(&registry), 2, "the first seed's read and the second one's");
     drop(spare);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn when_the_seed_stays_dead_one_node_reads_again_and_the_others_take_from_it() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let seed = join_with(&cluster, scheduler.address, "seed", |config| config.role = Role::Seed).await;
     read(&seed, &reference).await;
     let patient = |config: &mut Config| {
@@ -278,42 +246,23 @@ async fn when_the_seed_stays_dead_one_node_reads_again_and_the_others_take_from_
         config.fetch.origin_fallback_after = HumanDuration::from_millis(2500);
         config.origin.timeouts.idle = Duration::from_secs(2);
     };
-    let mut nodes = Vec::new();
-    for name in ["one", "two", "three"] {
-        let node = join_with(&cluster, scheduler.address, name, patient).await;
-        node.client.open_layer(&reference, SOON).await.unwrap();
-        nodes.push(node);
-    }
+    let nodes = join_nodes(&cluster, scheduler.address, 3, patient).await;
+    open_at(&nodes, &reference).await;
     seed.crash().await;
     // The read takes longer than the others need to come to the end of their patience.
     registry.then([Turn::Stall(300_000)]);
-    let [one, two, three] = &nodes[..] else { unreachable!() };
-    tokio::join!(
-        one.assert_reads(&reference, &layer),
-        two.assert_reads(&reference, &layer),
-        three.assert_reads(&reference, &layer)
-    );
-    let mut reads = 0.0;
-    for node in &nodes {
-        reads += node.metric("d7y_peer_origin_refills_total").await;
-    }
-    assert_eq!(reads, 1.0);
+    join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
+    assert_eq!(total(&nodes, "d7y_peer_origin_refills_total").await, 1.0);
     assert_eq!(blob_requests(&registry), 3, "the seed's read, and one more in two parts");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_lost_its_disk_reads_again_for_all() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    read(&seed, &reference).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let seed = cluster.seed_of(&reference).await;
     let one = cluster.start_with("one", &[&seed], lazy).await;
     let two = cluster.start_with("two", &[&seed], lazy).await;
-    for node in [&one, &two] {
-        node.client.open_layer(&reference, SOON).await.unwrap();
-    }
+    open_at([&one, &two], &reference).await;
     let address = seed.crash().await;
     let empty = |config: &mut Config| (config.role, config.transfer.listen) = (Role::Seed, address);
     let _seed = cluster.start_with("new seed", &[], empty).await;
@@ -325,12 +274,8 @@ async fn a_seed_that_lost_its_disk_reads_again_for_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_name_each_other_agree_on_who_reads_again() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    read(&seed, &reference).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let seed = cluster.seed_of(&reference).await;
     let one = cluster.start_with("one", &[&seed], lazy).await;
     let two = cluster.start_with("two", &[&seed, &one], lazy).await;
     one.client.open_layer(&reference, SOON).await.unwrap();
@@ -348,16 +293,16 @@ async fn nodes_that_name_each_other_agree_on_who_reads_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_origin_is_not_asked_again_for_readers_that_have_left() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    read(&seed, &reference).await;
+    let (cluster, registry, _layer, reference) = Cluster::new().with_layer(10, 50_000).await;
+    let seed = cluster.seed_of(&reference).await;
     let eager = |config: &mut Config| {
         lazy(config);
         config.fetch.origin_fallback_after = HumanDuration::from_millis(300);
     };
+    // An eager node would read the origin already for the index if the machine is busy.
+    let node = cluster.start_with("node", &[&seed], patient).await;
+    read(&node, &reference).await;
+    node.stop().await;
     let node = cluster.start_with("node", &[&seed], eager).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
     seed.crash().await;
@@ -375,44 +320,20 @@ async fn the_origin_is_not_asked_again_for_readers_that_have_left() {
     assert_eq!(blob_requests(&registry), 2);
 }
 
-/// Passes bytes on until it is told to hang: connections stay up, and nothing moves.
-pub async fn proxy(to: SocketAddr) -> (SocketAddr, CancellationToken) {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let (address, hang) = (listener.local_addr().unwrap(), CancellationToken::new());
-    let hanging = hang.clone();
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let hanging = hanging.clone();
-            tokio::spawn(async move {
-                let mut far = TcpStream::connect(to).await.unwrap();
-                let copying = tokio::io::copy_bidirectional(&mut near, &mut far);
-                if hanging.run_until_cancelled(copying).await.is_none() {
-                    std::future::pending::<()>().await;
-                }
-            });
-        }
-    });
-    (address, hang)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_that_hangs_is_given_up() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    read(&seed, &reference).await;
-    let (address, hang) = proxy(seed.running.transfer).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
+    let seed = cluster.seed_of(&reference).await;
+    let way = Way::to(seed.running.transfer, Line::Good).await;
     let through = |config: &mut Config| {
         lazy(config);
-        config.seeds = vec![address.to_string()];
+        config.seeds = vec![way.address.to_string()];
     };
     let node = cluster.start_with("node", &[], through).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
     let range = ByteRange::new(0, 4096);
     node.client.ensure_range(reference.digest, range, SOON).await.unwrap();
-    hang.cancel();
+    way.set(Line::Cut);
     node.assert_reads_within(&reference, &layer, Duration::from_secs(60)).await;
     assert_eq!(blob_requests(&registry), 2);
 }
@@ -422,20 +343,7 @@ async fn seeds_that_name_each_other_read_once_and_at_once() {
     let registry = FakeRegistry::start().await;
     let layers: Vec<_> = (20..26).map(|files| TestLayer::random(files, 50_000)).collect();
     let cluster = Cluster::new();
-    let role = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.fetch.origin_fallback_after = HumanDuration::from_secs(600);
-    };
-    let first = cluster.start_with("first", &[], role).await;
-    let second = cluster.start_with("second", &[&first], role).await;
-    second.wait_for_seeds().await;
-    let address = first.crash().await;
-    let again = |config: &mut Config| {
-        role(config);
-        config.transfer.listen = address;
-    };
-    let first = cluster.start_with("first", &[&second], again).await;
-    first.wait_for_seeds().await;
+    let [first, second] = pair_of_seeds(&cluster, NEVER).await;
     // Each seed of a pair is asked by a node of its own.
     let one = cluster.start("one", Role::Node, &[&first]).await;
     let two = cluster.start("two", Role::Node, &[&second]).await;
@@ -450,17 +358,12 @@ async fn seeds_that_name_each_other_read_once_and_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
     const QUESTIONS: usize = 40;
-    let registry = FakeRegistry::start().await;
-    let reference = TestLayer::random(40, 50_000).push(&registry);
+    let (cluster, registry, _layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let rest = registry.withhold(300_000..usize::MAX);
-    let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     for number in 0..QUESTIONS {
-        let asker = format!("node-{}", number % 4);
-        let asker = Identity::open(&in_cluster(), &asker, &[Component::Peer], any().ip()).unwrap();
         let open = Open { purpose: Purpose::BackToSource, ..Open::new(&reference) };
-        let question = OpenStream::connect(seed.running.transfer, &asker, &open, SOON);
-        let answer = question.await.unwrap().next(SOON).await.unwrap();
+        let answer = seed.opening(&format!("node-{}", number % 4), &open).await.next(SOON).await.unwrap();
         assert!(matches!(answer, Opened::Working), "{answer:?}");
     }
     seed.wait_for_tasks("serve an opening", 0).await;

@@ -1,19 +1,14 @@
 //! Peers that cut the same layer up differently.
 
-use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
 
-use crate::layer::TestLayer;
 use crate::rig::Cluster;
 use crate::{SOON, blob_requests};
 
 /// Neither is a liar: the other's chunks are of no use, and what nobody has is read from the origin.
 #[tokio::test(flavor = "multi_thread")]
 async fn honest_builders_with_other_settings_are_not_shunned() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(20, 50_000).await;
     let builds = |zstd_level: i32| {
         move |config: &mut Config| {
             config.role = Role::Seed;

@@ -1,20 +1,17 @@
 //! A seed at which others have opened what never comes.
 
-use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use d7y_chassis::HumanDuration;
-use d7y_identity::{Component, Identity};
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
-use d7y_transfer::{Open, OpenStream};
+use d7y_transfer::Open;
 use d7y_types::{Content, FileRef, FileVersion, LayerRef, Sha256Digest};
 use tokio::net::TcpListener;
 
 use crate::SOON;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, in_cluster};
+use crate::rig::{Cluster, Peer, fallback_after, until_within};
 
 /// Twenty layers of a registry, and four files each of twenty hosts: more than all slots for layers.
 #[tokio::test(flavor = "multi_thread")]
@@ -28,7 +25,6 @@ async fn openings_that_never_end_hold_up_no_other_registry_and_go_with_their_ask
         config.origin.timeouts.response = Duration::from_secs(100);
     };
     let seed = cluster.start_with("seed", &[], patient).await;
-    let me = Identity::open(&in_cluster(), "crowd", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
     let (mut silent, mut askers) = (Vec::new(), Vec::new());
     for number in 0..20 {
         silent.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
@@ -38,23 +34,17 @@ async fn openings_that_never_end_hold_up_no_other_registry_and_go_with_their_ask
         let files = (0..4)
             .map(|name| Content::File(FileRef::new(format!("http://{last}/{name}"), FileVersion::default())));
         for content in files.chain([invented.into()]) {
-            askers.push(
-                OpenStream::connect(seed.running.transfer, &me, &Open::new(content), SOON).await.unwrap(),
-            );
+            askers.push(seed.opening("crowd", &Open::new(content)).await);
         }
     }
     wait_for_openings(&seed, askers.len()).await;
-    let only_the_seed =
-        |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(120);
+    let only_the_seed = fallback_after(Duration::from_secs(120));
     cluster.start_with("node", &[&seed], only_the_seed).await.assert_reads(&reference, &layer).await;
     drop(askers);
     wait_for_openings(&seed, 0).await;
 }
 
 async fn wait_for_openings(peer: &Peer, count: usize) {
-    let deadline = Instant::now() + 2 * SOON;
-    while peer.running_tasks("open layer") != count {
-        assert!(Instant::now() < deadline, "{} openings and not {count}", peer.running_tasks("open layer"));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until_within(2 * SOON, &format!("{count} openings"), async || peer.running_tasks("open layer") == count)
+        .await;
 }

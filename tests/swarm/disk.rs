@@ -1,7 +1,5 @@
 //! What a peer's disk and its host give or refuse.
 
-use std::time::{Duration, Instant};
-
 use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{FakeRegistry, Turn};
@@ -9,9 +7,10 @@ use d7y_peer::{Config, Role};
 use d7y_types::ByteRange;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::Cluster;
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::rig::{Cluster, until};
+use crate::scheduled::join_with;
 use crate::{SOON, blob_requests};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,12 +24,8 @@ async fn a_peer_takes_all_the_descriptors_that_it_may_have() {
 /// Nothing is fetched that the disk still holds, nothing served that it lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_node_reads_what_it_kept_and_fetches_what_it_lost() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let (seed, node) = cluster.seed_and_node().await;
     node.assert_reads(&reference, &layer).await;
     node.reboot(&reference);
     node.damage_pack(&reference);
@@ -40,6 +35,7 @@ async fn a_rebooted_node_reads_what_it_kept_and_fetches_what_it_lost() {
 
     let node = cluster.start_lazy("node", &[&seed]).await;
     node.assert_reads(&reference, &layer).await;
+    node.wait_for_metric("d7y_peer_received_chunks_total", 1.0).await;
     let received = node.metric("d7y_peer_received_chunks_total").await;
     assert!((1.0..=2.0).contains(&received), "{received} chunks were fetched");
 }
@@ -47,10 +43,7 @@ async fn a_rebooted_node_reads_what_it_kept_and_fetches_what_it_lost() {
 /// The seed hashes what it kept from the first question on, and says so.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_seed_serves_what_it_kept() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     seed.reboot(&reference);
@@ -65,10 +58,7 @@ async fn a_rebooted_seed_serves_what_it_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_node_confirms_the_whole_of_a_layer_in_use() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(200, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(200, 50_000).await;
     let node = cluster.start("node", Role::Node, &[]).await;
     node.assert_reads(&reference, &layer).await;
     let chunks = |status: d7y_proto::local::Status| status.layers[0].chunks_present;
@@ -80,11 +70,7 @@ async fn a_rebooted_node_confirms_the_whole_of_a_layer_in_use() {
     let before = chunks(node.client.status(SOON).await.unwrap());
     assert!(before < all, "nothing of it is in use yet");
     node.client.open_layer(&reference, SOON).await.unwrap();
-    let deadline = Instant::now() + SOON;
-    while chunks(node.client.status(SOON).await.unwrap()) < all {
-        assert!(Instant::now() < deadline, "the layer is not confirmed");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the layer is confirmed", async || chunks(node.client.status(SOON).await.unwrap()) >= all).await;
     assert_eq!(node.metric("d7y_peer_received_chunks_total").await, 0.0);
 }
 
@@ -94,9 +80,8 @@ async fn a_deleted_store_is_filled_again_whether_the_peer_runs_or_not() {
     let registry = FakeRegistry::start().await;
     let (first, second) = (TestLayer::random(20, 50_000), TestLayer::random(21, 50_000));
     let (first_reference, second_reference) = (first.push(&registry), second.push(&registry));
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let cluster = Cluster::impatient();
+    let (seed, node) = cluster.seed_and_node().await;
     node.assert_reads(&first_reference, &first).await;
     node.delete_store();
     node.assert_reads(&first_reference, &first).await;
@@ -117,12 +102,8 @@ async fn a_deleted_store_is_filled_again_whether_the_peer_runs_or_not() {
 /// Whoever has the device open could not read it: the bitmap says that all is there.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_disk_does_not_give_back_comes_with_the_answer() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let (_seed, node) = cluster.seed_and_node().await;
     node.assert_reads(&reference, &layer).await;
     registry.always(Turn::status(500));
     for (lost, fetched) in [(&["device"][..], 40.0), (&["device", "pack"], 80.0)] {
@@ -135,7 +116,7 @@ async fn what_the_disk_does_not_give_back_comes_with_the_answer() {
             let given = node.client.bring_unreadable(reference.digest, range, None, SOON).await.unwrap();
             assert!(given.uncached == wanted, "{lost:?}: other bytes at {}", range.offset);
         }
-        assert_eq!(node.metric("d7y_peer_received_chunks_total").await, fetched, "{lost:?}");
+        node.assert_metric("d7y_peer_received_chunks_total", fetched).await;
         assert!(std::fs::read(node.file_of(&reference, "device")).unwrap() == layer.device, "{lost:?}");
     }
 }
@@ -146,7 +127,7 @@ async fn a_nodes_own_disk_is_not_held_against_its_parent() {
     let play = async |refused: Option<&str>| {
         let (registry, layer) = (FakeRegistry::start().await, TestLayer::noise(3, 1 << 20));
         let reference = layer.push(&registry);
-        let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+        let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
         let _seed = join_with(&cluster, scheduler.address, "seed", |config| config.role = Role::Seed).await;
         let small = |config: &mut Config| {
             config.store.limit = ByteSize::mib(if refused.is_some() { 100 } else { 1 });
@@ -165,8 +146,8 @@ async fn a_nodes_own_disk_is_not_held_against_its_parent() {
         }
         let other = join_with(&cluster, scheduler.address, "other", |_| ()).await;
         other.assert_reads(&reference, &layer).await;
-        let of_seed = other.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await;
-        assert!(of_seed > 0.0 && blob_requests(&registry) == 1, "{refused:?}: {of_seed} bytes of the seed");
+        other.wait_for_metric("d7y_peer_received_bytes_total{source=\"seed\"}", 1.0).await;
+        assert_eq!(blob_requests(&registry), 1, "{refused:?}");
     };
     futures_util::future::join_all([None, Some("staging"), Some("layers")].map(play)).await;
 }

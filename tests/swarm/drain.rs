@@ -1,65 +1,42 @@
 //! The end of a peer: what is under way is finished, and nobody is sent there any more.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use d7y_chassis::HumanDuration;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
-use d7y_types::ByteRange;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use d7y_types::{ByteRange, LayerRef};
+use tokio::net::TcpStream;
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer};
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::rig::{Cluster, Peer, fallback_after, seed_with, until};
+use crate::scheduled::join_with;
+use crate::way::{Line, Way};
 use crate::{SOON, blob_requests};
 
-/// What a slow link carries in each [`TURN`]: some 400 kB/s.
-const PER_TURN: usize = 16 << 10;
-const TURN: Duration = Duration::from_millis(40);
+/// Some 400 kB/s.
+const SLOW: Line = Line::Slow(Duration::from_millis(40));
 /// More than anything takes here that is to be finished.
 const DRAIN: HumanDuration = HumanDuration::from_secs(20);
 
-/// A slow link to a peer.
-async fn slow_link(to: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((near, _)) = listener.accept().await {
-            // A peer that has closed refuses: so does its link.
-            let Ok(far) = TcpStream::connect(to).await else { continue };
-            tokio::spawn(async move {
-                let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
-                    (near.into_split(), far.into_split());
-                let up = tokio::io::copy(&mut from_near, &mut to_far);
-                let down = async {
-                    let mut part = vec![0; PER_TURN];
-                    loop {
-                        match from_far.read(&mut part).await {
-                            Ok(0) | Err(_) => return to_near.shutdown().await,
-                            Ok(bytes) => to_near.write_all(&part[..bytes]).await?,
-                        }
-                        tokio::time::sleep(TURN).await;
-                    }
-                };
-                let _ = tokio::join!(up, down);
-            });
-        }
-    });
-    address
-}
-
-async fn wait_until_refused(address: SocketAddr) {
-    let deadline = Instant::now() + SOON;
-    while TcpStream::connect(address).await.is_ok() {
-        assert!(Instant::now() < deadline, "it goes on accepting");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// A lazy node that has opened the layer over a slow link to the seed.
+async fn far_node(cluster: &Cluster, seed: &Peer, layer: &LayerRef) -> Peer {
+    seed.client.open_layer(layer, SOON).await.unwrap();
+    let link = Way::to(seed.running.transfer, SLOW).await;
+    let far = |config: &mut Config| {
+        config.fetch.background = false;
+        config.seeds = vec![link.address.to_string()];
+        config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+        config.shutdown.drain_timeout = DRAIN;
+    };
+    let node = cluster.start_with("node", &[], far).await;
+    node.client.open_layer(layer, SOON).await.unwrap();
+    node
 }
 
 /// All of a layer in one read.
-async fn read_all(node: &Peer, reference: &d7y_types::LayerRef, layer: &TestLayer) {
+async fn read_all(node: &Peer, reference: &LayerRef, layer: &TestLayer) {
     let range = ByteRange::new(0, layer.device.len() as u64);
     node.client.ensure_range(reference.digest, range, SOON).await.unwrap();
     node.assert_reads(reference, layer).await;
@@ -67,29 +44,16 @@ async fn read_all(node: &Peer, reference: &d7y_types::LayerRef, layer: &TestLaye
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_stops_finishes_a_slow_transfer_and_is_nobodys_parent_any_more() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(60, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let role = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.shutdown.drain_timeout = DRAIN;
-    };
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(60, 50_000).await;
+    let scheduler = Scheduler::start().await;
+    let role = seed_with(|config| config.shutdown.drain_timeout = DRAIN);
     let seed = join_with(&cluster, scheduler.address, "seed", role).await;
-    seed.client.open_layer(&reference, SOON).await.unwrap();
-    let link = slow_link(seed.running.transfer).await;
-    let far = |config: &mut Config| {
-        config.fetch.background = false;
-        config.seeds = vec![link.to_string()];
-        config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
-    };
-    let node = cluster.start_with("node", &[], far).await;
-    node.client.open_layer(&reference, SOON).await.unwrap();
+    let node = far_node(&cluster, &seed, &reference).await;
 
     let stopping = async {
         node.wait_for_metric("d7y_peer_received_bytes_total", 100_000.0).await;
         seed.begin_stop();
-        wait_until_refused(seed.running.transfer).await;
+        until("it refuses", async || TcpStream::connect(seed.running.transfer).await.is_err()).await;
         scheduler.wait_for_metric("peers{role=\"seed\"}", 0.0).await;
         let left = reference.size as f64 - node.metric("d7y_peer_received_bytes_total").await;
         assert!(
@@ -102,7 +66,7 @@ async fn a_seed_that_stops_finishes_a_slow_transfer_and_is_nobodys_parent_any_mo
     };
     let ((), took) = tokio::join!(read_all(&node, &reference, &layer), stopping);
     assert!(took < Duration::from_secs(15), "{took:?}");
-    assert_eq!(node.metric("d7y_peer_received_chunks_total{source=\"seed\"}").await, chunks(&node).await);
+    node.assert_metric("d7y_peer_received_chunks_total{source=\"seed\"}", chunks(&node).await).await;
     assert_eq!(blob_requests(&registry), 1);
 }
 
@@ -112,21 +76,9 @@ async fn chunks(node: &Peer) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_stops_answers_the_reads_under_way() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
-    seed.client.open_layer(&reference, SOON).await.unwrap();
-    let link = slow_link(seed.running.transfer).await;
-    let far = |config: &mut Config| {
-        config.fetch.background = false;
-        config.seeds = vec![link.to_string()];
-        config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
-        config.shutdown.drain_timeout = DRAIN;
-    };
-    let node = cluster.start_with("node", &[], far).await;
-    node.client.open_layer(&reference, SOON).await.unwrap();
+    let node = far_node(&cluster, &seed, &reference).await;
     let client = node.client.clone();
     let range = ByteRange::new(0, layer.device.len() as u64);
     let read = client.ensure_range(reference.digest, range, SOON);
@@ -154,8 +106,7 @@ async fn a_seed_that_stops_finishes_what_it_reads_from_the_origin_for_who_follow
         config.shutdown.drain_timeout = DRAIN;
     };
     let seed = cluster.start_with("seed", &[], role).await;
-    let patient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
-    let node = cluster.start_with("node", &[&seed], patient).await;
+    let node = cluster.start_with("node", &[&seed], fallback_after(Duration::from_secs(60))).await;
     let stopping = async {
         node.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
         seed.stop().await;
@@ -167,10 +118,8 @@ async fn a_seed_that_stops_finishes_what_it_reads_from_the_origin_for_who_follow
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_does_not_end_within_the_deadline_is_cut() {
-    let registry = FakeRegistry::start().await;
-    let reference = TestLayer::random(5, 50_000).push(&registry);
+    let (cluster, registry, _layer, reference) = Cluster::new().with_layer(5, 50_000).await;
     registry.always(Turn::Stall(1000));
-    let cluster = Cluster::new();
     let short = |config: &mut Config| {
         config.shutdown.drain_timeout = HumanDuration::from_secs(2);
         config.shutdown.stop_timeout = HumanDuration::from_secs(60);

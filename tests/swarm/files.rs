@@ -15,12 +15,12 @@ use d7y_types::LayerRef;
 use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
 
-use crate::rig::{Cluster, Peer, assert_passed_on};
-use crate::scheduled::{Scheduler, any, join_with};
-use crate::{SOON, blob_requests};
+use crate::daemon::Scheduler;
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, assert_passed_on, fallback_after};
+use crate::scheduled::join_with;
+use crate::{SOON, blob_requests, refused};
 
 const WAIT: Duration = Duration::from_millis(200);
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 
 /// Bytes that repeat nowhere near.
 pub fn content(bytes: usize) -> Vec<u8> {
@@ -61,8 +61,9 @@ impl Peer {
 
     async fn get_with_progress(&self, wanted: &GetFile) -> Result<(Vec<u8>, FileProgress), ClientError> {
         let (mut wanted, deadline) = (wanted.clone(), Instant::now() + SOON);
+        let mut reports = self.client.file_reports();
         loop {
-            let (progress, whole) = self.client.get_file(wanted.clone(), WAIT, SOON).await?;
+            let (progress, whole) = reports.next(wanted.clone(), WAIT, SOON).await?;
             if let Some(whole) = whole {
                 let mut bytes = Vec::new();
                 whole.take(progress.bytes_total).read_to_end(&mut bytes).unwrap();
@@ -84,13 +85,6 @@ impl Peer {
                 return wanted;
             }
         }
-    }
-}
-
-fn reason(result: Result<Vec<u8>, ClientError>) -> (Reason, String) {
-    match result {
-        Err(ClientError::Refused { reason, message }) => (reason, message),
-        other => panic!("{:?}", other.map(|bytes| bytes.len())),
     }
 }
 
@@ -119,10 +113,7 @@ async fn two_nodes_cost_the_origin_one_copy_of_a_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_file_is_passed_on_from_node_to_node() {
     const BYTES: usize = 16 << 20;
-    let origin = FakeRegistry::start().await;
-    let content = content(BYTES);
-    let file = origin.add_blob("files", content.clone());
-    let cluster = Cluster::new();
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
     let mut nodes = Vec::new();
     for name in ["one", "two", "three", "four"] {
@@ -142,12 +133,9 @@ async fn a_large_file_is_passed_on_from_node_to_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_dies_midway_costs_the_origin_little_more_than_one_copy() {
     const BYTES: usize = 12 << 20;
-    let origin = FakeRegistry::start().await;
-    let content = content(BYTES);
-    let file = origin.add_blob("files", content.clone());
+    let (cluster, origin, content, file) = Cluster::impatient().with_file(BYTES).await;
     // The seed is not further ahead on a busy machine.
     let rest = origin.withhold(BYTES / 3 + (512 << 10)..BYTES);
-    let cluster = Cluster::new();
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
     let wanted = node.get_part(&wanted(&file), BYTES as u64 / 3).await;
@@ -163,11 +151,9 @@ async fn a_seed_that_dies_midway_costs_the_origin_little_more_than_one_copy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_whose_seed_dies_midway_read_the_rest_once() {
     const BYTES: usize = 12 << 20;
-    let origin = FakeRegistry::start().await;
-    let content = content(BYTES);
-    let file = origin.add_blob("files", content.clone());
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
     let rest = origin.withhold(BYTES / 3 + (512 << 10)..BYTES);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let scheduler = Scheduler::start().await;
     let seed = join_with(&cluster, scheduler.address, "seed", with_origin(Role::Seed)).await;
     let one = join_with(&cluster, scheduler.address, "one", |_| {}).await;
     let two = join_with(&cluster, scheduler.address, "two", |_| {}).await;
@@ -186,11 +172,8 @@ async fn nodes_whose_seed_dies_midway_read_the_rest_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_is_killed_goes_on_where_it_stood() {
     const BYTES: usize = 12 << 20;
-    let origin = FakeRegistry::start().await;
-    let content = content(BYTES);
-    let file = origin.add_blob("files", content.clone());
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
     let rest = origin.withhold(BYTES / 2..BYTES);
-    let cluster = Cluster::new();
     let node = cluster.start("node", Role::Node, &[]).await;
     // All that the origin sends: a thread that still waited for a write would outlive the crash of this runtime, and keep the store locked.
     let wanted = node.get_part(&wanted(&file), BYTES as u64 / 2).await;
@@ -213,23 +196,22 @@ async fn a_file_that_changes_midway_is_refused_and_then_had_anew() {
     let node = cluster.start("node", Role::Node, &[]).await;
     let began = node.client.get_file(wanted(&file), Duration::ZERO, SOON).await.unwrap().0;
     origin.change_blob(&file, new.clone());
-    let (reason, message) = reason(node.file(&GetFile { file: began.file, ..GetFile::default() }).await);
+    let (reason, message) = refused(
+        node.file(&GetFile { file: began.file, ..GetFile::default() }).await.map(|bytes| bytes.len()),
+    );
     assert_eq!(reason, Reason::Misnamed, "{message}");
     assert!(node.file(&wanted(&file)).await.unwrap() == new);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_digest_is_held_against_the_bytes() {
-    let origin = FakeRegistry::start().await;
-    let content = content(200_000);
-    let file = origin.add_blob("files", content.clone());
-    let cluster = Cluster::new();
+    let (cluster, _origin, content, file) = Cluster::new().with_file(200_000).await;
     let node = cluster.start("node", Role::Node, &[]).await;
     let with = |digest: Vec<u8>| {
         let file = File { url: url(&file), digest, ..File::default() };
         GetFile { file: Some(file), ..GetFile::default() }
     };
-    let (reason, message) = reason(node.file(&with(vec![7; 32])).await);
+    let (reason, message) = refused(node.file(&with(vec![7; 32])).await.map(|bytes| bytes.len()));
     assert_eq!(reason, Reason::Misnamed, "{message}");
     assert!(node.file(&with(file.digest.0.to_vec())).await.unwrap() == content);
     assert!(node.file(&with(file.digest.0.to_vec())).await.unwrap() == content, "from the disk");
@@ -262,7 +244,7 @@ async fn a_private_file_is_given_to_who_may_read_it() {
     let cluster = Cluster::new();
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
-    let (reason, message) = reason(node.file(&wanted(&file)).await);
+    let (reason, message) = refused(node.file(&wanted(&file)).await.map(|bytes| bytes.len()));
     assert_eq!(reason, Reason::Unauthorized, "{message}");
     let header = Header { name: "Authorization".into(), value: "Basic bWU6c2VjcmV0".into() };
     let with_header = GetFile { headers: vec![header], ..wanted(&file) };
@@ -300,10 +282,7 @@ async fn what_is_here_is_given_when_the_origin_is_gone() {
 /// From the origin, and from another peer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_comes_no_faster_than_it_may() {
-    let origin = FakeRegistry::start().await;
-    let content = content(6 << 20);
-    let file = origin.add_blob("files", content.clone());
-    let cluster = Cluster::new();
+    let (cluster, _origin, content, file) = Cluster::new().with_file(6 << 20).await;
     let first = cluster.start("first", Role::Node, &[]).await;
     let second = cluster.start("second", Role::Node, &[&first]).await;
     let slowly = GetFile { rate: 4 << 20, ..wanted(&file) };
@@ -367,8 +346,7 @@ async fn small_files_are_served_from_segments_and_never_damaged() {
     std::fs::write(segment, bytes).unwrap();
 
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
-    let patient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
-    let node = cluster.start_with("node", &[&seed], patient).await;
+    let node = cluster.start_with("node", &[&seed], fallback_after(Duration::from_secs(60))).await;
     let as_a_mount = ReadFile { wanted: Some(wanted(&blobs[0])), length: 1024, ..ReadFile::default() };
     let (device, mut read) = (node.client.read_file(as_a_mount, SOON).await.unwrap().1.unwrap(), [0; 1024]);
     device.read_exact_at(&mut read, 0).unwrap();
@@ -393,5 +371,5 @@ async fn small_files_are_served_from_segments_and_never_damaged() {
     let left: Vec<_> = listed(&node).await.iter().map(|task| (task.bytes, task.pinned)).collect();
     assert_eq!(left, [(1024, true), (65_536, false)]);
     get_all(&node).await;
-    assert_eq!(node.metric(FROM_ORIGIN).await, 5000.0);
+    node.assert_metric(FROM_ORIGIN, 5000.0).await;
 }

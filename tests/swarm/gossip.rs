@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::Secret;
-use d7y_identity::{ClusterSecret, Component, Identity};
-use d7y_image::IndexSigner;
+use d7y_identity::{ClusterSecret, Component};
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::status::GossipView;
@@ -16,13 +15,11 @@ use futures_util::future::join_all;
 
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, SEED_KEY, in_cluster};
-use crate::scheduled::any;
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, SEED_KEY, any, member, seed_keys, total, until};
 use crate::{NEVER, SOON, blob_requests};
 
 const MEMBERS: &str = "d7y_peer_gossip_members";
 const SCHEDULING: &str = "d7y_peer_gossip_scheduling";
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 
 /// A cluster with its own secret, whose `gossip.join` starts with an address that never replies.
 struct Site {
@@ -110,7 +107,7 @@ async fn layer_and_file_cost_one_origin_copy() {
     for received in join_all(nodes.iter().map(|node| node.file(&file))).await {
         assert!(received.unwrap() == bytes);
     }
-    assert_eq!(each(&nodes, FROM_ORIGIN).await.iter().sum::<f64>(), bytes.len() as f64);
+    assert_eq!(total(&nodes, FROM_ORIGIN).await, bytes.len() as f64);
 
     let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(20, 50_000));
     let reference = layer.push(&registry);
@@ -128,17 +125,15 @@ async fn listed_seed_reads_the_origin_for_nodes_without_the_key() {
         let peer = site.start_with(name, peers.first(), |config| {
             (config.role, config.index_trust.signing_key) = (role, Secret::new(key));
             config.gossip.layer_trust = Some(LayerTrust::Listed);
-            config.index_trust.public_keys =
-                vec![hex::encode(IndexSigner::from_hex(SEED_KEY).unwrap().public_key())];
+            config.index_trust.public_keys = seed_keys();
         });
         peers.push(peer.await);
     }
     wait_for_agreement(&peers).await;
-    let deadline = Instant::now() + SOON;
-    while peers[0].status().await.schedulers.unwrap().connected < 3 {
-        assert!(Instant::now() < deadline, "the seed has not reached all schedulers");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until("the seed has reached all schedulers", async || {
+        peers[0].status().await.schedulers.unwrap().connected >= 3
+    })
+    .await;
     let reference = layer.push(&registry);
     join_all(peers[1..].iter().map(|node| node.assert_reads(&reference, &layer))).await;
     assert_eq!(each(&peers[1..], FROM_ORIGIN).await, [0.0, 0.0]);
@@ -215,7 +210,7 @@ async fn peer_with_another_secret_stays_out_and_is_counted() {
 async fn peer_without_gossip_cannot_pose_as_a_scheduler() {
     let cluster = Cluster::new();
     let node = cluster.start_with("node", &[], |_| {}).await;
-    let client = Identity::open(&in_cluster(), "client", &[Component::Peer], any().ip()).unwrap();
+    let client = member("client");
     let dial = || tokio::net::TcpStream::connect(node.running.transfer);
     assert!(client.connect(Component::Peer, dial).await.is_ok());
     assert!(client.connect(Component::Scheduler, dial).await.is_err());

@@ -10,10 +10,11 @@ use d7y_types::rendezvous::NameHash;
 use futures_util::future::join_all;
 
 use crate::blob_requests;
+use crate::daemon::Scheduler;
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer};
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, total};
+use crate::scheduled::join_with;
 
 /// A tenth of a second's bytes: above the pace at which the origin's client tries another connection, and 27 s for the layer.
 const DRIP_BYTES: usize = 15_000;
@@ -32,7 +33,7 @@ impl Site {
     async fn new(seeds: usize, of_owner: fn(&mut Config)) -> Self {
         let (registry, layer) = (FakeRegistry::start().await, TestLayer::noise(4, 1 << 20));
         let reference = layer.push(&registry);
-        let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+        let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
         let mut names = ["seed-a", "seed-b"];
         names.sort_by_key(|name| std::cmp::Reverse(NameHash::of(name).score(&reference.task())));
         let mut peers = Vec::new();
@@ -80,10 +81,9 @@ async fn a_file_whose_read_is_handed_over_is_whole_at_every_peer() {
         let got = join_all(peers.iter().map(|peer| peer.file(&wanted))).await;
         assert!(got.into_iter().all(|bytes| bytes.unwrap() == content));
     }
-    let sum =
-        async |name| join_all(site.seeds.iter().map(|seed| seed.metric(name))).await.iter().sum::<f64>();
-    assert_eq!(sum("d7y_peer_lease_handovers_total").await, 1.0);
-    let copies = sum("d7y_peer_received_bytes_total{source=\"origin\"}").await / content.len() as f64;
+
+    assert_eq!(total(&site.seeds, "d7y_peer_lease_handovers_total").await, 1.0);
+    let copies = total(&site.seeds, FROM_ORIGIN).await / content.len() as f64;
     assert!((1.0..2.0).contains(&copies), "{copies:.2} copies");
 }
 
@@ -101,9 +101,7 @@ async fn a_seed_without_room_for_a_layer_does_not_read_it() {
     let site = Site::new(2, |config| config.store.limit = ByteSize::mib(1)).await;
     site.read().await;
     assert_eq!(blob_requests(&site.registry), 1);
-    site.seeds[1]
-        .wait_for_metric("d7y_peer_received_bytes_total{source=\"origin\"}", site.reference.size as f64)
-        .await;
+    site.seeds[1].wait_for_metric(FROM_ORIGIN, site.reference.size as f64).await;
 }
 
 /// The others do not believe that node's index, and share the blob: `docs/adr/0012`.
@@ -131,8 +129,7 @@ async fn a_node_that_inherits_a_bad_layer_does_not_read_it_as_a_blob_and_again_a
     site.registry.always(Turn::Flip(10_000));
     let node = &site.nodes[0];
     crate::refused(node.client.open_layer(&site.reference, crate::SOON).await);
-    let copies =
-        node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await / site.reference.size as f64;
+    let copies = node.metric(FROM_ORIGIN).await / site.reference.size as f64;
     assert_eq!(copies, 2.0);
 }
 

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_chassis::{HumanDuration, Secret};
 use d7y_identity::{
     ClusterConfig, ClusterSecret, Component, HostKey, Identity, IndexKey, JoinError, channel,
 };
@@ -22,18 +22,18 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::SOON;
+use crate::daemon::{Manager, Scheduler};
 use crate::layer::TestLayer;
 use crate::liars::{Session, announce};
-use crate::managed::{Daemon, any, at};
-use crate::rig::{Cluster, Peer, SEED_KEY, wait_for_metric_at};
-use crate::rights::{member, session};
+use crate::rig::{Cluster, Peer, SEED_KEY, any, until, wait_for_metric_at};
+use crate::rights::{register, session};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const MONTH: Duration = Duration::from_secs(31 * 24 * 3600);
 
 struct Site {
     cluster: Cluster,
-    manager: Daemon,
+    manager: Manager,
     life: Duration,
 }
 
@@ -48,26 +48,12 @@ fn write_secrets(directory: &Path, secrets: &[&ClusterSecret]) {
 }
 
 /// A manager whose clock is that much behind.
-async fn manager(directory: &Path, grpc: SocketAddr, life: Duration, behind: Duration) -> Daemon {
-    let listen = |listen| d7y_manager::ListenConfig { listen };
-    let mut config = d7y_manager::Config {
-        rest: listen(any()).into(),
-        grpc: listen(grpc),
-        metrics: listen(any()),
-        directory: directory.join("manager"),
-        initial_root_password: Secret::new("correct horse battery"),
-        cluster: config(directory.join("manager.secret")),
-        ..d7y_manager::Config::default()
+async fn manager(directory: &Path, grpc: SocketAddr, life: Duration, behind: Duration) -> Manager {
+    let set = |manager: &mut d7y_manager::Config| {
+        (manager.grpc.listen, manager.cluster) = (grpc, config(directory.join("manager.secret")));
+        manager.hosts.certificate_life = life.into();
     };
-    config.discovery.refresh = HumanDuration::from_millis(100);
-    config.hosts.certificate_life = HumanDuration::from_secs(life.as_secs());
-    let clock = d7y_manager::Clock::of(move || d7y_manager::Timestamp::now().minus(behind));
-    let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
-    Daemon::run(async move {
-        let running = d7y_manager::start_by(clock, config, &tasks).await.expect("the manager starts");
-        vec![running.grpc, running.metrics]
-    })
-    .await
+    Manager::start(directory, behind, set).await
 }
 
 pub async fn to(address: SocketAddr, me: &Identity, component: Component) -> Channel {
@@ -76,14 +62,6 @@ pub async fn to(address: SocketAddr, me: &Identity, component: Component) -> Cha
 
 pub fn token_for(role: &str) -> TokenRequest {
     TokenRequest { roles: vec![role.to_owned()], name: None, uses: 1, life_ms: 3_600_000 }
-}
-
-pub async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 impl Site {
@@ -96,12 +74,9 @@ impl Site {
 
     /// With a right clock.
     async fn restart_manager(&mut self) {
-        self.manager.kill().await;
-        self.manager = manager(self.cluster.directory.path(), self.grpc(), self.life, Duration::ZERO).await;
-    }
-
-    fn grpc(&self) -> SocketAddr {
-        self.manager.addresses[0]
+        self.manager.daemon.kill().await;
+        self.manager =
+            manager(self.cluster.directory.path(), self.manager.grpc, self.life, Duration::ZERO).await;
     }
 
     fn config(&self, host: &str) -> ClusterConfig {
@@ -114,7 +89,7 @@ impl Site {
 
     async fn operator(&self) -> HostsClient<Channel> {
         HostsClient::new(
-            to(self.grpc(), &self.identity("manager", &[Component::Manager]), Component::Manager).await,
+            to(self.manager.grpc, &self.identity("manager", &[Component::Manager]), Component::Manager).await,
         )
     }
 
@@ -128,7 +103,8 @@ impl Site {
 
     /// The name that it is given, or the refusal.
     async fn join_with(&self, token: &str, name: &str, key: HostKey) -> Result<String, String> {
-        let joined = d7y_identity::join(&self.grpc().to_string(), &token.parse().unwrap(), name, key).await;
+        let joined =
+            d7y_identity::join(&self.manager.grpc.to_string(), &token.parse().unwrap(), name, key).await;
         let file = joined.map_err(|error| error.to_string())?;
         let name = file.host.as_ref().unwrap().membership.name.clone();
         std::fs::write(self.config(&name).secret_file, file.expose()).unwrap();
@@ -139,21 +115,17 @@ impl Site {
         self.join_with(&self.token(token_for(role)).await, name, HostKey::generate()).await.unwrap();
     }
 
-    async fn scheduler(&self) -> Daemon {
-        let mut config = d7y_scheduler::Config::default();
-        (config.server.listen, config.metrics.listen) = (any(), any());
-        (config.settle, config.cluster) = (HumanDuration::from_millis(0), self.config("scheduler"));
-        config.manager = at(self.grpc());
-        let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
-        Daemon::run(async move { vec![d7y_scheduler::run(config, &tasks).await.unwrap().server] }).await
+    async fn scheduler(&self) -> Scheduler {
+        let joined = (self.config("scheduler"), self.manager.section());
+        Scheduler::start_with(|config| (config.cluster, config.manager) = joined).await
     }
 
     /// Its configuration has no name, and no key of seeds.
-    async fn peer(&self, host: &str, role: Role, scheduler: &Daemon) -> Peer {
+    async fn peer(&self, host: &str, role: Role, scheduler: &Scheduler) -> Peer {
         let joined = |config: &mut d7y_peer::Config| {
-            (config.standalone, config.role, config.manager) = (false, role, at(self.grpc()));
+            (config.standalone, config.role, config.manager) = (false, role, self.manager.section());
             (config.peer_id, config.cluster) = (String::new(), self.config(host));
-            config.scheduler.address = scheduler.addresses[0].to_string();
+            config.scheduler.address = scheduler.address.to_string();
             config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
             if role == Role::Seed {
                 config.index_trust.signing_key = Secret::new(SEED_KEY);
@@ -167,7 +139,7 @@ impl Site {
     /// A node that does nothing but keep its certificate.
     fn idle(&self, host: &str, running: &mut JoinSet<()>) -> Identity {
         let identity = self.identity(host, &[Component::Peer]);
-        let asking = Asking::new(&at(self.grpc()), &identity, "");
+        let asking = Asking::new(&self.manager.section(), &identity, "");
         running.spawn(d7y_manager_client::discover(
             asking,
             tokio::sync::watch::Sender::new(Discovered::default()),
@@ -176,7 +148,7 @@ impl Site {
     }
 
     async fn is_heard(&self, host: &Identity) -> bool {
-        d7y_manager_client::ask(&Asking::new(&at(self.grpc()), host, "")).await.is_ok()
+        d7y_manager_client::ask(&Asking::new(&self.manager.section(), host, "")).await.is_ok()
     }
 }
 
@@ -202,7 +174,7 @@ async fn hosts_that_were_off_for_a_month_work_without_the_manager_and_renew_when
     for role in ["scheduler", "seed", "node"] {
         site.join(role, role).await;
     }
-    site.manager.kill().await;
+    site.manager.daemon.kill().await;
     let scheduler = site.scheduler().await;
     let seed = site.peer("seed", Role::Seed, &scheduler).await;
     let node = site.peer("node", Role::Node, &scheduler).await;
@@ -211,7 +183,7 @@ async fn hosts_that_were_off_for_a_month_work_without_the_manager_and_renew_when
     let stale = site.identity("node", &[Component::Peer]);
     site.restart_manager().await;
     assert!(!site.is_heard(&stale).await, "its certificate has expired");
-    wait_for_metric_at(site.manager.addresses[1], "d7y_manager_certificates_total{outcome=\"renewed\"}", 3.0)
+    wait_for_metric_at(site.manager.metrics, "d7y_manager_certificates_total{outcome=\"renewed\"}", 3.0)
         .await;
     let kept = ClusterConfig { state_file: node.store.join("cluster.json"), ..site.config("node") };
     let restarted = || Identity::open(&kept, "", &[Component::Peer], any().ip()).unwrap();
@@ -226,7 +198,7 @@ async fn a_certificate_is_renewed_again_and_again_and_one_that_is_not_ends() {
     site.join("node", "node").await;
     let (stale, node) = (site.identity("node", &[Component::Peer]), site.idle("node", &mut running));
     let seed = |config: &mut d7y_peer::Config| {
-        (config.standalone, config.role, config.manager) = (false, Role::Seed, at(site.grpc()));
+        (config.standalone, config.role, config.manager) = (false, Role::Seed, site.manager.section());
         config.cluster = site.config("manager");
     };
     let seed = site.cluster.start_with("seed", &[], seed).await;
@@ -267,7 +239,7 @@ async fn a_revoked_host_is_cut_off_everywhere_and_stays_so_after_restarts() {
     until("the seed refuses it", async || !is_served(&seed, &stolen).await).await;
     until("its session has ended", async || !bad.client.status(SOON).await.unwrap().scheduler_connected)
         .await;
-    let renewed = stolen.renew(&site.grpc().to_string()).await;
+    let renewed = stolen.renew(&site.manager.grpc.to_string()).await;
     assert!(matches!(&renewed, Err(JoinError::Refused(why)) if why.contains("revoked")), "{renewed:?}");
 
     let kept = ClusterConfig { state_file: seed.store.join("cluster.json"), ..site.config("seed") };
@@ -275,7 +247,7 @@ async fn a_revoked_host_is_cut_off_everywhere_and_stays_so_after_restarts() {
         !Identity::open(&kept, "", &[], any().ip()).unwrap().revoked().is_empty()
     })
     .await;
-    site.manager.kill().await;
+    site.manager.daemon.kill().await;
     seed.crash().await;
     let seed = site.peer("seed", Role::Seed, &scheduler).await;
     assert!(is_served(&seed, &good).await && !is_served(&seed, &stolen).await);
@@ -295,7 +267,9 @@ async fn cve_2025_59353_a_token_gives_what_it_was_made_for_and_no_more() {
     let withdrawn = site.operator().await.make_token(token_for("node")).await.unwrap().into_inner();
     site.revoke(What::Token(withdrawn.id)).await;
     let first_host = site.identity("manager", &[Component::Seed]);
-    member(to(site.grpc(), &first_host, Component::Manager).await, "first-host", Kind::Seed).await.unwrap();
+    register(to(site.manager.grpc, &first_host, Component::Manager).await, "first-host", Kind::Seed)
+        .await
+        .unwrap();
     let (ones, forged) = (key(), format!("{}{}", &many[..69], "0".repeat(32)));
     let table = [
         (&old, "late", key(), Err("expired")),
@@ -344,10 +318,9 @@ async fn a_host_is_heard_under_its_own_name_alone() {
     for (name, is_heard) in [("seed", false), ("other", true)] {
         let expected = (!is_heard).then_some(Code::PermissionDenied);
         let answer =
-            session(to(scheduler.addresses[0], &me, Component::Scheduler).await, name, wire::Role::Seed)
-                .await;
+            session(to(scheduler.address, &me, Component::Scheduler).await, name, wire::Role::Seed).await;
         assert_eq!(answer.err().map(|status| status.code()), expected);
-        let answer = member(to(site.grpc(), &me, Component::Manager).await, name, Kind::Seed).await;
+        let answer = register(to(site.manager.grpc, &me, Component::Manager).await, name, Kind::Seed).await;
         assert_eq!(answer.err().map(|status| status.code()), expected);
         assert_eq!(is_greeted(&seed, &me, name).await, is_heard);
         assert_eq!(is_believed(&site.identity("seed", &[Component::Peer]), &me, name).await, is_heard);
@@ -363,7 +336,7 @@ async fn who_only_says_the_name_of_a_joined_host_has_no_session_beside_it() {
     let scheduler = site.scheduler().await;
     let open = async |host, address: &str| {
         let me = site.identity(host, &[Component::Peer]);
-        let channel = to(scheduler.addresses[0], &me, Component::Scheduler).await;
+        let channel = to(scheduler.address, &me, Component::Scheduler).await;
         let announce =
             wire::Announce { incarnation: host.into(), ..announce("node", wire::Role::Node, address) };
         Session::open(channel, announce).await

@@ -3,22 +3,18 @@
 use std::fs;
 
 use d7y_identity::{ClusterConfig, IndexKey};
-use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
 use futures_util::future::join_all;
 
-use crate::layer::TestLayer;
-use crate::rig::Cluster;
-use crate::scheduled::{Scheduler, any, join};
+use crate::daemon::Scheduler;
+use crate::rig::{Cluster, FROM_ORIGIN, total};
+use crate::scheduled::join_nodes;
 use crate::{SOON, blob_requests};
 
 /// The seed is given the cluster's key late: what it had signed with one of its own is signed anew.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_believe_whom_their_clusters_file_names() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 30_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
     let at = |name: &str| cluster.directory.path().join(name);
     let key = IndexKey::generate();
     fs::write(at("cluster.secret"), format!("{}\n{}\n", "22".repeat(32), key.line())).unwrap();
@@ -41,19 +37,10 @@ async fn nodes_believe_whom_their_clusters_file_names() {
 /// Each read the registry: as many copies as there are nodes. The first one has taken the layer apart by then, so there are two.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_nodes_that_do_not_trust_each_other_share_the_blob() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(100, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let mut nodes = Vec::new();
-    for name in ["one", "two", "three", "four", "five", "six"] {
-        nodes.push(join(&cluster, scheduler.address, name, Role::Node).await);
-    }
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(100, 50_000).await;
+    let scheduler = Scheduler::start().await;
+    let nodes = join_nodes(&cluster, scheduler.address, 6, |_| {}).await;
     join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
-    let mut copies = 0.0;
-    for node in &nodes {
-        copies +=
-            node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await / reference.size as f64;
-    }
+    let copies = total(&nodes, FROM_ORIGIN).await / reference.size as f64;
     assert!(copies < 2.2, "{copies} copies");
 }

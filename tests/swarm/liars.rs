@@ -1,7 +1,6 @@
 //! A liar with a session of its own, among real nodes (`docs/explanation/security.md`).
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::Ordering;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use d7y_chassis::HumanDuration;
@@ -11,9 +10,8 @@ use d7y_peer::{Config, Role};
 use d7y_proto::scheduler::peer_message::Message;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{self as wire, PeerMessage, SchedulerMessage, scheduler_message};
-use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_transfer::{Open, Opened};
 use d7y_types::{FailureCode, LayerRef, TaskId};
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,11 +19,13 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::SOON;
+use crate::daemon::Scheduler;
 use crate::joined::to;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, in_cluster};
-use crate::scheduled::{Scheduler, any, join};
-use crate::sick::{Lie, liar};
+use crate::liar::{Liar, Lie};
+use crate::rig::{Cluster, any, in_cluster, member};
+use crate::scheduled::join;
+use crate::way::from_host;
 
 /// A session that says what the test likes, and heartbeats.
 pub struct Session {
@@ -50,6 +50,14 @@ impl Session {
         Ok(Self { say, heard })
     }
 
+    /// As a member that may be a seed, and says that it listens at `address`.
+    pub async fn of(name: &str, role: wire::Role, address: SocketAddr, scheduler: &Scheduler) -> Self {
+        let me =
+            Identity::open(&in_cluster(), name, &[Component::Peer, Component::Seed], any().ip()).unwrap();
+        let channel = to(scheduler.address, &me, Component::Scheduler).await;
+        Self::open(channel, announce(name, role, &address.to_string())).await.unwrap()
+    }
+
     /// The scheduler has heard it when this returns.
     pub async fn claim(&mut self, task: TaskId) {
         let (task, state) = (task.0.to_vec(), wire::inventory::State::Complete.into());
@@ -60,35 +68,13 @@ impl Session {
     }
 }
 
-/// An address whose connections come to `to` from 127.0.0.`host`.
-pub async fn from_host(host: u8, to: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind(any()).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.bind((Ipv4Addr::new(127, 0, 0, host), 0).into()).unwrap();
-            let mut far = socket.connect(to).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
-        }
-    });
-    address
-}
-
-pub fn member(name: &str) -> Identity {
-    Identity::open(&in_cluster(), name, &[Component::Peer, Component::Seed], any().ip()).unwrap()
-}
-
 /// It poses as a seed, and so is the first that a node asks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
     let (registry, cluster, scheduler) =
-        (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
-    let (address, liar) = liar(Lie::Rotten).await;
-    let channel = to(scheduler.address, &member("liar"), Component::Scheduler).await;
-    let mut session =
-        Session::open(channel, announce("liar", wire::Role::Seed, &address.to_string())).await.unwrap();
-    let asked = || liar.asked.load(Ordering::Relaxed);
+        (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
+    let liar = Liar::start(Lie::Rotten, member("liar")).await;
+    let mut session = Session::of("liar", wire::Role::Seed, liar.address, &scheduler).await;
     let mut nodes = Vec::new();
     for (number, host, quarantines) in [(1, 2, 0.0), (2, 2, 0.0), (3, 3, 1.0)] {
         let way = from_host(host, scheduler.address).await;
@@ -99,7 +85,10 @@ async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
         node.assert_reads(&reference, &layer).await;
         // The complaint reaches the scheduler independently of the read.
         scheduler.wait_for_metric("quarantines_total", quarantines).await;
-        assert_eq!((asked(), scheduler.metric("quarantines_total").await), (number as usize, quarantines));
+        assert_eq!(
+            (liar.asked(), scheduler.metric("quarantines_total").await),
+            (number as usize, quarantines)
+        );
         nodes.push(node);
     }
     let layer = TestLayer::random(4, 10_000);
@@ -107,18 +96,16 @@ async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
     nodes[0].assert_reads(&reference, &layer).await;
     session.claim(reference.task()).await;
     join(&cluster, scheduler.address, "next", Role::Node).await.assert_reads(&reference, &layer).await;
-    assert_eq!(asked(), 3);
+    assert_eq!(liar.asked(), 3);
 }
 
 /// Who runs pods on two nodes can give any layer a size that is too small.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_parent_that_has_more_than_an_image_says_is_not_accused() {
     let (registry, cluster, scheduler) =
-        (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
-    let (address, parent) = liar(Lie::Endless).await;
-    let channel = to(scheduler.address, &member("seed"), Component::Scheduler).await;
-    let announce = announce("seed", wire::Role::Seed, &address.to_string());
-    let mut session = Session::open(channel, announce).await.unwrap();
+        (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
+    let parent = Liar::start(Lie::Endless, member("liar")).await;
+    let mut session = Session::of("seed", wire::Role::Seed, parent.address, &scheduler).await;
     for host in [2, 3] {
         let way = from_host(host, scheduler.address).await;
         let node = join(&cluster, way, &format!("node-{host}"), Role::Node).await;
@@ -127,28 +114,25 @@ async fn a_parent_that_has_more_than_an_image_says_is_not_accused() {
         session.claim(reference.task()).await;
         node.assert_reads(&reference, &layer).await;
     }
-    assert_eq!((parent.asked.load(Ordering::Relaxed), scheduler.metric("quarantines_total").await), (2, 0.0));
+    assert_eq!((parent.asked(), scheduler.metric("quarantines_total").await), (2, 0.0));
 }
 
 /// The node waited for four times its patience. The forger is a real node's piece protocol, and the test's word to the scheduler.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_completion_is_found_out_by_the_forgers_own_map() {
     let (registry, cluster, scheduler) =
-        (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
+        (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
     let layer = TestLayer::random(20, 50_000);
     let reference = layer.push(&registry);
     let patient = |config: &mut Config| {
         (config.fetch.background, config.fetch.origin_fallback_after) =
             (false, HumanDuration::from_secs(600));
     };
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    seed.client.open_layer(&reference, SOON).await.unwrap();
+    let seed = cluster.seed_of(&reference).await;
     let forger = cluster.start_with("forger", &[&seed], patient).await;
     forger.client.open_layer(&reference, SOON).await.unwrap();
     seed.crash().await;
-    let channel = to(scheduler.address, &member("forger"), Component::Scheduler).await;
-    let announce = announce("forger", wire::Role::Node, &forger.running.transfer.to_string());
-    let mut session = Session::open(channel, announce).await.unwrap();
+    let mut session = Session::of("forger", wire::Role::Node, forger.running.transfer, &scheduler).await;
     session.claim(reference.task()).await;
     join(&cluster, scheduler.address, "node", Role::Node).await.assert_reads(&reference, &layer).await;
 }
@@ -162,8 +146,7 @@ async fn a_node_says_that_it_lacks_a_layer_only_where_it_does() {
     node.assert_reads(&held.push(&registry), &held).await;
     let elsewhere = LayerRef { registry: "127.0.0.2:1".into(), ..held.push(&registry) };
     for (reference, lacks) in [(other.push(&registry), true), (elsewhere, false)] {
-        let (address, open) = (node.running.transfer.to_string(), Open::new(reference));
-        let mut stream = OpenStream::connect(&*address, &member("asker"), &open, SOON).await.unwrap();
+        let mut stream = node.opening("asker", &Open::new(reference)).await;
         let code = loop {
             if let Opened::Failed { code, .. } = stream.next(SOON).await.unwrap() {
                 break code;

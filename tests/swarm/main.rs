@@ -5,6 +5,7 @@ mod advisories;
 mod back_to_source;
 mod builders;
 mod crowded;
+mod daemon;
 mod disk;
 mod doors;
 mod drain;
@@ -15,6 +16,7 @@ mod joined;
 mod kernel_tls;
 mod keys;
 mod layer;
+mod liar;
 mod liars;
 mod managed;
 mod mirror;
@@ -35,6 +37,7 @@ mod tickets;
 mod traced;
 mod uncompressed;
 mod upgrade;
+mod way;
 mod zones;
 
 use std::time::{Duration, Instant};
@@ -49,7 +52,7 @@ use d7y_types::{ByteRange, LayerRef};
 use futures_util::future::try_join_all;
 
 use layer::TestLayer;
-use rig::Cluster;
+use rig::{Cluster, FROM_ORIGIN, any, fallback_after, seed_with};
 
 const SOON: Duration = Duration::from_secs(20);
 /// A wait that no test outlasts: a test that passes with it has not depended on that wait.
@@ -69,12 +72,8 @@ fn blob_requests(registry: &FakeRegistry) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_registry_gives_each_byte_once_and_may_then_go_away() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let one = cluster.start("one", Role::Node, &[&seed]).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let (seed, one) = cluster.seed_and_node().await;
     one.assert_reads(&reference, &layer).await;
     assert_eq!(blob_requests(&registry), 1);
 
@@ -86,12 +85,8 @@ async fn the_registry_gives_each_byte_once_and_may_then_go_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_takes_from_its_neighbour_when_the_seed_is_gone() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let one = cluster.start("one", Role::Node, &[&seed]).await;
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(20, 50_000).await;
+    let (seed, one) = cluster.seed_and_node().await;
     one.assert_reads(&reference, &layer).await;
     seed.kill();
     registry.always(Turn::status(500));
@@ -102,29 +97,23 @@ async fn a_node_takes_from_its_neighbour_when_the_seed_is_gone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_readers_of_one_chunk_cause_one_fetch() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(4, 60_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
-    let uploaded = seed.metric("d7y_peer_uploaded_bytes_total").await;
+    let (cluster, _registry, _layer, reference) = Cluster::new().with_layer(4, 60_000).await;
+    let seed = cluster.seed_of(&reference).await;
 
     let two = cluster.start_lazy("two", &[&seed]).await;
     two.client.open_layer(&reference, SOON).await.unwrap();
     let range = ByteRange::new(0, 4096);
     let reads = (0..32).map(|_| two.client.ensure_range(reference.digest, range, SOON));
     try_join_all(reads).await.unwrap();
-    let frames = seed.metric("d7y_peer_uploaded_bytes_total").await - uploaded;
-    assert!(frames > 0.0 && frames < 70_000.0, "32 reads of one chunk moved {frames} bytes");
+    // The seed counts a frame after it has sent it.
+    seed.wait_for_metric("d7y_peer_uploaded_bytes_total", 1.0).await;
+    let frames = seed.metric("d7y_peer_uploaded_bytes_total").await;
+    assert!(frames < 70_000.0, "32 reads of one chunk moved {frames} bytes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_seed_the_node_reads_the_origin_itself() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 30_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
     let node = cluster.start("alone", Role::Node, &[]).await;
     node.assert_reads(&reference, &layer).await;
     assert_eq!(blob_requests(&registry), 1);
@@ -134,14 +123,8 @@ async fn without_a_seed_the_node_reads_the_origin_itself() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_whose_key_is_not_listed_is_named() {
     const OTHER_KEY: &str = "2222222222222222222222222222222222222222222222222222222222222222";
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 30_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let signing = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.index_trust.signing_key = Secret::new(OTHER_KEY);
-    };
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
+    let signing = seed_with(|config| config.index_trust.signing_key = Secret::new(OTHER_KEY));
     let seed = cluster.start_with("seed", &[], signing).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
     node.assert_reads(&reference, &layer).await;
@@ -153,10 +136,7 @@ async fn a_seed_whose_key_is_not_listed_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_seed_does_not_keep_a_node_from_its_layer() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 30_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(5, 30_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     seed.kill();
     let node = cluster.start("node", Role::Node, &[&seed]).await;
@@ -165,15 +145,11 @@ async fn a_dead_seed_does_not_keep_a_node_from_its_layer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_dies_after_long_work_may_come_back() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(100, 50_000);
-    let reference = layer.push(&registry);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(100, 50_000).await;
     registry.then([Turn::Stall(2_000_000)]);
-    let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     let patience = Duration::from_secs(4);
-    let patient = |config: &mut Config| config.fetch.origin_fallback_after = patience.into();
-    let node = cluster.start_with("node", &[&seed], patient).await;
+    let node = cluster.start_with("node", &[&seed], fallback_after(patience)).await;
     let reading = std::time::Instant::now();
     let restart = async {
         node.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
@@ -184,7 +160,7 @@ async fn a_seed_that_dies_after_long_work_may_come_back() {
         cluster.start_with("seed", &[], again).await
     };
     let (_, _seed) = tokio::join!(node.assert_reads(&reference, &layer), restart);
-    assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
+    assert_eq!(node.metric(FROM_ORIGIN).await, 0.0);
     assert_eq!(blob_requests(&registry), 2);
 }
 
@@ -196,12 +172,9 @@ async fn what_the_origin_refuses_is_said_clearly() {
         (Turn::status(404), Reason::NotFound, "no such blob"),
     ];
     for (turn, reason, says) in cases {
-        let registry = FakeRegistry::start().await;
-        let reference = TestLayer::random(3, 10_000).push(&registry);
+        let (cluster, registry, _layer, reference) = Cluster::new().with_layer(3, 10_000).await;
         registry.always(turn);
-        let cluster = Cluster::new();
-        let seed = cluster.start("seed", Role::Seed, &[]).await;
-        let node = cluster.start("node", Role::Node, &[&seed]).await;
+        let (_seed, node) = cluster.seed_and_node().await;
         let (got, message) = refused(node.client.open_layer(&reference, SOON).await);
         assert_eq!(got, reason, "{message}");
         assert!(message.contains(says), "{message}");
@@ -215,8 +188,7 @@ async fn cve_2025_59354_a_layer_that_is_not_what_its_digests_say_is_refused_and_
     let other = TestLayer::random(4, 10_000).push(&registry);
     let forged_config = LayerRef { diff_id: other.diff_id, ..good.clone() };
     let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let (seed, node) = cluster.seed_and_node().await;
     let (reason, message) = refused(node.client.open_layer(&forged_config, SOON).await);
     assert_eq!(reason, Reason::Misnamed, "{message}");
     assert_eq!(blob_requests(&registry), 1, "once by the seed; containerd's pull checks its verdict");
@@ -226,35 +198,26 @@ async fn cve_2025_59354_a_layer_that_is_not_what_its_digests_say_is_refused_and_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_that_breaks_off_is_resumed() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(30, 40_000);
-    let reference = layer.push(&registry);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(30, 40_000).await;
     registry.then([Turn::status(503), Turn::status(429)]);
-    let cluster = Cluster::new();
     let node = cluster.start("node", Role::Node, &[]).await;
     node.assert_reads(&reference, &layer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_whose_disk_lies_is_found_out_and_the_origin_helps() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(10, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     seed.damage_pack(&reference);
     let two = cluster.start_lazy("two", &[&seed]).await;
     two.assert_reads(&reference, &layer).await;
-    assert!(two.metric("d7y_peer_rejected_chunks_total").await > 0.0);
+    two.wait_for_metric("d7y_peer_rejected_chunks_total", 1.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_peer_serves_what_it_kept() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
     let node = cluster.start("node", Role::Node, &[]).await;
     node.assert_reads(&reference, &layer).await;
     node.stop().await;
@@ -265,10 +228,7 @@ async fn a_restarted_peer_serves_what_it_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_peer_fetches_for_readers_that_never_opened_the_layer_again() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     registry.always(Turn::status(500));
@@ -289,7 +249,7 @@ async fn first_reads_after_a_restart_wait_for_no_scheduler() {
     let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     // It takes connections and says nothing.
-    let scheduler = std::net::TcpListener::bind(scheduled::any()).unwrap();
+    let scheduler = std::net::TcpListener::bind(any()).unwrap();
     let address = scheduler.local_addr().unwrap().to_string();
     let scheduled = |config: &mut Config| {
         config.standalone = false;
@@ -330,10 +290,7 @@ async fn an_evicted_layer_gives_its_space_back_and_can_be_had_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_serves_uncached_and_raises_one_alarm() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(60, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(60, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     let limited = |config: &mut Config| {
         config.store.limit = d7y_chassis::ByteSize::mib(1);
@@ -341,17 +298,14 @@ async fn a_full_store_serves_uncached_and_raises_one_alarm() {
     };
     let small = cluster.start_with("small", &[&seed], limited).await;
     small.assert_reads(&reference, &layer).await;
-    assert!(small.metric("d7y_peer_store_full_total").await > 0.0);
+    small.wait_for_metric("d7y_peer_store_full_total", 1.0).await;
     small.wait_for_health(false).await;
     small.wait_for_health(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_nobody_can_serve_ends_at_its_deadline() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     let two = cluster.start_lazy("two", &[&seed]).await;
@@ -364,6 +318,6 @@ async fn a_read_that_nobody_can_serve_ends_at_its_deadline() {
         refused(two.client.ensure_range(reference.digest, ByteRange::new(0, 4096), deadline).await);
     assert_eq!(reason, Reason::Deadline);
     assert!(began.elapsed() < Duration::from_secs(3));
-    let beyond = two.client.ensure_range(reference.digest, ByteRange::new(1 << 40, 4096), deadline).await;
+    let beyond = two.client.ensure_range(reference.digest, ByteRange::new(1 << 40, 4096), SOON).await;
     assert_eq!(refused(beyond).0, Reason::Invalid);
 }

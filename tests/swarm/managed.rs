@@ -1,135 +1,66 @@
 //! The same with a manager: peers know nobody but it, and it may be killed. Preheats end whatever else is killed.
 
+mod blobs;
 mod rules;
 mod scopes;
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_chassis::HumanDuration;
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_types::{ByteRange, LayerRef};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::daemon::{Manager, Scheduler};
+use crate::doors::scripted;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, in_cluster, runtime, wait_for_metric_at};
+use crate::rig::{Cluster, Peer, any, in_cluster, loopback_origin, member, wait_for_metric_at};
 
-const PASSWORD: &str = "correct horse battery";
-/// `root:` and that, in Base64.
+/// `root:` and the password of [`Manager`], in Base64.
 const LOGIN: &str = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
 /// Leases, reconnects and retries add up; a test that waits this long has failed.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A daemon in a runtime of its own: dropping that is as sudden as kill -9.
-pub struct Daemon {
-    pub addresses: Vec<SocketAddr>,
-    runtime: Option<tokio::runtime::Runtime>,
-}
-
-impl Daemon {
-    pub async fn run(start: impl Future<Output = Vec<SocketAddr>> + Send + 'static) -> Self {
-        let runtime = runtime();
-        let addresses = runtime.spawn(start).await.unwrap();
-        Self { addresses, runtime: Some(runtime) }
-    }
-
-    pub async fn kill(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
-            tokio::task::spawn_blocking(ended).await.unwrap();
-        }
-    }
-}
-
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
 /// Manager, scheduler, a seed and nodes, each of which can be killed and started again where it was.
 pub struct Site {
     cluster: Cluster,
-    directory: tempfile::TempDir,
-    pub manager: Daemon,
-    pub scheduler: Daemon,
+    pub manager: Manager,
+    pub scheduler: Scheduler,
     token: String,
 }
 
-pub fn any() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, 0).into()
-}
-
-async fn manager(directory: PathBuf, rest: SocketAddr, grpc: SocketAddr) -> Daemon {
-    manager_with(directory, rest, grpc, |_| ()).await
-}
-
-async fn manager_with(
-    directory: PathBuf,
-    rest: SocketAddr,
-    grpc: SocketAddr,
-    change: impl FnOnce(&mut d7y_manager::Config),
-) -> Daemon {
-    let listen = |listen| d7y_manager::ListenConfig { listen };
-    let mut config = d7y_manager::Config {
-        rest: listen(rest).into(),
-        grpc: listen(grpc),
-        metrics: listen(any()),
-        directory,
-        initial_root_password: Secret::new(PASSWORD),
-        ..d7y_manager::Config::default()
+async fn manager(cluster: &Cluster, change: impl FnOnce(&mut d7y_manager::Config)) -> Manager {
+    let set = |config: &mut d7y_manager::Config| {
+        config.origin = loopback_origin();
+        change(config);
     };
-    config.keep_alive.interval = HumanDuration::from_millis(500);
-    config.discovery.refresh = HumanDuration::from_millis(100);
-    (config.origin, config.cluster) = (crate::rig::loopback_origin(), in_cluster());
-    change(&mut config);
-    let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
-    Daemon::run(async move {
-        let running = d7y_manager::start(config, &tasks).await.expect("the manager starts");
-        vec![running.rest, running.grpc, running.metrics]
+    Manager::start(cluster.directory.path(), Duration::ZERO, set).await
+}
+
+async fn scheduler(name: &str, manager: ManagerConfig, listen: SocketAddr) -> Scheduler {
+    Scheduler::start_with(|config| {
+        (config.name, config.manager, config.server.listen) = (name.into(), manager, listen);
     })
     .await
-}
-
-async fn scheduler(manager: SocketAddr, listen: SocketAddr) -> Daemon {
-    scheduler_named("scheduler", manager, listen).await
-}
-
-async fn scheduler_named(name: &str, manager: SocketAddr, listen: SocketAddr) -> Daemon {
-    scheduler_of(at(manager), name, listen).await
-}
-
-async fn scheduler_of(manager: ManagerConfig, name: &str, listen: SocketAddr) -> Daemon {
-    let mut config = d7y_scheduler::Config::default();
-    config.server.listen = listen;
-    config.metrics.listen = any();
-    (config.settle, config.cluster) = (HumanDuration::from_millis(0), in_cluster());
-    config.name = name.into();
-    config.manager = manager;
-    let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
-    Daemon::run(async move {
-        vec![d7y_scheduler::run(config, &tasks).await.expect("the scheduler starts").server]
-    })
-    .await
-}
-
-pub fn at(manager: SocketAddr) -> ManagerConfig {
-    ManagerConfig { address: manager.to_string(), ..ManagerConfig::default() }
 }
 
 impl Site {
+    /// With a registry that has [`image`].
+    pub async fn with_image() -> (Self, FakeRegistry, String, Vec<(LayerRef, TestLayer)>) {
+        let registry = FakeRegistry::start().await;
+        let (name, layers) = image(&registry);
+        (Self::new().await, registry, name, layers)
+    }
+
     pub async fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let manager = manager(directory.path().to_owned(), any(), any()).await;
-        let scheduler = scheduler(manager.addresses[1], any()).await;
-        let mut site = Self { cluster: Cluster::new(), directory, manager, scheduler, token: String::new() };
-        site.token = format!("Basic {LOGIN}");
+        let cluster = Cluster::new();
+        let manager = manager(&cluster, |_| ()).await;
+        let scheduler = scheduler("scheduler", manager.section(), any()).await;
+        let mut site = Self { cluster, manager, scheduler, token: format!("Basic {LOGIN}") };
         let name = json!({ "name": "test" });
         let made = site.ask("POST", "/api/v1/personal-access-tokens", &name).await;
         site.token = format!("Bearer {}", made["token"].as_str().unwrap());
@@ -137,22 +68,13 @@ impl Site {
     }
 
     pub async fn join(&self, name: &str, role: Role) -> Peer {
-        let peer = self.start(name, role).await;
+        let peer = self.start_with(name, role, |_| ()).await;
         peer.wait_for_scheduler().await;
         peer
     }
 
-    async fn start(&self, name: &str, role: Role) -> Peer {
-        self.start_at(name, role, String::new()).await
-    }
-
-    /// With this very scheduler, where one is named.
-    async fn start_at(&self, name: &str, role: Role, scheduler: String) -> Peer {
-        self.start_with(name, role, |config| config.scheduler.address = scheduler).await
-    }
-
     async fn start_with(&self, name: &str, role: Role, change: impl FnOnce(&mut Config)) -> Peer {
-        let manager = at(self.manager.addresses[1]);
+        let manager = self.manager.section();
         let managed = move |config: &mut Config| {
             config.standalone = false;
             config.manager = manager;
@@ -166,14 +88,14 @@ impl Site {
     }
 
     async fn restart_manager(&mut self) {
-        self.manager.kill().await;
-        let [rest, grpc, _] = self.manager.addresses[..] else { panic!("three addresses") };
-        self.manager = manager(self.directory.path().to_owned(), rest, grpc).await;
+        self.manager.daemon.kill().await;
+        let same = (self.manager.rest, self.manager.grpc);
+        self.manager = manager(&self.cluster, |config| (config.rest.listen, config.grpc.listen) = same).await;
     }
 
     pub async fn restart_scheduler(&mut self) {
-        self.scheduler.kill().await;
-        self.scheduler = scheduler(self.manager.addresses[1], self.scheduler.addresses[0]).await;
+        self.scheduler.daemon.kill().await;
+        self.scheduler = scheduler("scheduler", self.manager.section(), self.scheduler.address).await;
     }
 
     async fn preheat(&self, image: &str, scope: &str) -> i64 {
@@ -185,10 +107,6 @@ impl Site {
         args.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
         let job = self.ask("POST", "/api/v1/jobs", &json!({ "type": "preheat", "args": args })).await;
         job["id"].as_i64().unwrap()
-    }
-
-    async fn job(&self, id: i64) -> Value {
-        self.ask("GET", &format!("/api/v1/jobs/{id}"), &Value::Null).await
     }
 
     pub async fn wait(&self, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
@@ -203,24 +121,23 @@ impl Site {
         }
     }
 
-    pub async fn wait_for_job(&self, id: i64) -> Value {
-        self.wait(&format!("/api/v1/jobs/{id}"), |job| job["state"] != "PENDING").await
+    /// Waits until the list at this path has so many entries.
+    pub async fn wait_for_count(&self, path: &str, count: usize) {
+        self.wait(path, |list| list.as_array().unwrap().len() == count).await;
+    }
+
+    /// Waits for the end of the job, which has to be in this state.
+    pub async fn assert_ends(&self, id: i64, state: &str) -> Value {
+        let job = self.wait(&format!("/api/v1/jobs/{id}"), |job| job["state"] != "PENDING").await;
+        assert_eq!(job["state"], state, "{job}");
+        job
     }
 
     pub async fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
-        let (body, token) = (body.to_string(), &self.token);
-        let length = body.len();
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\nAuthorization: {token}\r\n\
-             Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
-        );
-        let mut socket = tokio::net::TcpStream::connect(self.manager.addresses[0]).await.unwrap();
-        socket.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        assert!(head.starts_with("HTTP/1.1 200"), "{method} {path}: {answer}");
-        serde_json::from_str(body).unwrap_or_default()
+        let headers = format!("Host: d7y\nAuthorization: {}\nContent-Type: application/json", self.token);
+        let answer = scripted::ask(self.manager.rest, &format!("{method} {path}\n{headers}\n\n{body}")).await;
+        assert_eq!(answer.status(), 200, "{method} {path}: {}", answer.text());
+        serde_json::from_slice(&answer.body).unwrap_or_default()
     }
 }
 
@@ -233,6 +150,38 @@ pub fn image(registry: &FakeRegistry) -> (String, Vec<(LayerRef, TestLayer)>) {
     let references: Vec<_> = layers.iter().map(|(reference, _)| reference.clone()).collect();
     registry.add_image("app", "1", &references);
     (format!("{}/app:1", registry.host()), layers)
+}
+
+/// One row of a job for each peer and layer.
+pub fn placements(job: &Value) -> &[Value] {
+    job["progress"]["placements"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// True when the job has so many placements, and all of them are fetching.
+pub fn is_fetching(job: &Value, count: usize) -> bool {
+    placements(job).len() == count && placements(job).iter().all(|row| row["state"] == "fetching")
+}
+
+fn peers_of(job: &Value) -> usize {
+    placements(job).iter().map(|row| row["peer"].as_str().unwrap()).collect::<BTreeSet<_>>().len()
+}
+
+pub async fn assert_read(nodes: impl IntoIterator<Item = &Peer>, layers: &[(LayerRef, TestLayer)]) {
+    for node in nodes {
+        for (reference, layer) in layers {
+            node.assert_reads(reference, layer).await;
+        }
+    }
+}
+
+/// The nodes get the indexes, and the only peer with the chunks is killed.
+async fn leave_with_indexes(seed: Peer, nodes: &[Peer], layers: &[(LayerRef, TestLayer)]) {
+    for (reference, _) in layers {
+        for peer in [&seed].into_iter().chain(nodes) {
+            peer.client.open_layer(reference, PATIENCE).await.unwrap();
+        }
+    }
+    seed.crash().await;
 }
 
 pub fn layer_requests(registry: &FakeRegistry, layers: &[(LayerRef, TestLayer)]) -> usize {
@@ -250,12 +199,13 @@ async fn peers_find_each_other_through_the_manager_and_do_not_notice_its_death()
     let mut site = Site::new().await;
     let seed = site.join("seed", Role::Seed).await;
     let one = site.join("one", Role::Node).await;
-    site.wait("/api/v1/peers", |peers| peers.as_array().unwrap().len() == 2).await;
+    site.wait_for_count("/api/v1/peers", 2).await;
     site.wait("/api/v1/seed-peers", |seeds| seeds[0]["host_name"] == "seed").await;
     one.assert_reads(&known_reference, &known).await;
-    assert!(seed.metric("d7y_peer_uploaded_bytes_total").await > 0.0, "the node took it from the seed");
+    // The node took it from the seed.
+    seed.wait_for_metric("d7y_peer_uploaded_bytes_total", 1.0).await;
 
-    site.manager.kill().await;
+    site.manager.daemon.kill().await;
     one.assert_reads(&new_reference, &new).await;
     one.stop().await;
     let again = site.join("one", Role::Node).await;
@@ -265,15 +215,11 @@ async fn peers_find_each_other_through_the_manager_and_do_not_notice_its_death()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheated_image_needs_nobody_any_more() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let seed = site.join("seed", Role::Seed).await;
     let (one, two) = (site.join("one", Role::Node).await, site.join("two", Role::Node).await);
-    let job = site.preheat(&name, "all-peers").await;
-    let ended = site.wait_for_job(job).await;
-    assert_eq!(ended["state"], "SUCCESS", "{ended}");
-    let placements = ended["progress"]["placements"].as_array().unwrap();
+    let ended = site.assert_ends(site.preheat(&name, "all-peers").await, "SUCCESS").await;
+    let placements = placements(&ended);
     assert_eq!(placements.len(), 3 * 2, "two layers on a seed and two nodes: {placements:?}");
     for placement in placements {
         assert_eq!(placement["state"], "done");
@@ -283,31 +229,22 @@ async fn a_preheated_image_needs_nobody_any_more() {
     assert_eq!(layer_requests(&registry, &layers), 2, "each layer once");
     drop(registry);
     seed.kill();
-    for node in [&one, &two] {
-        for (reference, layer) in &layers {
-            node.assert_reads(reference, layer).await;
-        }
-    }
-    let again = site.preheat(&name, "all-peers").await;
-    let failed = site.wait_for_job(again).await;
-    assert_eq!(failed["state"], "FAILURE");
+    assert_read([&one, &two], &layers).await;
+    let failed = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
     assert!(failed["note"].as_str().unwrap().contains("cannot be reached"), "{}", failed["note"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_ends_on_a_node_whose_readers_never_rest() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
+    let (site, registry, name, layers) = Site::with_image().await;
     let busy = TestLayer::random(400, 16 << 10);
     let read = busy.push(&registry);
-    let site = Site::new().await;
     let seed = site.join("seed", Role::Seed).await;
     // Whoever comes while the seed still reads the registry is given all that it reads.
     seed.client.open_layer(&read, PATIENCE).await.unwrap();
     let one = site.join("one", Role::Node).await;
     one.client.open_layer(&read, PATIENCE).await.unwrap();
-    let first = site.preheat(&name, "single-seed").await;
-    site.wait_for_job(first).await;
+    site.assert_ends(site.preheat(&name, "single-seed").await, "SUCCESS").await;
     let job = site.preheat(&name, "all-peers").await;
     let path = format!("/api/v1/jobs/{job}");
     // Backwards: nothing is read ahead, so that each read wants something that is missing.
@@ -327,18 +264,14 @@ async fn a_preheat_ends_on_a_node_whose_readers_never_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_for_which_a_store_has_no_room_is_not_said_to_be_there() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let _seed = site.join("seed", Role::Seed).await;
     // Either layer fits, both do not.
     let limit = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::mib(4);
     let one = site.start_with("one", Role::Node, limit).await;
     one.wait_for_scheduler().await;
-    let job = site.preheat(&name, "all-peers").await;
-    let ended = site.wait_for_job(job).await;
-    assert_eq!(ended["state"], "FAILURE", "{ended}");
-    let placements = ended["progress"]["placements"].as_array().unwrap();
+    let ended = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
+    let placements = placements(&ended);
     let of = |peer: &str, state: &str| {
         placements.iter().filter(|row| row["peer"] == peer && row["state"] == state).count()
     };
@@ -350,89 +283,54 @@ async fn an_image_for_which_a_store_has_no_room_is_not_said_to_be_there() {
 /// Peers that have the indexes, and nobody the chunks: one of them reads, and the others take from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_of_what_nobody_holds_any_more_reads_the_origin_once() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let seed = site.join("seed", Role::Seed).await;
     let mut nodes = Vec::new();
-    for node in ["one", "two", "three"] {
-        nodes.push(site.join(node, Role::Node).await);
+    for name in ["one", "two", "three"] {
+        nodes.push(site.join(name, Role::Node).await);
     }
-    for (reference, _) in &layers {
-        seed.client.open_layer(reference, PATIENCE).await.unwrap();
-        for node in &nodes {
-            node.client.open_layer(reference, PATIENCE).await.unwrap();
-        }
-    }
+    leave_with_indexes(seed, &nodes, &layers).await;
     assert_eq!(layer_requests(&registry, &layers), layers.len());
-    seed.crash().await;
-    let job = site.preheat(&name, "all-peers").await;
-    let job = site.wait_for_job(job).await;
-    assert_eq!(job["state"], "SUCCESS", "{job}");
+    site.assert_ends(site.preheat(&name, "all-peers").await, "SUCCESS").await;
     assert_eq!(layer_requests(&registry, &layers), 2 * layers.len(), "once more for all");
-    for node in &nodes {
-        for (reference, layer) in &layers {
-            node.assert_reads(reference, layer).await;
-        }
-    }
+    assert_read(&nodes, &layers).await;
 }
 
 /// What the registry says to whoever reads again is what the job says.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_of_what_nobody_holds_and_the_registry_has_deleted_fails_and_says_so() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let seed = site.join("seed", Role::Seed).await;
-    let node = site.join("node", Role::Node).await;
-    for (reference, _) in &layers {
-        seed.client.open_layer(reference, PATIENCE).await.unwrap();
-        node.client.open_layer(reference, PATIENCE).await.unwrap();
-    }
-    seed.crash().await;
-    let job = site.preheat(&name, "all-peers").await;
-    // The manager has read the image's config.
-    let path = format!("/api/v1/jobs/{job}");
-    site.wait(&path, |job| !job["progress"]["placements"].as_array().unwrap().is_empty()).await;
+    let nodes = [site.join("node", Role::Node).await];
+    leave_with_indexes(seed, &nodes, &layers).await;
+    // The manager reads the image's config first, so that must come.
+    registry.then([Turn::Serve]);
     registry.always(Turn::status(404));
-    let job = site.wait_for_job(job).await;
-    assert_eq!(job["state"], "FAILURE", "{job}");
+    let job = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
     assert!(job.to_string().contains("no such blob"), "{job}");
 }
 
 /// Nor does anybody ever give a layer whose blob has changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_of_a_new_layer_that_the_registry_has_changed_fails_and_says_so() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let _seed = site.join("seed", Role::Seed).await;
     let _node = site.join("node", Role::Node).await;
     layers[0].1.touch(&registry, &layers[0].0);
-    let job = site.wait_for_job(site.preheat(&name, "all-peers").await).await;
-    assert_eq!(job["state"], "FAILURE", "{job}");
+    let job = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
     assert!(job.to_string().contains("fetch it again, or from another source"), "{job}");
 }
 
 /// Its index is known, and what it describes is nowhere any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_of_a_known_layer_that_the_registry_has_changed_fails_and_says_so() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let seed = site.join("seed", Role::Seed).await;
     let nodes = [site.join("one", Role::Node).await, site.join("two", Role::Node).await];
-    for (reference, _) in &layers {
-        seed.client.open_layer(reference, PATIENCE).await.unwrap();
-        for node in &nodes {
-            node.client.open_layer(reference, PATIENCE).await.unwrap();
-        }
-    }
-    seed.crash().await;
+    leave_with_indexes(seed, &nodes, &layers).await;
     layers[0].1.change(&registry, &layers[0].0);
-    let job = site.wait_for_job(site.preheat(&name, "all-peers").await).await;
-    assert_eq!(job["state"], "FAILURE", "{job}");
-    let placements = job["progress"]["placements"].as_array().unwrap();
+    let job = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
+    let placements = placements(&job);
     let said =
         |placement: &&Value| placement["error"].as_str().unwrap().contains("the registry has changed it");
     assert_eq!(placements.iter().filter(said).count(), nodes.len(), "{job}");
@@ -440,9 +338,7 @@ async fn a_preheat_of_a_known_layer_that_the_registry_has_changed_fails_and_says
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_ends_whoever_is_killed_meanwhile() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let mut site = Site::new().await;
+    let (mut site, registry, name, layers) = Site::with_image().await;
     let seed = site.join("seed", Role::Seed).await;
     let one = site.join("one", Role::Node).await;
     // No layer comes to its end before everybody has died once. The config is read first, so it must come.
@@ -450,91 +346,62 @@ async fn a_preheat_ends_whoever_is_killed_meanwhile() {
     let rest = registry.withhold(5000..usize::MAX);
     let job = site.preheat(&name, "all-peers").await;
     let path = format!("/api/v1/jobs/{job}");
-    let under_way = |job: &Value| {
-        let placements = job["progress"]["placements"].as_array().cloned().unwrap_or_default();
-        placements.len() == 4 && placements.iter().all(|placement| placement["state"] == "fetching")
-    };
+    let under_way = |job: &Value| is_fetching(job, 4);
     site.wait(&path, under_way).await;
 
     site.restart_manager().await;
-    assert_eq!(site.job(job).await["state"], "PENDING");
+    assert_eq!(site.ask("GET", &path, &Value::Null).await["state"], "PENDING");
     site.restart_scheduler().await;
     seed.kill();
-    drop(seed);
-    let waits = |job: &Value| {
-        let placements = job["progress"]["placements"].as_array().unwrap();
-        placements.iter().any(|placement| placement["peer"] == "seed" && placement["state"] == "waiting")
-    };
+    seed.crash().await;
+    let waits =
+        |job: &Value| placements(job).iter().any(|row| row["peer"] == "seed" && row["state"] == "waiting");
     let missing = site.wait(&path, waits).await;
     assert_eq!(missing["state"], "PENDING", "it waits for the seed");
     let _seed = site.join("seed", Role::Seed).await;
     site.wait(&path, under_way).await;
     drop(rest);
-    let ended = site.wait_for_job(job).await;
-    assert_eq!(ended["state"], "SUCCESS", "{ended}");
+    site.assert_ends(job, "SUCCESS").await;
     drop(registry);
-    for (reference, layer) in &layers {
-        one.assert_reads(reference, layer).await;
-    }
+    assert_read([&one], &layers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scopes_name_their_peers_and_an_empty_one_says_what_to_do() {
-    let registry = FakeRegistry::start().await;
-    let (name, _) = image(&registry);
-    let site = Site::new().await;
+    let (site, _registry, name, _) = Site::with_image().await;
     let _one = site.join("one", Role::Node).await;
     let _two = site.join("two", Role::Node).await;
     let none = site.preheat(&name, "single-seed").await;
-    let share = site.preheat(&name, "50%").await;
-    let peers = |job: &Value| {
-        let placements = job["progress"]["placements"].as_array().unwrap().clone();
-        let mut peers: Vec<_> =
-            placements.iter().map(|row| row["peer"].as_str().unwrap().to_owned()).collect();
-        peers.dedup();
-        peers
-    };
-    let ended = site.wait_for_job(share).await;
-    assert_eq!((ended["state"].as_str(), peers(&ended).len()), (Some("SUCCESS"), 1), "{ended}");
-    let failed = site.wait_for_job(none).await;
-    assert_eq!(failed["state"], "FAILURE");
+    let ended = site.assert_ends(site.preheat(&name, "50%").await, "SUCCESS").await;
+    assert_eq!(peers_of(&ended), 1, "{ended}");
+    let failed = site.assert_ends(none, "FAILURE").await;
     let note = failed["note"].as_str().unwrap();
     assert!(note.contains("no seed peer is connected; start d7y-peer with role: seed"), "{note}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_placed_over_all_schedulers_of_the_cluster() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
-    let mut second = scheduler_named("second", site.manager.addresses[1], any()).await;
-    site.wait("/api/v1/schedulers", |schedulers| schedulers.as_array().unwrap().len() == 2).await;
+    let (site, _registry, name, layers) = Site::with_image().await;
+    let mut second = scheduler("second", site.manager.section(), any()).await;
+    site.wait_for_count("/api/v1/schedulers", 2).await;
     let mut peers = Vec::new();
     for n in 0..4 {
         // Two with a session of each.
-        let pinned = [&site.scheduler, &second][n % 2].addresses[0].to_string();
-        peers.push(site.start_at(&format!("node-{n}"), Role::Node, pinned).await);
+        let pinned = [&site.scheduler, &second][n % 2].address.to_string();
+        peers.push(
+            site.start_with(&format!("node-{n}"), Role::Node, |config| config.scheduler.address = pinned)
+                .await,
+        );
     }
-    site.wait("/api/v1/peers", |peers| peers.as_array().unwrap().len() == 4).await;
-    let on = |job: &Value| {
-        let placements = job["progress"]["placements"].as_array().unwrap();
-        let peers = placements.iter().map(|row| row["peer"].as_str().unwrap().to_owned());
-        peers.collect::<std::collections::BTreeSet<_>>().len()
-    };
+    site.wait_for_count("/api/v1/peers", 4).await;
     for (scope, expected) in [("25%", 1), ("75%", 3), ("all-peers", 4)] {
-        let job = site.preheat(&name, scope).await;
-        let ended = site.wait_for_job(job).await;
-        assert_eq!((ended["state"].as_str(), on(&ended)), (Some("SUCCESS"), expected), "{scope}: {ended}");
+        let ended = site.assert_ends(site.preheat(&name, scope).await, "SUCCESS").await;
+        assert_eq!(peers_of(&ended), expected, "{scope}: {ended}");
     }
-    for node in &peers {
-        for (reference, layer) in &layers {
-            node.assert_reads(reference, layer).await;
-        }
-    }
+    assert_read(&peers, &layers).await;
     // One of them is gone: its peers are not among those that can be reached, and the other's still are.
-    second.kill().await;
-    site.wait("/api/v1/schedulers", |schedulers| schedulers.as_array().unwrap().len() == 1).await;
-    let job = site.preheat(&name, "all-peers").await;
-    let ended = site.wait_for_job(job).await;
-    assert_eq!((ended["state"].as_str(), on(&ended)), (Some("SUCCESS"), 2), "{ended}");
+    second.daemon.kill().await;
+    site.wait_for_count("/api/v1/schedulers", 1).await;
+    let ended = site.assert_ends(site.preheat(&name, "all-peers").await, "SUCCESS").await;
+    assert_eq!(peers_of(&ended), 2, "{ended}");
 }

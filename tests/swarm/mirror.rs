@@ -5,38 +5,19 @@ use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use d7y_peer::{Config, Role};
 use d7y_types::LayerRef;
 use futures_util::future::join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use crate::blob_requests;
-use crate::rig::{Cluster, Peer};
+use crate::doors::scripted::{self, Message};
+use crate::files::content;
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, total};
 
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 /// robot:hunter2
 pub const LOGIN: &str = "Authorization: Basic cm9ib3Q6aHVudGVyMg==";
 
-pub struct Answer {
-    head: String,
-    pub body: Vec<u8>,
-}
-
-impl Answer {
-    fn status(&self) -> u16 {
-        self.head.split(' ').nth(1).unwrap().parse().unwrap()
-    }
-}
-
 impl Peer {
-    pub async fn ask(&self, method: &str, path: &str, headers: &[&str]) -> Answer {
-        let mut socket = TcpStream::connect(self.running.mirror.unwrap()).await.unwrap();
-        let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-        let request = format!("{method} {path} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n{headers}\r\n");
-        socket.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        socket.read_to_end(&mut answer).await.unwrap();
-        let end = answer.windows(4).position(|window| window == b"\r\n\r\n").unwrap() + 4;
-        let body = answer.split_off(end);
-        Answer { head: String::from_utf8(answer).unwrap().to_lowercase(), body }
+    pub async fn ask(&self, method: &str, path: &str, headers: &[&str]) -> Message {
+        let request = format!("{method} {path}\nHost: d7y\n{}", headers.join("\n"));
+        scripted::ask(self.running.mirror.unwrap(), &request).await
     }
 }
 
@@ -49,12 +30,16 @@ pub fn mirrored(registry: &FakeRegistry) -> impl Fn(&mut Config) {
     }
 }
 
-pub fn path(blob: &LayerRef) -> String {
-    format!("/v2/{}/blobs/{}", blob.repository, blob.digest)
+/// Writes a Docker configuration with [`LOGIN`] for this registry.
+pub fn write_login(cluster: &Cluster, registry: &FakeRegistry) -> std::path::PathBuf {
+    let login = cluster.directory.path().join("config.json");
+    let auths = serde_json::json!({ "auths": { registry.host(): { "auth": "cm9ib3Q6aHVudGVyMg==" } } });
+    std::fs::write(&login, auths.to_string()).unwrap();
+    login
 }
 
-pub fn content(bytes: usize) -> Vec<u8> {
-    (0..bytes).map(|at| (at / 5 + at * at / 1021) as u8).collect()
+pub fn path(blob: &LayerRef) -> String {
+    format!("/v2/{}/blobs/{}", blob.repository, blob.digest)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,10 +60,8 @@ async fn blobs_come_once_from_their_registry_and_in_parts_where_that_is_asked() 
         assert_eq!(answer.status(), 200, "{}", answer.head);
         assert!(answer.body == content, "{} bytes", answer.body.len());
     }
-    for node in &nodes {
-        assert_eq!(node.metric(FROM_ORIGIN).await, 0.0);
-    }
-    assert_eq!(seed.metric(FROM_ORIGIN).await, content.len() as f64);
+    assert_eq!(total(&nodes, FROM_ORIGIN).await, 0.0);
+    seed.assert_metric(FROM_ORIGIN, content.len() as f64).await;
 
     let node = &nodes[0];
     let part = node.ask("GET", &path(&blob), &["Range: bytes=4000000-4100000"]).await;
@@ -112,9 +95,7 @@ async fn clients_get_what_their_own_login_opens() {
         let content = content(300_000);
         let blob = registry.add_blob("team/app", content.clone());
         let cluster = Cluster::new();
-        let login = cluster.directory.path().join("config.json");
-        let auths = serde_json::json!({ "auths": { registry.host(): { "auth": "cm9ib3Q6aHVudGVyMg==" } } });
-        std::fs::write(&login, auths.to_string()).unwrap();
+        let login = write_login(&cluster, &registry);
         let node = cluster
             .start_with("node", &[], |config| {
                 mirrored(&registry)(config);
@@ -156,14 +137,9 @@ async fn a_clients_password_opens_a_registry_that_wants_tokens() {
 
 /// As Docker and containerd get one, for the challenge that the mirror passes on.
 async fn token(registry: &FakeRegistry) -> String {
-    let mut socket = TcpStream::connect(registry.host()).await.unwrap();
-    let path = "/token?service=test&scope=repository:team/app:pull";
-    let request = format!("GET {path} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n{LOGIN}\r\n\r\n");
-    socket.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.unwrap();
-    let token = answer.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
-    format!("Authorization: Bearer {token}")
+    let request = format!("GET /token?service=test&scope=repository:team/app:pull\nHost: d7y\n{LOGIN}");
+    let answer = scripted::ask(registry.host().parse().unwrap(), &request).await;
+    format!("Authorization: Bearer {}", answer.json()["token"].as_str().unwrap())
 }
 
 /// Somebody's own registry says that it has what another one has.

@@ -8,10 +8,12 @@ use d7y_types::LayerRef;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::managed::{Site, image, layer_requests};
-use crate::rig::Cluster;
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::managed::{Site, image, is_fetching, layer_requests};
+use crate::mirror::write_login;
+use crate::rig::{Cluster, FROM_ORIGIN, seed_with, total};
+use crate::scheduled::{join_nodes, join_with};
 use crate::tickets::Bob;
 use crate::{SOON, blob_requests, refused};
 
@@ -39,9 +41,7 @@ async fn peers_open_a_private_image_with_a_token_and_read_it_once() {
         if more == json!({}) {
             site.ask("POST", "/api/v1/registry-credentials", &stored).await;
         }
-        let job = site.preheat_with(&name, scope, more).await;
-        let ended = site.wait_for_job(job).await;
-        assert_eq!(ended["state"], "SUCCESS", "{scope}: {ended}");
+        let ended = site.assert_ends(site.preheat_with(&name, scope, more).await, "SUCCESS").await;
         let shown = ended.to_string();
         assert!(!shown.contains(PASSWORD) && !shown.contains("token-"), "{shown}");
     }
@@ -59,7 +59,7 @@ async fn peers_open_a_private_image_with_a_token_and_read_it_once() {
         refused_or_served <= 4,
         "one reader: a challenge and an answer for each layer, {refused_or_served}"
     );
-    assert_eq!(one.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
+    assert_eq!(one.metric(FROM_ORIGIN).await, 0.0);
     for (reference, layer) in &layers {
         one.assert_reads(reference, layer).await;
         assert!(!Bob::called("bob").gets_by_open(&one, &Open::new(reference), None).await);
@@ -76,8 +76,7 @@ async fn a_digest_opens_a_layer_only_by_the_name_of_a_registry_that_has_it() {
     let port = bobs.host().rsplit_once(':').unwrap().1.to_owned();
     let forged = LayerRef { registry: format!("localhost:{port}"), ..private.clone() };
     let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let one = cluster.start("one", Role::Node, &[&seed]).await;
+    let (seed, one) = cluster.seed_and_node().await;
     one.assert_reads(&private, &layer).await;
     let other = cluster.start("other", Role::Node, &[&seed, &one]).await;
     let refusal = || async { refused(other.client.open_layer(&forged, SOON).await) };
@@ -94,7 +93,7 @@ async fn a_digest_opens_a_layer_only_by_the_name_of_a_registry_that_has_it() {
     let asked = blob_requests(&bobs);
     let later = cluster.start("later", Role::Node, &[&seed, &one]).await;
     later.assert_reads(&forged, &layer).await;
-    assert_eq!(later.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
+    assert_eq!(later.metric(FROM_ORIGIN).await, 0.0);
     let shown = bobs.seen().into_iter().filter(|seen| seen.is_blob()).skip(asked);
     let ranges: Vec<_> = shown.map(|seen| seen.range.unwrap_or_default()).collect();
     assert!(ranges.len() == 2 && ranges.iter().all(|range| !range.ends_with('-')), "{ranges:?}");
@@ -108,27 +107,15 @@ async fn a_seed_reads_with_what_the_nodes_are_logged_in_with() {
     let registry = with_tokens().await;
     let layer = TestLayer::random(40, 50_000);
     let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let login = cluster.directory.path().join("config.json");
-    // robot:hunter2
-    let auths = json!({ "auths": { registry.host(): { "auth": "cm9ib3Q6aHVudGVyMg==" } } });
-    std::fs::write(&login, auths.to_string()).unwrap();
-    let nowhere = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.origin.docker_config = Some("/nonexistent".into());
-    };
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
+    let login = write_login(&cluster, &registry);
+    let nowhere = seed_with(|config| config.origin.docker_config = Some("/nonexistent".into()));
     let seed = join_with(&cluster, scheduler.address, "seed", nowhere).await;
-    let mut nodes = Vec::new();
-    for name in ["one", "two", "three", "four"] {
-        let logged_in = |config: &mut Config| config.origin.docker_config = Some(login.clone());
-        nodes.push(join_with(&cluster, scheduler.address, name, logged_in).await);
-    }
+    let logged_in = |config: &mut Config| config.origin.docker_config = Some(login.clone());
+    let nodes = join_nodes(&cluster, scheduler.address, 4, logged_in).await;
     join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
-    for node in &nodes {
-        assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
-    }
-    let read = seed.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await;
-    assert_eq!(read, reference.size as f64, "once");
+    assert_eq!(total(&nodes, FROM_ORIGIN).await, 0.0);
+    seed.assert_metric(FROM_ORIGIN, reference.size as f64).await;
     let password = |seen: &d7y_origin::testing::Seen| {
         seen.authorization.as_deref().is_some_and(|header| header.starts_with("Basic "))
     };
@@ -138,22 +125,14 @@ async fn a_seed_reads_with_what_the_nodes_are_logged_in_with() {
 /// One 403 of a registry that is open to all made every node read it.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_refusal_that_a_seed_meets_sends_no_node_to_the_registry() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let seed = join_with(&cluster, scheduler.address, "seed", |config| config.role = Role::Seed).await;
-    let mut nodes = Vec::new();
-    for name in ["one", "two", "three", "four"] {
-        nodes.push(join_with(&cluster, scheduler.address, name, |_| {}).await);
-    }
+    let nodes = join_nodes(&cluster, scheduler.address, 4, |_| {}).await;
     registry.then([Turn::status(403)]);
     join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
-    for node in &nodes {
-        assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
-    }
-    let read = seed.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await;
-    assert_eq!(read, reference.size as f64, "once");
+    assert_eq!(total(&nodes, FROM_ORIGIN).await, 0.0);
+    seed.assert_metric(FROM_ORIGIN, reference.size as f64).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,18 +146,13 @@ async fn a_token_that_ends_in_the_middle_of_a_job_is_renewed() {
     registry.then([Turn::Serve]);
     registry.always(Turn::Stall(5000));
     let job = site.preheat_with(&name, "all-seeds", login()).await;
-    let under_way = |job: &Value| {
-        let placements = job["progress"]["placements"].as_array().cloned().unwrap_or_default();
-        placements.len() == 2 && placements.iter().all(|placement| placement["state"] == "fetching")
-    };
-    site.wait(&format!("/api/v1/jobs/{job}"), under_way).await;
+    site.wait(&format!("/api/v1/jobs/{job}"), |job| is_fetching(job, 2)).await;
     registry.end_tokens();
     // Nobody remembers the old one either.
     site.restart_scheduler().await;
     registry.end_tokens();
     registry.always(Turn::Serve);
-    let ended = site.wait_for_job(job).await;
-    assert_eq!(ended["state"], "SUCCESS", "{ended}");
+    site.assert_ends(job, "SUCCESS").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,9 +161,7 @@ async fn where_there_are_no_tokens_the_job_says_what_the_seed_lacks() {
     let (name, _) = image(&registry);
     let site = Site::new().await;
     let _seed = site.join("seed", Role::Seed).await;
-    let job = site.preheat_with(&name, "single-seed", login()).await;
-    let ended = site.wait_for_job(job).await;
-    assert_eq!(ended["state"], "FAILURE", "{ended}");
+    let ended = site.assert_ends(site.preheat_with(&name, "single-seed", login()).await, "FAILURE").await;
     let note = ended["note"].as_str().unwrap();
     for part in
         ["never sends passwords to peers", "on each seed and each selected node", "origin.dockerConfig"]

@@ -7,10 +7,9 @@ use d7y_types::LayerRef;
 use tokio::io::AsyncReadExt;
 
 use crate::layer::TestLayer;
-use crate::rig::Cluster;
+use crate::rig::{Cluster, FROM_ORIGIN};
 use crate::{SOON, blob_requests, refused};
 
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 const BAD_REPLIES: &str = "d7y_peer_bad_replies_total";
 
 /// Ways in which one reply is bad.
@@ -29,8 +28,7 @@ async fn one_bad_reply_is_read_again_and_nobody_notices() {
         registry.then([turn.clone()]);
         let before = blob_requests(&registry);
         let cluster = Cluster::new();
-        let seed = cluster.start("seed", Role::Seed, &[]).await;
-        let node = cluster.start("node", Role::Node, &[&seed]).await;
+        let (seed, node) = cluster.seed_and_node().await;
         node.assert_reads(&reference, &layer).await;
         assert_eq!(blob_requests(&registry) - before, 2, "{turn:?}");
         assert!(node.metric(FROM_ORIGIN).await < 1.0, "{turn:?}: the node has read it itself");
@@ -43,13 +41,11 @@ async fn one_bad_reply_is_read_again_and_nobody_notices() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_bad_in_every_reply_is_given_up_after_two_copies() {
     for turn in 0..4 {
-        let registry = FakeRegistry::start().await;
-        let reference = TestLayer::random(3, 40_000).push(&registry);
+        let (cluster, registry, _layer, reference) = Cluster::new().with_layer(3, 40_000).await;
         let turn = bad(&reference)[turn].clone();
         // A wrong length shows in the reply's head, and costs no copy.
         let requests = if matches!(turn, Turn::Flip(_)) { 2 } else { 3 };
         registry.always(turn.clone());
-        let cluster = Cluster::new();
         let node = cluster.start("node", Role::Node, &[]).await;
         let (reason, message) = refused(node.client.open_layer(&reference, SOON).await);
         assert_eq!(reason, Reason::BadReply, "{turn:?}: {message}");
@@ -119,8 +115,7 @@ async fn a_refusal_is_held_against_the_registry_and_not_against_the_layer() {
     closed.always(Turn::status(403));
     let layer = TestLayer::random(3, 40_000);
     let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let (_seed, node) = cluster.seed_and_node().await;
     let (reason, message) = refused(node.client.open_layer(&layer.push(&closed), SOON).await);
     assert_eq!(reason, Reason::Unauthorized, "{message}");
     node.assert_reads(&layer.push(&open), &layer).await;

@@ -1,24 +1,16 @@
 //! Two layers that have chunks in common: version 2 of an application.
 
-use d7y_identity::{Component, Identity};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
-use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_transfer::{Open, Opened};
 use d7y_types::LayerRef;
 
 use crate::SOON;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, in_cluster};
-use crate::scheduled::any;
+use crate::rig::{Cluster, Peer, until};
 
 const RECEIVED: &str = "d7y_peer_received_chunks_total";
 const REUSED: &str = "d7y_peer_reused_bytes_total";
-
-/// A chunk counts a moment after it can be read.
-async fn assert_received(node: &Peer, chunks: f64) {
-    node.wait_for_metric(RECEIVED, chunks).await;
-    assert_eq!(node.metric(RECEIVED).await, chunks);
-}
 
 /// One file is one chunk. The second version has 30 of the first one's 40 files, at other places, and 10 of its own.
 struct Versions {
@@ -51,10 +43,10 @@ async fn what_another_layer_holds_is_not_fetched_again() {
     let lazy = cluster.start_lazy("lazy", &[&seed]).await;
     for node in [&two, &lazy] {
         node.assert_reads(&first.0, &first.1).await;
-        assert_received(node, 40.0).await;
+        node.assert_metric(RECEIVED, 40.0).await;
         node.assert_reads(&second.0, &second.1).await;
         // 30 of the second one's 40 chunks were here.
-        assert_received(node, 50.0).await;
+        node.assert_metric(RECEIVED, 50.0).await;
         node.wait_for_metric(REUSED, 30.0 * 30_000.0).await;
     }
 
@@ -62,7 +54,7 @@ async fn what_another_layer_holds_is_not_fetched_again() {
     seed.kill();
     let three = cluster.start("three", Role::Node, &[&two]).await;
     three.assert_reads(&second.0, &second.1).await;
-    assert_received(&three, 40.0).await;
+    three.assert_metric(RECEIVED, 40.0).await;
 }
 
 /// Nobody has read it: it is taken because the rest of a layer follows by itself.
@@ -75,9 +67,9 @@ async fn the_rest_of_a_layer_is_taken_from_another_before_it_is_read() {
     node.assert_reads(&first.0, &first.1).await;
     node.client.open_layer(&second.0, SOON).await.unwrap();
     node.wait_for_metric(REUSED, 30.0 * 30_000.0).await;
-    assert_received(&node, 50.0).await;
+    node.assert_metric(RECEIVED, 50.0).await;
     node.assert_reads(&second.0, &second.1).await;
-    assert_received(&node, 50.0).await;
+    node.assert_metric(RECEIVED, 50.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,7 +83,7 @@ async fn a_damaged_chunk_is_fetched_rather_than_taken() {
     node.damage_device(&first.0);
     node.damage_pack(&first.0);
     node.assert_reads(&second.0, &second.1).await;
-    assert_received(&node, 40.0 + 10.0 + 1.0).await;
+    node.assert_metric(RECEIVED, 40.0 + 10.0 + 1.0).await;
     node.wait_for_metric("d7y_peer_damaged_chunks_total", 1.0).await;
 }
 
@@ -105,7 +97,7 @@ async fn nothing_comes_ahead_of_the_index_to_a_node_that_may_have_it_or_has_not_
         (cluster.start("node", Role::Node, &[&seed]).await, cluster.start_lazy("lazy", &[&seed]).await);
     let first = TestLayer::numbered(0..40, 50_000);
     node.assert_reads(&first.push(&registry), &first).await;
-    assert_received(&node, 40.0).await;
+    node.assert_metric(RECEIVED, 40.0).await;
 
     let second = TestLayer::numbered((100..110).chain(0..30), 50_000);
     let reference = second.push(&registry);
@@ -114,7 +106,7 @@ async fn nothing_comes_ahead_of_the_index_to_a_node_that_may_have_it_or_has_not_
         tokio::join!(node.client.open_layer(&reference, SOON), lazy.client.open_layer(&reference, SOON));
     opened.0.and(opened.1).unwrap();
     node.assert_reads(&reference, &second).await;
-    assert_received(&node, 50.0).await;
+    node.assert_metric(RECEIVED, 50.0).await;
     assert_eq!(lazy.metric("d7y_peer_received_bytes_total").await, 0.0);
 }
 
@@ -122,8 +114,7 @@ async fn nothing_comes_ahead_of_the_index_to_a_node_that_may_have_it_or_has_not_
 async fn a_small_layer_of_the_same_image_does_not_keep_a_node_from_following() {
     let registry = FakeRegistry::start().await;
     let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let (_seed, node) = cluster.seed_and_node().await;
     let small = TestLayer::numbered([200], 50_000);
     node.assert_reads(&small.push(&registry), &small).await;
     let large = TestLayer::numbered(0..80, 50_000).push(&registry);
@@ -145,12 +136,8 @@ async fn a_peer_that_takes_no_pieces_passes_on_that_its_parent_gets_some() {
     let reference = TestLayer::numbered(0..400, 50_000).push(&registry);
     registry.then([Turn::Drip(30_000)]);
     let listens = async {
-        while seed.running_tasks("serve an opening") == 0 {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-        let asker = Identity::open(&in_cluster(), "behind", &[Component::Peer], any().ip()).unwrap();
-        let open = Open::new(&reference);
-        let mut stream = OpenStream::connect(lazy.running.transfer, &asker, &open, SOON).await.unwrap();
+        until("the seed is asked", async || seed.running_tasks("serve an opening") > 0).await;
+        let mut stream = lazy.opening("behind", &Open::new(&reference)).await;
         for _ in 0..3 {
             while !matches!(stream.next(SOON).await.unwrap(), Opened::Supplied) {}
         }

@@ -5,20 +5,31 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::config::ByteSize;
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
-use d7y_identity::ClusterConfig;
+use d7y_chassis::{HumanDuration, Secret};
+use d7y_identity::{ClusterConfig, Component, Identity};
 use d7y_image::IndexSigner;
+use d7y_origin::testing::FakeRegistry;
 use d7y_peer::status::StatusView;
 use d7y_peer::{Config, Role, Running};
 use d7y_peer_client::LocalClient;
+use d7y_transfer::{Open, OpenStream};
 use d7y_types::{ByteRange, LayerRef};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use futures_util::future::join_all;
 
 use crate::SOON;
+use crate::daemon::Daemon;
+use crate::doors::scripted::{self, Message};
 use crate::layer::TestLayer;
 
 /// What seeds sign with, and what nodes trust beside the keys that they make themselves: the README's configuration.
 pub const SEED_KEY: &str = "1111111111111111111111111111111111111111111111111111111111111111";
+
+pub const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
+
+/// A free port of loopback.
+pub fn any() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, 0).into()
+}
 
 /// What makes all daemons of these tests one cluster.
 pub fn in_cluster() -> ClusterConfig {
@@ -26,23 +37,80 @@ pub fn in_cluster() -> ClusterConfig {
     ClusterConfig { secret_file, ..ClusterConfig::default() }
 }
 
+/// A peer of that cluster, for a test that speaks a protocol itself.
+pub fn member(name: &str) -> Identity {
+    Identity::open(&in_cluster(), name, &[Component::Peer], any().ip()).unwrap()
+}
+
+/// The public half of [`SEED_KEY`], as `indexTrust.publicKeys` lists it.
+pub fn seed_keys() -> Vec<String> {
+    vec![hex::encode(IndexSigner::from_hex(SEED_KEY).unwrap().public_key())]
+}
+
+/// The configuration of a seed, with this change.
+pub fn seed_with(change: impl Fn(&mut Config)) -> impl Fn(&mut Config) {
+    move |config| {
+        change(config);
+        config.role = Role::Seed;
+    }
+}
+
+/// A peer that waits this long for the others before it reads the origin itself.
+pub fn fallback_after(patience: Duration) -> impl Fn(&mut Config) + Copy {
+    move |config| config.fetch.origin_fallback_after = patience.into()
+}
+
 /// Peers of one test, in one temporary directory.
 pub struct Cluster {
     pub directory: tempfile::TempDir,
+    origin_fallback_after: HumanDuration,
 }
 
 pub struct Peer {
     pub client: LocalClient,
     pub running: Running,
-    runtime: Option<tokio::runtime::Runtime>,
-    shutdown: Shutdown,
-    tasks: Tasks,
+    daemon: Daemon,
     pub store: PathBuf,
 }
 
 impl Cluster {
+    /// Its peers wait for each other as long as installed ones do, so a busy machine sends none of them to the origin.
     pub fn new() -> Self {
-        Self { directory: tempfile::tempdir().unwrap() }
+        let origin_fallback_after = Config::default().fetch.origin_fallback_after;
+        Self { directory: tempfile::tempdir().unwrap(), origin_fallback_after }
+    }
+
+    /// For tests in which a peer has to give up on the others and read the origin.
+    pub fn impatient() -> Self {
+        Self { origin_fallback_after: HumanDuration::from_millis(1500), ..Self::new() }
+    }
+
+    /// With a registry that has [`TestLayer::random`].
+    pub async fn with_layer(self, files: u32, bytes: usize) -> (Self, FakeRegistry, TestLayer, LayerRef) {
+        let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(files, bytes));
+        let reference = layer.push(&registry);
+        (self, registry, layer, reference)
+    }
+
+    /// With an origin that has a file of this length.
+    pub async fn with_file(self, bytes: usize) -> (Self, FakeRegistry, Vec<u8>, LayerRef) {
+        let (origin, content) = (FakeRegistry::start().await, crate::files::content(bytes));
+        let file = origin.add_blob("files", content.clone());
+        (self, origin, content, file)
+    }
+
+    /// A seed that has read the layer before any node follows: a node that opens it later gets the index and no chunk.
+    pub async fn seed_of(&self, layer: &LayerRef) -> Peer {
+        let seed = self.start("seed", Role::Seed, &[]).await;
+        seed.client.open_layer(layer, SOON).await.unwrap();
+        seed
+    }
+
+    /// `seed`, and `node` that knows it.
+    pub async fn seed_and_node(&self) -> (Peer, Peer) {
+        let seed = self.start("seed", Role::Seed, &[]).await;
+        let node = self.start("node", Role::Node, &[&seed]).await;
+        (seed, node)
     }
 
     pub async fn start(&self, name: &str, role: Role, seeds: &[&Peer]) -> Peer {
@@ -55,17 +123,16 @@ impl Cluster {
     }
 
     pub async fn start_with(&self, name: &str, seeds: &[&Peer], change: impl FnOnce(&mut Config)) -> Peer {
-        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let mut config = Config { peer_id: name.into(), standalone: true, ..Config::default() };
         config.store.directory = self.directory.path().join(name);
         // Tests must not depend on how full this machine's disk is.
         config.store.keep_free_percent = Some(0);
         config.local.socket = self.directory.path().join(format!("{name}.sock"));
-        config.transfer.listen = any;
-        config.observability.listen = vec![any];
+        config.transfer.listen = any();
+        config.observability.listen = vec![any()];
         config.cluster = in_cluster();
         config.index_trust.signing_key_file = self.directory.path().join("index.key");
-        config.fetch.origin_fallback_after = HumanDuration::from_millis(1500);
+        config.fetch.origin_fallback_after = self.origin_fallback_after;
         // Tests count what is found and fetched.
         config.store.scrub.rate = ByteSize::bytes(0);
         config.seeds = seeds.iter().map(|seed| seed.running.transfer.to_string()).collect();
@@ -75,8 +142,7 @@ impl Cluster {
             if config.role == Role::Seed && config.index_trust.signing_key.is_empty() {
                 config.index_trust.signing_key = Secret::new(SEED_KEY);
             }
-            let trusted = IndexSigner::from_hex(SEED_KEY).unwrap().public_key();
-            config.index_trust.public_keys = vec![hex::encode(trusted)];
+            config.index_trust.public_keys = seed_keys();
         }
         Peer::start(config).await
     }
@@ -85,47 +151,35 @@ impl Cluster {
 impl Peer {
     /// Waits until the scheduler session is up.
     pub async fn wait_for_scheduler(&self) {
-        let deadline = Instant::now() + SOON;
-        while !self.client.status(SOON).await.unwrap().scheduler_connected {
-            assert!(Instant::now() < deadline, "no scheduler session");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("it has a scheduler session", async || {
+            self.client.status(SOON).await.unwrap().scheduler_connected
+        })
+        .await;
     }
 
     /// Waits until it ranks the seeds as its neighbours do.
     pub async fn wait_for_seeds(&self) {
-        let deadline = Instant::now() + SOON;
-        while !self.running.knows_seeds() {
-            assert!(Instant::now() < deadline, "a seed does not say who it is");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("it knows all seeds", async || self.running.knows_seeds()).await;
     }
 
     async fn start(config: Config) -> Self {
         let (socket, store) = (config.local.socket.clone(), config.store.directory.clone());
-        // A runtime of its own: dropping it is as sudden as kill -9.
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let shutdown = Shutdown::new(config.shutdown.clone());
-        let tasks = Tasks::new(shutdown.clone());
-        let starting = tasks.clone();
-        let running = runtime.spawn(async move { d7y_peer::start(config, starting).await });
-        let running = running.await.unwrap().expect("the peer starts");
-        let client = LocalClient::new(&socket);
-        Self { client, running, runtime: Some(runtime), shutdown, tasks, store }
+        let (daemon, running) = Daemon::start(config.shutdown.clone(), |tasks| async move {
+            d7y_peer::start(config, tasks).await.expect("the peer starts")
+        })
+        .await;
+        Self { client: LocalClient::new(&socket), running, daemon, store }
     }
 
     pub fn kill(&self) {
-        self.shutdown.begin("killed by the test");
+        self.begin_stop();
         // Without a drain: connections are cut as by a crash.
-        self.shutdown.stopping().cancel();
+        self.daemon.tasks().shutdown().stopping().cancel();
     }
 
     /// As kill -9: what it was doing stops where it stands. Its address is free when this returns.
     pub async fn crash(mut self) -> SocketAddr {
-        let runtime = self.runtime.take().expect("taken only here, in stop and in drop");
-        let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
-        tokio::task::spawn_blocking(ended).await.unwrap();
+        self.daemon.kill().await;
         self.running.transfer
     }
 
@@ -134,18 +188,29 @@ impl Peer {
         wait_for_metric_at(self.running.observability[0], name, at_least).await;
     }
 
+    /// A peer counts bytes and chunks a moment after they can be read, so this waits before it compares.
+    #[track_caller]
+    pub fn assert_metric(&self, name: &str, expected: f64) -> impl Future<Output = ()> {
+        let caller = std::panic::Location::caller();
+        async move {
+            self.wait_for_metric(name, expected).await;
+            assert_eq!(self.metric(name).await, expected, "{name} at {caller}");
+        }
+    }
+
+    /// Sends an Open of the piece protocol as this member.
+    pub async fn opening(&self, asker: &str, open: &Open) -> OpenStream {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.running.transfer.port()));
+        OpenStream::connect(address, &member(asker), open, SOON).await.unwrap()
+    }
+
     /// As SIGTERM; [`Self::stop`] waits for the end.
     pub fn begin_stop(&self) {
-        self.shutdown.begin("stopped by the test");
+        self.daemon.tasks().shutdown().begin("stopped by the test");
     }
 
     pub async fn stop(mut self) {
-        self.begin_stop();
-        let tasks = self.tasks.clone();
-        let runtime = self.runtime.take().expect("taken only here and in drop");
-        runtime.spawn(async move { tasks.finish().await }).await.unwrap().expect("an orderly stop");
-        let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
-        tokio::task::spawn_blocking(ended).await.unwrap();
+        self.daemon.stop().await;
     }
 
     /// Opens the layer, makes all of it readable piece by piece, and compares the device.
@@ -154,7 +219,7 @@ impl Peer {
     }
 
     pub async fn assert_reads_within(&self, reference: &LayerRef, layer: &TestLayer, deadline: Duration) {
-        let opened = self.client.open_layer(reference, SOON).await.expect("open");
+        let opened = self.client.open_layer(reference, deadline.max(SOON)).await.expect("open");
         let device = fs::File::open(&opened.device_path).unwrap();
         let bytes = device.metadata().unwrap().len();
         assert_eq!(bytes, layer.device.len() as u64);
@@ -213,19 +278,11 @@ impl Peer {
 
     /// How many tasks of this name run.
     pub fn running_tasks(&self, name: &str) -> usize {
-        format!("{:?}", self.tasks).matches(&format!("{name:?}")).count()
+        format!("{:?}", self.daemon.tasks()).matches(&format!("{name:?}")).count()
     }
 
     pub async fn wait_for_tasks(&self, name: &str, count: usize) {
-        let deadline = Instant::now() + SOON;
-        while self.running_tasks(name) != count {
-            assert!(
-                Instant::now() < deadline,
-                "{} tasks {name:?} run, not {count}",
-                self.running_tasks(name)
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until(&format!("{count} tasks {name:?} run"), async || self.running_tasks(name) == count).await;
     }
 
     /// The sum of a metric's samples, 0 when there is none.
@@ -235,20 +292,12 @@ impl Peer {
 
     /// What `d7y status` and the doctor read.
     pub async fn status(&self) -> StatusView {
-        let answer = get(self.running.observability[0], "/status").await;
-        serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+        serde_json::from_slice(&get(self.running.observability[0], "/status").await.body).unwrap()
     }
 
     pub async fn wait_for_health(&self, healthy: bool) {
-        let deadline = Instant::now() + SOON;
-        loop {
-            let answer = get(self.running.observability[0], "/healthy").await;
-            if answer.starts_with("HTTP/1.1 200") == healthy {
-                return;
-            }
-            assert!(Instant::now() < deadline, "still: {answer}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let is_healthy = async || get(self.running.observability[0], "/healthy").await.status() == 200;
+        until(&format!("its health is {healthy}"), async || is_healthy().await == healthy).await;
     }
 }
 
@@ -269,40 +318,37 @@ pub async fn wait_for_metric_at(address: SocketAddr, name: &str, at_least: f64) 
 }
 
 pub async fn metric_at(address: SocketAddr, name: &str) -> f64 {
-    let text = get(address, "/metrics").await;
+    let text = get(address, "/metrics").await.text();
     let samples = text.lines().filter(|line| line.starts_with(name));
     samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 
-async fn get(address: SocketAddr, path: &str) -> String {
-    let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.unwrap();
-    answer
+/// The sum over these peers.
+pub async fn total(peers: impl IntoIterator<Item = &Peer>, metric: &str) -> f64 {
+    join_all(peers.into_iter().map(|peer| peer.metric(metric))).await.iter().sum()
+}
+
+pub async fn get(address: SocketAddr, path: &str) -> Message {
+    scripted::ask(address, &format!("GET {path}\nHost: d7y")).await
+}
+
+pub async fn until(what: &str, is_so: impl AsyncFn() -> bool) {
+    until_within(SOON, what, is_so).await;
+}
+
+pub async fn until_within(patience: Duration, what: &str, is_so: impl AsyncFn() -> bool) {
+    let deadline = Instant::now() + patience;
+    while !is_so().await {
+        assert!(Instant::now() < deadline, "never: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// That not all of what these have came from the seed. How much each has already is a matter of time.
 pub async fn assert_passed_on(nodes: &[Peer]) {
-    let (mut of_seed, mut of_nodes) = (0.0, 0.0);
-    for node in nodes {
-        of_seed += node.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await;
-        of_nodes += node.metric("d7y_peer_received_bytes_total{source=\"node\"}").await;
-    }
+    let of_seed = total(nodes, "d7y_peer_received_bytes_total{source=\"seed\"}").await;
+    let of_nodes = total(nodes, "d7y_peer_received_bytes_total{source=\"node\"}").await;
     assert!(of_nodes > of_seed / 2.0, "{of_nodes} bytes came from nodes, and {of_seed} from the seed");
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-pub fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
 /// For a manager, which reaches loopback, where the registries of these tests are, for nobody unless it is told to.

@@ -15,15 +15,15 @@ use d7y_proto::manager::{
 use d7y_proto::observe::observation_client::ObservationClient;
 use d7y_proto::observe::{InspectRequest, LocateRequest, SurveyRequest};
 use d7y_proto::scheduler::placement_client::PlacementClient;
-use d7y_proto::scheduler::scheduler_client::SchedulerClient;
-use d7y_proto::scheduler::{self as wire, Announce, PeerMessage, PreheatRequest, peer_message};
+use d7y_proto::scheduler::{self as wire, PreheatRequest};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::SOON;
-use crate::joined::{to, token_for, until};
+use crate::joined::{to, token_for};
+use crate::liars::{Session, announce};
 use crate::managed::Site;
-use crate::rig::in_cluster;
+use crate::rig::{in_cluster, until};
 
 const DOCUMENT: &str = include_str!("../../docs/explanation/security.md");
 
@@ -96,20 +96,18 @@ async fn asks(what: &str, me: &Identity, ports: &Ports) -> bool {
         let made_up = format!("{} as {}", me.name(), role.as_str_name()).replace(' ', "-");
         Some(session(channel, if me.membership().is_some() { me.name() } else { &made_up }, role).await)
     };
-    let member = async |kind: Kind| {
+    let register = async |kind: Kind| {
         let channel = to(ports.manager, Component::Manager).await?;
-        Some(member(channel, me.name(), kind).await)
+        Some(register(channel, me.name(), kind).await)
     };
     let answer = match what {
         "pieces of layers and files" => return d7y_transfer::identify(ports.peer, me, SOON).await.is_ok(),
         "a session as a node" => session(wire::Role::Node).await,
         "a session as a seed" => session(wire::Role::Seed).await,
-        "a preheat on peers" => match to(ports.scheduler, Component::Scheduler).await {
-            Some(channel) => {
-                Some(PlacementClient::new(channel).preheat(PreheatRequest::default()).await.map(drop))
-            }
-            None => None,
-        },
+        "a preheat on peers" => {
+            let Some(channel) = to(ports.scheduler, Component::Scheduler).await else { return false };
+            Some(PlacementClient::new(channel).preheat(PreheatRequest::default()).await.map(drop))
+        }
         "what peers hold and have started" => {
             let Some(channel) = to(ports.scheduler, Component::Scheduler).await else { return false };
             let mut client = ObservationClient::new(channel);
@@ -120,14 +118,12 @@ async fn asks(what: &str, me: &Identity, ports: &Ports) -> bool {
                     .await
                     .is_err_and(|status| status.code() == Code::NotFound);
         }
-        "where scheduler and seeds are" => match to(ports.manager, Component::Manager).await {
-            Some(channel) => {
-                Some(ManagerClient::new(channel).discover(DiscoverRequest::default()).await.map(drop))
-            }
-            None => None,
-        },
-        "to be known as a seed" => member(Kind::Seed).await,
-        "to be known as a scheduler" => member(Kind::Scheduler).await,
+        "where scheduler and seeds are" => {
+            let Some(channel) = to(ports.manager, Component::Manager).await else { return false };
+            Some(ManagerClient::new(channel).discover(DiscoverRequest::default()).await.map(drop))
+        }
+        "to be known as a seed" => register(Kind::Seed).await,
+        "to be known as a scheduler" => register(Kind::Scheduler).await,
         "a join token, the list of hosts, a revocation" => {
             let Some(channel) = to(ports.manager, Component::Manager).await else { return false };
             let mut client = HostsClient::new(channel);
@@ -148,19 +144,11 @@ async fn asks(what: &str, me: &Identity, ports: &Ports) -> bool {
 }
 
 pub async fn session(channel: Channel, name: &str, role: wire::Role) -> Result<(), Status> {
-    let announce = Announce {
-        peer_id: name.to_owned(),
-        role: role.into(),
-        address: "127.0.0.1:1".to_owned(),
-        incarnation: "1".to_owned(),
-        ..Announce::default()
-    };
-    let message = PeerMessage { message: Some(peer_message::Message::Announce(announce)) };
-    let answer = SchedulerClient::new(channel).session(tokio_stream::once(message)).await?;
-    answer.into_inner().message().await.map(drop)
+    let announce = wire::Announce { incarnation: "1".into(), ..announce(name, role, "127.0.0.1:1") };
+    Session::open(channel, announce).await.map(drop)
 }
 
-pub async fn member(channel: Channel, name: &str, kind: Kind) -> Result<(), Status> {
+pub async fn register(channel: Channel, name: &str, kind: Kind) -> Result<(), Status> {
     let register = Register {
         kind: kind.into(),
         name: name.to_owned(),
@@ -176,7 +164,7 @@ pub async fn member(channel: Channel, name: &str, kind: Kind) -> Result<(), Stat
 async fn each_may_ask_what_the_table_says() {
     let site = Site::new().await;
     let peer = site.join("node", Role::Node).await;
-    let (scheduler, manager) = (site.scheduler.addresses[0], site.manager.addresses[1]);
+    let (scheduler, manager) = (site.scheduler.address, site.manager.grpc);
     let ports = Ports { peer: peer.running.transfer, scheduler, manager };
     let directory = tempfile::tempdir().unwrap();
     join(directory.path(), &ports).await;

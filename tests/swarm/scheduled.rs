@@ -1,91 +1,41 @@
 //! The same with a scheduler: peers know nobody but it.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::pin;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_chassis::{HumanDuration, Secret};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
-use futures_util::future::{Either, join_all, select, select_all};
+use futures_util::future::{join_all, select_all};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
-
-use crate::back_to_source::proxy;
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, SEED_KEY, assert_passed_on, in_cluster, runtime};
-use crate::seeds::{Line, Way};
+use crate::rig::{
+    Cluster, FROM_ORIGIN, Peer, SEED_KEY, assert_passed_on, fallback_after, seed_with, until, until_within,
+};
+use crate::way::{Line, Way};
 use crate::{NEVER, SOON, blob_requests};
 
 /// Longer than all patience in the product.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-pub struct Scheduler {
-    pub address: SocketAddr,
-    metrics: SocketAddr,
-    runtime: Option<tokio::runtime::Runtime>,
-}
-
-impl Scheduler {
-    pub async fn start(listen: SocketAddr) -> Self {
-        Self::start_with(listen, |_| {}).await
-    }
-
-    pub async fn start_with(listen: SocketAddr, change: impl FnOnce(&mut d7y_scheduler::Config)) -> Self {
-        let mut config = d7y_scheduler::Config::default();
-        config.server.listen = listen;
-        config.metrics.listen = (Ipv4Addr::LOCALHOST, 0).into();
-        config.settle = HumanDuration::from_millis(0);
-        config.cluster = in_cluster();
-        change(&mut config);
-        let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
-        let runtime = runtime();
-        let starting = runtime.spawn(async move { d7y_scheduler::run(config, &tasks).await });
-        let addresses = starting.await.unwrap().expect("the scheduler starts");
-        Self { address: addresses.server, metrics: addresses.metrics, runtime: Some(runtime) }
-    }
-
-    pub async fn metric(&self, name: &str) -> f64 {
-        let mut stream = TcpStream::connect(self.metrics).await.unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n\r\n").await.unwrap();
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.unwrap();
-        let value = |line: &str| line.strip_prefix("d7y_scheduler_")?.strip_prefix(name)?.trim().parse().ok();
-        // A labelled series exists only after its first use.
-        text.lines().find_map(value).unwrap_or(f64::NAN)
-    }
-
-    pub async fn wait_for_metric(&self, name: &str, expected: f64) {
-        let deadline = std::time::Instant::now() + SOON;
-        while self.metric(name).await != expected {
-            assert!(std::time::Instant::now() < deadline, "{name} is {}", self.metric(name).await);
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-
-    fn kill(mut self) -> SocketAddr {
-        self.runtime.take().expect("killed once").shutdown_background();
-        self.address
-    }
-}
-
-impl Drop for Scheduler {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-pub fn any() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, 0).into()
-}
-
 pub async fn join(cluster: &Cluster, scheduler: SocketAddr, name: &str, role: Role) -> Peer {
     join_with(cluster, scheduler, name, |config| config.role = role).await
+}
+
+/// Nodes that join one after the other.
+pub async fn join_nodes(
+    cluster: &Cluster,
+    scheduler: SocketAddr,
+    count: usize,
+    change: impl Fn(&mut Config),
+) -> Vec<Peer> {
+    let mut nodes = Vec::new();
+    for number in 0..count {
+        nodes.push(join_with(cluster, scheduler, &format!("node-{number}"), &change).await);
+    }
+    nodes
 }
 
 pub async fn join_with(
@@ -108,13 +58,13 @@ pub async fn join_with(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_second_node_takes_from_the_first_what_it_has() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(100, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(100, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let one = join(&cluster, scheduler.address, "one", Role::Node).await;
     one.assert_reads(&reference, &layer).await;
+    // The scheduler names the first node only after it has heard of its chunks.
+    scheduler.wait_for_metric("open_tasks", 0.0).await;
     let from_seed = seed.metric("d7y_peer_uploaded_bytes_total").await;
     let two = join(&cluster, scheduler.address, "two", Role::Node).await;
     two.assert_reads(&reference, &layer).await;
@@ -128,10 +78,8 @@ async fn the_second_node_takes_from_the_first_what_it_has() {
 /// The seed said that it had all of the layer, so the scheduler let nobody read, and readers waited for 40 s.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_that_has_a_rotten_frame_is_told_and_reads_it_again() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(20, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     seed.client.open_layer(&reference, SOON).await.unwrap();
     let node = join(&cluster, scheduler.address, "node", Role::Node).await;
@@ -141,7 +89,7 @@ async fn a_seed_that_has_a_rotten_frame_is_told_and_reads_it_again() {
     let patience = Duration::from_secs(8);
     let read = tokio::time::timeout(patience * 3, node.assert_reads(&reference, &layer));
     read.await.expect("the seed is told");
-    assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
+    assert_eq!(node.metric(FROM_ORIGIN).await, 0.0);
 }
 
 /// Nobody asked it for anything any more: what it alone had was not read for most of a minute.
@@ -150,7 +98,7 @@ async fn a_seed_that_has_rotted_in_many_places_gives_the_rest() {
     let registry = FakeRegistry::start().await;
     let layers: Vec<_> = (20..25).map(|files| TestLayer::random(files, 50_000)).collect();
     let references: Vec<_> = layers.iter().map(|layer| layer.push(&registry)).collect();
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let neighbour = join(&cluster, scheduler.address, "neighbour", Role::Node).await;
     let node = join(&cluster, scheduler.address, "node", Role::Node).await;
@@ -164,13 +112,13 @@ async fn a_seed_that_has_rotted_in_many_places_gives_the_rest() {
         let read = tokio::time::timeout(Duration::from_secs(24), node.assert_reads(reference, layer));
         read.await.expect("the seed is asked");
     }
-    assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, 0.0);
+    assert_eq!(node.metric(FROM_ORIGIN).await, 0.0);
 }
 
 /// It said that it had all, which was so of its data, and would see to it: a preheat of the others took most of a minute.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_a_rotten_frame_makes_it_anew_or_says_that_it_cannot() {
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let trusting = |config: &mut Config| config.index_trust.signing_key = Secret::new(SEED_KEY);
     let one = join_with(&cluster, scheduler.address, "one", trusting).await;
     let two = join_with(&cluster, scheduler.address, "two", trusting).await;
@@ -190,16 +138,11 @@ async fn a_node_that_has_a_rotten_frame_makes_it_anew_or_says_that_it_cannot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_still_being_read_is_sent_to_one_node() {
     const CHUNKS: &str = "d7y_peer_received_chunks_total";
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(60, 50_000);
-    let reference = layer.push(&registry);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(60, 50_000).await;
     let rest = registry.withhold(reference.size as usize / 2..usize::MAX);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let scheduler = Scheduler::start().await;
     let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
-    let mut nodes = Vec::new();
-    for name in ["one", "two", "three", "four"] {
-        nodes.push(join_with(&cluster, scheduler.address, name, |it| it.fetch.background = true).await);
-    }
+    let nodes = join_nodes(&cluster, scheduler.address, 4, |config| config.fetch.background = true).await;
     let counted = async {
         select_all(nodes.iter().map(|node| Box::pin(node.wait_for_metric(CHUNKS, 10.0)))).await;
         let received = join_all(nodes.iter().map(|node| node.metric(CHUNKS))).await;
@@ -245,10 +188,8 @@ async fn a_large_layer_is_passed_on_from_node_to_node_while_it_is_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_without_a_seed_read_the_origin_once() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(30, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(30, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let shared = |config: &mut Config| config.index_trust.signing_key = Secret::new(SEED_KEY);
     let one = join_with(&cluster, scheduler.address, "one", shared).await;
     let two = join_with(&cluster, scheduler.address, "two", shared).await;
@@ -258,11 +199,9 @@ async fn two_nodes_without_a_seed_read_the_origin_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_do_not_trust_each_other_read_the_origin_once_each_and_without_delay() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(30, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let patient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(600);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(30, 50_000).await;
+    let scheduler = Scheduler::start().await;
+    let patient = fallback_after(NEVER);
     let one = join_with(&cluster, scheduler.address, "one", patient).await;
     let two = join_with(&cluster, scheduler.address, "two", patient).await;
     tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
@@ -271,11 +210,9 @@ async fn nodes_that_do_not_trust_each_other_read_the_origin_once_each_and_withou
 
 #[tokio::test(flavor = "multi_thread")]
 async fn when_the_seed_dies_after_long_work_one_node_takes_over_and_the_others_follow() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(300, 50_000);
-    let reference = layer.push(&registry);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(300, 50_000).await;
     registry.then([Turn::Drip(50_000)]);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let scheduler = Scheduler::start().await;
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let patience = Duration::from_secs(1);
     let trusting = |config: &mut Config| {
@@ -302,32 +239,29 @@ async fn a_dead_scheduler_is_not_noticed_and_a_new_one_learns_everything() {
     let registry = FakeRegistry::start().await;
     let (known, new) = (TestLayer::random(20, 50_000), TestLayer::random(21, 50_000));
     let (known_reference, new_reference) = (known.push(&registry), new.push(&registry));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, mut scheduler) = (Cluster::new(), Scheduler::start().await);
     let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let one = join(&cluster, scheduler.address, "one", Role::Node).await;
     one.client.open_layer(&known_reference, SOON).await.unwrap();
-    let address = scheduler.kill();
+    scheduler.daemon.kill().await;
     one.assert_reads(&known_reference, &known).await;
-    let _restarted = Scheduler::start(address).await;
+    let _restarted = Scheduler::start_with(|config| config.server.listen = scheduler.address).await;
     one.wait_for_scheduler().await;
     one.assert_reads(&new_reference, &new).await;
     registry.always(Turn::status(500));
-    let two = join(&cluster, address, "two", Role::Node).await;
+    let two = join(&cluster, scheduler.address, "two", Role::Node).await;
     two.assert_reads(&known_reference, &known).await;
     assert_eq!(blob_requests(&registry), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_scheduler_sends_nobody_to_the_origin_before_time() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 30_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let (address, hang) = proxy(scheduler.address).await;
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
+    let scheduler = Scheduler::start().await;
+    let way = Way::to(scheduler.address, Line::Good).await;
     let patience = Duration::from_secs(3);
-    let patient = |config: &mut Config| config.fetch.origin_fallback_after = patience.into();
-    let node = join_with(&cluster, address, "node", patient).await;
-    hang.cancel();
+    let node = join_with(&cluster, way.address, "node", fallback_after(patience)).await;
+    way.set(Line::Cut);
     let asked = std::time::Instant::now();
     node.assert_reads(&reference, &layer).await;
     assert!(asked.elapsed() >= patience, "it read the origin after {:?}", asked.elapsed());
@@ -338,19 +272,18 @@ async fn a_node_that_was_cut_off_from_the_scheduler_is_found_again() {
     let registry = FakeRegistry::start().await;
     let [before, meanwhile] = [5, 6].map(|files| TestLayer::random(files, 30_000));
     let [of_before, of_meanwhile] = [&before, &meanwhile].map(|layer| layer.push(&registry));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-    let (address, cut) = cable(scheduler.address).await;
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
+    let way = Way::to(scheduler.address, Line::Good).await;
     let trusting = |config: &mut Config| config.index_trust.signing_key = Secret::new(SEED_KEY);
-    let node = join_with(&cluster, address, "node", trusting).await;
+    let node = join_with(&cluster, way.address, "node", trusting).await;
     node.assert_reads(&of_before, &before).await;
-    cut.send_replace(true);
+    way.set(Line::Cut);
     node.assert_reads(&of_meanwhile, &meanwhile).await;
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while node.client.status(SOON).await.unwrap().scheduler_connected {
-        assert!(std::time::Instant::now() < deadline, "it does not notice");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    cut.send_replace(false);
+    until_within(PATIENCE, "it notices", async || {
+        !node.client.status(SOON).await.unwrap().scheduler_connected
+    })
+    .await;
+    way.set(Line::Good);
     node.wait_for_scheduler().await;
     registry.always(Turn::status(500));
     let other = join_with(&cluster, scheduler.address, "other", trusting).await;
@@ -358,60 +291,31 @@ async fn a_node_that_was_cut_off_from_the_scheduler_is_found_again() {
     other.assert_reads(&of_meanwhile, &meanwhile).await;
 }
 
-/// Passes bytes on unless it is cut: then connections stay up for those who have them, and nothing ever comes of them.
-async fn cable(to: SocketAddr) -> (SocketAddr, watch::Sender<bool>) {
-    let listener = TcpListener::bind(any()).await.unwrap();
-    let (address, cut) = (listener.local_addr().unwrap(), watch::Sender::new(false));
-    let is_cut = cut.clone();
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let mut is_cut = is_cut.subscribe();
-            tokio::spawn(async move {
-                is_cut.wait_for(|cut| !cut).await.map(drop).unwrap();
-                let mut far = TcpStream::connect(to).await.unwrap();
-                let copying = tokio::io::copy_bidirectional(&mut near, &mut far);
-                let cut = async { is_cut.wait_for(|cut| *cut).await.map(drop) };
-                if let Either::Right(_) = select(pin!(copying), pin!(cut)).await {
-                    std::future::pending::<()>().await;
-                }
-            });
-        }
-    });
-    (address, cut)
-}
-
 /// As behind a firewall that is closed for one node. The scheduler does not believe one alone, and the node waited for 40 s.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_alone_does_not_reach_a_holder_reads_for_itself() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
+    let scheduler = Scheduler::start().await;
     let way = Way::new(Line::Good).await;
-    let behind_it = |config: &mut Config| {
-        config.role = Role::Seed;
-        config.transfer.advertise = way.address.to_string();
-    };
+    let behind_it = seed_with(|config| config.transfer.advertise = way.address.to_string());
     let seed = join_with(&cluster, scheduler.address, "seed", behind_it).await;
-    *way.seed.lock() = Some(seed.running.transfer);
-    let patient = |config: &mut Config| config.fetch.origin_fallback_after = NEVER.into();
+    way.lead_to(seed.running.transfer);
+    let patient = fallback_after(NEVER);
     let idle = join_with(&cluster, scheduler.address, "idle", patient).await;
     let node = join_with(&cluster, scheduler.address, "node", patient).await;
     // Who follows its first read has all of it.
     for peer in [&seed, &idle, &node] {
         peer.client.open_layer(&reference, SOON).await.unwrap();
     }
-    *way.line.lock() = Line::Silent;
+    way.set(Line::Silent);
     node.assert_reads_within(&reference, &layer, PATIENCE).await;
     assert_eq!(blob_requests(&registry), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_that_have_all_lost_a_layer_do_not_wait_for_each_other() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(5, 30_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, registry, _layer, reference) = Cluster::new().with_layer(5, 30_000).await;
+    let scheduler = Scheduler::start().await;
     let mut peers = Vec::new();
     for (name, role) in
         [("one", Role::Node), ("two", Role::Node), ("three", Role::Node), ("seed", Role::Seed)]
@@ -434,10 +338,8 @@ async fn peers_that_have_all_lost_a_layer_do_not_wait_for_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_recorded_on_one_node_is_replayed_on_another() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 60_000);
-    let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, _registry, _layer, reference) = Cluster::new().with_layer(40, 60_000).await;
+    let scheduler = Scheduler::start().await;
     let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let one = join(&cluster, scheduler.address, "one", Role::Node).await;
     let image = || OpenImage {
@@ -455,15 +357,10 @@ async fn a_trace_recorded_on_one_node_is_replayed_on_another() {
 
     let two = join(&cluster, scheduler.address, "two", Role::Node).await;
     assert!(two.client.open_image(image(), SOON).await.unwrap(), "the scheduler passes the trace on");
-    let deadline = std::time::Instant::now() + SOON;
-    loop {
-        let present = two.client.status(SOON).await.unwrap().layers.first().map_or(0, |l| l.chunks_present);
-        if present == 5 {
-            break;
-        }
-        assert!(present < 5 && std::time::Instant::now() < deadline, "{present} chunks");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let present =
+        async || two.client.status(SOON).await.unwrap().layers.first().map_or(0, |l| l.chunks_present);
+    until("the traced chunks are here", async || present().await >= 5).await;
+    assert_eq!(present().await, 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -471,7 +368,7 @@ async fn the_scheduler_hears_of_completion_and_eviction_and_tasks_are_closed() {
     let registry = FakeRegistry::start().await;
     let (first, second) = (TestLayer::random(50, 50_000), TestLayer::random(51, 50_000));
     let (first_reference, second_reference) = (first.push(&registry), second.push(&registry));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
     let small = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::mib(7);
     let node = join_with(&cluster, scheduler.address, "node", small).await;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use d7y_chassis::config::OriginBudgetConfig;
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_chassis::{HumanDuration, Secret};
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
 use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
@@ -13,15 +13,16 @@ use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::future::{join_all, select_all};
 use serde_json::json;
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
+use crate::liar::{Liar, Lie};
 use crate::liars::{Session, announce};
-use crate::managed::{Site, at, image, layer_requests};
-use crate::rig::{Cluster, Peer, SEED_KEY, in_cluster, metric_at, wait_for_metric_at};
-use crate::scheduled::{Scheduler, any, join_with};
-use crate::seeds::{Line, Way};
+use crate::managed::{Site, layer_requests, placements};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, SEED_KEY, member, metric_at, total, wait_for_metric_at};
+use crate::scheduled::join_with;
+use crate::way::{Line, Way, from_host};
 use crate::{NEVER, SOON, blob_requests};
 
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 const NODES: &str = "peers{role=\"node\"}";
 
 async fn scheduler(name: &str) -> Scheduler {
@@ -34,7 +35,7 @@ async fn scheduler_with(name: &str, change: impl FnOnce(&mut d7y_scheduler::Conf
         config.join_delay = HumanDuration::from_secs(0);
         change(config);
     };
-    Scheduler::start_with(any(), named).await
+    Scheduler::start_with(named).await
 }
 
 /// A node that trusts the other nodes' indexes, and never reads the origin out of impatience.
@@ -71,15 +72,6 @@ fn layer_of(registry: &FakeRegistry, order: &[&str]) -> (LayerRef, TestLayer) {
     pushed.find(|(reference, _)| ranks(&reference.task(), order)).unwrap()
 }
 
-fn lead_to(way: &Way, scheduler: &Scheduler) {
-    *way.seed.lock() = Some(scheduler.address);
-    *way.line.lock() = Line::Good;
-}
-
-async fn origin_bytes(nodes: &[Peer]) -> f64 {
-    join_all(nodes.iter().map(|node| node.metric(FROM_ORIGIN))).await.into_iter().sum()
-}
-
 /// All nodes read a layer whose second half the registry withholds until `event` is over.
 async fn read_across(
     registry: &FakeRegistry,
@@ -98,7 +90,7 @@ async fn read_across(
         drop(rest);
     };
     tokio::join!(reads, meanwhile);
-    let copies = origin_bytes(nodes).await / reference.size as f64;
+    let copies = total(nodes, FROM_ORIGIN).await / reference.size as f64;
     assert!((1.0..=1.05).contains(&copies), "{copies} copies from the origin");
 }
 
@@ -141,23 +133,22 @@ async fn killing_the_owner_during_a_download_costs_no_copy() {
 async fn tasks_move_away_from_a_scheduler_that_falls_silent() {
     let (registry, cluster, way) = (FakeRegistry::start().await, Cluster::new(), Way::new(Line::Good).await);
     let (a, b) = (scheduler("a").await, scheduler("b").await);
-    lead_to(&way, &a);
+    way.lead_to(a.address);
     let nodes = nodes(&cluster, 3, &[way.address, b.address], &[&a, &b]).await;
-    *way.line.lock() = Line::Silent;
+    way.set(Line::Silent);
     read_across(&registry, &layer_of(&registry, &["a", "b"]), &nodes, async {}).await;
 }
 
 /// The nodes find the new scheduler at different times, because each has its own delay between attempts.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_an_owner_during_a_download_costs_no_copy() {
-    let (registry, cluster, way) =
-        (FakeRegistry::start().await, Cluster::new(), Way::new(Line::Refused).await);
+    let (registry, cluster, way) = (FakeRegistry::start().await, Cluster::new(), Way::new(Line::Good).await);
     let a = scheduler("a").await;
     let nodes = nodes(&cluster, 3, &[a.address, way.address], &[&a]).await;
     // Longer than the longest delay between a peer's attempts.
     let b = scheduler_with("b", |config| config.join_delay = HumanDuration::from_secs(8)).await;
     let add = async {
-        lead_to(&way, &b);
+        way.lead_to(b.address);
         b.wait_for_metric("open_tasks", 1.0).await;
         a.wait_for_metric("open_tasks", 0.0).await;
     };
@@ -167,13 +158,12 @@ async fn adding_an_owner_during_a_download_costs_no_copy() {
 /// The last old scheduler goes while the new one is still joining.
 #[tokio::test(flavor = "multi_thread")]
 async fn replacing_all_schedulers_during_a_download_costs_no_copy() {
-    let (registry, cluster, way) =
-        (FakeRegistry::start().await, Cluster::new(), Way::new(Line::Refused).await);
+    let (registry, cluster, way) = (FakeRegistry::start().await, Cluster::new(), Way::new(Line::Good).await);
     let (a, b) = (scheduler("a").await, scheduler("b").await);
     let nodes = nodes(&cluster, 3, &[a.address, b.address, way.address], &[&a, &b]).await;
     let c = scheduler_with("c", |config| config.join_delay = HumanDuration::from_secs(NEVER.as_secs())).await;
     let replace = async {
-        lead_to(&way, &c);
+        way.lead_to(c.address);
         c.wait_for_metric(NODES, 3.0).await;
         c.wait_for_metric("tasks", 1.0).await;
         drop(a);
@@ -187,14 +177,9 @@ async fn replacing_all_schedulers_during_a_download_costs_no_copy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_addresses_of_one_scheduler_make_one_session() {
-    let mut config = d7y_scheduler::Config { cluster: in_cluster(), ..d7y_scheduler::Config::default() };
-    (config.server.listen, config.metrics.listen, config.settle) =
-        (any(), any(), HumanDuration::from_secs(0));
-    let tasks = Tasks::new(Shutdown::new(config.shutdown.clone()));
-    let scheduler = d7y_scheduler::run(config, &tasks).await.unwrap();
-    let (cluster, way) = (Cluster::new(), Way::new(Line::Good).await);
-    *way.seed.lock() = Some(scheduler.server);
-    let node = node(&cluster, "node", &[scheduler.server, way.address]).await;
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
+    let way = Way::to(scheduler.address, Line::Good).await;
+    let node = node(&cluster, "node", &[scheduler.address, way.address]).await;
     let ended = "d7y_scheduler_sessions_ended_total";
     wait_for_metric_at(scheduler.metrics, ended, 1.0).await;
     let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(5, 10_000));
@@ -208,9 +193,7 @@ async fn a_peer_with_one_session_draws_all_tasks_to_its_scheduler() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let (a, b) = (scheduler("a").await, scheduler("b").await);
     let nodes = nodes(&cluster, 2, &[a.address, b.address], &[&a, &b]).await;
-    let peer = d7y_identity::Component::Peer;
-    let identity = d7y_identity::Identity::open(&in_cluster(), "old", &[peer], any().ip()).unwrap();
-    let channel = crate::joined::to(b.address, &identity, d7y_identity::Component::Scheduler).await;
+    let channel = crate::joined::to(b.address, &member("old"), d7y_identity::Component::Scheduler).await;
     let come_and_go = async {
         let old = Session::open(channel, announce("old", wire::Role::Node, "127.0.0.1:1")).await.unwrap();
         b.wait_for_metric("open_tasks", 1.0).await;
@@ -283,15 +266,13 @@ async fn a_trace_outlives_its_owner_and_reaches_a_new_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_counts_each_peer_once_and_outlives_a_scheduler() {
-    let registry = FakeRegistry::start().await;
-    let (name, layers) = image(&registry);
-    let site = Site::new().await;
+    let (site, registry, name, layers) = Site::with_image().await;
     let peers = [site.join("seed", Role::Seed).await, site.join("node", Role::Node).await];
-    let second = scheduler_with("second", |config| config.manager = at(site.manager.addresses[1])).await;
+    let second = scheduler_with("second", |config| config.manager = site.manager.section()).await;
     second.wait_for_metric(NODES, 1.0).await;
     second.wait_for_metric("peers{role=\"seed\"}", 1.0).await;
     for path in ["/api/v1/peers", "/api/v1/peers?state=active"] {
-        site.wait(path, |peers| peers.as_array().unwrap().len() == 2).await;
+        site.wait_for_count(path, 2).await;
     }
 
     let rest = registry.withhold(100_000..usize::MAX);
@@ -299,30 +280,21 @@ async fn a_preheat_counts_each_peer_once_and_outlives_a_scheduler() {
     peers[0].wait_for_metric(FROM_ORIGIN, 1.0).await;
     assert_eq!(site.ask("GET", "/api/v1/peers", &json!(null)).await.as_array().unwrap().len(), 2);
     drop(second);
-    site.wait("/api/v1/schedulers", |schedulers| schedulers.as_array().unwrap().len() == 1).await;
+    site.wait_for_count("/api/v1/schedulers", 1).await;
     drop(rest);
-    let ended = site.wait_for_job(job).await;
-    let placements = ended["progress"]["placements"].as_array().unwrap().len();
-    assert_eq!((ended["state"].as_str(), placements), (Some("SUCCESS"), 4), "{ended}");
+    let ended = site.assert_ends(job, "SUCCESS").await;
+    assert_eq!(placements(&ended).len(), 4, "{ended}");
     assert_eq!(layer_requests(&registry, &layers), 2);
 }
 
 /// Neither scheduler gets two complaints about a task of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_liar_caught_on_tasks_of_two_schedulers_is_quarantined_by_both() {
-    use crate::liars::{from_host, member};
-
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let both = [scheduler("a").await, scheduler("b").await];
-    let (address, _liar) = crate::sick::liar(crate::sick::Lie::Rotten).await;
-    let mut sessions = Vec::new();
-    for scheduler in &both {
-        let channel =
-            crate::joined::to(scheduler.address, &member("liar"), d7y_identity::Component::Scheduler).await;
-        sessions.push(
-            Session::open(channel, announce("liar", wire::Role::Seed, &address.to_string())).await.unwrap(),
-        );
-    }
+    let liar = Liar::start(Lie::Rotten, member("liar")).await;
+    let sessions = both.iter().map(|at| Session::of("liar", wire::Role::Seed, liar.address, at));
+    let mut sessions = join_all(sessions).await;
     let mut nodes = Vec::new();
     for (host, order, session) in [(2, ["a", "b"], 0), (3, ["b", "a"], 1)] {
         let ways = [from_host(host, both[0].address).await, from_host(host, both[1].address).await];

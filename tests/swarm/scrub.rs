@@ -2,15 +2,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
-use d7y_origin::testing::{FakeRegistry, Turn};
+use d7y_origin::testing::Turn;
 use d7y_peer::{Config, Role};
 
-use crate::layer::TestLayer;
-use crate::rig::Cluster;
+use crate::rig::{Cluster, seed_with, until};
 use crate::{SOON, blob_requests};
 
 const DAMAGED: &str = "d7y_peer_damaged_chunks_total";
@@ -23,19 +21,12 @@ fn scrubs(config: &mut Config) {
 
 /// As who has the file mounted sees it: nobody asks the peer for anything.
 async fn wait_for_bytes(file: &Path, wanted: &[u8]) {
-    let deadline = Instant::now() + SOON;
-    while fs::read(file).unwrap() != wanted {
-        assert!(Instant::now() < deadline, "{} stays damaged", file.display());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until(&format!("{} is repaired", file.display()), async || fs::read(file).unwrap() == wanted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     let node = cluster.start_with("node", &[&seed], scrubs).await;
     node.assert_reads(&reference, &layer).await;
@@ -43,16 +34,16 @@ async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() 
     let file = |name| node.file_of(&reference, name);
     let [device, pack, index] = [file("device"), file("pack"), file("index")];
     let (frames, sealed) = (fs::read(&pack).unwrap(), fs::read(&index).unwrap());
-    let received = node.metric(RECEIVED).await;
+    node.assert_metric(RECEIVED, 40.0).await;
 
     node.damage_device(&reference);
     wait_for_bytes(&device, &layer.device).await;
-    assert_eq!((node.metric(RECEIVED).await, received), (40.0, 40.0), "its frame was here");
+    assert_eq!(node.metric(RECEIVED).await, 40.0, "its frame was here");
     node.wait_for_metric(DAMAGED, 1.0).await;
 
     node.damage_pack(&reference);
     wait_for_bytes(&pack, &frames).await;
-    node.wait_for_metric(RECEIVED, received + 1.0).await;
+    node.wait_for_metric(RECEIVED, 41.0).await;
 
     node.damage_pack(&reference);
     node.damage_device(&reference);
@@ -74,16 +65,10 @@ async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_fetches_the_frames_that_its_disk_lost_from_a_node() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let node = cluster.start("node", Role::Node, &[]).await;
     node.assert_reads(&reference, &layer).await;
-    let scrubbing_seed = |config: &mut Config| {
-        config.role = Role::Seed;
-        scrubs(config);
-    };
+    let scrubbing_seed = seed_with(scrubs);
     let seed = cluster.start_with("seed", &[&node], scrubbing_seed).await;
     seed.client.open_layer(&reference, SOON).await.unwrap();
     let pack = seed.file_of(&reference, "pack");
@@ -97,10 +82,7 @@ async fn a_seed_fetches_the_frames_that_its_disk_lost_from_a_node() {
 /// Who has the device mounted asks nobody: as urgent as a read, so that the origin is asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_nobody_else_has_comes_from_the_origin_unasked() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
     let node = cluster.start_with("node", &[], scrubs).await;
     node.assert_reads(&reference, &layer).await;
     let device = node.file_of(&reference, "device");
@@ -111,11 +93,7 @@ async fn what_nobody_else_has_comes_from_the_origin_unasked() {
     node.wait_for_metric("d7y_peer_origin_refills_total", 1.0).await;
 
     node.damage(&reference, "index");
-    let deadline = Instant::now() + SOON;
-    while device.exists() {
-        assert!(Instant::now() < deadline, "the layer stays though its index is damaged");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the layer with the damaged index is gone", async || !device.exists()).await;
     node.assert_reads(&reference, &layer).await;
     node.wait_for_metric(DAMAGED, 3.0).await;
 }
@@ -123,10 +101,7 @@ async fn what_nobody_else_has_comes_from_the_origin_unasked() {
 /// What is mounted is read on as it is, whoever could give it when.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_nobody_gives_is_asked_for_again() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(40, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
     // What is lost is asked for within 1.2 s, and again after 6 s.
     let hasty = |config: &mut Config| {
         scrubs(config);
@@ -140,11 +115,7 @@ async fn what_nobody_gives_is_asked_for_again() {
     let before = blob_requests(&registry);
     node.damage_device(&reference);
     node.wait_for_metric(DAMAGED, 2.0).await;
-    let deadline = Instant::now() + SOON;
-    while blob_requests(&registry) == before {
-        assert!(Instant::now() < deadline, "nobody asks for it");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the registry is asked", async || blob_requests(&registry) != before).await;
     assert!(fs::read(node.file_of(&reference, "device")).unwrap() != layer.device, "nobody has it");
     registry.always(Turn::Serve);
     wait_for_bytes(&node.file_of(&reference, "device"), &layer.device).await;

@@ -1,27 +1,21 @@
 //! What a sick member costs the others. Each test is a fault that was seen: egress of the registry grew with the number of nodes,
 //! or containers waited for minutes.
 
-use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{HumanDuration, Shutdown, ShutdownConfig};
-use d7y_identity::{Component, Identity};
-use d7y_image::{Chunk, Codec, LayerIndex};
+use d7y_chassis::HumanDuration;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
-use d7y_transfer::{Asker, Feed, Holding, Open, Opening, Provider, Region, Served, ServerLimits, Stop};
-use d7y_types::{ByteRange, ChunkHash, LayerRef, PackId};
+use d7y_types::{ByteRange, LayerRef};
 use futures_util::future::{join_all, try_join_all};
-use tokio::net::TcpListener;
 
+use crate::daemon::Scheduler;
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, in_cluster};
-use crate::scheduled::{Scheduler, any, join_with};
-use crate::seeds::{Line, Way};
+use crate::liar::{Liar, Lie};
+use crate::rig::{Cluster, Peer, member, seed_with};
+use crate::scheduled::{join_nodes, join_with};
+use crate::way::{Line, Way};
 use crate::{SOON, blob_requests};
 
 const NODES: usize = 4;
@@ -36,19 +30,11 @@ fn hasty(config: &mut Config) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sick_registry_is_ridden_out_by_the_seed_and_read_once() {
     for turn in [Turn::status(503), Turn::status(429)] {
-        let registry = FakeRegistry::start().await;
-        let layer = TestLayer::random(20, 50_000);
-        let reference = layer.push(&registry);
-        let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
-        let role = |config: &mut Config| {
-            hasty(config);
-            config.role = Role::Seed;
-        };
+        let (cluster, registry, layer, reference) = Cluster::new().with_layer(20, 50_000).await;
+        let scheduler = Scheduler::start().await;
+        let role = seed_with(hasty);
         let _seed = join_with(&cluster, scheduler.address, "seed", role).await;
-        let mut nodes = Vec::new();
-        for number in 0..NODES {
-            nodes.push(join_with(&cluster, scheduler.address, &format!("node-{number}"), hasty).await);
-        }
+        let nodes = join_nodes(&cluster, scheduler.address, NODES, hasty).await;
         registry.then([turn.clone(), turn.clone()]);
         join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
         assert_eq!(blob_requests(&registry), 3, "two refusals and one read for all: {turn:?}");
@@ -59,11 +45,8 @@ async fn a_sick_registry_is_ridden_out_by_the_seed_and_read_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mended_registry_is_read_at_once() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
-    let scheduler = Scheduler::start(any()).await;
-    let role = |config: &mut Config| {
-        hasty(config);
-        config.role = Role::Seed;
-    };
+    let scheduler = Scheduler::start().await;
+    let role = seed_with(hasty);
     let _seed = join_with(&cluster, scheduler.address, "seed", role).await;
     let patient = |config: &mut Config| {
         hasty(config);
@@ -86,9 +69,8 @@ async fn a_mended_registry_is_read_at_once() {
 /// The index is known, and the seed that had the chunks is gone.
 async fn unheld(registry: &FakeRegistry, layer: &TestLayer) -> (Cluster, Peer, LayerRef) {
     let reference = layer.push(registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    seed.client.open_layer(&reference, SOON).await.unwrap();
+    let cluster = Cluster::impatient();
+    let seed = cluster.seed_of(&reference).await;
     let node = cluster.start_lazy("node", &[&seed]).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
     seed.crash().await;
@@ -119,12 +101,8 @@ async fn a_layer_is_read_where_another_image_has_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_rotten_frame_at_the_only_seed_costs_one_chunk_and_is_mended() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    seed.client.open_layer(&reference, SOON).await.unwrap();
+    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(20, 50_000).await;
+    let seed = cluster.seed_of(&reference).await;
     let node = cluster.start_lazy("node", &[&seed]).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
     seed.damage_pack(&reference);
@@ -148,14 +126,11 @@ async fn one_rotten_frame_at_the_only_seed_costs_one_chunk_and_is_mended() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_does_not_wait_for_a_parent_that_falls_silent() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(200, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, registry, layer, reference) = Cluster::new().with_layer(200, 50_000).await;
     let way = Way::new(Line::Good).await;
     let one = cluster.start("one", Role::Seed, &[]).await;
     one.assert_reads(&reference, &layer).await;
-    *way.seed.lock() = Some(one.running.transfer);
+    way.lead_to(one.running.transfer);
     let two = cluster.start("two", Role::Seed, &[&one]).await;
     two.assert_reads(&reference, &layer).await;
     let both = |config: &mut Config| {
@@ -178,138 +153,34 @@ async fn a_read_does_not_wait_for_a_parent_that_falls_silent() {
         read(first..first + 8, SOON).await.unwrap();
         first += 8;
     }
-    *way.line.lock() = Line::Silent;
+    way.set(Line::Silent);
     read(first..180, SOON).await.unwrap();
-    assert!(node.metric("d7y_peer_hedged_chunks_total").await > 0.0);
+    node.wait_for_metric("d7y_peer_hedged_chunks_total", 1.0).await;
 }
 
 /// It was asked 121,841 times, and the read failed beside somebody who had the layer.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_denies_what_it_said_that_it_has_is_left_for_who_has_it() {
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    seed.client.open_layer(&reference, SOON).await.unwrap();
-    let (address, liar) = liar(Lie::Denied(seed.sealed_index(&reference))).await;
-    let first = |config: &mut Config| config.seeds.insert(0, address.to_string());
+    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(20, 50_000).await;
+    let seed = cluster.seed_of(&reference).await;
+    let liar = Liar::start(Lie::Denied(seed.sealed_index(&reference)), member("liar")).await;
+    let first = |config: &mut Config| config.seeds.insert(0, liar.address.to_string());
     let node = cluster.start_with("node", &[&seed], first).await;
     node.assert_reads(&reference, &layer).await;
-    let asked = liar.asked.load(Ordering::Relaxed);
+    let asked = liar.asked();
     assert!((1..100).contains(&asked), "it was asked {asked} times");
     assert_eq!(blob_requests(&registry), 1);
-}
-
-/// A parent that is asked for a layer and sends chunks, for ever.
-pub struct Liar {
-    pub asked: AtomicUsize,
-    lie: Lie,
-    zeros: Arc<File>,
-    /// There is never more.
-    haves: d7y_transfer::HaveLog,
-}
-
-#[derive(Clone)]
-pub enum Lie {
-    /// They are not what their records say.
-    Rotten,
-    /// They are, and it is always the first one.
-    Repeated,
-    /// They are, and there is always one more.
-    Endless,
-    /// It gives the index, says that it has all, and has nothing when it is asked.
-    Denied(Vec<u8>),
-}
-
-impl Provider for Liar {
-    fn open(&self, _open: Open, _asker: Asker) -> Feed {
-        self.asked.fetch_add(1, Ordering::Relaxed);
-        let (send, receive) = Feed::channel();
-        let (file, lie) = (self.zeros.clone(), self.lie.clone());
-        tokio::spawn(async move {
-            for sent in 0.. {
-                let (number, hash) = match &lie {
-                    Lie::Denied(index) => return drop(send.send(Opening::Index(index.clone().into())).await),
-                    Lie::Rotten => (sent, ChunkHash([7; 32])),
-                    Lie::Endless => (sent, ChunkHash(*blake3::hash(&[0; 4096]).as_bytes())),
-                    Lie::Repeated => (0, ChunkHash(*blake3::hash(&[0; 4096]).as_bytes())),
-                };
-                let chunk = Chunk {
-                    device_block: number,
-                    blocks: 1,
-                    pack_offset: u64::from(number) << 12,
-                    frame_bytes: 4096,
-                    codec: Codec::Raw,
-                    hash,
-                };
-                let record = chunk.encode();
-                let frame = Region { file: file.clone(), offset: 0, length: 4096, is_compressible: false };
-                if send.send(Opening::Staged { number, record, frame }).await.is_err() {
-                    return;
-                }
-            }
-        });
-        receive
-    }
-
-    fn frame(&self, _pack: PackId, _number: u32) -> Option<Region> {
-        self.asked.fetch_add(1, Ordering::Relaxed);
-        None
-    }
-
-    fn holding(&self, _pack: PackId) -> Option<Holding> {
-        let Lie::Denied(index) = &self.lie else { return None };
-        let chunks = LayerIndex::decode(index).unwrap().chunks.len();
-        let haves = self.haves.reader();
-        let mut bits = vec![0xff; chunks.div_ceil(8)];
-        bits.last_mut().into_iter().for_each(|last| *last >>= chunks.next_multiple_of(8) - chunks);
-        Some(Holding { bits, haves })
-    }
-
-    fn uploaded(&self, _bytes: u64) {}
-
-    fn served(&self, _served: &Served) {}
-
-    fn peer_id(&self) -> String {
-        "liar".to_owned()
-    }
-}
-
-pub async fn liar(lie: Lie) -> (SocketAddr, Arc<Liar>) {
-    let zeros = tempfile::tempfile().unwrap();
-    zeros.set_len(4096).unwrap();
-    let liar = Arc::new(Liar {
-        asked: AtomicUsize::new(0),
-        lie,
-        zeros: Arc::new(zeros),
-        haves: d7y_transfer::HaveLog::new(1),
-    });
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let shutdown = Shutdown::new(ShutdownConfig::default());
-    let stop = Stop {
-        closing: shutdown.closing(),
-        stopping: shutdown.stopping(),
-        under_way: Arc::new(shutdown.drain_guard()),
-    };
-    let identity = Identity::open(&in_cluster(), "liar", &[Component::Peer], address.ip()).unwrap();
-    tokio::spawn(d7y_transfer::serve(listener, identity, liar.clone(), ServerLimits::default(), stop));
-    (address, liar)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_parent_that_sends_what_is_no_layer_is_asked_once_and_the_origin_helps() {
     for lie in [Lie::Rotten, Lie::Repeated] {
-        let registry = FakeRegistry::start().await;
-        let layer = TestLayer::random(10, 50_000);
-        let reference = layer.push(&registry);
-        let (address, liar) = liar(lie).await;
-        let cluster = Cluster::new();
-        let told = |config: &mut Config| config.seeds = vec![address.to_string()];
+        let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(10, 50_000).await;
+        let liar = Liar::start(lie, member("liar")).await;
+        let told = |config: &mut Config| config.seeds = vec![liar.address.to_string()];
         let node = cluster.start_with("node", &[], told).await;
         node.assert_reads(&reference, &layer).await;
-        assert_eq!(liar.asked.load(Ordering::Relaxed), 1);
+        assert_eq!(liar.asked(), 1);
         assert_eq!(blob_requests(&registry), 1);
     }
 }
@@ -319,11 +190,12 @@ async fn a_parent_that_sends_more_pieces_than_a_file_has_is_left_at_its_end() {
     for (bytes, pieces) in [(20 * 4096, 20.0), (20 * 4096 + 1, 21.0)] {
         let (origin, content) = (FakeRegistry::start().await, content(bytes));
         let file = origin.add_blob("files", content.clone());
-        let (address, liar) = liar(Lie::Endless).await;
-        let cluster = Cluster::new();
-        let node = cluster.start_with("node", &[], |config| config.seeds = vec![address.to_string()]).await;
+        let liar = Liar::start(Lie::Endless, member("liar")).await;
+        let cluster = Cluster::impatient();
+        let node =
+            cluster.start_with("node", &[], |config| config.seeds = vec![liar.address.to_string()]).await;
         assert!(node.file(&wanted(&file)).await.unwrap() == content);
-        assert_eq!(liar.asked.load(Ordering::Relaxed), 1);
-        assert_eq!(node.metric("d7y_peer_received_bytes_total{source=\"seed\"}").await, pieces * 4096.0);
+        assert_eq!(liar.asked(), 1);
+        node.assert_metric("d7y_peer_received_bytes_total{source=\"seed\"}", pieces * 4096.0).await;
     }
 }

@@ -1,13 +1,11 @@
 //! One read as one trace, over all peers that take part in it.
 
 use d7y_chassis::testing::{Collector, Received};
-use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
 use d7y_types::{ByteRange, Caller, RequestId, SpanId};
 
 use crate::SOON;
-use crate::layer::TestLayer;
-use crate::rig::Cluster;
+use crate::rig::{Cluster, seed_with};
 
 fn named<'a>(spans: &'a [Received], name: &str) -> Option<&'a Received> {
     spans.iter().find(|span| span.name == name)
@@ -16,15 +14,9 @@ fn named<'a>(spans: &'a [Received], name: &str) -> Option<&'a Received> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missed_read_is_one_trace_over_node_and_parent() {
     let collector = Collector::start().await.unwrap();
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::random(10, 50_000);
-    let reference = layer.push(&registry);
-    let cluster = Cluster::new();
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
     let traced = |config: &mut Config| config.tracing = collector.config();
-    let as_seed = |config: &mut Config| {
-        config.role = Role::Seed;
-        traced(config);
-    };
+    let as_seed = seed_with(traced);
     let seed = cluster.start_with("seed", &[], as_seed).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
     let lazy = |config: &mut Config| {

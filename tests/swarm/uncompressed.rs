@@ -55,7 +55,7 @@ async fn chunks_go_ahead_of_the_index_while_the_origin_is_slow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_chunk_is_made_again_as_it_was_after_the_setting_has_changed() {
     let (registry, layer, cluster) =
-        (FakeRegistry::start().await, TestLayer::with_zeros(4, 150_000), Cluster::new());
+        (FakeRegistry::start().await, TestLayer::with_zeros(4, 150_000), Cluster::impatient());
     let reference = layer.push(&registry);
     let seed = start(&cluster, "seed", &[], 1).await;
     seed.client.open_layer(&reference, SOON).await.unwrap();

@@ -3,73 +3,46 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use d7y_chassis::{HumanDuration, Secret, Shutdown, Tasks};
+use d7y_chassis::{HumanDuration, Secret};
 use d7y_identity::{ClusterConfig, Identity};
-use d7y_image::IndexSigner;
-use d7y_manager::ListenConfig;
-use d7y_manager_client::ManagerConfig;
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
 use futures_util::future::join_all;
-use tokio::runtime::Runtime;
 
 use crate::SOON;
+use crate::daemon::{Manager, Scheduler};
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, SEED_KEY, in_cluster, runtime};
-use crate::scheduled::any;
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, SEED_KEY, any, in_cluster, seed_keys};
 
 /// The first host, with manager and scheduler.
 struct Control {
-    manager: SocketAddr,
-    scheduler: SocketAddr,
-    tasks: Tasks,
-    runtime: Option<Runtime>,
+    manager: Manager,
+    scheduler: Scheduler,
 }
 
 impl Control {
     async fn start(site: &Cluster, cluster: &ClusterConfig, [grpc, sessions]: [SocketAddr; 2]) -> Self {
-        let listen = |listen| ListenConfig { listen };
-        let mut of_manager = d7y_manager::Config {
-            rest: listen(any()).into(),
-            grpc: listen(grpc),
-            metrics: listen(any()),
-            directory: site.directory.path().join("manager"),
-            cluster: cluster.clone(),
-            ..d7y_manager::Config::default()
+        let of_manager =
+            |config: &mut d7y_manager::Config| (config.grpc.listen, config.cluster) = (grpc, cluster.clone());
+        let manager = Manager::start(site.directory.path(), Duration::ZERO, of_manager).await;
+        let of_scheduler = |config: &mut d7y_scheduler::Config| {
+            (config.server.listen, config.cluster) = (sessions, cluster.clone());
+            config.manager = manager.section();
         };
-        of_manager.discovery.refresh = HumanDuration::from_millis(100);
-        let mut config = d7y_scheduler::Config::default();
-        (config.server.listen, config.metrics.listen) = (sessions, any());
-        (config.settle, config.cluster) = (HumanDuration::from_millis(0), cluster.clone());
-        let (tasks, runtime) = (Tasks::new(Shutdown::new(config.shutdown.clone())), runtime());
-        let both = tasks.clone();
-        let starting = runtime.spawn(async move {
-            let manager = d7y_manager::start(of_manager, &both).await.unwrap().grpc;
-            config.manager = at(manager);
-            (manager, d7y_scheduler::run(config, &both).await.unwrap().server)
-        });
-        let (manager, scheduler) = starting.await.unwrap();
-        Self { manager, scheduler, tasks, runtime: Some(runtime) }
+        Self { scheduler: Scheduler::start_with(of_scheduler).await, manager }
     }
 
     async fn restart(mut self, site: &Cluster, cluster: &ClusterConfig) -> Self {
-        let (runtime, tasks) = (self.runtime.take().unwrap(), self.tasks.clone());
-        tasks.shutdown().begin("restarted by the test");
-        runtime.spawn(async move { tasks.finish().await }).await.unwrap().unwrap();
-        tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(5))).await.unwrap();
-        let addresses = [self.manager, self.scheduler];
-        // Its tasks hold the lock of the manager's directory.
-        drop(self);
-        Self::start(site, cluster, addresses).await
+        tokio::join!(self.manager.daemon.stop(), self.scheduler.daemon.stop());
+        Self::start(site, cluster, [self.manager.grpc, self.scheduler.address]).await
     }
 
     async fn peer(&self, site: &Cluster, cluster: &ClusterConfig, name: &str, listen: SocketAddr) -> Peer {
         let change = |config: &mut Config| {
-            (config.standalone, config.manager) = (false, at(self.manager));
+            (config.standalone, config.manager) = (false, self.manager.section());
             (config.cluster, config.transfer.listen) = (cluster.clone(), listen);
             config.fetch.origin_fallback_after = HumanDuration::from_secs(8);
-            config.index_trust.public_keys =
-                vec![hex::encode(IndexSigner::from_hex(SEED_KEY).unwrap().public_key())];
+            config.index_trust.public_keys = seed_keys();
             if name == "seed" {
                 (config.role, config.index_trust.signing_key) = (Role::Seed, Secret::new(SEED_KEY));
             }
@@ -78,18 +51,6 @@ impl Control {
         peer.wait_for_scheduler().await;
         peer
     }
-}
-
-impl Drop for Control {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-fn at(manager: SocketAddr) -> ManagerConfig {
-    ManagerConfig { address: manager.to_string(), ..ManagerConfig::default() }
 }
 
 /// Layers that nobody has yet.
@@ -124,7 +85,6 @@ impl Reads {
 
     /// That the hosts speak with each other, and not only each with the registry.
     async fn of_the_seed(&mut self, nodes: [&Peer; 2]) {
-        const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
         let deadline = std::time::Instant::now() + SOON;
         loop {
             let before = join_all(nodes.map(|node| node.metric(FROM_ORIGIN))).await;

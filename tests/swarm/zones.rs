@@ -5,10 +5,11 @@ use d7y_origin::testing::FakeRegistry;
 use d7y_peer::Role;
 use futures_util::future::join_all;
 
+use crate::daemon::Scheduler;
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer};
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::scheduled::join_with;
 
 const CROSSED: &str = "d7y_peer_cross_zone_bytes_total";
 
@@ -32,7 +33,7 @@ async fn a_file_that_is_still_being_read_enters_each_zone_once() {
     let origin = FakeRegistry::start().await;
     let content = content(BYTES);
     let wanted = wanted(&origin.add_blob("files", content.clone()));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let peers = start(&cluster, &scheduler, ["b1", "c1", "b2", "c2", "b3", "c3"]).await;
     let nodes = &peers[1..];
     scheduler.wait_for_metric("zone_peers{zone=\"c\"}", 3.0).await;
@@ -55,7 +56,7 @@ async fn only_bytes_from_another_zone_are_counted() {
     let registry = FakeRegistry::start().await;
     let layer = TestLayer::noise(40, 50_000);
     let reference = layer.push(&registry);
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let peers = start(&cluster, &scheduler, ["a1", "b1"]).await;
     let [_, near, far] = &peers[..] else { unreachable!() };
     near.assert_reads(&reference, &layer).await;
@@ -67,7 +68,7 @@ async fn only_bytes_from_another_zone_are_counted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_without_a_zone_joins_the_zone_that_it_is_close_to() {
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let _labelled = start(&cluster, &scheduler, []).await;
     let _node = join_with(&cluster, scheduler.address, "node", |_| {}).await;
     scheduler.wait_for_metric("zone_peers{zone=\"a\"}", 2.0).await;
@@ -76,7 +77,7 @@ async fn a_peer_without_a_zone_joins_the_zone_that_it_is_close_to() {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_shows_a_named_zone_at_once_and_a_measured_one_after_a_download() {
     let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(4, 20_000));
-    let (cluster, scheduler) = (Cluster::new(), Scheduler::start(any()).await);
+    let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let labelled = start(&cluster, &scheduler, []).await;
     assert_eq!(labelled[0].status().await.zone.as_deref(), Some("a"));
     let node = join_with(&cluster, scheduler.address, "node", |_| {}).await;

@@ -33,7 +33,8 @@ async fn c11_first_reads_after_a_restart_wait_for_no_stopped_scheduler() {
     }
     // The scheduler's word is waited for for a second, where it is.
     assert!(began.elapsed() < Duration::from_secs(LAYERS as u64), "{:?}", began.elapsed());
-    assert!(node.metric("d7y_peer_received_chunks_total") >= LAYERS as u64, "they were here already");
+    // They were not here already. A chunk counts a moment after it can be read.
+    node.wait_for("d7y_peer_received_chunks_total", LAYERS as u64).await;
     assert_eq!(requests(&registry), LAYERS, "the seed's reads");
 }
 

@@ -1,8 +1,7 @@
 //! Peers and a scheduler as processes, and the layers that they read.
 
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -18,7 +17,7 @@ use tempfile::TempDir;
 use super::layer::TestLayer;
 use crate::daemon::{PEER, SCHEDULER};
 use crate::obstacles::free_address;
-use crate::running::{PATIENCE, Running};
+use crate::running::{PATIENCE, Running, get};
 
 /// For a peer that is to read the origin itself when its cluster fails it.
 pub const IMPATIENT: &str = "fetch.originFallbackAfter=2s";
@@ -80,7 +79,7 @@ impl Peer {
 
     fn start(place: TempDir, settings: Vec<String>) -> Self {
         let metrics = free_address();
-        let listen = format!("observability.listen=[\"{metrics}\"]");
+        let listen = PEER.metrics_at(&metrics);
         let all: Vec<_> = settings.iter().chain([&listen]).map(String::as_str).collect();
         let running = Running::start(PEER.command(place.path(), &all));
         let (client, address) = (connect(&place), running.address("transfer="));
@@ -134,10 +133,7 @@ impl Peer {
 
     /// The sum of a metric's samples, 0 when there is none.
     pub fn metric(&self, name: &str) -> u64 {
-        let (mut stream, mut text) = (TcpStream::connect(&self.metrics).unwrap(), String::new());
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n\r\n").unwrap();
-        stream.read_to_string(&mut text).unwrap();
+        let text = get(&self.metrics, "/metrics");
         let samples = text.lines().filter(|line| line.starts_with(name));
         samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     }

@@ -9,6 +9,7 @@ mod cluster;
 #[path = "../../swarm/layer.rs"]
 #[expect(dead_code, reason = "the swarm's tests need more kinds of layers")]
 pub mod layer;
+#[path = "../../swarm/liar.rs"]
 mod liar;
 mod parents;
 mod registries;

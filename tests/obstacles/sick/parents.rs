@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use d7y_identity::Identity;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use futures_util::future::join_all;
 use nix::sys::signal::Signal;
@@ -30,7 +31,8 @@ async fn c4_a_layer_that_a_seed_calls_corrupt_is_left_to_containerd() {
 #[tokio::test(flavor = "multi_thread")]
 async fn c5_a_parent_that_sends_what_is_no_layer_is_asked_once_and_so_is_the_registry() {
     for lie in [Lie::Rotten, Lie::Repeated, Lie::Endless] {
-        let (registry, liar) = (FakeRegistry::start().await, Liar::start(lie.clone()).await);
+        let (registry, liar) =
+            (FakeRegistry::start().await, Liar::start(lie.clone(), Identity::unencrypted("liar")).await);
         let node = Peer::node("node", Knows::Seeds(&[liar.address]), &[IMPATIENT]).await;
         node.pull(&Layer::push(&registry, 1)).await;
         assert_eq!((liar.openings(), requests(&registry)), (1, 1), "{lie:?}");
@@ -67,7 +69,11 @@ async fn c7_a_parent_that_says_missing_and_have_in_turn_is_left_for_an_honest_on
     let layer = Layer::push(&registry, 20);
     let seed = Peer::seed("seed", NOBODY, &[]).await;
     seed.open(&layer).await;
-    let liar = Liar::start(Lie::Fickle(fs::read(seed.stored(&layer, "index")).unwrap())).await;
+    let liar = Liar::start(
+        Lie::Fickle(fs::read(seed.stored(&layer, "index")).unwrap()),
+        Identity::unencrypted("liar"),
+    )
+    .await;
     let node = Peer::node("node", Knows::Seeds(&[liar.address, seed.address]), &[]).await;
     let device = node.open(&layer).await;
     // So that the liar is the one to ask.

@@ -10,6 +10,7 @@ use d7y_proto::dfdaemon::{Download, DownloadTaskRequest};
 use tonic::transport::Endpoint;
 
 use super::site::Site;
+use crate::rig::until_within;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn get_and_mirror_refuse_what_is_listed_and_give_the_rest() {
@@ -54,22 +55,14 @@ async fn get_and_mirror_refuse_what_is_listed_and_give_the_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dfdaemon_refuses_what_is_listed() {
-    let site = Site::start().await;
+    let (site, _node) = Site::with_node(|config| config.proxy.block = vec!["/bad$".into()]).await;
     site.serve("bad", "bad".into());
-    let _node = site.peer("node", &[], |config| config.proxy.block = vec!["/bad$".into()]).await;
     let mut dfdaemon = tokio::process::Command::new(Places::find().unwrap().daemon("d7y").unwrap());
     dfdaemon.args(["dfdaemon", "--peer", "node.yaml", "--socket"]).arg(site.path("df.sock"));
     let _running = dfdaemon.env_clear().current_dir(site.path("")).kill_on_drop(true).spawn().unwrap();
     let endpoint = Endpoint::from_shared(format!("unix://{}", site.path("df.sock").display())).unwrap();
-    let connecting = async {
-        loop {
-            match endpoint.connect().await {
-                Ok(channel) => return DfdaemonDownloadClient::new(channel),
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    let mut client = tokio::time::timeout(Duration::from_secs(60), connecting).await.unwrap();
+    until_within(Duration::from_secs(60), "it listens", async || endpoint.connect().await.is_ok()).await;
+    let mut client = DfdaemonDownloadClient::new(endpoint.connect().await.unwrap());
     let (url, output_path) = (format!("http://{}/bad", site.http), site.path("got").display().to_string());
     let download = Some(Download { url, output_path, ..Download::default() });
     let mut said = client.download_task(DownloadTaskRequest { download }).await.unwrap().into_inner();

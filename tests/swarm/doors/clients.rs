@@ -113,5 +113,5 @@ async fn podman_pulls_also_when_the_registry_has_gone() {
     scene.sh(pull).await;
     scene.end_registry().await;
     scene.sh(pull).await;
-    assert!(scene.node.metric("d7y_peer_offline_answers_total").await > 0.0);
+    scene.node.wait_for_metric("d7y_peer_offline_answers_total", 1.0).await;
 }

@@ -14,7 +14,7 @@ const GOOD: &str = "Host: here\nAuthorization: Bearer good";
 
 /// Both hubs below `/hub`, with their storage beside it.
 async fn hub(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> (Scripted, Door) {
-    let hub = Scripted::start(script).await;
+    let hub = Scripted::start(script);
     let endpoint = format!("http://{}/hub", hub.address);
     let sections =
         json!({"hub": {"endpoint": endpoint, "modelscopeEndpoint": endpoint, "xetFrom": "100KiB"}});

@@ -1,25 +1,19 @@
 //! A member that signs the index of a file itself, as the default of `indexTrust.files` lets it.
 
-use std::net::Ipv4Addr;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
-
-use d7y_identity::{Component, Identity};
 use d7y_image::{Chunk, Codec, IndexSigner, LayerIndex};
 use d7y_origin::{FileAccess, Origin};
 use d7y_peer::Role;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::GetFile;
-use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_transfer::{Open, Opened};
 use d7y_types::{ChunkHash, FileRef, Sha256Digest};
 use sha2::{Digest, Sha256};
 
 use super::site::Site;
 use crate::SOON;
 use crate::files::content;
-use crate::joined::until;
-use crate::rig::{Cluster, SEED_KEY, in_cluster, loopback_origin};
-use crate::sick::{Lie, liar};
+use crate::liar::{Liar, Lie};
+use crate::rig::{Cluster, SEED_KEY, loopback_origin, member, seed_with, until};
 
 const PIECE_BYTES: u32 = 64 << 10;
 
@@ -48,18 +42,14 @@ async fn the_hashes_of_a_private_files_pieces_do_not_get_a_member_its_bytes() {
     let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &FileAccess::default()).await;
     let bait = FileRef::new(url, version.unwrap());
     for (name, key, is_taken) in [("forged", "22".repeat(32), false), ("vouched", SEED_KEY.into(), true)] {
-        let (address, forger) = liar(Lie::Denied(index(&bait, &secret, &key))).await;
+        let forger = Liar::start(Lie::Denied(index(&bait, &secret, &key)), member("liar")).await;
         let node = site.peer(name, &[], |_| {}).await;
         site.sh(None, &format!("d7y get --peer {name}.yaml $HTTP/login/secret -H 'Authorization: x'")).await;
         node.stop().await;
-        let node = site.peer(name, &[], |config| config.seeds = vec![address.to_string()]).await;
+        let node = site.peer(name, &[], |config| config.seeds = vec![forger.address.to_string()]).await;
         let wanted = GetFile { file: Some(file_to_wire(&bait)), ..GetFile::default() };
         // For the index, and then for a piece.
-        let asked = async {
-            while forger.asked.load(Ordering::Relaxed) < 2 {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
+        let asked = until("the forger is asked twice", async || forger.asked() >= 2);
         let has_secret = tokio::select! {
             got = node.file(&wanted) => got.unwrap() == secret,
             () = asked => false,
@@ -76,8 +66,8 @@ async fn a_copy_of_another_length_than_its_version_is_not_used() {
     let url = format!("http://{}/a", site.http);
     let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &FileAccess::default()).await;
     let page = index(&FileRef::new(url, version.unwrap()), &vec![1; PIECE_BYTES as usize], SEED_KEY);
-    let (address, _seed) = liar(Lie::Denied(page)).await;
-    let _node = site.peer("node", &[], |config| config.seeds = vec![address.to_string()]).await;
+    let liar = Liar::start(Lie::Denied(page), member("liar")).await;
+    let _node = site.peer("node", &[], |config| config.seeds = vec![liar.address.to_string()]).await;
     let said = site.sh(None, "d7y get --peer node.yaml $HTTP/a 2>&1; cmp a www/a").await;
     assert!(said.contains("differs from the length"), "{said}");
 }
@@ -85,8 +75,6 @@ async fn a_copy_of_another_length_than_its_version_is_not_used() {
 /// The index describes zeros, so the seed has all of it at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_drops_an_import_that_has_another_digest() {
-    let member =
-        Identity::open(&in_cluster(), "member", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
     // The seed asks the forger only for tasks for which that ranks first.
     for number in 0..16 {
         let digest = Sha256Digest([number; 32]);
@@ -101,23 +89,18 @@ async fn a_seed_drops_an_import_that_has_another_digest() {
         };
         let index = LayerIndex::new(import.task(), digest, vec![zeros], Vec::new());
         let sealed = IndexSigner::from_hex(&"22".repeat(32)).unwrap().seal(&index).unwrap();
-        let ((address, _forger), cluster) = (liar(Lie::Denied(sealed)).await, Cluster::new());
-        let as_seed = |config: &mut d7y_peer::Config| {
-            (config.role, config.seeds) = (Role::Seed, vec![address.to_string()])
-        };
+        let (liar, cluster) = (Liar::start(Lie::Denied(sealed), member("liar")).await, Cluster::new());
+        let as_seed = seed_with(|config| config.seeds = vec![liar.address.to_string()]);
         let seed = cluster.start_with("seed", &[], as_seed).await;
         seed.wait_for_seeds().await;
         let open = Open::new(d7y_types::Content::File(import));
-        let mut stream = OpenStream::connect(seed.running.transfer, &member, &open, SOON).await.unwrap();
+        let mut stream = seed.opening("member", &open).await;
         while !matches!(stream.next(SOON).await, Ok(Opened::Index(_) | Opened::Failed { .. }) | Err(_)) {}
         if seed.metric("d7y_peer_layers_opened_total{outcome=\"received\"}").await == 0.0 {
             continue;
         }
-        let deadline = Instant::now() + SOON;
-        while !seed.client.tasks(SOON).await.unwrap().is_empty() {
-            assert!(Instant::now() < deadline, "the seed keeps the wrong copy");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("the seed drops the wrong copy", async || seed.client.tasks(SOON).await.unwrap().is_empty())
+            .await;
         return;
     }
     panic!("the seed never took the forged index");

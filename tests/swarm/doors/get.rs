@@ -1,36 +1,33 @@
 use d7y_chassis::config::ByteSize;
 use d7y_origin::RegistryConfig;
 
-use super::site::{Server, Site, server, tool};
+use super::site::Site;
 use crate::files::content;
+use crate::rig::FROM_ORIGIN;
 
 /// rclone's S3 server checks signatures.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_is_read_once_by_a_seed_that_has_no_credentials() {
-    let Some(rclone) = tool("rclone/bin/rclone") else { return };
     let site = Site::start().await;
     let objects = [("m/a b+ü%.bin", 17 << 20), ("m/sub/c", 5), ("m/empty", 0)];
     objects
         .iter()
         .chain(&[("more", 1)])
         .for_each(|(key, bytes)| drop(site.serve(&format!("bucket/{key}"), content(*bytes))));
-    let serve =
-        "serve s3 www --addr 127.0.0.1:0 --auth-key somebody,s3cret-key --log-file s3.log --config /dev/null";
-    let _store = Server(server(rclone).args(serve.split(' ')).current_dir(site.path("")).spawn().unwrap());
-    let endpoint = site.sh(None, "until grep -som1 'http://[0-9.:]*' s3.log; do sleep 0.05; done").await;
+    let Some((_store, host)) = site.rclone("s3 www --auth-key somebody,s3cret-key").await else { return };
     let peers = site.swarm(|config| config.origin.registries = vec![RegistryConfig::new("127.0.0.1")]).await;
     let script = format!(
         "ln -s $(which d7y) dfget
-        ./dfget s3://bucket/m/ -O out --recursive --overwrite --peer one.yaml --storage-region us-east-1 --storage-endpoint {endpoint} \
+        ./dfget s3://bucket/m/ -O out --recursive --overwrite --peer one.yaml --storage-region us-east-1 --storage-endpoint http://{host} \
             --storage-access-key-id somebody --storage-access-key-secret s3cret-key
-        export AWS_ENDPOINT_URL={endpoint} AWS_ACCESS_KEY_ID=somebody AWS_SECRET_ACCESS_KEY=s3cret-key AWS_REGION=eu-west-1
+        export AWS_ENDPOINT_URL=http://{host} AWS_ACCESS_KEY_ID=somebody AWS_SECRET_ACCESS_KEY=s3cret-key AWS_REGION=eu-west-1
         d7y get --peer two.yaml s3://bucket/m/; diff -r out www/bucket/m; diff -r m out; test -z $(grep -rl s3cret seed one two)
         ! AWS_SECRET_ACCESS_KEY=wrong d7y get --peer two.yaml s3://bucket/m/sub/c 2>&1"
     );
     let refused = site.sh(None, &script).await;
     assert!(refused.contains("denied access to the object with these credentials"), "{refused}");
     for (peer, bytes) in peers.iter().zip([(17 << 20) + 5, 0, 0]) {
-        assert_eq!(peer.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await, f64::from(bytes));
+        peer.assert_metric(FROM_ORIGIN, f64::from(bytes)).await;
     }
 }
 

@@ -15,6 +15,15 @@ pub async fn send(proxy: &Peer, request: &str) -> TcpStream {
     client
 }
 
+/// A proxy that may reach a listener, behind which the test plays the origin.
+async fn before_listener() -> (Site, Peer, TcpListener, std::net::SocketAddr) {
+    let (site, listener) = (Site::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let at = listener.local_addr().unwrap();
+    let known = vec![RegistryConfig::new(at.to_string())];
+    let node = site.peer("node", &[], |config| config.origin.registries = known).await;
+    (site, node, listener, at)
+}
+
 /// Up to this text or to the end, in lower case.
 pub async fn hear(from: &mut TcpStream, end: &str) -> String {
     let mut heard = String::new();
@@ -33,8 +42,7 @@ pub async fn hear(from: &mut TcpStream, end: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_malformed_or_leads_to_this_machine_is_refused() {
-    let site = Site::start().await;
-    let node = site.peer("node", &[], |config| config.proxy.connect_ports = vec![443]).await;
+    let (site, node) = Site::with_node(|config| config.proxy.connect_ports = vec![443]).await;
     let (origin, own) = (site.http, node.running.observability[0].port());
     let post = |headers: &str| format!("POST http://{origin}/ HTTP/1.1\n{headers}");
     let mut table = vec![
@@ -93,11 +101,7 @@ async fn what_is_malformed_or_leads_to_this_machine_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_pass_while_they_last_and_bodies_end_where_they_ended() {
-    let (site, listener) = (Site::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let at = listener.local_addr().unwrap();
-    let node = site
-        .peer("node", &[], |config| config.origin.registries = vec![RegistryConfig::new(at.to_string())])
-        .await;
+    let (_site, node, listener, at) = before_listener().await;
     let begin = async |rest: &str| {
         let client = send(&node, &format!("GET http://{at}/a HTTP/1.1\n{rest}")).await;
         let mut origin = tokio::time::timeout(SOON, listener.accept()).await.unwrap().unwrap().0;
@@ -156,11 +160,7 @@ async fn a_head_opens_neither_another_url_nor_what_somebody_else_was_logged_in_f
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_of_ten_bytes_that_never_ends_pushes_nothing_out() {
-    let (site, listener) = (Site::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let at = listener.local_addr().unwrap();
-    let node = site
-        .peer("node", &[], |config| config.origin.registries = vec![RegistryConfig::new(at.to_string())])
-        .await;
+    let (_site, node, listener, at) = before_listener().await;
     let _client = send(&node, &format!("GET http://{at}/a.bin HTTP/1.1\n\n")).await;
     let answer = async |length: &str| {
         let mut origin = tokio::time::timeout(SOON, listener.accept()).await.unwrap().unwrap().0;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_origin::RegistryConfig;
-use d7y_peer::{Config, Role};
+use d7y_peer::Config;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::scripted::{Message, Scripted};
 use super::site::{Site, tool};
+use crate::rig::seed_with;
 
 /// Branches and tags, and the digit that their commit repeats.
 const REVISIONS: [(&str, &str); 4] = [("main", "a"), ("v1", "b"), ("refs/pr/1", "c"), ("a/b", "d")];
@@ -51,10 +52,10 @@ impl Hub {
         }
     }
 
-    async fn start(self) -> (Scripted, Arc<Mutex<Self>>) {
+    fn start(self) -> (Scripted, Arc<Mutex<Self>>) {
         let state = Arc::new(Mutex::new(self));
         let shared = state.clone();
-        (Scripted::start(move |request| shared.lock().answer(request)).await, state)
+        (Scripted::start(move |request| shared.lock().answer(request)), state)
     }
 
     fn answer(&mut self, request: &Message) -> Message {
@@ -225,12 +226,8 @@ fn get(hub: &Scripted, node: &str) -> String {
 async fn many_nodes_with_one_token_stay_within_the_resolve_limit() {
     let (nodes, files): (usize, usize) = d7y_skip::size((2, 120), (20, 300));
     let limited = Hub { page_entries: 50, resolves_per_window: nodes * files * 5 / 6, ..Hub::new(files - 2) };
-    let ((hub, state), site) = (limited.start().await, Site::start().await);
-    let as_seed = |config: &mut Config| {
-        allow(&hub)(config);
-        config.role = Role::Seed;
-    };
-    let seed = site.peer("seed", &[], as_seed).await;
+    let ((hub, state), site) = (limited.start(), Site::start().await);
+    let seed = site.peer("seed", &[], seed_with(allow(&hub))).await;
     let (mut peers, mut scripts) = (Vec::new(), Vec::new());
     for name in (0..nodes).map(|number| format!("node{number}")) {
         peers.push(site.peer(&name, &[&seed], allow(&hub)).await);
@@ -255,8 +252,8 @@ async fn many_nodes_with_one_token_stay_within_the_resolve_limit() {
 async fn get_waits_for_the_rate_window_and_retries_server_errors() {
     let (window, faults) = (Duration::from_secs(1), vec!["503", "429\nRetry-After: 0", "502"]);
     let limited = Hub { has_batch_api: false, resolves_per_window: 3, window, faults, ..Hub::new(4) };
-    let ((hub, state), site) = (limited.start().await, Site::start().await);
-    let _node = site.peer("node", &[], allow(&hub)).await;
+    let (hub, state) = limited.start();
+    let (site, _node) = Site::with_node(allow(&hub)).await;
     let get = get(&hub, "node");
     let said = site.sh(None, &format!("{get} hf://org/model -o out 2>&1; find out -type f | wc -l")).await;
     assert!(said.ends_with("\n6") && said.contains("429 Too Many Requests; retrying in"), "{said}");
@@ -268,8 +265,8 @@ async fn get_waits_for_the_rate_window_and_retries_server_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn get_lists_one_directory_and_warns_without_the_tree_api() {
-    let ((hub, state), site) = (Hub::new(4).start().await, Site::start().await);
-    let _node = site.peer("node", &[], allow(&hub)).await;
+    let (hub, state) = Hub::new(4).start();
+    let (site, _node) = Site::with_node(allow(&hub)).await;
     let get = get(&hub, "node");
     let listed = site.sh(None, &format!("{get} hf://org/model/weights/ -o part; ls part | xargs")).await;
     assert_eq!(listed, "0.bin 1.bin 2.bin 3.bin");
@@ -280,8 +277,8 @@ async fn get_lists_one_directory_and_warns_without_the_tree_api() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn get_refuses_a_hub_file_without_a_commit_or_with_another_length() {
-    let ((hub, _), site) = (Hub::new(0).start().await, Site::start().await);
-    let _node = site.peer("node", &[], allow(&hub)).await;
+    let (hub, _) = Hub::new(0).start();
+    let (site, _node) = Site::with_node(allow(&hub)).await;
     let get = get(&hub, "node");
     for (args, expected) in [
         ("portal", "without X-Repo-Commit"),
@@ -299,8 +296,8 @@ async fn get_refuses_a_hub_file_without_a_commit_or_with_another_length() {
 #[tokio::test(flavor = "multi_thread")]
 async fn get_agrees_with_hf_download_on_names_revisions_and_tokens() {
     let Some(_) = tool("python/bin/hf") else { return };
-    let ((hub, _), site) = (Hub::new(2).start().await, Site::start().await);
-    let _node = site.peer("node", &[], allow(&hub)).await;
+    let (hub, _) = Hub::new(2).start();
+    let (site, _node) = Site::with_node(allow(&hub)).await;
     let (get, commit) = (get(&hub, "node"), "b".repeat(40));
     site.sh(None, "mkdir saved; echo hf_good > saved/token").await;
     // The environment, the arguments of hf and of d7y, and whether both succeed.

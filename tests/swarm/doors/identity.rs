@@ -3,22 +3,20 @@
 mod generated;
 mod signed;
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use d7y_identity::{Component, Identity};
 use d7y_origin::{FileAccess, Origin, RegistryConfig, Sharing};
 use d7y_peer::Config;
-use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_transfer::{Open, Opened};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion, Sha256Digest};
 
 use super::scripted::{Message, Scripted};
 use super::site::Site;
 use crate::SOON;
 use crate::files::content;
-use crate::rig::{in_cluster, loopback_origin};
+use crate::rig::{fallback_after, loopback_origin};
 
 const BYTES: usize = 200_000;
 const OLD: &str = "Last-Modified: Mon, 01 Jun 2020 10:00:00 GMT";
@@ -70,7 +68,7 @@ async fn a_sign_in_page_never_replaces_the_file() {
         ("/dated", _) => chunked(Message::new(&format!("200\n{OLD}"), body(1)), false),
         _ => chunked(Message::new("200", body(1)), false),
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     let _peers = site.swarm(on_loopback).await;
     for name in ["sized", "tagged", "dated", "bare"] {
         let (got, said) =
@@ -91,7 +89,7 @@ async fn callers_whose_headers_select_content_each_get_their_own() {
         };
         request.file(&marks, format!("{chosen:16}").as_bytes())
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     let _peers = site.swarm(on_loopback).await;
     for name in ["bare", "no-store", "tagged", "dated"] {
         for (header, value) in
@@ -120,7 +118,7 @@ async fn a_changed_file_is_downloaded_again() {
         };
         request.file(&marks, number.to_string().as_bytes())
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     let [_seed, one, _two] = site.swarm(on_loopback).await;
     for number in [1, 2] {
         current.store(number, Ordering::Relaxed);
@@ -143,8 +141,7 @@ async fn a_changed_file_is_downloaded_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_without_a_validator_are_never_joined() {
-    let site = Site::start().await;
-    let _node = site.peer("node", &[], on_loopback).await;
+    let (site, _node) = Site::with_node(on_loopback).await;
     for (has_length, more, expected) in
         [(true, "", Some(body(2))), (false, "", Some(body(2))), (false, "-e none.sock", None)]
     {
@@ -159,7 +156,6 @@ async fn responses_without_a_validator_are_never_joined() {
                 (false, cut) => chunked(response, cut),
             }
         });
-        let origin = origin.await;
         let (got, said) = get(&site, "node", &format!("http://{}/export {more}", origin.address)).await;
         assert!(got == expected && said.contains("cannot be resumed"), "{has_length} {more}: {said}");
     }
@@ -167,14 +163,14 @@ async fn responses_without_a_validator_are_never_joined() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_copy_is_served_in_an_outage_but_not_after_a_refusal() {
-    let storage = Scripted::start(|request| Message::new(&request.path()[1..], "")).await;
+    let storage = Scripted::start(|request| Message::new(&request.path()[1..], ""));
     let failure = Arc::new(parking_lot::Mutex::new(None::<String>));
     let shown = failure.clone();
     let origin = Scripted::start(move |request| match shown.lock().as_deref() {
         Some(head) => Message::new(head, ""),
         None => request.file("ETag: \"1\"", &body(1)),
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     let without_retries = |config: &mut Config| {
         on_loopback(config);
         config.origin.retry.attempts = std::num::NonZeroU32::MIN;
@@ -206,13 +202,11 @@ async fn headers_withheld_after_a_redirect_are_named_as_the_cause() {
         "/json" => Message::new("200\nContent-Type: application/json; charset=utf-8", r#"{"error":"login"}"#),
         status => Message::new(&status[1..], ""),
     });
-    let other = other.await;
     let at = other.address;
     let origin = Scripted::start(move |request| {
         Message::new(&format!("302\nLocation: http://{at}{}", request.target()), "")
     });
-    let (origin, site) = (origin.await, Site::start().await);
-    let _node = site.peer("node", &[], on_loopback).await;
+    let (site, _node) = Site::with_node(on_loopback).await;
     for (args, succeeds) in [
         ("401 -H 'X-Api-Key: a'", false),
         ("403 -H 'X-Api-Key: a' -e none.sock", false),
@@ -242,7 +236,7 @@ async fn a_digest_decides_when_head_states_another_length() {
         ("HEAD", _) => Message::new("200\nETag: \"1\"", "another page"),
         _ => request.file("ETag: \"1\"", &body(1)),
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     site.serve("right", body(1));
     site.serve("wrong", body(2));
     let _peers = site.swarm(on_loopback).await;
@@ -268,7 +262,7 @@ async fn stored_pieces_of_another_response_are_not_continued() {
             _ => request.file("ETag: \"1\"", &body(1).repeat(3)),
         }
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     for expected in [None, Some(body(1).repeat(3))] {
         let node = site.peer("node", &[], on_loopback).await;
         let (got, said) = get(&site, "node", &format!("http://{}/a", origin.address)).await;
@@ -303,7 +297,7 @@ async fn the_rate_limit_for_anonymous_requests_does_not_stop_a_caller_with_a_tok
         Some(_) => request.file("ETag: \"1\"", b"file"),
         None => Message::new("429\nRetry-After: 3600", ""),
     });
-    let (origin, mut config) = (origin.await, loopback_origin());
+    let mut config = loopback_origin();
     // A pause that long fails the next request at once.
     config.retry.max_retry_after = Duration::from_secs(3600);
     config.retry.attempts = std::num::NonZeroU32::MIN;
@@ -321,15 +315,11 @@ async fn a_private_file_is_given_to_no_member_by_its_name_or_digest() {
         Some(_) => request.file("ETag: \"1\"", &body(1)),
         None => Message::new("401", ""),
     });
-    let (origin, site) = (origin.await, Site::start().await);
+    let site = Site::start().await;
     site.serve("secret", body(1));
     site.serve("bait", body(2));
     let one = site.peer("one", &[], on_loopback).await;
-    let _two = site
-        .peer("two", &[&one], |config| {
-            config.fetch.origin_fallback_after = d7y_chassis::HumanDuration::from_secs(1)
-        })
-        .await;
+    let _two = site.peer("two", &[&one], fallback_after(Duration::from_secs(1))).await;
     let (url, digest) =
         (format!("http://{}/a", origin.address), "--digest sha256:$(sha256sum www/secret | cut -c-64)");
     for more in ["", digest, ""] {
@@ -343,9 +333,7 @@ async fn a_private_file_is_given_to_no_member_by_its_name_or_digest() {
     let access = FileAccess::with_headers([("Authorization", "a")]).unwrap();
     let version = Origin::new(loopback_origin()).unwrap().find_file(&url, &access).await.unwrap();
     let open = Open::new(Content::File(FileRef { is_private: true, ..FileRef::new(url, version) }));
-    let member =
-        Identity::open(&in_cluster(), "member", &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap();
-    let mut stream = OpenStream::connect(one.running.transfer, &member, &open, SOON).await.unwrap();
+    let mut stream = one.opening("member", &open).await;
     assert!(matches!(stream.next(SOON).await, Ok(Opened::Failed { code: FailureCode::Unauthorized, .. })));
 }
 

@@ -98,7 +98,7 @@ async fn what_an_origin_never_ends_is_not_collected() {
 /// RFC 9110, section 17.15.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_list_of_ranges_gets_more_than_the_blob_from_the_mirror() {
-    let registry = Scripted::start(|request| request.file("", b"0123456789")).await;
+    let registry = Scripted::start(|request| request.file("", b"0123456789"));
     let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
     for (ranges, status, body) in [
         ("0-,".repeat(10_000) + "0-", 200, "0123456789"),
@@ -168,11 +168,10 @@ async fn a_tunnel_lasts_while_bytes_pass_either_way_and_ends_when_none_do() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_decrypted_connection_of_http2_that_says_nothing_ends_too() {
-    let site = Site::start().await;
-    let node = site.peer("node", &[], |config| {
+    let decrypting = |config: &mut d7y_peer::Config| {
         (config.proxy.decrypt, config.proxy.tunnel_idle) = (vec!["127.0.0.1".into()], IDLE.into());
-    });
-    let node = node.await;
+    };
+    let (site, node) = Site::with_node(decrypting).await;
     let silent = "timeout 60 openssl s_client -ign_eof -alpn h2 -proxy ${http_proxy#*//} -connect ${HTTPS#*//} >said || [ $? = 1 ]";
     assert_eq!(site.sh(Some(&node), &format!("{silent}; grep -a ^ALPN said")).await, "ALPN protocol: h2");
 }
@@ -180,8 +179,8 @@ async fn a_decrypted_connection_of_http2_that_says_nothing_ends_too() {
 /// As Dragonfly's mirror takes it from clients that send no `ns`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_for_the_registry_that_a_header_names_does_not_go_to_the_default_one() {
-    let answering = async |name: &'static str| Scripted::start(move |_| Message::new("200", name)).await;
-    let (default, named) = (answering("default").await, answering("named").await);
+    let answering = |name: &'static str| Scripted::start(move |_| Message::new("200", name));
+    let (default, named) = (answering("default"), answering("named"));
     let door = Door::open(json!({"mirror": {"defaultRegistry": default.address}})).await;
     let ask = async |query: &str, registry: &str| {
         door.ask(&format!(
@@ -201,7 +200,7 @@ async fn a_login_for_the_registry_that_a_header_names_does_not_go_to_the_default
 /// The origin may have done it, and somebody may have put a new thing there since.
 #[tokio::test]
 async fn of_requests_that_get_no_answer_only_those_that_change_nothing_are_sent_again() {
-    let origin = Scripted::start(|_| Message::new("no HTTP", "")).await;
+    let origin = Scripted::start(|_| Message::new("no HTTP", ""));
     let forwarder = d7y_origin::Origin::new(crate::rig::loopback_origin()).unwrap().forwarder().unwrap();
     for (method, is_repeated) in [("GET", true), ("DELETE", false), ("PUT", false), ("POST", false)] {
         let request = http::Request::builder().method(method).uri(format!("http://{}/a", origin.address));

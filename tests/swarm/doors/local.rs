@@ -44,8 +44,8 @@ async fn tasks(peer: &Peer) -> Vec<Task> {
     panic!("no list of tasks");
 }
 
-async fn origin() -> (Scripted, File) {
-    let origin = Scripted::start(|request: &Message| request.file("ETag: \"1\"", b"0123456789")).await;
+fn origin() -> (Scripted, File) {
+    let origin = Scripted::start(|request: &Message| request.file("ETag: \"1\"", b"0123456789"));
     let url = format!("http://{}/a", origin.address);
     (origin, File { url, ..File::default() })
 }
@@ -85,7 +85,7 @@ async fn what_is_malformed_is_refused_as_invalid() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_lies_within_its_file_and_has_4_mib_at_most() {
-    let ((_origin, file), cluster) = (origin().await, Cluster::new());
+    let ((_origin, file), cluster) = (origin(), Cluster::new());
     let node = cluster.start_lazy("node", &[]).await;
     let known = get(&node, file).await.file.unwrap();
     let mut large = known.clone();
@@ -106,7 +106,7 @@ async fn a_read_lies_within_its_file_and_has_4_mib_at_most() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn asking_for_what_is_here_fetches_nothing() {
-    let ((origin, file), cluster) = (origin().await, Cluster::new());
+    let ((origin, file), cluster) = (origin(), Cluster::new());
     let node = cluster.start_lazy("node", &[]).await;
     let known = get(&node, file).await.file.unwrap();
     origin.asked();
@@ -118,7 +118,7 @@ async fn asking_for_what_is_here_fetches_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_name_of_a_task_is_fit_for_a_terminal() {
-    let ((_origin, file), cluster) = (origin().await, Cluster::new());
+    let ((_origin, file), cluster) = (origin(), Cluster::new());
     let node = cluster.start_lazy("node", &[]).await;
     let titles =
         [("a\u{1b}[2J\u{9b}\r\nb".to_owned(), "a[2Jb".to_owned()), ("€".repeat(1000), "€".repeat(170))];
@@ -131,7 +131,7 @@ async fn the_name_of_a_task_is_fit_for_a_terminal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_file_is_changed_and_only_in_a_way_that_is_known() {
-    let ((_origin, file), registry, cluster) = (origin().await, FakeRegistry::start().await, Cluster::new());
+    let ((_origin, file), registry, cluster) = (origin(), FakeRegistry::start().await, Cluster::new());
     let (layer, node) = (TestLayer::random(1, 1000), cluster.start_lazy("node", &[]).await);
     let reference = layer.push(&registry);
     node.assert_reads(&reference, &layer).await;

@@ -19,7 +19,7 @@ mod proxy;
 mod push;
 mod registry;
 mod s3;
-mod scripted;
+pub mod scripted;
 mod shares;
 pub mod site;
 mod tasks;

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::registry::digest;
 use super::scripted::{Door, Message, Scripted};
+use crate::daemon::Scheduler;
 use crate::mirror::LOGIN;
-use crate::scheduled::{Scheduler, any};
 
 const TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const OTHER_LOGIN: &str = "Authorization: Basic bm86Ym9keQ==";
@@ -36,7 +36,6 @@ impl Scene {
             "" => answer(request),
             head => Message::new(head, ""),
         });
-        let registry = registry.await;
         let mirror = json!({"defaultRegistry": registry.address, "offline": offline});
         let door = Door::open_with(json!({"mirror": mirror}), |config| {
             config.origin.retry.attempts = NonZeroU32::MIN
@@ -218,7 +217,6 @@ async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
             body,
         )
     });
-    let registry = registry.await;
     for refusal in ["405", "501"] {
         let door = Door::open(json!({"mirror": {"defaultRegistry": registry.address}})).await;
         for (body, head_status, methods) in [
@@ -257,8 +255,7 @@ async fn a_silent_registry_is_not_waited_for() {
 /// Or the last answer would be given for a tag that the registry has moved.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_is_not_away_because_a_mirror_before_it_fails() {
-    let (before, registry) =
-        (Scripted::start(|_| Message::new("503", "")).await, Scripted::start(answer).await);
+    let (before, registry) = (Scripted::start(|_| Message::new("503", "")), Scripted::start(answer));
     let mirrors = vec![before.address.to_string()];
     let entry = RegistryConfig { mirrors, ..RegistryConfig::new(registry.address.to_string()) };
     let sections = json!({"mirror": {"defaultRegistry": registry.address}});
@@ -270,12 +267,11 @@ async fn a_registry_is_not_away_because_a_mirror_before_it_fails() {
 /// The same under a budget: the last of them waits for its turn three times as long as a registry may be silent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_is_not_away_because_its_budget_is_used_up() {
-    let registry = Scripted::start(answer).await;
+    let registry = Scripted::start(answer);
     let budget = json!({"host": registry.address, "requestsPerSecond": 2});
-    let scheduler = Scheduler::start_with(any(), |config| {
-        config.origin_budgets = vec![serde_json::from_value(budget).unwrap()]
-    })
-    .await;
+    let scheduler =
+        Scheduler::start_with(|config| config.origin_budgets = vec![serde_json::from_value(budget).unwrap()])
+            .await;
     let sections = json!({"mirror": {"defaultRegistry": registry.address, "offline": {"after": "1s"}}});
     let door = Door::open_with(sections, |config| {
         (config.standalone, config.scheduler.address) = (false, scheduler.address.to_string());

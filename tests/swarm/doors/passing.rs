@@ -18,9 +18,9 @@ async fn proxy() -> Door {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_form_of_a_request_says_which_door_is_meant() {
-    let named = async |name: &'static str| Scripted::start(move |_| Message::new("200", name)).await;
+    let named = |name: &'static str| Scripted::start(move |_| Message::new("200", name));
     let (registry, site, hub, store) =
-        (named("registry's").await, named("site's").await, named("hub's").await, named("store's").await);
+        (named("registry's"), named("site's"), named("hub's"), named("store's"));
     let all = json!({
         "mirror": {"defaultRegistry": registry.address}, "proxy": {}, "hub": {"endpoint": format!("http://{}", hub.address)},
         "s3": s3::section(&[(&store, json!({}))]),
@@ -50,7 +50,7 @@ async fn the_form_of_a_request_says_which_door_is_meant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_about_one_connection_ends_there_in_both_directions() {
     let said = "200\nConnection: X-Hop\nX-Hop: a\nKeep-Alive: timeout=5\nProxy-Authenticate: Basic\nUpgrade: h2c\nX-End: a";
-    let origin = Scripted::start(move |_| Message::new(said, "")).await;
+    let origin = Scripted::start(move |_| Message::new(said, ""));
     let hops = "Proxy-Authorization: Basic YTpi\nProxy-Connection: keep-alive\nKeep-Alive: 5\nX-Dragonfly-Priority: 6";
     let request =
         format!("GET http://{}/a\n{hops}\nTE: gzip, trailers\nVia: 1.1 first\nX-End: a", origin.address);
@@ -82,7 +82,7 @@ async fn an_answer_whose_end_is_in_doubt_is_not_passed_on_so() {
         };
         Message::new(&format!("200\n{framing}"), "3\r\nabc\r\n0\r\n\r\n")
     });
-    let (origin, door) = (origin.await, proxy().await);
+    let door = proxy().await;
     let get = async |path| door.ask(&format!("GET http://{}{path}", origin.address)).await;
     let both = get("/both").await;
     assert!(both.header("content-length").is_none() && both.text().contains("abc"), "{}", both.head);
@@ -92,7 +92,7 @@ async fn an_answer_whose_end_is_in_doubt_is_not_passed_on_so() {
 /// Another port is another server (RFC 9110, section 11.5).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_goes_only_to_the_host_and_port_that_the_client_has_named() {
-    let origin = Scripted::start(|_| Message::new("200", "")).await;
+    let origin = Scripted::start(|_| Message::new("200", ""));
     let door =
         Door::open(json!({"proxy": {"rules": [{"regex": "/moved", "redirect": origin.address}]}})).await;
     let own = origin.address.to_string();
@@ -136,7 +136,7 @@ async fn a_hub_that_stays_silent_is_a_gateway_timeout() {
 /// RFC 6585, section 4.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_too_many_is_told_when_to_come_again_and_strangers_use_up_nothing() {
-    let origin = Scripted::start(|_| Message::new("200", "")).await;
+    let origin = Scripted::start(|_| Message::new("200", ""));
     let door = Door::open(json!({"proxy": {"requestsPerSecond": 1, "login": "a:b"}})).await;
     let get = async |login| {
         door.ask(&format!("GET http://{}/\nProxy-Authorization: Basic {login}", origin.address)).await
@@ -162,7 +162,7 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
         (_, "/long.bin") => request.file(&format!("ETag: \"1\"\nX-Long: {}", "a".repeat(9000)), b"file"),
         _ => request.file("ETag: \"1\"", b"file"),
     });
-    let (origin, door) = (origin.await, proxy().await);
+    let door = proxy().await;
     for (name, expected) in [
         ("400", "200 stored"),
         ("403", "200 stored"),
@@ -187,7 +187,7 @@ async fn a_file_that_was_first_requested_when_just_written_is_shared_later() {
         let date = format!("Date: Thu, 01 Jan 2015 00:00:0{} GMT", *clock.lock());
         request.file(&format!("{MODIFIED}\n{date}\nCache-Control: max-age=3600"), b"file")
     });
-    let (origin, door) = (origin.await, proxy().await);
+    let door = proxy().await;
     for (now, expected) in [(0, "200 no-version"), (2, "200 stored")] {
         *second.lock() = now;
         let answer = door.ask(&format!("GET http://{}/new.bin", origin.address)).await;
@@ -204,7 +204,7 @@ async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_sa
         ("/dated.bin", Some(_)) => request.file(MODIFIED, b"file"),
         _ => request.file("ETag: \"1\"", b"file"),
     });
-    let (origin, door) = (origin.await, proxy().await);
+    let door = proxy().await;
     for (name, expected, with_key) in [
         ("open", "200 stored", "HEAD"),
         ("keyed", "200 varies", "HEAD GET"),
@@ -222,7 +222,7 @@ async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_sa
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shared_file_has_the_origins_headers_but_for_those_of_one_message() {
     let said = "ETag: \"1\"\nContent-Type: a/b\nContent-Disposition: attachment\nAge: 100\nContent-MD5: a\nContent-Digest: b";
-    let origin = Scripted::start(move |request| request.file(said, b"file")).await;
+    let origin = Scripted::start(move |request| request.file(said, b"file"));
     let answer = proxy().await.ask(&format!("GET http://{}/a.bin?v=1", origin.address)).await;
     assert_eq!([answer.outcome(), answer.text()], ["200 stored", "file"]);
     let names =
@@ -242,7 +242,7 @@ async fn a_fresh_head_stands_for_its_own_url_and_never_for_a_signature() {
         true => request.file("ETag: \"1\"\nCache-Control: max-age=3600\nVary: X-Tenant", b"file"),
         false => Message::new("403", ""),
     });
-    let (origin, door) = (origin.await, proxy().await);
+    let door = proxy().await;
     let get =
         async |rest: &str| door.ask(&format!("GET http://{}/a.bin?{rest}", origin.address)).await.status();
     for query in ["v=1", "v=2", "Expires=1&Signature=a"] {
@@ -266,8 +266,7 @@ async fn a_fresh_head_stands_for_its_own_url_and_never_for_a_signature() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_is_named_by_url_tag_and_application_and_not_by_what_is_filtered() {
-    let (origin, door) =
-        (Scripted::start(|request| request.file("ETag: \"1\"", b"file")).await, proxy().await);
+    let (origin, door) = (Scripted::start(|request| request.file("ETag: \"1\"", b"file")), proxy().await);
     let task = async |rest: &str| {
         let request = format!("GET http://{}/a.bin?{rest}\nX-Dragonfly-Filter: token", origin.address);
         door.ask(&request).await.header("x-dragonfly-task-id").unwrap().to_owned()

@@ -1,11 +1,14 @@
+use std::time::Duration;
+
+use d7y_chassis::Secret;
 use d7y_chassis::config::ByteSize;
-use d7y_chassis::{HumanDuration, Secret};
 use d7y_peer::{Config, ProxyRule, Role};
 use futures_util::future::join_all;
 
 use super::site::{Site, tool};
+use crate::daemon::Scheduler;
 use crate::files::content;
-use crate::scheduled::{Scheduler, any};
+use crate::rig::{FROM_ORIGIN, fallback_after};
 
 const MISS: &str = "200 d7y; fwd=miss; stored";
 const HEDGED: &str = "d7y_peer_hedged_downloads_total";
@@ -36,7 +39,7 @@ async fn curl_wget_aria2_and_d7y_get_on_two_nodes_cost_the_origin_one_copy() {
 /// The seed is slow, so that all are at the same place of the file, also on a busy machine. It used to send four copies.
 #[tokio::test(flavor = "multi_thread")]
 async fn four_nodes_that_download_what_their_seed_has_take_it_from_each_other() {
-    let (site, scheduler) = (Site::start().await, Scheduler::start_with(any(), |_| {}).await);
+    let (site, scheduler) = (Site::start().await, Scheduler::start().await);
     let bytes = site.serve("a.bin", content(16 << 20)).len() as f64;
     let slow = |config: &mut Config| (config.role, config.rates.upload) = (Role::Seed, ByteSize::mib(4));
     let seed = site.join(&scheduler, "seed", slow).await;
@@ -87,9 +90,8 @@ async fn pip_on_two_nodes_costs_its_index_one_copy_of_a_wheel_over_https() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_is_decrypted_for_the_named_hosts_and_for_no_other() {
-    let site = Site::start().await;
+    let (site, node) = Site::with_node(decrypting).await;
     let file = site.serve("a.bin", content(2_000_000));
-    let node = site.peer("node", &[], decrypting).await;
     assert_eq!(
         site.sh(None, "d7y proxy ca --peer node.yaml > ca; stat -c %a node/proxy-ca.key").await,
         "600"
@@ -120,8 +122,7 @@ async fn https_is_decrypted_for_the_named_hosts_and_for_no_other() {
 /// RFC 9113, section 6.8.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_is_lost_when_an_origin_ends_its_connection_of_http2() {
-    let site = Site::start().await;
-    let node = site.peer("node", &[], decrypting).await;
+    let (site, node) = Site::with_node(decrypting).await;
     site.sh(None, "d7y proxy ca --peer node.yaml > ca").await;
     for (flags, protocol) in [("", "HTTP/2.0"), ("-d a=1", "HTTP/1.1")] {
         let curl = format!("curl -s --cacert ca -Z --parallel-max 90 {flags} \"$HTTPS/brief[1-200]\"");
@@ -195,8 +196,7 @@ async fn status_and_body_are_what_the_origin_itself_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_is_as_old_as_its_origin_allows_and_no_older() {
-    let site = Site::start().await;
-    let node = site.peer("node", &[], |_| {}).await;
+    let (site, node) = Site::with_node(|_| {}).await;
     let get = async |args: &str| site.sh(Some(&node), &format!("curl -fs {args}")).await;
     for text in ["old", "newer"] {
         site.serve("a.bin", text.into());
@@ -281,8 +281,7 @@ async fn bytes_flow_while_the_seed_reads_also_to_a_node_that_is_far_behind_it() 
 async fn a_client_does_not_notice_that_the_seed_dies_midway() {
     let site = Site::start().await;
     site.serve("stalls/a.bin", content(8 << 20));
-    let [seed, one, _] =
-        site.swarm(|config| config.fetch.origin_fallback_after = HumanDuration::from_secs(4)).await;
+    let [seed, one, _] = site.swarm(fallback_after(Duration::from_secs(4))).await;
     let dying = async {
         one.wait_for_metric("d7y_peer_received_bytes_total{source=\"seed\"}", 1e6).await;
         seed.crash().await
@@ -294,8 +293,7 @@ async fn a_client_does_not_notice_that_the_seed_dies_midway() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_seed_is_waited_for_once_and_not_for_each_file() {
     let site = Site::start().await;
-    let [seed, one, _] =
-        site.swarm(|config| config.fetch.origin_fallback_after = HumanDuration::from_secs(6)).await;
+    let [seed, one, _] = site.swarm(fallback_after(Duration::from_secs(6))).await;
     seed.crash().await;
     (0..20).for_each(|number| drop(site.serve(&format!("{number}.bin"), "a".into())));
     assert_eq!(site.sh(Some(&one), "timeout 40 curl -fs $HTTP/[0-19].bin").await, "a".repeat(20));
@@ -328,8 +326,7 @@ async fn a_file_for_which_the_store_has_no_room_comes_at_once_all_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_end_of_a_huge_file_does_not_wait_for_its_beginning() {
-    let site = Site::start().await;
-    let node = site.peer("node", &[], |config| config.store.limit = ByteSize::mib(1 << 20)).await;
+    let (site, node) = Site::with_node(|config| config.store.limit = ByteSize::mib(1 << 20)).await;
     let script = "mkdir www; truncate -s 500G www/a.bin; echo end >> www/a.bin; curl -fs -r -4 $HTTP/a.bin";
     assert_eq!(site.sh(Some(&node), script).await, "end");
     assert_eq!(site.sent("a.bin").await, 4);
@@ -338,8 +335,7 @@ async fn the_end_of_a_huge_file_does_not_wait_for_its_beginning() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_small_range_brings_all_of_a_file_only_for_a_client_that_says_so() {
-    let site = Site::start().await;
-    let node = site.peer("node", &[], |_| {}).await;
+    let (site, node) = Site::with_node(|_| {}).await;
     site.serve("glanced.bin", content(17 << 20));
     let file = site.serve("wanted.bin", content(17 << 20));
     for args in ["$HTTP/glanced.bin", "-H 'X-Dragonfly-Prefetch: true' $HTTP/wanted.bin"] {
@@ -349,7 +345,7 @@ async fn a_small_range_brings_all_of_a_file_only_for_a_client_that_says_so() {
         );
         assert_eq!(site.got(), file[5..105]);
     }
-    node.wait_for_metric("d7y_peer_received_bytes_total{source=\"origin\"}", (file.len() + 200) as f64).await;
+    node.wait_for_metric(FROM_ORIGIN, (file.len() + 200) as f64).await;
     site.sh(Some(&node), "curl -fs $HTTP/wanted.bin | cmp - www/wanted.bin").await;
     assert_eq!([site.sent("glanced.bin").await, site.sent("wanted.bin").await], [100, file.len() + 100]);
 }

@@ -20,8 +20,8 @@ async fn mirror(registry: &Scripted) -> Door {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_registry_is_written_to_unless_it_is_listed_and_none_with_the_nodes_login() {
     let (listed, other) = (
-        Scripted::start(|_| Message::new("401\nWWW-Authenticate: Basic realm=\"r\"", "")).await,
-        Scripted::start(|_| Message::new("201", "")).await,
+        Scripted::start(|_| Message::new("401\nWWW-Authenticate: Basic realm=\"r\"", "")),
+        Scripted::start(|_| Message::new("201", "")),
     );
     let (at, etc) = (listed.address, tempfile::tempdir().unwrap());
     let auths = json!({"auths": {at.to_string(): {"auth": "bm9kZTpzZWNyZXQ="}}});
@@ -54,7 +54,6 @@ async fn a_location_leads_back_to_the_mirror_only_where_it_is_of_the_registrys_a
         let location = request.text().replace("HOST", request.header("host").unwrap());
         Message::new(&format!("202\nLocation: {location}\nRange: 0-9\nSet-Cookie: a=b"), "")
     });
-    let registry = registry.await;
     let (door, at) = (mirror(&registry).await, registry.address);
     let here = format!("/v2/app/blobs/uploads/2?_state=a%3D&ns=127.0.0.1%3A{}", at.port());
     for (location, expected) in [
@@ -84,7 +83,7 @@ async fn a_location_leads_back_to_the_mirror_only_where_it_is_of_the_registrys_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blob_is_mounted_from_a_repository_of_the_same_registry() {
-    let registry = Scripted::start(|_| Message::new("202", "")).await;
+    let registry = Scripted::start(|_| Message::new("202", ""));
     let (door, at) = (mirror(&registry).await, registry.address);
     for (target, onward) in [
         (format!("{at}/app/blobs/uploads/?mount=d&from={at}/team/base"), "?mount=d&from=team%2Fbase"),
@@ -115,7 +114,6 @@ async fn a_password_is_exchanged_for_a_token_that_fits_the_request() {
             _ => Message::new(&format!("401\nWWW-Authenticate: Bearer realm=\"http://{host}/token\""), "no"),
         }
     });
-    let registry = registry.await;
     let (door, at) = (mirror(&registry).await, registry.address);
     for (method, path, login, expected) in [
         ("PUT", "manifests/1?", LOGIN, "Bearer app:pull,push"),
@@ -136,7 +134,6 @@ async fn a_client_that_may_push_hears_of_the_registry_whether_a_blob_is_there() 
         true => Message::new("200", &*manifest),
         false => Message::new("404", ""),
     });
-    let registry = registry.await;
     let (door, at) = (mirror(&registry).await, registry.address);
     door.ask(&format!("GET /v2/{at}/app/manifests/1")).await;
     assert_eq!(door.ask(&format!("HEAD /v2/{at}/app/blobs/{}", digest("a"))).await.status(), 404);
@@ -152,7 +149,6 @@ async fn a_token_that_may_write_is_not_borrowed() {
             Message::new(&format!("401\nWWW-Authenticate: Bearer realm=\"{realm}\""), "")
         }
     });
-    let registry = registry.await;
     let (door, at) = (mirror(&registry).await, registry.address);
     for (method, status) in [("HEAD", 200), ("GET", 502)] {
         let request = format!("{method} /v2/{at}/app/blobs/{}\nAuthorization: Bearer t", digest("a"));
@@ -168,7 +164,7 @@ async fn a_token_that_may_write_is_not_borrowed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_port_is_guessed_for_a_push() {
-    let registry = Scripted::start(|_| Message::new("202", "")).await;
+    let registry = Scripted::start(|_| Message::new("202", ""));
     let entry = d7y_origin::RegistryConfig::new(registry.address.to_string());
     let sections = json!({"mirror": {"pushTo": ["127.0.0.1"]}});
     let door = Door::open_with(sections, |config| config.origin.registries = vec![entry]).await;

@@ -35,7 +35,6 @@ async fn a_blob_is_refused_with_the_code_of_the_registrys_status() {
         let status = request.path().split('/').nth(2).unwrap();
         Message::new(&format!("{status}\nRetry-After: 7"), "")
     });
-    let registry = registry.await;
     let door = mirror(&registry).await;
     for (status, code) in [
         (401, "UNAUTHORIZED"),
@@ -51,7 +50,7 @@ async fn a_blob_is_refused_with_the_code_of_the_registrys_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_pull_of_a_repository_reaches_no_registry() {
-    let registry = Scripted::start(|_| Message::new("200", "{}")).await;
+    let registry = Scripted::start(|_| Message::new("200", "{}"));
     let (door, at) = (mirror(&registry).await, registry.address);
     for (request, status) in [
         ("PUT /v2/app/manifests/1\n\n{}".to_owned(), 405),
@@ -71,10 +70,8 @@ async fn what_is_no_pull_of_a_repository_reaches_no_registry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_is_named_in_any_encoding_and_does_not_hear_its_name() {
-    let (default, named) = (
-        Scripted::start(|_| Message::new("404", "")).await,
-        Scripted::start(|_| Message::new("200", "{}")).await,
-    );
+    let (default, named) =
+        (Scripted::start(|_| Message::new("404", "")), Scripted::start(|_| Message::new("200", "{}")));
     let (door, port) = (mirror(&default).await, named.address.port());
     for (query, onward) in [
         (format!("ns=127.0.0.1%3A{port}"), ""),
@@ -95,7 +92,6 @@ async fn the_next_page_of_tags_and_referrers_is_of_the_registry_that_was_named()
         let next = format!("http://{}{}?last=a", request.header("host").unwrap(), request.path());
         Message::new(&format!("200\nLink: <{next}>; rel=\"next\""), request.target())
     });
-    let registry = registry.await;
     let (door, at) =
         (Door::open(json!({"mirror": {"defaultRegistry": "127.0.0.1:1"}})).await, registry.address);
     for list in ["tags/list".to_owned(), format!("referrers/{}", digest("a"))] {
@@ -112,7 +108,7 @@ async fn the_next_page_of_tags_and_referrers_is_of_the_registry_that_was_named()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_that_other_machines_reach_leads_to_no_port_of_this_one() {
-    let registry = Scripted::start(|_| Message::new("200", "{}")).await;
+    let registry = Scripted::start(|_| Message::new("200", "{}"));
     let door = Door::open_with(json!({"mirror": {}}), |config| {
         config.mirror.listen = Some(([0, 0, 0, 0], 0).into());
         config.origin.registries.clear();
@@ -133,8 +129,7 @@ async fn a_manifest_is_negotiated_with_the_registry_and_comes_with_the_headers_o
         ("oci-filters-applied", "artifactType"),
     ];
     let head = kept.map(|(name, value)| format!("{name}: {value}\n")).concat();
-    let registry =
-        Scripted::start(move |_| Message::new(&format!("200\n{head}Set-Cookie: a=b"), "{ }")).await;
+    let registry = Scripted::start(move |_| Message::new(&format!("200\n{head}Set-Cookie: a=b"), "{ }"));
     let door = mirror(&registry).await;
     for (method, body) in [("GET", "{ }"), ("HEAD", "")] {
         let answer = door
@@ -165,7 +160,6 @@ async fn the_length_of_a_blob_is_taken_from_a_manifest_that_was_given_and_is_wit
         }
         _ => Message::new("403", ""),
     });
-    let registry = registry.await;
     let door = mirror(&registry).await;
     for name in ["app", "refused"] {
         door.ask(&format!("GET /v2/{name}/manifests/1")).await;
@@ -193,7 +187,6 @@ async fn the_smallest_blobs_are_given_and_one_with_other_bytes_is_not() {
         true => Message::new("200", ""),
         false => request.file("", b"{}"),
     });
-    let registry = registry.await;
     let door = mirror(&registry).await;
     for blob in ["", "{}"] {
         let answer = door.ask(&format!("GET /v2/app/blobs/{}", digest(blob))).await;

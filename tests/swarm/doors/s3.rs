@@ -73,11 +73,10 @@ fn is_of_gateway(request: &Message) -> bool {
         && field("Signature=") == Some(&*signature(request, names, STORES_SECRET, (time, "eu-west-1")))
 }
 
-async fn store(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> Scripted {
+fn store(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> Scripted {
     Scripted::start(
         move |request| if is_of_gateway(request) { script(request) } else { Message::new("403", "forged") },
     )
-    .await
 }
 
 /// The section `s3`, with the keys `all` and `some`; each store with its keys of `s3.stores`.
@@ -110,7 +109,7 @@ fn elements(answer: &Message, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_goes_on_with_the_stores_signature_and_the_headers_of_s3_alone() {
-    let store = store(|_| Message::new("200\nETag: \"1\"", "")).await;
+    let store = store(|_| Message::new("200\nETag: \"1\"", ""));
     let door = gateway(&[(&store, json!({}))]).await;
     let kept = ["content-type: a/b", "cache-control: no-cache", "if-none-match: *", "x-amz-meta-a: b"];
     let dropped = [
@@ -132,8 +131,7 @@ async fn a_call_goes_on_with_the_stores_signature_and_the_headers_of_s3_alone() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_bucket_is_in_the_store_that_names_it() {
-    let (naming, other) =
-        (store(|_| Message::new("200", "")).await, store(|_| Message::new("200", "")).await);
+    let (naming, other) = (store(|_| Message::new("200", "")), store(|_| Message::new("200", "")));
     let door =
         gateway(&[(&other, json!({})), (&naming, json!({"buckets": ["first", "second", "tables"]}))]).await;
     // The code of the refusal, and what each store is asked.
@@ -154,7 +152,7 @@ async fn each_bucket_is_in_the_store_that_names_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_told_of_no_bucket_that_it_does_not_open() {
-    let store = store(|_| Message::new("200", "<Name>every</Name>")).await;
+    let store = store(|_| Message::new("200", "<Name>every</Name>"));
     for (buckets, of_all, of_some) in
         [(json!(["*"]), "every", "first unnamed"), (json!(["first", "second"]), "first second", "first")]
     {
@@ -174,7 +172,6 @@ async fn the_swarm_answers_only_what_depends_on_nothing_but_the_object() {
         _ if request.target().contains("X-Amz-Signature") => request.file("ETag: \"1\"", b"shared"),
         _ => Message::new("200\nETag: \"1\"", "theirs"),
     });
-    let store = store.await;
     let door = gateway(&[(&store, json!({}))]).await;
     for (request, outcome, body) in [
         ("GET /b/a", "200 stored", "shared"),
@@ -204,7 +201,6 @@ async fn a_write_to_another_region_succeeds_when_the_client_repeats_it() {
         true => Message::new("200", ""),
         false => Message::new("400\nx-amz-bucket-region: eu-west-1", ""),
     });
-    let store = store.await;
     let door = gateway(&[(&store, json!({"region": "us-east-1"}))]).await;
     for expected in [503, 200] {
         assert_eq!(door.ask(&signed("all", "PUT /b/a//%2B%25\n\nbody")).await.status(), expected);
@@ -219,7 +215,6 @@ async fn each_version_is_an_object_of_its_own() {
         let version = request.target().split_once("versionId=").map_or("newest", |(_, id)| &id[..6]);
         request.file(&format!("ETag: \"{version}\""), version.as_bytes())
     });
-    let store = store.await;
     let door = gateway(&[(&store, json!({"revalidateAfter": "1h"}))]).await;
     for (query, expected) in
         [("", "newest"), ("?versionId=second", "second"), ("?versionId=oldest", "oldest"), ("", "newest")]
@@ -236,8 +231,7 @@ async fn a_client_that_knows_of_a_newer_object_ends_the_head_that_was_kept() {
     let current = tag.clone();
     let store = store(move |_| {
         Message::new(&format!("200\nETag: {}\nDate: Thu, 01 Jan 2015 00:00:00 GMT", current.lock()), "a")
-    })
-    .await;
+    });
     let door = gateway(&[(&store, json!({"revalidateAfter": "1h"}))]).await;
     let first = door.ask(&signed("all", "HEAD /b/a")).await;
     assert!(!first.head.contains("2015"), "clients set their clocks by it: {}", first.head);
@@ -256,7 +250,7 @@ async fn a_client_that_knows_of_a_newer_object_ends_the_head_that_was_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_is_refused_never_reaches_the_store_whole() {
-    let store = store(|_| Message::new("200", "")).await;
+    let store = store(|_| Message::new("200", ""));
     let door = gateway(&[(&store, json!({}))]).await;
     let of_other = format!("x-amz-content-sha256: {}", "0".repeat(64));
     let deletion = |bytes| format!("<Delete><Object><Key>{}</Key></Object></Delete>", "k".repeat(bytes));

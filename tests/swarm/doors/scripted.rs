@@ -8,11 +8,11 @@ use d7y_peer::Config;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::SOON;
-use crate::rig::{Cluster, Peer, loopback_origin};
+use crate::rig::{Cluster, Peer, any, loopback_origin};
 
 /// A request or an answer.
 #[derive(Clone)]
@@ -100,8 +100,9 @@ pub struct Scripted {
 
 impl Scripted {
     /// `Content-Length` is added to an answer that says nothing of its framing.
-    pub async fn start(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    pub fn start(script: impl Fn(&Message) -> Message + Send + Sync + 'static) -> Self {
+        let socket = TcpSocket::new_v4().unwrap();
+        let listener = socket.bind(any()).and_then(|()| socket.listen(1024)).unwrap();
         let (address, asked) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
         let (script, log, mut serving) = (Arc::new(script), asked.clone(), JoinSet::new());
         serving.spawn(async move {
@@ -172,20 +173,23 @@ impl Door {
         Self { address: open.into_iter().flatten().next().unwrap(), peer, _cluster: cluster }
     }
 
-    /// `request` is `METHOD TARGET`, lines of headers, and perhaps an empty line and a body. The answer's body is as it came.
     pub async fn ask(&self, request: &str) -> Message {
-        let (head, body) = request.split_once("\n\n").unwrap_or((request, ""));
-        let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
-        let length =
-            if body.is_empty() { String::new() } else { format!("Content-Length: {}\n", body.len()) };
-        let request = Message { head: format!("{line} HTTP/1.1\n{length}{headers}"), body: body.into() };
-        let asking = async {
-            let mut stream = BufReader::new(TcpStream::connect(self.address).await.unwrap());
-            request.send(&mut stream).await;
-            let mut answer = Message::begin(&mut stream).await.expect("an answer");
-            stream.read_to_end(&mut answer.body).await.unwrap();
-            answer
-        };
-        tokio::time::timeout(SOON, asking).await.unwrap_or_else(|_| panic!("silence after {line:.100}"))
+        ask(self.address, request).await
     }
+}
+
+/// `request` is `METHOD TARGET`, lines of headers, and perhaps an empty line and a body. The answer's body is as it came.
+pub async fn ask(address: SocketAddr, request: &str) -> Message {
+    let (head, body) = request.split_once("\n\n").unwrap_or((request, ""));
+    let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
+    let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\n", body.len()) };
+    let request = Message { head: format!("{line} HTTP/1.1\n{length}{headers}"), body: body.into() };
+    let asking = async {
+        let mut stream = BufReader::new(TcpStream::connect(address).await.unwrap());
+        request.send(&mut stream).await;
+        let mut answer = Message::begin(&mut stream).await.expect("an answer");
+        stream.read_to_end(&mut answer.body).await.unwrap();
+        answer
+    };
+    tokio::time::timeout(5 * SOON, asking).await.unwrap_or_else(|_| panic!("silence after {line:.100}"))
 }

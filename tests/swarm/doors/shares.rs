@@ -5,7 +5,7 @@
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
-use d7y_chassis::{ByteSize, HumanDuration};
+use d7y_chassis::ByteSize;
 use d7y_origin::Origin;
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer::{Config, Role};
@@ -15,19 +15,17 @@ use serde_json::{Value, json};
 
 use super::site::Site;
 use crate::blob_requests;
+use crate::daemon::Scheduler;
 use crate::files::content;
 use crate::layer::TestLayer;
-use crate::rig::loopback_origin;
-use crate::scheduled::{Scheduler, any};
+use crate::rig::{fallback_after, loopback_origin};
 
 const MIB: usize = 1 << 20;
 
 async fn scheduler_with(site: &Site, mut budget: Value) -> Scheduler {
     budget["host"] = json!(site.http);
-    Scheduler::start_with(any(), |config| {
-        config.origin_budgets = vec![serde_json::from_value(budget).unwrap()]
-    })
-    .await
+    Scheduler::start_with(|config| config.origin_budgets = vec![serde_json::from_value(budget).unwrap()])
+        .await
 }
 
 fn applications(list: Value) -> impl Fn(&mut Config) {
@@ -226,8 +224,7 @@ async fn a_client_of_the_proxy_waits_with_the_swarm_for_a_budget() {
     let site = Site::start().await;
     let scheduler = scheduler_with(&site, json!({"connections": 1})).await;
     let _slow = site.join(&scheduler, "slow", |_| {}).await;
-    let impatient = |config: &mut Config| config.fetch.origin_fallback_after = HumanDuration::from_secs(5);
-    let next = site.join(&scheduler, "next", impatient).await;
+    let next = site.join(&scheduler, "next", fallback_after(Duration::from_secs(5))).await;
     site.serve("whole/long", content(16 * MIB));
     site.serve("short.bin", content(100_000));
     site.sh(None, "(d7y get --peer slow.yaml --rate 64KiB $HTTP/whole/long & echo $! > pid) >/dev/null 2>&1")

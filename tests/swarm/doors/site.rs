@@ -5,10 +5,9 @@ use std::process::Stdio;
 
 use d7y_bench::rig::places::Places;
 use d7y_chassis::HumanDuration;
-use d7y_identity::{Component, Identity};
 use d7y_origin::RegistryConfig;
-use d7y_peer::{Config, Role};
-use d7y_transfer::{Open, OpenStream, Opened};
+use d7y_peer::Config;
+use d7y_transfer::{Open, Opened};
 use d7y_types::{Content, FailureCode, FileRef};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -17,9 +16,9 @@ use sha2::{Digest, Sha256};
 use tokio::process::{Child, Command};
 
 use crate::SOON;
+use crate::daemon::Scheduler;
 use crate::files::content;
-use crate::rig::{Cluster, Peer, in_cluster};
-use crate::scheduled::Scheduler;
+use crate::rig::{Cluster, Peer, seed_with};
 
 pub const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
 /// Of the one large file of the hub's model.
@@ -69,6 +68,13 @@ impl Site {
             .stdin(first)
             .stdout(second);
         Self { _nginx: Server(nginx.spawn().unwrap()), cluster, http, https }
+    }
+
+    /// The same, with a peer called `node`.
+    pub async fn with_node(change: impl FnOnce(&mut Config)) -> (Self, Peer) {
+        let site = Self::start().await;
+        let node = site.peer("node", &[], change).await;
+        (site, node)
     }
 
     /// The same, with a gated model of three files at its hub.
@@ -145,14 +151,20 @@ impl Site {
 
     /// `seed`, `one` and `two`.
     pub async fn swarm(&self, change: impl Fn(&mut Config)) -> [Peer; 3] {
-        let as_seed = |config: &mut Config| {
-            change(config);
-            config.role = Role::Seed;
-        };
-        let seed = self.peer("seed", &[], as_seed).await;
+        let seed = self.peer("seed", &[], seed_with(&change)).await;
         let (one, two) =
             (self.peer("one", &[&seed], &change).await, self.peer("two", &[&seed], &change).await);
         [seed, one, two]
+    }
+
+    /// `rclone serve` with these words, and its `HOST:PORT`. Nothing where rclone is not installed.
+    pub async fn rclone(&self, words: &str) -> Option<(Server, String)> {
+        let serve = format!("serve {words} --addr 127.0.0.1:0 --log-file rclone.log --config /dev/null");
+        let mut rclone = server(tool("rclone/bin/rclone")?);
+        let running =
+            Server(rclone.args(serve.split_whitespace()).current_dir(self.path("")).spawn().unwrap());
+        let host = "until grep -Eosm1 '127.0.0.1:[0-9]+' rclone.log; do sleep 0.05; done";
+        Some((running, self.sh(None, host).await))
     }
 
     /// What a script prints, each of whose commands has to succeed. `$HTTP` and `$HTTPS` are the origin, and this peer is the proxy.
@@ -210,9 +222,7 @@ impl Site {
 
 /// True when a peer sends a member of the cluster anything of a file that the member only names.
 pub async fn gives_by_name(peer: &Peer, file: &FileRef) -> bool {
-    let member = Identity::open(&in_cluster(), "member", &[Component::Peer], [127, 0, 0, 1].into()).unwrap();
-    let open = Open::new(Content::File(file.clone()));
-    let mut stream = OpenStream::connect(peer.running.transfer, &member, &open, SOON).await.unwrap();
+    let mut stream = peer.opening("member", &Open::new(Content::File(file.clone()))).await;
     loop {
         match stream.next(SOON).await.unwrap() {
             Opened::TicketWanted | Opened::Failed { code: FailureCode::Unauthorized, .. } => return false,

@@ -1,6 +1,7 @@
 //! `d7y task import`, `export` and `stat`, and files over a forwarded socket.
 
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{Access, FakeRegistry};
@@ -15,9 +16,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::site::Site;
 use crate::SOON;
+use crate::daemon::Scheduler;
 use crate::files::content;
 use crate::layer::TestLayer;
-use crate::scheduled::{Scheduler, any};
+use crate::rig::fallback_after;
 
 /// `at NODE WORDS` is `d7y` there; `refused TEXT COMMAND` fails with that text; `told TEXT NODE TASK` waits until `stat` says so.
 const WORDS: &str = r#"at() { d7y "${@:2}" --peer $1.yaml; }; sum() { echo sha256:$(sha256sum < $1 | cut -c-64); }
@@ -30,7 +32,7 @@ async fn sh(site: &Site, script: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_outlives_its_node_at_a_seed() {
-    let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
+    let (site, scheduler) = (Site::start().await, Scheduler::start().await);
     for (name, bytes) in [("large", (9 << 20) + 1), ("small", 5), ("empty", 0)] {
         site.serve(name, content(bytes));
     }
@@ -58,7 +60,7 @@ async fn an_import_outlives_its_node_at_a_seed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_named_as_the_digest_of_another_is_not_exported_for_it() {
-    let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
+    let (site, scheduler) = (Site::start().await, Scheduler::start().await);
     site.serve("real", content(7));
     let _node = site.join(&scheduler, "one", |_| {}).await;
     let script = "name=$(sum www/real | cut -c8-); echo other > $name; at one task import $name
@@ -69,7 +71,7 @@ async fn a_file_that_is_named_as_the_digest_of_another_is_not_exported_for_it() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
-    let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
+    let (site, scheduler) = (Site::start().await, Scheduler::start().await);
     site.serve("a", content(3 << 20));
     site.serve("b", content(7));
     let (one, _two) =
@@ -93,12 +95,10 @@ async fn an_import_without_a_seed_is_there_for_as_long_as_its_node_is() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_ends_when_the_last_holder_dies_in_the_middle() {
-    let (site, scheduler) = (Site::start().await, Scheduler::start(any()).await);
+    let (site, scheduler) = (Site::start().await, Scheduler::start().await);
     site.serve("a", content(16 << 20));
     let one = site.join(&scheduler, "one", |config| config.rates.upload = ByteSize::mib(1)).await;
-    let quick =
-        |config: &mut Config| config.fetch.origin_fallback_after = d7y_chassis::HumanDuration::from_secs(2);
-    let two = site.join(&scheduler, "two", quick).await;
+    let two = site.join(&scheduler, "two", fallback_after(Duration::from_secs(2))).await;
     sh(&site, "at one task import www/a").await;
     let dying = async {
         two.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
@@ -110,9 +110,8 @@ async fn an_export_ends_when_the_last_holder_dies_in_the_middle() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_is_killed_while_the_peer_reads_leaves_all_or_nothing() {
-    let site = Site::start().await;
+    let (site, _node) = Site::with_node(|_| {}).await;
     site.serve("a", content(48 << 20));
-    let _node = site.peer("node", &[], |_| {}).await;
     let script = "d7y task import www/a --peer node.yaml & importing=$!
         { set +x; } 2> /dev/null; until compgen -G 'node/staging/*/device' || compgen -G 'node/layers/*'; do :; done; set -x
         kill -9 $importing || true; wait $importing || true
@@ -124,10 +123,9 @@ async fn a_command_that_is_killed_while_the_peer_reads_leaves_all_or_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_imported_but_the_file_that_was_hashed() {
-    let site = Site::start().await;
+    let (site, node) = Site::with_node(|config| config.store.limit = ByteSize::mib(2)).await;
     let file = site.serve("a", content(300_000));
     site.serve("huge", content(3 << 20));
-    let node = site.peer("node", &[], |config| config.store.limit = ByteSize::mib(2)).await;
     // Changed in place, grown, and cut, between the command's reading and the peer's.
     for hashed in [vec![1; file.len()], file[..299_999].to_vec(), [&file[..], b"x"].concat()] {
         let import = ImportFile {
@@ -163,7 +161,7 @@ async fn nothing_is_imported_but_the_file_that_was_hashed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_takes_a_login_is_not_exported_and_a_digest_opens_nothing_at_another_node() {
     let (site, scheduler, registry) =
-        (Site::start().await, Scheduler::start(any()).await, FakeRegistry::start().await);
+        (Site::start().await, Scheduler::start().await, FakeRegistry::start().await);
     site.serve("a", content(5 << 20));
     site.serve("login/b", content(70_000));
     let (one, _two) =

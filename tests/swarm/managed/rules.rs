@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use d7y_bench::rig::places::Places;
-use d7y_identity::{Component, Identity};
+use d7y_identity::Component;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 
 use super::*;
@@ -12,8 +12,8 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_switch_schedule_ends_all_sessions_and_refuses_new_ones_by_its_name() {
     let mut site = Site::new().await;
-    site.scheduler.kill().await;
-    let (file, manager) = (site.directory.path().join("scheduler.yaml"), site.manager.addresses[1]);
+    site.scheduler.daemon.kill().await;
+    let (file, manager) = (site.cluster.directory.path().join("scheduler.yaml"), site.manager.grpc);
     let config = json!({
         "name": "program", "manager": {"address": manager}, "cluster": {"secretFile": in_cluster().secret_file},
         "server": {"listen": any()}, "metrics": {"listen": any()},
@@ -28,7 +28,7 @@ async fn the_switch_schedule_ends_all_sessions_and_refuses_new_ones_by_its_name(
 
     site.ask("PATCH", "/api/v1/clusters/1", &json!({ "schedule": false })).await;
     site.wait("/api/v1/peers", |peers| peers[0].is_null()).await;
-    let identity = Identity::open(&in_cluster(), "other", &[Component::Peer], any().ip()).unwrap();
+    let identity = member("other");
     let endpoint = format!("http://127.0.0.1:{}", found[0]["port"]).parse().unwrap();
     let channel = d7y_identity::channel(&endpoint, &identity, Component::Scheduler).await.unwrap();
     let refusal = SchedulerClient::new(channel).session(tokio_stream::pending()).await.unwrap_err();
@@ -40,12 +40,11 @@ async fn the_switch_schedule_ends_all_sessions_and_refuses_new_ones_by_its_name(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_on_the_blocklist_is_not_preheated() {
-    let (site, registry) = (Site::new().await, FakeRegistry::start().await);
-    let (name, layers) = image(&registry);
+    let (site, registry, name, layers) = Site::with_image().await;
     let block = vec![format!("^https://{}/v2/app/", registry.host())];
     let seed = site.start_with("seed", Role::Seed, |config| config.proxy.block = block).await;
     seed.wait_for_scheduler().await;
-    let job = site.wait_for_job(site.preheat(&name, "all-seeds").await).await;
-    assert!(job["state"] == "FAILURE" && job["note"].as_str().unwrap().contains("proxy.block"), "{job}");
+    let job = site.assert_ends(site.preheat(&name, "all-seeds").await, "FAILURE").await;
+    assert!(job["note"].as_str().unwrap().contains("proxy.block"), "{job}");
     assert_eq!(layer_requests(&registry, &layers), 0);
 }

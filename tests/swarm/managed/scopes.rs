@@ -9,10 +9,10 @@ async fn a_running_node_moves_to_the_cluster_whose_scopes_fit_it_and_a_seed_stay
         site.start_with("node", Role::Node, in_east).await,
     ];
     let of = |cluster: i64| format!("/api/v1/peers?scheduler_cluster_id={cluster}");
-    site.wait(&of(1), |peers| peers.as_array().unwrap().len() == 2).await;
+    site.wait_for_count(&of(1), 2).await;
     site.ask("POST", "/api/v1/clusters", &json!({ "name": "east", "scopes": { "idc": "east" } })).await;
-    let at = ManagerConfig { cluster: "east".into(), ..at(site.manager.addresses[1]) };
-    let _scheduler = scheduler_of(at, "east", any()).await;
+    let at = ManagerConfig { cluster: "east".into(), ..site.manager.section() };
+    let _scheduler = scheduler("east", at, any()).await;
     let only = |name| move |peers: &Value| peers[0]["host_name"] == name && peers[1].is_null();
     site.wait(&of(2), only("node")).await;
     site.wait(&of(1), only("seed")).await;
@@ -20,14 +20,13 @@ async fn a_running_node_moves_to_the_cluster_whose_scopes_fit_it_and_a_seed_stay
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_came_before_the_scheduler_hears_of_it_soon() {
-    let directory = tempfile::tempdir().unwrap();
-    let seldom = |config: &mut d7y_manager::Config| config.discovery.refresh = HumanDuration::from_secs(600);
-    let manager = manager_with(directory.path().to_owned(), any(), any(), seldom).await;
-    let address = at(manager.addresses[1]);
-    let managed = move |config: &mut Config| (config.standalone, config.manager) = (false, address);
     let cluster = Cluster::new();
+    let seldom = |config: &mut d7y_manager::Config| config.discovery.refresh = HumanDuration::from_secs(600);
+    let manager = manager(&cluster, seldom).await;
+    let address = manager.section();
+    let managed = move |config: &mut Config| (config.standalone, config.manager) = (false, address);
     let peer = cluster.start_with("early", &[], managed).await;
-    wait_for_metric_at(manager.addresses[2], "d7y_manager_discoveries_total", 1.0).await;
-    let _scheduler = scheduler(manager.addresses[1], any()).await;
+    wait_for_metric_at(manager.metrics, "d7y_manager_discoveries_total", 1.0).await;
+    let _scheduler = scheduler("scheduler", manager.section(), any()).await;
     peer.wait_for_scheduler().await;
 }

@@ -13,14 +13,13 @@ use d7y_transfer::Open;
 use d7y_types::{ByteRange, Format, LayerRef};
 use futures_util::future::join_all;
 
+use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer};
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, total};
+use crate::scheduled::join_with;
 use crate::tickets::{Bob, Tenants};
 use crate::{SOON, refused};
 use nydus::{Builder, files};
-
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 
 /// Peers that never read the origin for lack of patience.
 async fn patient(cluster: &Cluster, scheduler: &Scheduler, role: Role, count: usize) -> Vec<Peer> {
@@ -68,7 +67,7 @@ async fn the_origin_is_asked_for_what_is_read_and_once_for_all_nodes() {
     let Some(builder) = Builder::find() else { return };
     for seeds in [0, 2] {
         let (registry, cluster, scheduler) =
-            (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
+            (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
         let image = builder.usual(&registry);
         let _seeds = patient(&cluster, &scheduler, Role::Seed, seeds).await;
         let nodes = patient(&cluster, &scheduler, Role::Node, 8).await;
@@ -90,7 +89,7 @@ async fn another_peer_goes_on_where_a_killed_supplier_was() {
     let Some(builder) = Builder::find() else { return };
     for seeds in [1, 2] {
         let (registry, cluster, scheduler) =
-            (FakeRegistry::start().await, Cluster::new(), Scheduler::start(any()).await);
+            (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
         let image = builder.usual(&registry);
         let mut seeds = patient(&cluster, &scheduler, Role::Seed, seeds).await;
         let nodes = patient(&cluster, &scheduler, Role::Node, 4).await;
@@ -102,12 +101,7 @@ async fn another_peer_goes_on_where_a_killed_supplier_was() {
         let supplier = usize::from(seeds[0].metric(FROM_ORIGIN).await == 0.0);
         seeds.remove(supplier).crash().await;
         // The killed seed may have fetched the second blob by itself, which is lost with it. Only the survivors' reads count.
-        let received = async || {
-            join_all(seeds.iter().chain(&nodes).map(|peer| peer.metric(FROM_ORIGIN)))
-                .await
-                .iter()
-                .sum::<f64>()
-        };
+        let received = || total(seeds.iter().chain(&nodes), FROM_ORIGIN);
         let before = received().await;
         join_all(nodes.iter().map(|node| image.assert_reads(node))).await;
         let copies = (received().await - before) / image.bytes();
@@ -118,7 +112,7 @@ async fn another_peer_goes_on_where_a_killed_supplier_was() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_reads_for_itself_when_its_seed_is_gone_or_has_no_room() {
     let Some(builder) = Builder::find() else { return };
-    let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
+    let (registry, cluster) = (FakeRegistry::start().await, Cluster::impatient());
     let image = builder.usual(&registry);
     let seed = cluster
         .start_with("seed", &[], |config| {
@@ -137,8 +131,7 @@ async fn the_rest_follows_and_is_read_after_a_reboot_without_the_registry() {
     let Some(builder) = Builder::find() else { return };
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let image = builder.usual(&registry);
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    let (seed, node) = cluster.seed_and_node().await;
     image.read(&node, []).await.unwrap();
     node.wait_for_metric("d7y_peer_received_chunks_total", 40.0).await;
     // Whoever has read the bootstrap, its forty chunks come in a few requests.
@@ -159,7 +152,7 @@ async fn wrong_bytes_of_a_registry_reach_nobody_and_a_blob_that_is_gone_is_said(
     let node = cluster.start_lazy("node", &[]).await;
     registry.then([Turn::Flip(2000), Turn::Serve, Turn::Flip(10), Turn::status(503)]);
     image.read(&node, [0]).await.unwrap();
-    assert_eq!(node.metric("d7y_peer_rejected_chunks_total").await, 1.0);
+    node.assert_metric("d7y_peer_rejected_chunks_total", 1.0).await;
     registry.always(Turn::status(404));
     assert_eq!(refused(image.read(&node, [39]).await).0, Reason::Gone);
     registry.always(Turn::Serve);
@@ -193,7 +186,7 @@ async fn a_tar_whose_annotation_is_stale_is_read_whole() {
     for format in [Format::Estargz { toc }, Format::ZstdChunked { toc, offset: 9, length: 99 }] {
         node.assert_reads(&LayerRef { format, ..plain.clone() }, &layer).await;
     }
-    assert_eq!(seed.metric("d7y_peer_layers_opened_total{outcome=\"without_toc\"}").await, 2.0);
+    seed.assert_metric("d7y_peer_layers_opened_total{outcome=\"without_toc\"}", 2.0).await;
     let misnamed = LayerRef { format: Format::Estargz { toc }, diff_id: plain.digest, ..plain };
     assert_eq!(refused(node.client.open_layer(&misnamed, SOON).await).0, Reason::Misnamed);
 }

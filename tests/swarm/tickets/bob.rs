@@ -16,14 +16,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::SOON;
-use crate::rig::{Peer, in_cluster};
+use crate::rig::{Peer, member};
 
 /// With the cluster's secret he has any name.
 pub struct Bob(Identity);
 
 impl Bob {
     pub fn called(name: &str) -> Self {
-        Self(Identity::open(&in_cluster(), name, &[Component::Peer], Ipv4Addr::LOCALHOST.into()).unwrap())
+        Self(member(name))
     }
 
     /// True when an Open brings him a piece, a seal or the index.

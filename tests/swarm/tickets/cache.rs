@@ -10,7 +10,7 @@ use d7y_types::LayerRef;
 
 use super::Tenants;
 use crate::layer::TestLayer;
-use crate::rig::Peer;
+use crate::rig::{Peer, until};
 use crate::{SOON, blob_requests, refused};
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -36,12 +36,7 @@ pub(super) fn marks(node: &Peer, layer: &LayerRef, prefix: &str) -> Vec<std::pat
 }
 
 pub(super) async fn wait_for_marks(node: &Peer, layer: &LayerRef, prefix: &str, count: usize) {
-    let marked = async {
-        while marks(node, layer, prefix).len() < count {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(SOON, marked).await.expect(prefix);
+    until(prefix, async || marks(node, layer, prefix).len() >= count).await;
 }
 
 /// The files of a layer that say when it was proven.
@@ -59,12 +54,8 @@ pub(super) fn age(node: &Peer, image: &[LayerRef], by: Duration) {
 async fn wait_until_renewed(node: &Peer, image: &[LayerRef]) {
     let is_new =
         |proof: &std::fs::File| proof.metadata().unwrap().modified().unwrap() > SystemTime::now() - DAY;
-    let renewed = async {
-        while !image.iter().all(|layer| proofs(node, layer).iter().any(is_new)) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(SOON, renewed).await.expect("the proofs are renewed");
+    let is_renewed = |layer| proofs(node, layer).iter().any(is_new);
+    until("the proofs are renewed", async || image.iter().all(is_renewed)).await;
 }
 
 pub(super) async fn start(node: &Peer, image: &[LayerRef], deadline: Duration) -> Result<(), ClientError> {

@@ -13,15 +13,15 @@ use d7y_proto::local::Reason;
 use d7y_transfer::{AccessKey, Open, Ticket};
 use d7y_types::{ByteRange, Content, FileRef, LayerRef};
 
+use crate::files::content;
 use crate::layer::TestLayer;
-use crate::mirror::{LOGIN, content, mirrored, path};
-use crate::rig::{Cluster, Peer};
+use crate::mirror::{LOGIN, mirrored, path, write_login};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer};
 use crate::{SOON, blob_requests, refused};
 pub use bob::Bob;
 use bob::{key_of, pack_of};
 
 const RECEIVED: &str = "d7y_peer_received_bytes_total";
-const FROM_ORIGIN: &str = "d7y_peer_received_bytes_total{source=\"origin\"}";
 const FROM_SEED: &str = "d7y_peer_received_bytes_total{source=\"seed\"}";
 const REFUSED: &str = "d7y_peer_refused_tickets_total";
 
@@ -36,11 +36,16 @@ impl Tenants {
         Self::at(Access::Token { login: Login::Password("robot", "hunter2"), uses: 1000 }).await
     }
 
+    /// With [`TestLayer::random`] in the registry.
+    async fn with_layer(files: u32, bytes: usize) -> (Self, TestLayer, LayerRef) {
+        let (tenants, layer) = (Self::new().await, TestLayer::random(files, bytes));
+        let reference = layer.push(&tenants.registry);
+        (tenants, layer, reference)
+    }
+
     async fn at(access: Access) -> Self {
         let (registry, cluster) = (FakeRegistry::start_with(access, Ending::Orderly).await, Cluster::new());
-        let login = cluster.directory.path().join("config.json");
-        let auths = serde_json::json!({ "auths": { registry.host(): { "auth": "cm9ib3Q6aHVudGVyMg==" } } });
-        std::fs::write(&login, auths.to_string()).unwrap();
+        let login = write_login(&cluster, &registry);
         Self { registry, cluster, login }
     }
 
@@ -96,9 +101,7 @@ async fn assert_gives_bob_nothing(holder: &Peer, content: impl Into<Content>, se
 
 #[tokio::test(flavor = "multi_thread")]
 async fn alices_nodes_have_one_copy_of_her_layer_for_one_small_request_each() {
-    let tenants = Tenants::new().await;
-    let layer = TestLayer::random(80, 50_000);
-    let reference = layer.push(&tenants.registry);
+    let (tenants, layer, reference) = Tenants::with_layer(80, 50_000).await;
     let seed = tenants.seed().await;
     let one = tenants.node("one", &[&seed]).await;
     one.assert_reads(&reference, &layer).await;
@@ -117,9 +120,7 @@ async fn alices_nodes_have_one_copy_of_her_layer_for_one_small_request_each() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seeds_own_login_opens_nothing_for_bobs_node_unless_all_members_may_have_it() {
-    let tenants = Tenants::new().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&tenants.registry);
+    let (tenants, layer, reference) = Tenants::with_layer(20, 50_000).await;
     let seed = tenants.seed().await;
     let bobs = tenants.without_login("bob", &[&seed], |_| {}).await;
     assert_eq!(refused(bobs.client.open_layer(&reference, SOON).await).0, Reason::Unauthorized);
@@ -137,9 +138,7 @@ async fn a_seeds_own_login_opens_nothing_for_bobs_node_unless_all_members_may_ha
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bob_gets_nothing_without_a_right_ticket_also_after_a_restart() {
-    let tenants = Tenants::new().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&tenants.registry);
+    let (tenants, layer, reference) = Tenants::with_layer(20, 50_000).await;
     let seed = tenants.seed().await;
     let one = tenants.node("one", &[&seed]).await;
     one.assert_reads(&reference, &layer).await;
@@ -162,9 +161,8 @@ async fn bob_gets_nothing_without_a_right_ticket_also_after_a_restart() {
 /// The seed has nothing but the token that alice's node has lent it.
 #[tokio::test(flavor = "multi_thread")]
 async fn bob_gets_nothing_while_the_layer_is_read_for_the_first_time() {
-    let (tenants, bobs) = (Tenants::new().await, FakeRegistry::start().await);
-    let layer = TestLayer::random(120, 50_000);
-    let reference = layer.push(&tenants.registry);
+    let (tenants, layer, reference) = Tenants::with_layer(120, 50_000).await;
+    let bobs = FakeRegistry::start().await;
     tenants.registry.then([Turn::Stall(reference.size as usize - 1000)]);
     let seed = tenants.without_login("seed", &[], as_seed).await;
     let one = tenants.node("one", &[&seed]).await;
@@ -195,9 +193,7 @@ async fn bob_gets_nothing_while_the_layer_is_read_for_the_first_time() {
 /// Bob calls himself as the seed does when alice dials him, and as alice does when he dials the seed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ticket_is_of_no_use_on_another_connection() {
-    let tenants = Tenants::new().await;
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&tenants.registry);
+    let (tenants, _, reference) = Tenants::with_layer(20, 50_000).await;
     let seed = tenants.seed().await;
     seed.client.open_layer(&reference, SOON).await.unwrap();
     let lazy = tenants.alices("lazy", &[&seed], |config| config.fetch.background = false).await;
@@ -226,9 +222,8 @@ async fn a_ticket_is_of_no_use_on_another_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_registry_and_a_forged_length_open_nothing() {
-    let (tenants, bobs) = (Tenants::new().await, FakeRegistry::start().await);
-    let layer = TestLayer::random(20, 50_000);
-    let reference = layer.push(&tenants.registry);
+    let (tenants, layer, reference) = Tenants::with_layer(20, 50_000).await;
+    let bobs = FakeRegistry::start().await;
     let forged = layer.push(&bobs);
     layer.change(&bobs, &forged);
     let seed = tenants.seed().await;

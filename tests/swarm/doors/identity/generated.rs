@@ -208,7 +208,7 @@ async fn check(site: &Site, proxy: &Peer, seed: u64) {
     let random = Ids::new(seed);
     let model = Arc::new(Mutex::new(Model::new(seed, &random)));
     let answering = model.clone();
-    let origin = Scripted::start(move |request| answering.lock().answer(request)).await;
+    let origin = Scripted::start(move |request| answering.lock().answer(request));
     let mut history = Vec::new();
     for request in 1..=REQUESTS {
         let caller = pick(&random, &[0, 0, 1, 2, 3]);

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Message, Scripted, Site, body, content, cut_off, get, on_loopback};
 use crate::doors::site::{gives_by_name, stored_files};
+use crate::rig::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signed_file_is_given_only_to_members_that_can_read_it() {
@@ -32,10 +33,8 @@ async fn a_forged_signature_opens_no_file_that_another_url_has_downloaded() {
     forged.url = format!("{}?Expires=1&Signature=forged", forged.without_query());
     site.sh(None, "d7y task rm --peer seed.yaml $HTTP/signed/a").await;
     assert!(!gives_by_name(&seed, &forged).await);
-    crate::joined::until("the seed has ended its read", async || {
-        !seed.client.tasks(crate::SOON).await.unwrap().is_empty()
-    })
-    .await;
+    until("the seed has ended its read", async || !seed.client.tasks(crate::SOON).await.unwrap().is_empty())
+        .await;
     assert!(!gives_by_name(&seed, &forged).await);
 }
 
@@ -57,14 +56,12 @@ async fn a_hubs_signed_url_is_renewed_during_a_download() {
             response
         }
     });
-    let storage = storage.await;
     let at = storage.address;
     let hub = Scripted::start(move |_| {
         let number = signed.fetch_add(1, Ordering::Relaxed);
         let about = format!("X-Repo-Commit: 0a\nX-Linked-Etag: \"{digest}\"\nX-Linked-Size: {}", 1 << 20);
         Message::new(&format!("302\nLocation: http://{at}/a?Expires=1&Signature={number}\n{about}"), "")
     });
-    let hub = hub.await;
     let endpoint = format!("http://{}", hub.address);
     let site = Site::start().await;
     for way in ["get", "endpoint", "direct"] {
@@ -101,8 +98,7 @@ async fn a_file_that_curl_and_wget_download_is_downloaded() {
             request.file("ETag: \"1\"", format!("{} {seen:?}", request.target()).as_bytes())
         }
     });
-    let (origin, site) = (origin.await, Site::start().await);
-    let _node = site.peer("node", &[], on_loopback).await;
+    let (site, _node) = Site::with_node(on_loopback).await;
     let script = format!(
         r#"at={}; get() {{ d7y get --peer node.yaml -o - "$@"; }}
         for url in $at/401 $at/404 $at/500 $at/moved "$at/a/../b?c=%2B#d"; do

@@ -50,7 +50,7 @@ fn offsets(data: &Scripted, name: &str) -> Vec<String> {
 }
 
 /// They serve `www`, and the bytes of `www/home` to `me` alone. The DataNode's answers pass through `change`.
-async fn hadoop(site: &Site, change: impl Fn(Message) -> Message + Send + Sync + 'static) -> [Scripted; 2] {
+fn hadoop(site: &Site, change: impl Fn(Message) -> Message + Send + Sync + 'static) -> [Scripted; 2] {
     let (top, blocks) = (site.path("www"), site.path("www"));
     let data = Scripted::start(move |request| {
         let [from, length] =
@@ -63,7 +63,6 @@ async fn hadoop(site: &Site, change: impl Fn(Message) -> Message + Send + Sync +
             &std::fs::read(blocks.join(path_of(request))).unwrap()[from..from + length],
         ))
     });
-    let data = data.await;
     let data_address = data.address;
     let name = Scripted::start(move |request| {
         let (path, login) =
@@ -89,14 +88,14 @@ async fn hadoop(site: &Site, change: impl Fn(Message) -> Message + Send + Sync +
             _ => exception("400", "IllegalArgumentException", request),
         }
     });
-    [name.await, data]
+    [name, data]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_is_read_once_and_a_token_stays_with_its_node() {
     let site = site().await;
     site.serve("home/a", content(70_000));
-    let [name, data] = hadoop(&site, |answer| answer).await;
+    let [name, data] = hadoop(&site, |answer| answer);
     let peers = site.swarm(|config| config.origin.registries = vec![RegistryConfig::new("127.0.0.1")]).await;
     let top = format!("hdfs://{}", name.address);
     assert_shared(&site, &peers, &format!("{top}/m")).await;
@@ -129,7 +128,7 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
         false => Message::new(&format!("200\nContent-Length: {LARGE}"), &answer.body[..100_000]),
         true => answer,
     };
-    let ([name, data], origin) = (hadoop(&site, cut_once).await, origin(|_| {}));
+    let ([name, data], origin) = (hadoop(&site, cut_once), origin(|_| {}));
     let file = find(&origin, &format!("webhdfs://{}/m/large", name.address)).await.unwrap();
     assert!(read(&origin, &file, &FileAccess::default()).await.unwrap() == content(LARGE));
     site.serve("m/large", content(LARGE + 1));
@@ -146,7 +145,7 @@ async fn a_file_that_is_replaced_as_it_is_opened_gives_no_byte() {
         std::fs::rename(&other, &large).unwrap();
         Message::new("200", new.clone())
     };
-    let ([name, _data], origin) = (hadoop(&site, replace).await, origin(|_| {}));
+    let ([name, _data], origin) = (hadoop(&site, replace), origin(|_| {}));
     let file = find(&origin, &format!("hdfs://{}/m/large", name.address)).await.unwrap();
     let mut stream = origin.open_file(&file, &FileAccess::default(), 0).unwrap();
     assert_fails(stream.next().await.unwrap(), "has changed; request it again");
@@ -164,8 +163,7 @@ async fn no_other_bytes_are_taken_for_the_file() {
         ("307\nLocation: file:///etc/passwd", "", "missing or invalid URL"),
         ("307\nLocation: http://127.0.0.2:0/", "", "a cloud's metadata"),
     ] {
-        let ([name, _data], origin) =
-            (hadoop(&site, move |_| Message::new(head, body)).await, origin(|_| {}));
+        let ([name, _data], origin) = (hadoop(&site, move |_| Message::new(head, body)), origin(|_| {}));
         let file = find(&origin, &format!("hdfs://{}/m/.hidden", name.address)).await.unwrap();
         assert_fails(read(&origin, &file, &FileAccess::of_stranger()).await, words);
     }
@@ -186,7 +184,7 @@ async fn a_name_node_that_cannot_be_used_is_told_from_a_missing_file() {
         ("403", standby, "the active NameNode"),
         ("404", "This is the port for RPC.".into(), "9870"),
     ] {
-        let name = Scripted::start(move |_| Message::new(code, body.clone())).await;
+        let name = Scripted::start(move |_| Message::new(code, body.clone()));
         let listed = origin(|_| {})
             .list_directory(&format!("hdfs://{}/a", name.address), &FileAccess::default())
             .await;
@@ -194,14 +192,14 @@ async fn a_name_node_that_cannot_be_used_is_told_from_a_missing_file() {
         assert_eq!(name.methods(), "GET", "it is not asked again");
     }
     let one = listing(&long[1..]);
-    let name = Scripted::start(move |_| Message::new("200", one.clone())).await;
+    let name = Scripted::start(move |_| Message::new("200", one.clone()));
     let list = async |depth| {
         let url = format!("hdfs://{}{}", name.address, format!("/{}", &long[1..]).repeat(depth));
         origin(|_| {}).list_directory(&url, &FileAccess::default()).await
     };
     assert_eq!(list(62).await.unwrap().len(), 1);
     assert_fails(list(63).await, "lists a name");
-    let endless = Scripted::start(|_| Message::new("200", vec![b' '; 1 << 20])).await;
+    let endless = Scripted::start(|_| Message::new("200", vec![b' '; 1 << 20]));
     assert_fails(
         get(&origin(|_| {}), &format!("hdfs://{}/a", endless.address)).await,
         "larger than 65536 bytes",

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::site::{Site, gives_by_name, stored_files};
 use crate::files::content;
-use crate::rig::{Peer, loopback_origin};
+use crate::rig::{FROM_ORIGIN, Peer, loopback_origin};
 
 const LARGE: usize = 3_000_001;
 /// Below `www/m`.
@@ -33,7 +33,7 @@ async fn site() -> Site {
 async fn read_by<const N: usize>(peers: &[Peer; N]) -> [usize; N] {
     let mut read = [0; N];
     for (bytes, peer) in read.iter_mut().zip(peers) {
-        *bytes = peer.metric("d7y_peer_received_bytes_total{source=\"origin\"}").await as usize;
+        *bytes = peer.metric(FROM_ORIGIN).await as usize;
     }
     read
 }

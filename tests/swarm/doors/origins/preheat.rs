@@ -8,9 +8,10 @@ use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_proto::scheduler::{LayerProgress, PreheatRequest, PreheatState, Scope};
 
 use super::{find, origin, site};
-use crate::joined::{to, until};
-use crate::rig::in_cluster;
-use crate::scheduled::{Scheduler, any, join_with};
+use crate::daemon::Scheduler;
+use crate::joined::to;
+use crate::rig::{in_cluster, until};
+use crate::scheduled::join_with;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_refuses_before_any_job_and_shows_no_login() {
@@ -30,7 +31,7 @@ async fn the_command_refuses_before_any_job_and_shows_no_login() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_refuses_the_order_of_a_manager() {
-    let (site, scheduler) = (site().await, Scheduler::start(any()).await);
+    let (site, scheduler) = (site().await, Scheduler::start().await);
     let roots = vec![site.path("www")];
     let url = format!("file://{}", site.path("www/m/large").display());
     let file = find(&origin(|config| config.file_roots = roots.clone()), &url).await.unwrap();

@@ -5,7 +5,7 @@ use d7y_types::{FileRef, FileVersion};
 use serde_json::json;
 
 use super::{ALL_BYTES, assert_fails, assert_guarded, origin, read, read_by, site, without_peer};
-use crate::doors::site::{Server, Site, server, tool};
+use crate::doors::site::{Server, Site};
 
 /// `ssh` does not go by `$HOME`. `as KEY KNOWN_HOSTS WORDS` is `d7y` for who has those files.
 const WORDS: &str = r#"mkdir -p bin; echo 'exec /usr/bin/ssh -F /dev/null -oIdentitiesOnly=yes -i $KEY -oUserKnownHostsFile=$KNOWN "$@"' | sed '1i#!/bin/sh' > bin/ssh
@@ -13,13 +13,10 @@ const WORDS: &str = r#"mkdir -p bin; echo 'exec /usr/bin/ssh -F /dev/null -oIden
 
 /// The server of `www`, and its `HOST:PORT`. It lets `key` in, and is the one of `known`.
 async fn rclone(site: &Site) -> Option<(Server, String)> {
-    let rclone = tool("rclone/bin/rclone")?;
-    site.sh(None, "for name in host key other; do ssh-keygen -qt ed25519 -N '' -f $name; done").await;
-    let serve = "serve sftp www --dir-cache-time 0s --addr 127.0.0.1:0 --key host --authorized-keys key.pub --log-file sftp.log --config /dev/null";
-    let running = Server(server(rclone).args(serve.split(' ')).current_dir(site.path("")).spawn().unwrap());
-    let script = r"until grep -som1 '127.0.0.1:[0-9]*' sftp.log; do sleep 0.05; done
+    let keys = r"for name in host key other; do ssh-keygen -qt ed25519 -N '' -f $name; done
         echo \* $(cat host.pub) > known; echo \* $(cat other.pub) > changed; touch unknown";
-    Some((running, site.sh(None, script).await))
+    site.sh(None, keys).await;
+    site.rclone("sftp www --dir-cache-time 0s --key host --authorized-keys key.pub").await
 }
 
 #[tokio::test(flavor = "multi_thread")]

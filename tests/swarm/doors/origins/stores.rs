@@ -4,16 +4,14 @@ use serde_json::json;
 
 use super::{assert_shared, refusal, site, tell, without_peer};
 use crate::doors::scripted::{Message, Scripted};
-use crate::doors::site::{Server, server, tool};
 
 /// rclone's S3 server checks signatures, and so set it takes the bucket from the host's name alone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_that_is_named_in_the_host_is_read_once() {
-    let Some(rclone) = tool("rclone/bin/rclone") else { return };
     let site = site().await;
-    let serve = "serve s3 . --force-path-style=false --dir-cache-time 0s --addr 127.0.0.1:0 --auth-key somebody,s3cret --log-file s3.log --config /dev/null";
-    let _store = Server(server(rclone).args(serve.split(' ')).current_dir(site.path("")).spawn().unwrap());
-    let store = site.sh(None, "until grep -som1 'http://[0-9.:]*' s3.log; do sleep 0.05; done").await;
+    let serve = "s3 . --force-path-style=false --dir-cache-time 0s --auth-key somebody,s3cret";
+    let Some((_store, host)) = site.rclone(serve).await else { return };
+    let store = format!("http://{host}");
     let peers = site.swarm(|config| config.origin.proxy = Some(store.clone())).await;
     ["one", "two"].iter().for_each(|node| tell(&site, node, &json!({"proxy": store})));
     let flags = "--storage-endpoint http://store.invalid --storage-access-key-id somebody --storage-access-key-secret";
@@ -28,7 +26,7 @@ async fn a_bucket_that_is_named_in_the_host_is_read_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_store_is_asked_at_its_own_host_with_its_own_keys() {
-    let (site, proxy) = (site().await, Scripted::start(|_| Message::new("404", "")).await);
+    let (site, proxy) = (site().await, Scripted::start(|_| Message::new("404", "")));
     let origin = json!({"proxy": format!("http://{}", proxy.address), "retry": {"attempts": 1}});
     without_peer(&site, &origin);
     let others = "AWS_ACCESS_KEY_ID=aws AWS_SECRET_ACCESS_KEY=x AWS_SESSION_TOKEN=aws OSS_ACCESS_KEY_ID=ali OSS_ACCESS_KEY_SECRET=x OSS_SESSION_TOKEN=sts \
