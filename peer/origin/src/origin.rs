@@ -9,6 +9,7 @@ use crate::blob::{BlobStream, content_range};
 use crate::budget::BudgetTurns;
 use crate::certs::Capability;
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
+use crate::contact::Contact;
 use crate::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::error::{OriginError, ProtocolFault};
 use crate::fetch::{Fetcher, Object, ObjectAsk, Want};
@@ -21,7 +22,7 @@ use crate::registry::{Endpoint, Registries, check_repository};
 use crate::route::Route;
 use crate::stats::{Hosts, OriginStats};
 use crate::token::{Target, Tokens};
-use crate::transport::{Transport, host_and_port};
+use crate::transport::Transport;
 
 /// A header does not say how long its token lives; this is what most registries give.
 const LENT_FOR: Duration = Duration::from_secs(300);
@@ -43,6 +44,7 @@ pub struct Origin {
     /// Of blobs, as in `Patience`.
     pub(crate) bulk_expense: Expense,
     pub(crate) caller_retries: bool,
+    pub(crate) contact: Option<Contact>,
     pub(crate) known_manifests: Option<Arc<crate::image::known::KnownManifests>>,
 }
 
@@ -111,6 +113,7 @@ impl Origin {
             is_for_strangers: false,
             bulk_expense: Expense::Download,
             caller_retries: false,
+            contact: None,
             known_manifests: None,
         })
     }
@@ -134,11 +137,9 @@ impl Origin {
         Self { caller_retries: true, ..self.clone() }
     }
 
-    /// True when the last requests to a registry and to each of its mirrors got no connection, so that another try costs them nothing.
-    pub fn is_unreachable(&self, registry: &str) -> bool {
-        let hosts = &self.fetcher.transport.hosts;
-        let is_unreachable = |endpoint: &Endpoint| hosts.is_unreachable(&host_and_port(&endpoint.base));
-        self.registries.endpoints(registry).is_ok_and(|endpoints| endpoints.iter().all(is_unreachable))
+    /// The same, with the outcome of each request noted in `contact`.
+    pub fn noting(&self, contact: &Contact) -> Self {
+        Self { contact: Some(contact.clone()), ..self.clone() }
     }
 
     /// The cluster's budgets, which all that this origin asks by itself keeps to.
@@ -366,6 +367,7 @@ impl Origin {
         registries.refresh().await;
         let mut patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
         (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
+        patience.contact = self.contact.clone();
         let mut endpoints = registries.endpoints(registry)?;
         let itself = endpoints.pop();
         endpoints.retain(|mirror| mirror.capabilities.has(capability));

@@ -6,6 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::answer::{FEW, Verdict};
 use crate::config::RetryConfig;
+use crate::contact::Contact;
 use crate::error::{OriginError, Wait};
 use crate::pace::{MAX_DOUBLINGS, WINDOW};
 
@@ -40,6 +41,7 @@ pub(crate) struct Patience {
     attempts: u32,
     /// A request of the current attempt has left, for example to a registry that then redirected to an unreachable host.
     pub has_sent: bool,
+    pub contact: Option<Contact>,
     /// The value of `waited` at which the back-off after a failed connection ends. Failed connections before that are no attempts.
     reconnects_until: Duration,
     is_worthwhile: bool,
@@ -62,6 +64,7 @@ impl Patience {
             advanced_bytes: 0,
             attempts: 0,
             has_sent: false,
+            contact: None,
             reconnects_until: Duration::ZERO,
             is_worthwhile: false,
             has_advanced: false,

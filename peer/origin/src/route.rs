@@ -267,9 +267,11 @@ mod tests {
         let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
         let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
         for (name, is_unreachable) in [(closed, true), (registry.host(), false)] {
-            let layer = d7y_types::LayerRef { registry: name.clone(), ..layer.clone() };
-            assert!(matches!(origin.open_blob(&layer, 0).await, Err(OriginError::Connect { .. })));
-            assert_eq!(origin.is_unreachable(&name), is_unreachable);
+            let (layer, contact) =
+                (d7y_types::LayerRef { registry: name, ..layer.clone() }, Default::default());
+            let opened = origin.noting(&contact).open_blob(&layer, 0).await;
+            assert!(matches!(opened, Err(OriginError::Connect { .. })));
+            assert_eq!(contact.is_unreachable(), is_unreachable);
         }
     }
 

@@ -1,6 +1,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -51,8 +51,6 @@ pub(crate) struct Host {
     pub parts: Arc<Semaphore>,
     pub requests: AtomicU64,
     pub bytes: AtomicU64,
-    /// The last request to it got no connection.
-    pub is_unreachable: AtomicBool,
     pub pace: HostThroughput,
     /// Of blobs: a cache may have to fetch them first.
     pub bulk_heads: Heads,
@@ -88,7 +86,6 @@ impl Hosts {
                 quick: Arc::new(Semaphore::new(QUICK_PER_HOST)),
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),
-                is_unreachable: AtomicBool::new(false),
                 pace: HostThroughput::default(),
                 bulk_heads: Heads::default(),
                 quick_heads: Heads::default(),
@@ -103,10 +100,6 @@ impl Hosts {
         host.is_some_and(|host| {
             [&host.bulk_heads, &host.quick_heads].iter().any(|heads| heads.too_long().is_some())
         })
-    }
-
-    pub fn is_unreachable(&self, name: &str) -> bool {
-        self.by_name.lock().get(name).is_some_and(|host| host.is_unreachable.load(Ordering::Relaxed))
     }
 
     pub fn stats(&self) -> OriginStats {

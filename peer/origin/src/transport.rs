@@ -121,8 +121,9 @@ impl Transport {
         let (slot, turn) = self.slot(&host, &ask, patience).await?;
         host.requests.fetch_add(1, Ordering::Relaxed);
         let response = self.head(&host, &ask, patience).await;
-        let is_unsent = matches!(&response, Ok(Err(error)) if error.is_connect());
-        host.is_unreachable.store(is_unsent, Ordering::Relaxed);
+        // A failed TLS handshake has cost the host something.
+        let is_unsent = matches!(&response, Ok(Err(error)) if error.is_connect() && !is_tls(error));
+        patience.contact.iter().for_each(|contact| contact.note(!is_unsent));
         patience.has_sent |= !is_unsent;
         let response = response?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use d7y_origin::Contact;
 use d7y_peer_core::{Consent, Errand, Parent, TaskEvent};
 use d7y_store::{Layer, Scrub, StoreError};
 
@@ -49,12 +50,9 @@ impl Downloader {
             Work::Errand(Errand::TakeSlot) => return self.take_slot(layer).await,
             Work::Errand(Errand::Recheck) => return self.find_damage(&layer).await,
             Work::Read { slot: _slot, pieces } => {
-                let is_unreachable = || {
-                    let names = self.origin_reads.names.of(layer.reference());
-                    names.iter().all(|name| self.origin_reads.origin.is_unreachable(name.content.host()))
-                };
-                match self.read_again(&layer, pieces).await {
-                    Err(failure) if is_unreachable() => TaskEvent::OriginUnreachable(failure),
+                let contact = Contact::default();
+                match self.read_again(&layer, pieces, &contact).await {
+                    Err(failure) if contact.is_unreachable() => TaskEvent::OriginUnreachable(failure),
                     outcome => TaskEvent::OriginRead(outcome, stock(&layer, role)),
                 }
             }
@@ -104,14 +102,19 @@ impl Downloader {
     }
 
     /// Under each of the task's names, until one helps.
-    async fn read_again(&self, layer: &Arc<Layer>, pieces: Range<u32>) -> Result<(), OpenFailure> {
+    async fn read_again(
+        &self,
+        layer: &Arc<Layer>,
+        pieces: Range<u32>,
+        contact: &Contact,
+    ) -> Result<(), OpenFailure> {
         let (_under_way, task) = (background::delay_stop(&self.tasks), layer.digest());
         tracing::warn!(layer = %task, "no peer has the requested data; downloading it from the origin again");
         let mut refused = None;
         for name in self.origin_reads.names.of(layer.reference()) {
             let is_foreign = name.is_hearsay && name.content.host() != layer.reference().host();
             let mut reads = self.origin_reads.named_by(if is_foreign { Asker::Peer } else { Asker::Local });
-            reads.origin = Arc::new(reads.origin.for_containers());
+            reads.origin = Arc::new(reads.origin.for_containers().noting(contact));
             match reads.read_again(layer, &name, &self.fetcher, pieces.clone()).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => drop(refused.get_or_insert(failure)),
