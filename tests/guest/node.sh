@@ -93,7 +93,7 @@ second_boot() {
 
 step "Linux $(uname -rm), pages of $(getconf PAGESIZE) bytes, $(containerd --version)"
 is "$(stat -fc %T /sys/fs/cgroup)" = cgroup2fs
-ip link add lan type bridge
+ip link add lan address 02:d7:00:00:00:01 type bridge
 ip addr add 192.0.2.11/24 dev lan
 ip link set lan up
 ip route add default dev lan

@@ -178,7 +178,7 @@ _init() {
     mount --bind hosts /etc/hosts
     mount --bind resolv.conf /etc/resolv.conf
     ip link set lo up
-    ip link add lan type bridge
+    ip link add lan address 02:d7:00:00:00:01 type bridge
     ip addr add $NET.1/24 dev lan
     ip addr add $NET.2/24 dev lan
     ip link set lan up

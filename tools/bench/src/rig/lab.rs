@@ -57,7 +57,9 @@ impl Lab {
         interrupt::watch(Arc::downgrade(&inner));
         let lab = Self { inner, places, is_plaintext: false };
         let (bridge, address) = (lab.id(), lab.address());
-        ip(&format!("link add {bridge} type bridge")).context("cannot make a network bridge")?;
+        // By default a bridge takes the lowest address of its ports. A host that joins later could then make it unreachable for the others.
+        ip(&format!("link add {bridge} address 02:d7:00:00:00:01 type bridge"))
+            .context("cannot make a network bridge")?;
         ip(&format!("addr add {address}/24 dev {bridge}"))?;
         ip(&format!("link set {bridge} up"))?;
         Ok(lab)
