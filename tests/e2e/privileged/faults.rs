@@ -27,8 +27,8 @@ use crate::stage::{
     SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, serving, start, start_with, wait_until, warm,
 };
 
-/// 32 MiB last three times as long as all that is done meanwhile: 2 MB/s.
-const SLOW: Link = Link(Some(16));
+/// 32 MiB take 45 s, several times as long as all that is done meanwhile, even on a loaded machine.
+const SLOW: Link = Link(Some(6));
 
 /// How long a process hangs.
 const HANGS: Duration = Duration::from_secs(1);
