@@ -19,7 +19,7 @@ fn is_healthy(node: &D7yNode) -> bool {
 
 fn alarms(node: &D7yNode) -> Result<usize> {
     let log = fs::read_to_string(node.peer.service.daemon.log())?;
-    Ok(log.matches("the store is full").count())
+    Ok(log.matches("the store is full, so reads continue uncached").count())
 }
 
 #[test]
