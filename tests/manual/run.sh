@@ -52,7 +52,9 @@ first-cluster() {
         await_node
         enter "$NODE"
         CONTAINER=$(grep -xE '[0-9a-f]{64}' output)
-        has 'lowerdir=/run/d7y/' cluster on "$NODE" nerdctl exec "$CONTAINER" grep ' / overlay ' /proc/mounts
+        # Read on the host, because `nerdctl exec` can lose the output of a process that ends at once.
+        CONTAINER_PID=$(cluster on "$NODE" nerdctl inspect --format '{{.State.Pid}}' "$CONTAINER")
+        has 'lowerdir=/run/d7y/' cluster on "$NODE" grep ' / overlay ' "/proc/$CONTAINER_PID/mounts"
         ;;
     'd7y status') enter "$NODE" 'app:1\.1' ;;
     'd7y why'*) enter "$NODE" '^Started in ' 'app:1\.1' ;;
