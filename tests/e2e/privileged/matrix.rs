@@ -7,8 +7,12 @@ use crate::stage::in_lab;
 
 fn check(formats: &[ImageFormat], reads: &[ImageFormat]) -> Result<()> {
     in_lab(|lab| {
-        if [lab.places.nerdctl(), lab.places.nydusd(), lab.places.recent_skopeo()].contains(&None) {
-            d7y_skip::test("Nydus, nerdctl, which needs Go, and a recent skopeo, which needs micromamba");
+        if [lab.places.nerdctl(), lab.places.nydusd(), lab.places.recent_skopeo()].contains(&None)
+            || lab.places.containerd_2().is_none()
+        {
+            d7y_skip::test(
+                "Nydus, nerdctl and containerd 2.x, which need Go, and a recent skopeo, which needs micromamba",
+            );
             return Ok(());
         }
         let options =

@@ -108,7 +108,7 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         Some("soak" | "spread") => packages::ensure(&["iptables"])?,
         _ => {}
     }
-    if command == "histories" {
+    if ["histories", "matrix"].contains(&command) {
         containerd();
     }
     if command == "matrix" {

@@ -118,9 +118,17 @@ fn play_format(
         let trust = format!("--set=indexTrust.publishedAt=[{}]", cluster.registry.name());
         cluster.seed.service.restart_with(lab, &[trust])?;
     }
-    let nodes = DRIVERS.map(|driver| node(lab, &cluster, driver, driver, &[]));
+    let start = |name: &str, driver: &str| {
+        let mut extra = on_demand(driver, &[]);
+        if format == ImageFormat::Erofs {
+            extra.containerd =
+                lab.places.containerd_2().context("EROFS layers need containerd 2.x, which needs Go")?;
+        }
+        cluster.node(lab, name, Link(None), &extra)
+    };
+    let nodes = DRIVERS.map(|driver| start(driver, driver));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
-    let vm_host = node(lab, &cluster, "disk", DRIVERS[0], &[])?;
+    let vm_host = start("disk", DRIVERS[0])?;
     let mut converted = Vec::new();
     for (number, sample) in samples.iter().enumerate() {
         let plain = cluster.registry.push_as(&sample.image, "plain", &number.to_string())?.parse()?;
@@ -180,15 +188,14 @@ fn keeps_more(before: &Tree, after: &Tree) -> bool {
         && before.entries.keys().all(|path| after.entries.contains_key(path))
 }
 
-/// A node that fetches only what is read.
-fn node(lab: &Lab, cluster: &Cluster, name: &str, driver: &str, peer: &[&str]) -> Result<D7yNode> {
+/// The settings of a node that fetches only what is read.
+fn on_demand(driver: &str, peer: &[&str]) -> Extra {
     let set = |settings: &[&str]| settings.iter().map(|setting| format!("--set={setting}")).collect();
-    let extra = Extra {
+    Extra {
         peer: set(&[peer, &["fetch.background=false"]].concat()),
         snapshotter: set(&[&format!("driver={driver}"), "trace.window=0s", vm::RUNTIMES]),
         ..Extra::default()
-    };
-    cluster.node(lab, name, Link(None), &extra)
+    }
 }
 
 fn lazily(image: &Reference) -> Wanted {

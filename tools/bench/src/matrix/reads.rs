@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{lazily, node};
+use super::{lazily, on_demand};
 use crate::rig::client::{Ctr, Reference};
-use crate::rig::cluster::Cluster;
+use crate::rig::cluster::{Cluster, Extra};
 use crate::rig::command::command;
+use crate::rig::host::Link;
 use crate::rig::image::{Data, Files, Image};
 use crate::rig::lab::Lab;
 use crate::rig::metrics::Samples;
@@ -37,7 +38,10 @@ pub fn under_faults(
     seed: u64,
 ) -> Result<()> {
     let name = format!("small-{driver}");
-    let mut node = node(lab, cluster, &name, driver, &["store.limit=4MiB"])?;
+    // Only containerd 2.x pulls every format.
+    let containerd = lab.places.containerd_2().unwrap_or_default();
+    let extra = Extra { containerd, ..on_demand(driver, &["store.limit=4MiB"]) };
+    let mut node = cluster.node(lab, &name, Link(None), &extra)?;
     let held = Ctr.hold(&node.node, &lazily(image), &name)?;
     let mut rounds = Rounds { lab, name, root: held.rootfs.clone(), seed, done: 0 };
     let address = node.peer.service.address();
