@@ -236,19 +236,9 @@ async fn a_kept_manifest_is_read_again_if_its_tag_moved_or_head_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_registry_is_not_waited_for() {
-    let mut scene = Scene::new(json!({"after": "1s"})).await;
+    let scene = Scene::new(json!({"after": "1s"})).await;
     assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200");
-    let address = scene.registry.take().unwrap().address;
-    // The port is free once the task that listened there has been dropped.
-    let taking = tokio::time::timeout(crate::SOON, async {
-        loop {
-            match std::net::TcpListener::bind(address) {
-                Ok(listener) => break listener,
-                Err(_) => tokio::task::yield_now().await,
-            }
-        }
-    });
-    let _silent = taking.await.unwrap();
+    *scene.mood.lock() = super::scripted::SILENT;
     assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.outcome(), "200 offline");
 }
 

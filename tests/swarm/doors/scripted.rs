@@ -92,6 +92,9 @@ impl Message {
     }
 }
 
+/// The status of an answer that is never sent.
+pub const SILENT: &str = "000";
+
 pub struct Scripted {
     pub address: SocketAddr,
     asked: Arc<Mutex<Vec<Message>>>,
@@ -134,6 +137,9 @@ async fn serve(mut stream: BufReader<TcpStream>, script: impl Fn(&Message) -> Me
     request.body = vec![0; request.header("content-length").map_or(0, |length| length.parse().unwrap())];
     stream.read_exact(&mut request.body).await.ok()?;
     let mut answer = script(&request);
+    if answer.target() == SILENT {
+        return std::future::pending().await;
+    }
     if answer.header("content-length").or(answer.header("transfer-encoding")).is_none() {
         answer.head = format!("{}\nContent-Length: {}", answer.head.trim_end(), answer.body.len());
     }
