@@ -44,10 +44,6 @@ impl Rig {
             .flat_map(|request| request.pieces.into_iter().map(move |piece| (request.parent, piece)))
             .collect()
     }
-
-    fn wait(&mut self, time: Duration) {
-        self.now += time;
-    }
 }
 
 #[test]
@@ -68,17 +64,17 @@ fn who_is_no_relay_leaves_the_seed_to_readers_as_long_as_nodes_keep_it_busy() {
     assert_eq!(rig.asked(), []);
     rig.planner.want(TASK, [7], Lane::Demand, rig.now);
     assert_eq!(rig.asked(), [], "a relay may be fetching it");
-    rig.wait(Duration::from_millis(50));
+    rig.now += Duration::from_millis(50);
     assert_eq!(rig.asked(), [(SEED, 7)], "somebody waits for it");
     rig.planner.arrived(TASK, 7, rig.now);
     for piece in 10..20 {
         rig.planner.add_holding(TASK, ParentId(3), [piece]);
         assert_eq!(rig.asked(), [(ParentId(3), piece)]);
-        rig.wait(Duration::from_secs(2));
+        rig.now += Duration::from_secs(2);
         rig.planner.arrived(TASK, piece, rig.now);
     }
     assert_eq!(rig.asked(), []);
-    rig.wait(Duration::from_secs(3));
+    rig.now += Duration::from_secs(3);
     assert!(matches!(rig.asked()[..], [(SEED, _)]), "the nodes have nothing for it");
 }
 
@@ -93,7 +89,7 @@ fn nodes_that_have_little_do_not_keep_a_preheat_from_the_seed() {
             rig.planner.arrived(TASK, piece, rig.now);
             of_seed += u32::from(parent == SEED);
         }
-        rig.wait(Duration::from_secs(1));
+        rig.now += Duration::from_secs(1);
     }
     assert!(of_seed >= 60, "{of_seed}");
 }
@@ -104,7 +100,7 @@ fn who_knows_of_nobody_else_hears_of_others_before_it_asks_the_seed() {
     assert_eq!(rig.asked(), []);
     let wake = rig.planner.next_wake(rig.now);
     assert!(wake <= Duration::from_millis(10), "{wake:?}");
-    rig.wait(wake);
+    rig.now += wake;
     assert!(matches!(rig.asked()[..], [(SEED, _)]));
 }
 
@@ -115,7 +111,7 @@ fn a_parent_that_is_named_no_more_serves_readers_and_what_nobody_else_has() {
     rig.planner.set_parents(TASK, &named, BTreeSet::from([ParentId(1)]));
     rig.planner.add_holding(TASK, ParentId(2), [5]);
     assert_eq!(rig.asked(), []);
-    rig.wait(Duration::from_secs(3));
+    rig.now += Duration::from_secs(3);
     assert!(rig.asked().contains(&(ParentId(2), 5)));
 }
 
@@ -136,7 +132,7 @@ fn over_a_link(way: Duration, per_piece: Duration) -> (Duration, usize) {
         if under_way.is_empty() {
             return (rig.now.since(began), most * 100);
         }
-        rig.wait(Duration::from_millis(1));
+        rig.now += Duration::from_millis(1);
         while let Some((_, piece)) = under_way.pop_front_if(|(at, _)| *at <= rig.now) {
             rig.planner.arrived(TASK, piece, rig.now);
         }

@@ -7,7 +7,6 @@ fn a_download_gets_its_piece_before_the_others() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me wants all
         0 ms me downloads 9
         by 20 ms gets 9 from seed-0
@@ -23,7 +22,6 @@ fn a_download_has_the_origin_read_for_a_piece_that_nobody_holds() {
             0 ms scheduler names seed-0
             0 ms seed-0 has {others}
             0 ms seed-0 drips
-            0 ms me has the table
             0 ms me wants all
             0 ms me downloads {piece}
             by 4000 ms asks seed-0"
@@ -36,7 +34,6 @@ fn a_download_does_not_wait_for_a_node_that_stands_still() {
     play(
         "node
         0 ms scheduler names node-1 seed-0
-        0 ms me has the table
         0 ms me reads 15
         100 ms node-1 stops
         100 ms me wants all
@@ -50,7 +47,6 @@ fn a_download_leaves_its_only_parent_when_that_stands_still() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me reads 15
         100 ms seed-0 stops
         100 ms me wants all
@@ -67,7 +63,6 @@ fn a_node_behind_relays_that_bring_nothing_asks_the_seed_for_its_download() {
         "node
         0 ms scheduler names {} seed-0
         {idle}
-        0 ms me has the table
         0 ms me wants all
         0 ms me downloads 0
         until 1900 ms never gets

@@ -1,5 +1,6 @@
 //! Faults that were seen in real clusters, one script each. `tests/obstacles/sick` has the test with real peers beside each.
 
+use crate::handovers::FAILING_SEED;
 use crate::play;
 
 #[test]
@@ -8,7 +9,6 @@ fn c1_a_bad_reply_is_no_changed_layer() {
         "node
         0 ms scheduler names lease me
         0 ms origin answers badly
-        0 ms me has the table
         0 ms me reads 3
         by 3000 ms reads the origin from 3
         3100 ms origin answers well
@@ -23,7 +23,6 @@ fn c1_after_a_bad_reply_a_living_seed_is_asked() {
         "node
         0 ms scheduler names lease me
         0 ms origin answers otherwise
-        0 ms me has the table
         0 ms me reads 3
         by 3000 ms reads the origin
         4000 ms scheduler names seed-0
@@ -34,17 +33,14 @@ fn c1_after_a_bad_reply_a_living_seed_is_asked() {
 
 #[test]
 fn c2_a_seed_rides_out_a_sick_registry() {
-    play(
-        "seed
-        0 ms scheduler names reader me
-        0 ms origin answers 503
-        0 ms me opens
+    play(&format!(
+        "{FAILING_SEED}
         by 5 ms rides it out
         until 10000 ms never gives up
         10000 ms origin answers well
         by 12010 ms has the table
-        at most 7 times reads the origin",
-    );
+        at most 7 times reads the origin"
+    ));
 }
 
 #[test]
@@ -121,7 +117,6 @@ fn c6_one_rotten_piece_at_the_only_seed_costs_that_piece_and_the_seed_is_told() 
         0 ms scheduler names seed-0
         0 ms origin answers 503
         0 ms seed-0 rots at 3
-        0 ms me has the table
         0 ms me reads 3
         100 ms me reads 9
         by 105 ms serves 9
@@ -139,7 +134,6 @@ fn c7_two_broken_promises_end_it() {
         "node
         0 ms scheduler names node-1 seed-0
         0 ms node-1 denies
-        0 ms me has the table
         0 ms me reads 3
         by 20 ms gets 3 from seed-0
         by 20 ms serves 3
@@ -152,7 +146,6 @@ fn c8_a_read_is_asked_of_another_when_its_parent_stands_still() {
     play(
         "node
         0 ms scheduler names node-1 seed-0
-        0 ms me has the table
         0 ms me reads 0
         by 10 ms serves 0
         100 ms node-1 stops
@@ -169,7 +162,6 @@ fn c8_the_origins_turn_counts_from_the_read_when_the_only_seed_hangs() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me reads 0
         100 ms seed-0 stops
         100 ms me reads 12
@@ -214,7 +206,6 @@ fn c11_the_first_read_waits_for_neither_scheduler_nor_names() {
         0 ms scheduler stops
         0 ms seeds may be seed-0 seed-1
         0 ms seed-1 is cut off
-        0 ms me has the table
         0 ms me reads 3
         by 5 ms serves 3",
     );
@@ -240,7 +231,6 @@ fn c13_a_refusal_of_one_registry_does_not_stand_for_the_next_image() {
         "node
         0 ms scheduler names lease me
         0 ms origin answers 404
-        0 ms me has the table
         0 ms me reads 3
         by 10500 ms refuses 3
         11000 ms me reads 3

@@ -2,6 +2,8 @@
 
 use crate::play;
 
+const FOLLOWER: &str = "node\n0 ms scheduler names reader seed-0\n0 ms seed-0 says supplied\n0 ms me opens";
+
 #[test]
 fn a_holder_that_gets_nothing_or_drips_offers_its_lease_and_follows_its_heir() {
     for (rate, offer) in [(0, "Fruitless"), (125, "Drips")] {
@@ -56,14 +58,7 @@ fn a_lease_that_moves_without_an_offer_ends_no_read_and_moves_no_follower() {
         1000 ms scheduler names reader seed-1
         until 9000 ms never stops reading",
     );
-    play(
-        "node
-        0 ms scheduler names reader seed-0
-        0 ms seed-0 says supplied
-        0 ms me opens
-        1000 ms scheduler names reader seed-1
-        until 9000 ms never leaves",
-    );
+    play(&format!("{FOLLOWER}\n1000 ms scheduler names reader seed-1\nuntil 9000 ms never leaves"));
 }
 
 #[test]
@@ -95,10 +90,7 @@ fn a_seed_without_room_asks_the_origin_only_when_nobody_takes_its_lease() {
 fn followers_leave_the_former_holder_without_a_complaint() {
     for (heir, then) in [("seed-1", "asks seed-1 for the table"), ("me", "reads the origin")] {
         play(&format!(
-            "node
-            0 ms scheduler names reader seed-0
-            0 ms seed-0 says supplied
-            0 ms me opens
+            "{FOLLOWER}
             3500 ms scheduler names reader {heir} after seed-0
             by 3505 ms leaves its parent
             by 3505 ms {then}
@@ -181,19 +173,16 @@ fn a_parent_that_is_still_dialled_is_left_when_the_scheduler_passes_it_over() {
 
 #[test]
 fn a_seed_whose_reads_keep_failing_offers_its_lease_to_nodes() {
-    play(
-        "seed
-        0 ms scheduler names reader me
-        0 ms origin answers 503
-        0 ms me opens
+    play(&format!(
+        "{FAILING_SEED}
         until 2900 ms never offers the lease as Failing
         by 3100 ms offers the lease as Failing
         3110 ms scheduler names reader node-1 after me
-        by 3120 ms stops reading",
-    );
+        by 3120 ms stops reading"
+    ));
 }
 
-const FAILING_SEED: &str = "seed\n0 ms scheduler names reader me\n0 ms origin answers 503\n0 ms me opens";
+pub const FAILING_SEED: &str = "seed\n0 ms scheduler names reader me\n0 ms origin answers 503\n0 ms me opens";
 
 /// The node's read and the seed's failed ones are then no more than one for each follower.
 #[test]
@@ -258,15 +247,12 @@ fn a_seed_retries_only_while_a_peer_waits() {
 /// The follower missed the hand-over, which the scheduler forgets when the heir is done.
 #[test]
 fn a_seed_that_drips_is_left_when_another_has_the_table() {
-    play(
-        "node
-        0 ms scheduler names reader seed-0
-        0 ms seed-0 says supplied
-        0 ms me opens
+    play(&format!(
+        "{FOLLOWER}
         until 2500 ms never leaves
         2500 ms scheduler names holder seed-1
         by 3100 ms leaves
         by 3200 ms asks seed-1 for the table
-        by 3200 ms has the table",
-    );
+        by 3200 ms has the table"
+    ));
 }

@@ -3,6 +3,7 @@
 use crate::play;
 
 const READS_ALL: &str = "node\n0 ms scheduler names node-1\n0 ms me has the table\n0 ms me reads 0\n0 ms me reads 1\n0 ms me reads 2\n0 ms me reads 3";
+pub const ROTTEN_SEED: &str = "node\n0 ms scheduler names seed-0\n0 ms seed-0 rots at 3\n0 ms me reads 3";
 
 #[test]
 fn wrong_bytes_and_wrong_haves_are_lies() {
@@ -90,30 +91,22 @@ fn a_node_with_one_rotten_piece_is_not_asked_for_its_map() {
 /// It said each time that it sees to it, and the reader waited for 48 s.
 #[test]
 fn the_only_holder_is_not_waited_for_once_it_is_believed_no_more() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 rots at 3
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{ROTTEN_SEED}
         by 1300 ms asks seed-0 to read 3
         1500 ms seed-0 has 3 to 4
         until 1600 ms never reads the origin
-        by 5000 ms reads the origin",
-    );
+        by 5000 ms reads the origin"
+    ));
 }
 
 /// It had looked a moment before, or the fault was not on its disk. After ten seconds it was not even asked again.
 #[test]
 fn the_only_holder_is_not_waited_for_when_it_finds_nothing_to_mend() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 rots at 3
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{ROTTEN_SEED}
         until 9900 ms never reads the origin
         by 10500 ms complains of seed-0
-        by 12000 ms reads the origin",
-    );
+        by 12000 ms reads the origin"
+    ));
 }

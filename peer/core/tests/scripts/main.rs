@@ -1,7 +1,7 @@
 //! Event scripts: one core, and a cluster that is played to it. A script reads like the fault that it describes.
 //!
 //! Its first line is `node` or `seed`; the task has 16 pieces. Peers whose names begin with `seed` are seeds, and every peer has all
-//! of the task until the script says otherwise. Each other line is one of:
+//! of the task until the script says otherwise. A peer that reads or wants pieces has the table first. Each other line is one of:
 //!
 //! - `500 ms seed-0 dies`: an incident, in the simulator's words (`dies`, `stops`, `drips`, `lies`, `withholds`, `denies`,
 //!   `is cut off`, `recovers`), of a peer or of the `scheduler`

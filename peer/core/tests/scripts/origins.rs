@@ -2,19 +2,19 @@
 
 use crate::play;
 
+pub const EMPTY_HOLDER: &str =
+    "node\n0 ms scheduler names lease node-1\n0 ms node-1 has 0 to 0\n0 ms me reads 3";
+const CUT_OFF_SEED: &str = "node\n0 ms scheduler names seed-0\n0 ms seed-0 is cut off\n0 ms me reads 3";
+
 #[test]
 fn the_leases_holder_is_asked_after_a_second_and_less_and_less_often() {
-    play(
-        "node
-        0 ms scheduler names lease node-1
-        0 ms node-1 has 0 to 0
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{EMPTY_HOLDER}
         until 990 ms never asks node-1 to read
         by 1300 ms asks node-1 to read 3
         until 39000 ms never reads the origin
-        at most 8 times asks node-1 to read",
-    );
+        at most 8 times asks node-1 to read"
+    ));
 }
 
 /// A holder that is asked reads all of the task from its disk again.
@@ -25,7 +25,6 @@ fn no_peer_is_asked_to_read_once_a_holder_has_appeared() {
             "node
             0 ms scheduler names seed-0{lease}
             0 ms seed-0 has 0 to 0
-            0 ms me has the table
             0 ms me reads 3
             {ms} ms seed-0 has 0 to 16
             by 1000 ms serves 3
@@ -37,58 +36,42 @@ fn no_peer_is_asked_to_read_once_a_holder_has_appeared() {
 
 #[test]
 fn a_node_reads_for_itself_when_the_leases_holder_never_does() {
-    play(
-        "node
-        0 ms scheduler names lease node-1
-        0 ms node-1 has 0 to 0
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{EMPTY_HOLDER}
         by 61000 ms reads the origin from 3
-        by 61000 ms serves 3",
-    );
+        by 61000 ms serves 3"
+    ));
 }
 
 #[test]
 fn a_node_that_alone_does_not_reach_the_holder_reads_once_the_scheduler_has_had_its_say() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 is cut off
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{CUT_OFF_SEED}
         by 1300 ms asks seed-0 to read
         until 5000 ms never reads the origin
-        by 5500 ms serves 3",
-    );
+        by 5500 ms serves 3"
+    ));
 }
 
 #[test]
 fn it_does_not_when_others_have_the_same_trouble() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 is cut off
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{CUT_OFF_SEED}
         4500 ms node-1 has 0 to 0
         4500 ms scheduler names lease node-1
         by 7000 ms asks node-1 to read 3
-        until 30000 ms never reads the origin",
-    );
+        until 30000 ms never reads the origin"
+    ));
 }
 
 #[test]
 fn nor_when_the_scheduler_is_out_of_reach_as_well() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 is cut off
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{CUT_OFF_SEED}
         500 ms scheduler stops
         until 39000 ms never reads the origin
-        by 60000 ms serves 3",
-    );
+        by 60000 ms serves 3"
+    ));
 }
 
 #[test]
@@ -98,7 +81,6 @@ fn without_a_scheduler_seeds_are_asked_in_turn_and_then_the_node_reads() {
         0 ms seeds are seed-0 seed-1
         0 ms seed-0 dies
         0 ms seed-1 dies
-        0 ms me has the table
         0 ms me reads 3
         by 2000 ms asks seed-0 to read
         by 3000 ms asks seed-1 to read
@@ -163,7 +145,6 @@ fn a_node_does_not_read_for_another_while_somebody_has_all() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me reads 0
         100 ms node-1 asks for 3
         by 100 ms declines",
@@ -189,7 +170,6 @@ fn the_origin_is_not_read_for_readers_that_have_left() {
     play(
         "node
         0 ms scheduler names lease me
-        0 ms me has the table
         0 ms me reads 3
         400 ms me gives up reading
         until 100000 ms never reads the origin",
@@ -202,7 +182,6 @@ fn a_preheat_is_no_reason_to_wait_for_earlier_failures() {
         "node
         0 ms scheduler names lease me
         0 ms origin answers 503
-        0 ms me has the table
         0 ms me reads 3
         100000 ms me gives up reading
         at most 4 times reads the origin
@@ -219,7 +198,6 @@ fn a_long_preheat_counts_its_wait_from_the_last_thing_that_came() {
         "node
         0 ms scheduler names node-1
         0 ms node-1 has 0 to 0
-        0 ms me has the table
         0 ms me preheats
         0 ms me evicts
         100000 ms scheduler names lease node-1
@@ -236,7 +214,6 @@ fn the_next_holder_of_the_lease_is_asked_at_once_however_long_the_last_one_was_s
         0 ms scheduler names lease node-1
         0 ms node-1 dies
         0 ms node-2 has 0 to 0
-        0 ms me has the table
         0 ms me reads 3
         5000 ms scheduler names lease node-2
         by 5300 ms asks node-2 to read 3",
@@ -267,7 +244,6 @@ fn the_leases_holder_reads_at_its_turn_however_often_it_has_looked_before() {
         "node
         0 ms scheduler names node-1 lease me
         0 ms node-1 has 0 to 0
-        0 ms me has the table
         0 ms me reads 3
         600 ms node-1 has 9 to 10
         600 ms me reads 9
@@ -286,7 +262,6 @@ fn nodes_that_have_lost_scheduler_and_seed_ask_the_first_among_themselves() {
         0 ms node-2 has 0 to 1
         0 ms node-3 has 0 to 1
         0 ms node-4 has 0 to 1
-        0 ms me has the table
         0 ms me reads 0
         100 ms scheduler dies
         100 ms me reads 3

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use crate::origins::EMPTY_HOLDER;
 use crate::play;
 
 #[test]
@@ -51,15 +52,11 @@ fn a_seed_without_a_scheduler_keeps_trying_an_unreachable_registry_and_says_that
 
 #[test]
 fn a_node_that_gets_the_lease_does_not_wait_for_the_former_holders_promise() {
-    play(
-        "node
-        0 ms scheduler names lease node-1
-        0 ms node-1 has 0 to 0
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{EMPTY_HOLDER}
         12000 ms scheduler names lease me
-        by 12500 ms serves 3",
-    );
+        by 12500 ms serves 3"
+    ));
 }
 
 #[test]
@@ -71,7 +68,6 @@ fn a_seed_that_returns_without_the_piece_is_asked_to_read_at_once() {
             0 ms seed-0 has 0 to 0
             0 ms seed-0 dies
             0 ms origin answers away
-            0 ms me has the table
             0 ms me reads 3
             {ends} ms seed-0 recovers
             by {} ms reaches seed-0",
@@ -123,7 +119,6 @@ fn a_seed_whose_idle_connection_outlasted_an_outage_is_used_again() {
     play(
         "node
         0 ms seeds are seed-0
-        0 ms me has the table
         0 ms me reads 3
         by 500 ms serves 3
         1000 ms me evicts

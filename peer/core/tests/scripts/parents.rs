@@ -1,5 +1,6 @@
 //! Links, readers and the end of a task.
 
+use crate::liars::ROTTEN_SEED;
 use crate::play;
 
 #[test]
@@ -7,7 +8,6 @@ fn a_parent_that_was_killed_is_dialled_again_and_serves() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me reads 0
         5000 ms seed-0 dies
         5000 ms me reads 9
@@ -24,7 +24,6 @@ fn a_parent_that_does_not_know_the_task_yet_is_asked_again() {
         "node
         0 ms scheduler names node-1
         0 ms node-1 has no table
-        0 ms me has the table
         0 ms me preheats
         until 400 ms never gets
         400 ms node-1 has 0 to 0
@@ -37,7 +36,6 @@ fn a_parent_that_does_not_know_the_task_yet_is_asked_again() {
 fn seeds_that_become_known_later_are_parents_too() {
     play(
         "node
-        0 ms me has the table
         0 ms me reads 3
         500 ms seeds are seed-0
         by 505 ms serves 3",
@@ -51,7 +49,6 @@ fn the_schedulers_word_takes_no_seed_away() {
         0 ms seeds are seed-0
         0 ms scheduler names node-1
         0 ms node-1 has 0 to 2
-        0 ms me has the table
         0 ms me reads 0
         100 ms scheduler names node-2
         100 ms node-2 has 0 to 2
@@ -65,7 +62,6 @@ fn parents_outlast_the_scheduler() {
     play(
         "node
         0 ms scheduler names node-1
-        0 ms me has the table
         0 ms me reads 0
         100 ms scheduler dies
         2000 ms node-1 dies
@@ -82,7 +78,6 @@ fn a_parent_that_only_lies_is_left_and_complained_of() {
         0 ms scheduler names node-1 seed-0
         0 ms node-1 lies
         0 ms seed-0 has 0 to 0
-        0 ms me has the table
         0 ms me preheats
         by 100 ms complains of node-1
         by 100 ms drops node-1
@@ -96,7 +91,6 @@ fn a_parent_that_drips_keeps_no_reader_waiting() {
         "node
         0 ms scheduler names node-1 seed-0
         0 ms node-1 drips
-        0 ms me has the table
         0 ms me reads 3
         by 600 ms serves 3
         700 ms me reads 12
@@ -109,7 +103,6 @@ fn a_whole_task_is_let_go_at_once_and_its_parents_are_forgotten() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me preheats
         by 50 ms lets go
         by 50 ms forgets the task
@@ -122,7 +115,6 @@ fn a_piece_that_the_disk_loses_right_afterwards_is_fetched_at_once() {
     play(
         "node
         0 ms scheduler names seed-0
-        0 ms me has the table
         0 ms me preheats
         by 50 ms lets go
         60 ms me has the table
@@ -136,7 +128,6 @@ fn readers_of_an_evicted_task_ask_again() {
     play(
         "node
         0 ms scheduler names nobody
-        0 ms me has the table
         0 ms me reads 3
         100 ms me evicts
         by 100 ms dismisses 3
@@ -152,7 +143,6 @@ fn a_holder_that_talks_and_never_delivers_is_left() {
         0 ms scheduler names seed-0
         0 ms seed-0 withholds
         0 ms seed-0 says nonsense
-        0 ms me has the table
         0 ms me reads 3
         by 10300 ms complains of seed-0
         by 10300 ms drops seed-0",
@@ -173,16 +163,12 @@ fn a_holder_that_lies_is_not_waited_for_as_one_that_restarts_is() {
 
 #[test]
 fn a_piece_that_is_rotten_again_after_its_holder_has_mended_it_is_complained_of() {
-    play(
-        "node
-        0 ms scheduler names seed-0
-        0 ms seed-0 rots at 3
-        0 ms me has the table
-        0 ms me reads 3
+    play(&format!(
+        "{ROTTEN_SEED}
         until 900 ms never complains
         900 ms seed-0 has 3 to 4
-        by 905 ms complains of seed-0",
-    );
+        by 905 ms complains of seed-0"
+    ));
 }
 
 /// Two complaints would move the origin lease away from the seed in the middle of its read.
@@ -192,7 +178,6 @@ fn an_eviction_costs_one_miss_and_no_complaint() {
         play(&format!(
             "node
             0 ms scheduler names seed-0
-            0 ms me has the table
             0 ms me reads 15
             100 ms seed-0 {evicted}
             100 ms me reads 0

@@ -31,23 +31,16 @@ impl Rig {
 
     /// Wants all of a task, of which the scheduler names these parents.
     fn want(&mut self, number: u32, ask: Vec<Parent>) -> Vec<Action> {
-        let stored = TaskEvent::Stored {
-            frame_bytes: vec![100; PIECES as usize],
-            present: Bits::new(PIECES),
-            layout: Layout::Stream,
-        };
-        let wanted = TaskEvent::Wanted(Lane::Prefetch, (0..PIECES).collect());
-        let assigned = TaskEvent::Assigned(Plan { leased: true, ask, ..Plan::default() });
-        self.feed([stored, wanted, assigned].map(|event| Event::Task(task(number), event)))
+        self.want_in(Lane::Prefetch, 100, number, ask)
     }
 
     /// The same in the preheat lane, with pieces of which one fills a window.
     fn want_large(&mut self, number: u32, ask: Vec<Parent>) -> Vec<Action> {
-        self.want_large_in(Lane::Preheat, number, ask)
+        self.want_in(Lane::Preheat, 1 << 20, number, ask)
     }
 
-    fn want_large_in(&mut self, lane: Lane, number: u32, ask: Vec<Parent>) -> Vec<Action> {
-        let (frame_bytes, present) = (vec![1 << 20; PIECES as usize], Bits::new(PIECES));
+    fn want_in(&mut self, lane: Lane, piece_bytes: u32, number: u32, ask: Vec<Parent>) -> Vec<Action> {
+        let (frame_bytes, present) = (vec![piece_bytes; PIECES as usize], Bits::new(PIECES));
         let events = [
             TaskEvent::Stored { frame_bytes, present, layout: Layout::Stream },
             TaskEvent::Wanted(lane, (0..PIECES).collect()),
@@ -207,7 +200,7 @@ fn downloads_and_a_preheat_take_turns_at_their_seed() {
 #[test]
 fn a_download_of_low_priority_gets_enough_to_go_on_beside_another_and_the_rest_in_order() {
     let mut rig = Rig::new();
-    let mut actions = rig.want_large_in(Lane::Background, 0, vec![seed()]);
+    let mut actions = rig.want_in(Lane::Background, 1 << 20, 0, vec![seed()]);
     actions.extend(rig.want_large(1, vec![seed()]));
     rig.connect(actions);
     let mut events = vec![download_in(Lane::Background, 0, 0), download(1, 0), seed_holds(1), seed_holds(0)];

@@ -2,6 +2,9 @@
 
 use crate::play;
 
+const EMPTY_SUPPLIER: &str =
+    "node\n0 ms scheduler names lease seed-0\n0 ms seed-0 has 0 to 0\n0 ms me has the table of spans";
+
 #[test]
 fn the_supplier_reads_a_span_at_once_and_nothing_else_for_it() {
     play(
@@ -29,32 +32,26 @@ fn it_reads_what_another_peer_wants_although_nobody_here_has_opened_the_layer() 
 
 #[test]
 fn others_tell_the_supplier_and_fetch_what_it_then_has() {
-    play(
-        "node
-        0 ms scheduler names lease seed-0
-        0 ms seed-0 has 0 to 0
-        0 ms me has the table of spans
+    play(&format!(
+        "{EMPTY_SUPPLIER}
         0 ms me reads 3
         by 10 ms tells seed-0 of 3
         200 ms seed-0 has 3 to 4
         by 205 ms serves 3
-        at most 0 times reads the span",
-    );
+        at most 0 times reads the span"
+    ));
 }
 
 #[test]
 fn a_supplier_that_brings_nothing_is_complained_of_before_a_node_reads_alone() {
-    play(
-        "node
-        0 ms scheduler names lease seed-0
-        0 ms seed-0 has 0 to 0
-        0 ms me has the table of spans
+    play(&format!(
+        "{EMPTY_SUPPLIER}
         0 ms me reads 3
         until 3900 ms never reads the span
         by 4300 ms complains of seed-0
         by 9500 ms reads the span of 3
-        by 9500 ms serves 3",
-    );
+        by 9500 ms serves 3"
+    ));
 }
 
 #[test]
@@ -130,14 +127,11 @@ fn a_seekable_layer_that_has_gone_fails_its_readers_and_is_never_read_whole() {
 
 #[test]
 fn a_supplier_that_has_brought_nothing_of_the_rest_for_long_is_asked_anew() {
-    play(
-        "node
-        0 ms scheduler names lease seed-0
-        0 ms seed-0 has 0 to 0
-        0 ms me has the table of spans
+    play(&format!(
+        "{EMPTY_SUPPLIER}
         0 ms me wants all
         until 29000 ms never asks seed-0 to read
         by 31000 ms asks seed-0 to read all
-        until 85000 ms never asks seed-0 to read",
-    );
+        until 85000 ms never asks seed-0 to read"
+    ));
 }

@@ -33,6 +33,7 @@ pub struct Stage {
     links: BTreeMap<ParentId, String>,
     plan: Option<Plan>,
     is_wanted: bool,
+    has_had_table: bool,
     /// The origin's answer, if it is no good one.
     origin: Option<OpenFailure>,
     /// The bytes a second of a first read that never ends.
@@ -87,6 +88,7 @@ impl Stage {
             links,
             plan,
             is_wanted: false,
+            has_had_table: false,
             is_full: false,
             is_file: false,
             is_broken: false,
@@ -103,6 +105,9 @@ impl Stage {
 
     /// Takes in a sentence of a script.
     pub fn hear(&mut self, line: &str, words: &[&str]) {
+        if matches!(words, ["me", "reads" | "downloads" | "preheats" | "wants", ..]) && !self.has_had_table {
+            self.hear(line, &["me", "has", "the", "table"]);
+        }
         match *words {
             ["me", ref does @ ..] => self.act(does),
             ["scheduler", "names", ref names @ ..] => self.assign(names),
@@ -318,6 +323,7 @@ impl Stage {
     }
 
     fn store(&mut self, layout: Layout) {
+        self.has_had_table = true;
         let present = bits(self.here.iter().copied());
         self.tell(TaskEvent::Stored { frame_bytes: vec![PIECE_BYTES; PIECES as usize], present, layout });
         if layout != Layout::Stream {

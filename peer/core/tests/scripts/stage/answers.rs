@@ -21,11 +21,8 @@ impl Stage {
             }
             Action::Offer(_, offer) => self.say(format!("offers the lease as {offer:?}")),
             Action::Holders(_, parents) => {
-                self.say(
-                    parents
-                        .iter()
-                        .fold("knows".to_owned(), |said, parent| format!("{said} {}", parent.address)),
-                );
+                let names: String = parents.iter().map(|parent| format!(" {}", parent.address)).collect();
+                self.say(format!("knows{names}"));
             }
             Action::Dial(link, parent) => self.dial(link, &parent.address),
             Action::Drop(link) => {
@@ -203,11 +200,8 @@ impl Stage {
             Some("nonsense") => {}
             Some(word @ ("working" | "supplied")) => {
                 self.cue(Duration::from_secs(1), Cue::Opening(name.to_owned()));
-                self.tell(TaskEvent::Opening(Headway::Sign(if word == "working" {
-                    Sign::Working
-                } else {
-                    Sign::Supplied
-                })));
+                let sign = if word == "working" { Sign::Working } else { Sign::Supplied };
+                self.tell(TaskEvent::Opening(Headway::Sign(sign)));
             }
             Some(word) => {
                 self.tell(TaskEvent::Opening(Headway::Declined(word.to_owned())));
@@ -222,11 +216,8 @@ impl Stage {
     fn run(&mut self, errand: Errand) {
         match errand {
             Errand::Ask { peer, first } => {
-                self.say(format!(
-                    "asks {} to read {}",
-                    peer.address,
-                    first.map_or("all".to_owned(), |first| first.to_string())
-                ));
+                let first = first.map_or("all".to_owned(), |first| first.to_string());
+                self.say(format!("asks {} to read {first}", peer.address));
                 let answer = if self.actor(&peer.address).says.is_some() {
                     Consent::Refuses
                 } else {
