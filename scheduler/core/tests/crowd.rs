@@ -40,6 +40,14 @@ impl Crowd {
         self.apply(Event::Inventory { peer: id(name), task: task(0), state });
     }
 
+    fn holders(&mut self, count: usize, state: impl Fn(usize) -> HoldState) {
+        for number in 0..count {
+            let name = format!("holder-{number}");
+            self.join(&name, Role::Node);
+            self.holds(&name, state(number));
+        }
+    }
+
     fn open(&mut self, name: &str) -> Assignment {
         match self.apply(Event::TaskOpened { peer: id(name), task: task(0) }).pop() {
             Some(Action::Assign { assignment, .. }) => assignment,
@@ -53,12 +61,7 @@ fn links_are_bounded_spread_and_led_by_complete_nodes() {
     let mut crowd = Crowd::new();
     crowd.join("seed", Role::Seed);
     crowd.holds("seed", HoldState::Complete);
-    for number in 0..400 {
-        let name = format!("holder-{number}");
-        crowd.join(&name, Role::Node);
-        let state = if number % 2 == 0 { HoldState::Complete } else { HoldState::Partial };
-        crowd.holds(&name, state);
-    }
+    crowd.holders(400, |number| if number % 2 == 0 { HoldState::Complete } else { HoldState::Partial });
     let mut links = BTreeMap::<String, u32>::new();
     for number in 0..400 {
         let name = format!("asker-{number}");
@@ -80,11 +83,7 @@ fn links_are_bounded_spread_and_led_by_complete_nodes() {
 #[test]
 fn links_that_serve_are_kept() {
     let mut crowd = Crowd::new();
-    for number in 0..100 {
-        let name = format!("holder-{number}");
-        crowd.join(&name, Role::Node);
-        crowd.holds(&name, HoldState::Complete);
-    }
+    crowd.holders(100, |_| HoldState::Complete);
     crowd.join("asker", Role::Node);
     let names = |assignment: &Assignment| {
         assignment.parents.iter().map(|parent| parent.id.clone()).collect::<Vec<_>>()
@@ -207,11 +206,7 @@ fn the_seed_that_reads_a_task_is_its_owner_by_rendezvous() {
 #[test]
 fn who_has_sent_much_lately_is_recommended_less() {
     let mut crowd = Crowd::new();
-    for number in 0..40 {
-        let name = format!("holder-{number}");
-        crowd.join(&name, Role::Node);
-        crowd.holds(&name, HoldState::Complete);
-    }
+    crowd.holders(40, |_| HoldState::Complete);
     for bytes_total in [0, 10 << 30] {
         (0..20).for_each(|number| {
             crowd.apply(Event::Uploaded { peer: id(&format!("holder-{number}")), bytes_total });

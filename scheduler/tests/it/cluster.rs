@@ -72,7 +72,7 @@ impl Cluster {
 
 /// One session as a peer's side sees it.
 pub struct Peer {
-    outbound: mpsc::Sender<PeerMessage>,
+    pub outbound: mpsc::Sender<PeerMessage>,
     inbound: Streaming<SchedulerMessage>,
 }
 
@@ -124,10 +124,6 @@ impl Peer {
         }
     }
 
-    pub async fn say_nothing_known(&self) {
-        self.outbound.send(PeerMessage { message: None }).await.unwrap();
-    }
-
     pub async fn hear(&mut self) -> Result<Option<Heard>, Status> {
         let message =
             tokio::time::timeout(PATIENCE, self.inbound.message()).await.expect("nothing was heard")?;
@@ -170,12 +166,14 @@ pub fn parents(assignment: &Assignment) -> Vec<&str> {
 }
 
 pub fn announce(name: &str, role: Role) -> Message {
-    Message::Announce(Announce {
-        peer_id: name.to_owned(),
-        role: role.into(),
-        address: "0.0.0.0:4000".to_owned(),
-        ..Announce::default()
-    })
+    announce_with(name, role, |_| ())
+}
+
+pub fn announce_with(name: &str, role: Role, change: impl FnOnce(&mut Announce)) -> Message {
+    let (peer_id, address) = (name.to_owned(), "0.0.0.0:4000".to_owned());
+    let mut announce = Announce { peer_id, role: role.into(), address, ..Announce::default() };
+    change(&mut announce);
+    Message::Announce(announce)
 }
 
 pub fn open(task: &[u8]) -> Message {

@@ -12,7 +12,7 @@ use d7y_scheduler_core::MAX_OPEN_PER_PEER;
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::cluster::{Cluster, PATIENCE, Peer, TASK, announce, inventory, open, parents};
+use crate::cluster::{Cluster, PATIENCE, Peer, TASK, announce, announce_with, inventory, open, parents};
 
 #[tokio::test]
 async fn an_opener_hears_of_the_lease_at_once_and_of_parents_as_they_come() {
@@ -66,9 +66,9 @@ async fn a_newer_session_of_a_peer_replaces_the_older_one() {
 async fn a_second_peer_of_the_same_id_is_refused_while_the_first_is_there() {
     let cluster = Cluster::start().await;
     let process = |incarnation: &str, address: &str| {
-        let Message::Announce(announce) = announce("node", Role::Node) else { unreachable!() };
-        let (incarnation, address) = (incarnation.to_owned(), address.to_owned());
-        Message::Announce(Announce { incarnation, address, ..announce })
+        announce_with("node", Role::Node, |a| {
+            (a.incarnation, a.address) = (incarnation.into(), address.into())
+        })
     };
     let mut first = cluster.join_as(process("a", "192.0.2.1:4000")).await;
     let mut second = Peer::open(cluster.addresses.server).await;
@@ -133,13 +133,7 @@ async fn one_task_too_many_is_refused_and_nothing_else() {
 async fn what_breaks_the_contract_ends_the_session_with_a_clear_status() {
     let cluster = Cluster::start().await;
     let node = || announce("node", Role::Node);
-    let announced = |change: fn(&mut Announce)| match node() {
-        Message::Announce(mut announce) => {
-            change(&mut announce);
-            Message::Announce(announce)
-        }
-        _ => unreachable!(),
-    };
+    let announced = |change: fn(&mut Announce)| announce_with("node", Role::Node, change);
     let table = [
         (vec![open(&TASK)], "did not announce itself"),
         (vec![announced(|a| a.peer_id = String::new())], "peer id has 1 to 253"),
@@ -163,7 +157,7 @@ async fn what_breaks_the_contract_ends_the_session_with_a_clear_status() {
         assert!(status.message().contains(expected), "{:?} lacks {expected:?}", status.message());
     }
     let mut newer = cluster.join("newer", Role::Node).await;
-    newer.say_nothing_known().await;
+    newer.outbound.send(d7y_proto::scheduler::PeerMessage { message: None }).await.unwrap();
     newer.say(open(&TASK)).await;
     assert!(newer.assigned().await.ingest_yourself, "messages of a newer contract are passed over");
 }
@@ -310,14 +304,8 @@ async fn reporters_of_a_lie_are_told_apart_by_the_host_of_their_sessions() {
         let (task, state) = (vec![number; 32], State::Complete.into());
         liar.say(Message::Inventory(Inventory { task: task.clone(), state })).await;
         let mut node = Peer::open_from(Some([127, 0, 0, host].into()), cluster.addresses.server).await;
-        let (peer_id, address) = (format!("node-{number}"), format!("192.0.2.{number}:4000"));
-        node.say(Message::Announce(Announce {
-            peer_id,
-            address,
-            role: Role::Node.into(),
-            ..Announce::default()
-        }))
-        .await;
+        let address = format!("192.0.2.{number}:4000");
+        node.say(announce_with(&format!("node-{number}"), Role::Node, |a| a.address = address)).await;
         node.hear().await.unwrap();
         node.say(open(&task)).await;
         let address = node.parents_become(&["liar"]).await.parents.remove(0).address;

@@ -23,13 +23,13 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn settling(settle: Duration) -> Self {
-        let scheduler = Scheduler::new(Settings { settle });
+        let (tasks, now, told, quarantines) = Default::default();
         Self {
-            scheduler,
-            tasks: 0,
-            now: Duration::ZERO,
-            told: Vec::new(),
-            quarantines: Vec::new(),
+            scheduler: Scheduler::new(Settings { settle }),
+            tasks,
+            now,
+            told,
+            quarantines,
             has_liars: false,
         }
     }
