@@ -4,8 +4,6 @@
 mod fixture;
 
 use std::fs;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 
 use d7y_store::{Layer, Recovered, Store};
@@ -35,21 +33,16 @@ fn versions() -> (Fixture, Fixture) {
     (first, second)
 }
 
-/// Both layers of a store; of the second only the index is here.
-fn overlapping(directory: &Path) -> (Store, Arc<Layer>, Arc<Layer>, Fixture) {
-    let (first, second) = versions();
-    let store = open(directory, 1 << 30);
+/// Both layers of a new store; of the second only the index is here.
+fn overlapping() -> (tempfile::TempDir, Store, Arc<Layer>, Arc<Layer>, Fixture) {
+    let ((first, second), (directory, store)) = (versions(), fixture::new_store(1 << 30));
     let source = commit(&store, &first, 4);
     let layer = commit(&store, &second, 0);
-    (store, source, layer, second)
+    (directory, store, source, layer, second)
 }
 
 fn flip(layer: &Layer, file: &str, at: u64) {
-    let path = layer.paths().device.with_file_name(file);
-    let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], at).unwrap();
+    fixture::flip_bits(&layer.paths().device.with_file_name(file), at, 1);
 }
 
 fn assert_taken(layer: &Layer, fixture: &Fixture, numbers: &[u32]) {
@@ -65,8 +58,7 @@ fn assert_taken(layer: &Layer, fixture: &Fixture, numbers: &[u32]) {
 
 #[test]
 fn chunks_of_another_layer_are_taken_wherever_they_lie_in_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let (store, _source, layer, fixture) = overlapping(directory.path());
+    let (directory, store, _source, layer, fixture) = overlapping();
     let before = layer.kept_bytes();
     assert!(!layer.counts_on(1));
     assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
@@ -93,8 +85,7 @@ fn chunks_of_another_layer_are_taken_wherever_they_lie_in_it() {
 /// The other layer's bits say that it is valid; its bytes are not.
 #[test]
 fn damage_is_not_handed_down() {
-    let directory = tempfile::tempdir().unwrap();
-    let (store, source, layer, fixture) = overlapping(directory.path());
+    let (_directory, store, source, layer, fixture) = overlapping();
     let frame_of = |n: usize| source.chunks().unwrap()[n].pack_offset + 20;
     store.find_duplicates(&layer).unwrap();
     // Chunk 0 of the source in both forms, chunk 2 on the device, chunk 3 in the pack.
@@ -115,11 +106,10 @@ fn damage_is_not_handed_down() {
 
 #[test]
 fn an_evicted_layer_gives_nothing_and_a_foreign_frame_is_not_passed_on() {
-    let directory = tempfile::tempdir().unwrap();
     let (first, _) = versions();
     let second = layer_of(2, chunks([12, 13]), 19);
     assert_ne!(second.frames[0].len(), first.frames[2].len(), "another builder");
-    let store = open(directory.path(), 1 << 30);
+    let (_directory, store) = fixture::new_store(1 << 30);
     let source = commit(&store, &first, 4);
     let layer = commit(&store, &second, 0);
     assert_eq!(store.find_duplicates(&layer).unwrap(), 2);
@@ -154,16 +144,14 @@ fn a_store_without_devices_takes_frames_alone() {
 /// After a crash of the machine the source's bits are only claims.
 #[test]
 fn what_an_earlier_boot_left_is_hashed_before_it_is_taken() {
-    let directory = tempfile::tempdir().unwrap();
-    let (store, source, layer, fixture) = overlapping(directory.path());
+    let (directory, store, source, layer, fixture) = overlapping();
     flip(&source, "device", 7);
     flip(&source, "pack", source.chunks().unwrap()[0].pack_offset + 20);
     for layer in [&source, &layer] {
         fs::write(layer.paths().device.with_file_name("boot"), "another boot").unwrap();
     }
     drop((store, source, layer));
-    let store = open(directory.path(), 1 << 30);
-    let layer = store.layer(fixture.reference.digest).unwrap();
+    let (store, layer) = fixture::reopen(&directory, &fixture);
     assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
     assert_eq!([1, 2, 4].map(|n| store.take_duplicate(&layer, n).unwrap()), [true, false, true]);
     assert_taken(&layer, &fixture, &[1, 4]);

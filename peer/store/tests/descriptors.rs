@@ -3,7 +3,7 @@
 
 mod fixture;
 
-use d7y_store::{Store, StoreError, StoreOptions};
+use d7y_store::{Store, StoreError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use fixture::{commit, fixture, new_store, open};
@@ -18,8 +18,7 @@ fn a_lack_of_descriptors_costs_no_layer() {
     let before = getrlimit(Resource::Nofile);
     let in_use = std::fs::read_dir("/proc/self/fd").unwrap().count() as u64;
     setrlimit(Resource::Nofile, Rlimit { current: Some(in_use + 8), ..before }).unwrap();
-    let options = StoreOptions { directory: directory.path().into(), limit_bytes: 1 << 30, devices: true };
-    let refused = Store::open(options);
+    let refused = Store::open(fixture::options(directory.path(), 1 << 30, true));
     setrlimit(Resource::Nofile, before).unwrap();
     assert!(matches!(refused, Err(StoreError::Io { .. })), "{refused:?}");
 

@@ -8,18 +8,26 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use d7y_image::{Chunk, Codec};
-use d7y_store::{RESERVE_BYTES, Shortage, StoreError};
+use d7y_store::{RESERVE_BYTES, Shortage, Staging, Store, StoreError};
 use d7y_types::{ChunkHash, Content, FileRef, FileVersion};
 use fixture::scratch::{Scratch, run};
 use fixture::{CHUNK_BYTES, commit, fixture, new_store, open};
 
 const EXT4_WITHOUT_JOURNAL: &[&str] = &["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"];
 
+/// Stages the file's piece of this number, which is all sevens.
+fn push_sevens(store: &Store, staging: &Staging, number: u32) -> Result<u32, StoreError> {
+    let data = vec![7; CHUNK_BYTES];
+    let (hash, frame_bytes) = (ChunkHash(*blake3::hash(&data).as_bytes()), CHUNK_BYTES as u32);
+    let (device_block, pack_offset) = (number * 16, u64::from(number * frame_bytes));
+    let chunk = Chunk { device_block, blocks: 16, pack_offset, frame_bytes, codec: Codec::Raw, hash };
+    store.push(staging, chunk, &data, &data)
+}
+
 /// A write or two that failed are told once, and over when the disk takes something again.
 #[test]
 fn a_refused_write_is_told_and_over_when_the_next_one_succeeds() {
-    let directory = tempfile::tempdir().unwrap();
-    let (fixture, store) = (fixture(1), open(directory.path(), 1 << 30));
+    let (fixture, (directory, store)) = (fixture(1), new_store(1 << 30));
     let staging = directory.path().join("staging");
     fs::remove_dir(&staging).unwrap();
     fs::write(&staging, "in the way").unwrap();
@@ -120,13 +128,8 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
         leave_free(18);
         let version = FileVersion { entity_tag: "\"1\"".into(), ..FileVersion::default() };
         let staging = store.stage(FileRef::new("http://files.example/model".into(), version)).unwrap();
-        let data = vec![7; CHUNK_BYTES];
-        let (hash, frame_bytes) = (ChunkHash(*blake3::hash(&data).as_bytes()), CHUNK_BYTES as u32);
-        let refused = (0..1000).find_map(|number: u32| {
-            let (device_block, pack_offset) = (number * 16, u64::from(number * frame_bytes));
-            let chunk = Chunk { device_block, blocks: 16, pack_offset, frame_bytes, codec: Codec::Raw, hash };
-            store.push(&staging, chunk, &data, &data).err().map(|error| (number, error))
-        });
+        let refused =
+            (0..1000).find_map(|number| Some((number, push_sevens(&store, &staging, number).err()?)));
         assert!(matches!(refused, Some((150.., StoreError::Full(Shortage::Floor)))), "{refused:?}");
         let stat = rustix::fs::statvfs(&scratch.mounted).unwrap();
         assert!(stat.f_bavail * 100 / stat.f_blocks >= 16, "a download stops above the kubelet's threshold");
@@ -160,8 +163,7 @@ fn eviction_takes_the_cache_first_then_what_peers_lack_then_images() {
 
 #[test]
 fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
-    let directory = tempfile::tempdir().unwrap();
-    let (store, image) = (open(directory.path(), 1 << 30), fixture(1));
+    let ((_directory, store), image) = (new_store(1 << 30), fixture(1));
     let layer = commit(&store, &image, 0);
     commit(&store, &fixture(2), 4).retain().unwrap();
     store.budget().set_images([layer.digest()]);
@@ -283,15 +285,11 @@ fn a_start_counts_and_evicts_nothing() {
 /// A power cut leaves files of the right length, some of whose blocks are not there: `d7y get` gave zeros.
 #[test]
 fn a_file_is_gone_on_with_from_the_pieces_that_are_still_as_they_were() {
-    let (directory, data) = (tempfile::tempdir().unwrap(), vec![7; CHUNK_BYTES]);
+    let (directory, store) = new_store(1 << 30);
     let file = Content::File(FileRef::new("http://files.example/a".into(), FileVersion::default()));
-    let store = open(directory.path(), 1 << 30);
     let staging = store.stage(file.clone()).unwrap();
     for number in 0..4 {
-        let (frame_bytes, hash) = (CHUNK_BYTES as u32, ChunkHash(*blake3::hash(&data).as_bytes()));
-        let (device_block, pack_offset) = (number * 16, u64::from(number * frame_bytes));
-        let chunk = Chunk { device_block, blocks: 16, pack_offset, frame_bytes, codec: Codec::Raw, hash };
-        store.push(&staging, chunk, &data, &data).unwrap();
+        push_sevens(&store, &staging, number).unwrap();
     }
     staging.prove(4).unwrap();
     drop((staging, store));

@@ -28,12 +28,8 @@ fn places(bytes: u64) -> Vec<u64> {
 }
 
 fn flip(path: &Path, at: u64) {
-    let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
     // Of a text, what is a text still.
-    let mask = if path.ends_with("reference.json") { 1 } else { 0xff };
-    file.write_all_at(&[byte[0] ^ mask], at).unwrap();
+    fixture::flip_bits(path, at, if path.ends_with("reference.json") { 1 } else { 0xff });
 }
 
 /// Chunks that compress to about the half, so that frames are long.

@@ -14,12 +14,11 @@ use d7y_image::{Chunk, Codec};
 use d7y_store::{Layer, Recovered, Store, StoreError, StoreOptions, decode_chunk};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content};
 
-use fixture::{CHUNK_BYTES, commit, fixture, new_store, open, options, read};
+use fixture::{CHUNK_BYTES, commit, fixture, new_store, open, options, read, reopen};
 
 #[test]
 fn only_the_owner_enters_the_store() {
-    let directory = tempfile::tempdir().unwrap();
-    let _store = open(directory.path(), 1 << 30);
+    let (directory, _store) = new_store(1 << 30);
     for name in ["layers", "staging"] {
         let mode = std::fs::metadata(directory.path().join(name)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700, "{name}");
@@ -34,10 +33,8 @@ fn chunks_survive_a_restart_and_missing_ones_stay_missing() {
     store.keep(&layer, 3, &fixture.frames[3], &fixture.data[3]).unwrap();
     drop((layer, store));
 
-    let store = open(directory.path(), 1 << 30);
-    let layer = store.layer(fixture.reference.digest).unwrap();
-    let readable: Vec<bool> = (0..4).map(|n| layer.readable().get(n)).collect();
-    assert_eq!(readable, [true, false, true, true], "chunk 2 is a hole and always readable");
+    let (_store, layer) = reopen(&directory, &fixture);
+    assert_eq!(bits(&layer)[0], [true, false, true, true], "chunk 2 is a hole and always readable");
     assert!(layer.frame(1).is_none());
     assert_eq!(layer.read_frame(3).unwrap(), fixture.frames[3]);
     assert_eq!(read(&layer, 3), fixture.data[3]);
@@ -47,8 +44,7 @@ fn chunks_survive_a_restart_and_missing_ones_stay_missing() {
 
 #[test]
 fn a_layer_that_rests_is_as_it_was_when_it_is_wanted() {
-    let directory = tempfile::tempdir().unwrap();
-    let (fixture, store) = (fixture(1), open(directory.path(), 1 << 30));
+    let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
     let layer = commit(&store, &fixture, 1);
     let held = layer.chunks().unwrap();
     store.rest(Duration::ZERO);
@@ -77,8 +73,7 @@ fn a_layer_that_rests_is_as_it_was_when_it_is_wanted() {
 
 #[test]
 fn a_staged_chunk_that_the_index_does_not_confirm_is_not_readable() {
-    let directory = tempfile::tempdir().unwrap();
-    let (fixture, store) = (fixture(1), open(directory.path(), 1 << 30));
+    let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
     let staging = store.stage(&fixture.reference).unwrap();
     store.push(&staging, fixture.index.chunks[0], &fixture.frames[0], &fixture.data[0]).unwrap();
     let mut forged = fixture.index.chunks[1];
@@ -92,19 +87,15 @@ fn a_staged_chunk_that_the_index_does_not_confirm_is_not_readable() {
 /// Chunks of zeros count as here, whatever the pack's length.
 #[test]
 fn a_layer_of_which_only_the_index_is_here_survives_a_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let fixture = fixture(1);
+    let (directory, fixture) = (tempfile::tempdir().unwrap(), fixture(1));
     drop(commit(&open(directory.path(), 1 << 30), &fixture, 0));
-    let store = open(directory.path(), 1 << 30);
-    let layer = store.layer(fixture.reference.digest).expect("the layer is still there");
-    assert_eq!(bits(&layer)[0], [false, false, true, false]);
+    assert_eq!(bits(&reopen(&directory, &fixture).1)[0], [false, false, true, false]);
 }
 
 /// As when an upstream goes on with another builder, or lies: each record fits its own frame, the index is genuine.
 #[test]
 fn staged_bytes_do_not_show_where_the_index_says_zeros() {
-    let directory = tempfile::tempdir().unwrap();
-    let (fixture, store) = (fixture(1), open(directory.path(), 1 << 30));
+    let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
     let staging = store.stage(&fixture.reference).unwrap();
     store.push(&staging, fixture.index.chunks[0], &fixture.frames[0], &fixture.data[0]).unwrap();
     let garbage = vec![0xee; CHUNK_BYTES];
@@ -122,8 +113,7 @@ fn staged_bytes_do_not_show_where_the_index_says_zeros() {
         previous = chunk;
     }
     let layer = store.commit(&staging, &fixture.index, &fixture.sealed).unwrap();
-    let readable: Vec<bool> = (0..4).map(|n| layer.readable().get(n)).collect();
-    assert_eq!(readable, [true, false, true, false]);
+    assert_eq!(bits(&layer)[0], [true, false, true, false]);
     assert!(read(&layer, 2).iter().all(|byte| *byte == 0), "staged bytes lie in the hole");
     assert_eq!(layer.read_frame(0).unwrap(), fixture.frames[0]);
 }
@@ -142,8 +132,7 @@ fn bits_do_not_outlive_their_data() {
         &cut("pack"),
     ];
     for (n, damage) in damages.into_iter().enumerate() {
-        let directory = tempfile::tempdir().unwrap();
-        let (fixture, store) = (fixture(1), open(directory.path(), 1 << 30));
+        let (fixture, (directory, store)) = (fixture(1), new_store(1 << 30));
         let paths = commit(&store, &fixture, 4).paths();
         drop(store);
         damage(paths.device.parent().unwrap());
@@ -156,8 +145,7 @@ fn bits_do_not_outlive_their_data() {
 
 #[test]
 fn what_lies_in_the_way_of_a_layer_gives_way() {
-    let directory = tempfile::tempdir().unwrap();
-    let (fixture, store) = (fixture(1), open(directory.path(), 1 << 30));
+    let (fixture, (directory, store)) = (fixture(1), new_store(1 << 30));
     let layer = directory.path().join("layers").join(fixture.reference.digest.to_hex());
     fs::create_dir(&layer).unwrap();
     fs::write(layer.join("device"), "of a layer that could not be removed").unwrap();
@@ -186,8 +174,7 @@ fn a_new_boot_withdraws_what_the_disk_lost() {
     device.write_all_at(&[0xff], CHUNK_BYTES as u64 + 7).unwrap();
     crash(paths.device.parent().unwrap(), "another boot");
 
-    let store = open(directory.path(), 1 << 30);
-    let layer = store.layer(fixture.reference.digest).unwrap();
+    let (store, layer) = reopen(&directory, &fixture);
     let zeros = vec![false, false, true, false];
     assert_eq!(bits(&layer), [zeros.clone(), zeros], "no other process may read what was not confirmed");
     assert_eq!(layer.kept_bytes(), kept, "it takes its space all the same");
@@ -212,8 +199,7 @@ fn claims_outlive_kills_and_crashes_until_they_are_settled() {
     drop(store);
     crash(&path, "another boot");
     let again = |settled: &[u32]| {
-        let store = open(directory.path(), 1 << 30);
-        let layer = store.layer(fixture.reference.digest).unwrap();
+        let (_store, layer) = reopen(&directory, &fixture);
         settled.iter().for_each(|n| layer.recheck().chunk(*n).unwrap());
         layer
     };
@@ -258,8 +244,7 @@ fn a_claimed_chunk_that_is_fetched_is_counted_once() {
     let (path, kept) = (layer.paths().device.parent().unwrap().to_owned(), layer.kept_bytes());
     drop((layer, store));
     crash(&path, "another boot");
-    let store = open(directory.path(), 1 << 30);
-    let layer = store.layer(fixture.reference.digest).unwrap();
+    let (store, layer) = reopen(&directory, &fixture);
     store.keep(&layer, 0, &fixture.frames[0], &fixture.data[0]).unwrap();
     assert_eq!((layer.kept_bytes(), layer.recheck().claimed()), (kept, vec![1, 3]));
     assert!(layer.readable().get(0) && layer.frame(0).is_some());
@@ -472,9 +457,6 @@ fn the_running_total_is_the_sum_of_the_layers() {
 fn many_small_tasks_push_the_oldest_out() {
     let (_directory, store) = new_store(1 << 30);
     store.budget().set_most_tasks(3);
-    let layers: Vec<_> = (1..=5).map(|name| commit(&store, &fixture(name), 0)).collect();
-    assert_eq!(
-        layers.iter().map(|layer| store.holds(layer)).collect::<Vec<_>>(),
-        [false, false, true, true, true]
-    );
+    let layers = [1, 2, 3, 4, 5].map(|name| commit(&store, &fixture(name), 0));
+    assert_eq!(layers.map(|layer| store.holds(&layer)), [false, false, true, true, true]);
 }

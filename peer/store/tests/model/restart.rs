@@ -41,11 +41,8 @@ impl World {
         self.open();
         for layer in self.store().layers() {
             if layer.recheck().begin() {
-                layer
-                    .recheck()
-                    .claimed()
-                    .into_iter()
-                    .for_each(|number| layer.recheck().chunk(number).unwrap());
+                let claimed = layer.recheck().claimed();
+                claimed.into_iter().for_each(|number| layer.recheck().chunk(number).unwrap());
                 layer.recheck().end().unwrap();
             }
         }

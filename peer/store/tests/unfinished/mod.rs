@@ -52,8 +52,7 @@ fn edit(path: PathBuf, change: impl FnOnce(&mut Vec<u8>)) {
 /// A write for a parent that was abandoned can arrive after the next source has cut the file.
 #[test]
 fn a_piece_that_does_not_continue_the_file_is_refused() {
-    let (directory, file) = (tempfile::tempdir().unwrap(), Task::file(1, &[1, 2, 3, 4, 5]));
-    let store = open(directory.path(), ROOMY);
+    let ((_directory, store), file) = (new_store(ROOMY), Task::file(1, &[1, 2, 3, 4, 5]));
     begin(&store, &file, 2);
     let staging = store.stage(&file.content).unwrap();
     for late in [1, 3] {
@@ -94,8 +93,7 @@ fn damage_to_a_part_costs_what_lies_behind_it_and_never_the_store() {
 /// Nothing is written for a piece of zeros, so nothing may lie at its place.
 #[test]
 fn a_lie_that_an_earlier_process_took_does_not_show_where_the_file_has_zeros() {
-    let (directory, file) = (tempfile::tempdir().unwrap(), Task::file(1, &[1, 0, 2, 3, 4]));
-    let store = open(directory.path(), ROOMY);
+    let ((directory, store), file) = (new_store(ROOMY), Task::file(1, &[1, 0, 2, 3, 4]));
     begin(&store, &file, 1);
     let lie = Piece::after(&file.pieces[..1], &file.content, 0xee);
     lie.push(&store, &store.stage(&file.content).unwrap()).unwrap();
@@ -137,9 +135,8 @@ fn a_part_is_gone_on_with_only_at_the_place_where_it_was_read() {
 
 #[test]
 fn a_part_that_nobody_works_on_goes_before_any_whole_task() {
-    let (directory, files) =
-        (tempfile::tempdir().unwrap(), [1, 2, 3].map(|n| Task::file(n, &[1, 2, 3, 4, 5])));
-    let store = open(directory.path(), ROOMY);
+    let (_directory, store) = new_store(ROOMY);
+    let files = [1, 2, 3].map(|n| Task::file(n, &[1, 2, 3, 4, 5]));
     finish(&store, &files[0]);
     let (idle, worked_on) = (begin(&store, &files[1], 2), begin(&store, &files[2], 2));
     let _reader = store.stage(&files[2].content).unwrap();
@@ -152,8 +149,7 @@ fn a_part_that_nobody_works_on_goes_before_any_whole_task() {
 
 #[test]
 fn the_hash_of_the_first_records_is_the_same_in_whatever_order_it_is_asked_for() {
-    let (directory, file) = (tempfile::tempdir().unwrap(), Task::file(1, &[1, 2, 0, 4, 5]));
-    let store = open(directory.path(), ROOMY);
+    let ((_directory, store), file) = (new_store(ROOMY), Task::file(1, &[1, 2, 0, 4, 5]));
     begin(&store, &file, 5);
     let staging = store.stage(&file.content).unwrap();
     for count in [2, 4, 4, 1, 0, 5] {
