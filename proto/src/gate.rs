@@ -138,14 +138,9 @@ mod tests {
     async fn unfinished_requests_are_few_end_soon_and_keep_nobody_else_out() {
         let gated = Gated::new(Reader, LIMITS);
         assert_eq!(ask(&gated, 1, true).await, Code::Ok);
-        let unfinished: Vec<_> = (0..LIMITS.known_per_address)
-            .map(|_| {
-                tokio::spawn({
-                    let gated = gated.clone();
-                    async move { ask(&gated, 1, false).await }
-                })
-            })
-            .collect();
+        let begin = |gated| tokio::spawn(async move { ask(&gated, 1, false).await });
+        let unfinished: Vec<_> =
+            std::iter::repeat_n(gated.clone(), LIMITS.known_per_address).map(begin).collect();
         tokio::task::yield_now().await;
         assert_eq!(ask(&gated, 1, true).await, Code::ResourceExhausted);
         assert_eq!(ask(&gated, 2, true).await, Code::Ok, "another address has its turn");

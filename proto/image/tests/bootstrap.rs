@@ -8,6 +8,13 @@ fn written(tree: &Tree) -> Vec<u8> {
     write_bootstrap(tree).expect("the tree can be written").bytes
 }
 
+/// A tree whose root has this node.
+fn tree_of(node: Node) -> Tree {
+    let mut tree = trees::empty();
+    tree.add(NodeId::ROOT, b"f", node).expect("the root is empty");
+    tree
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
@@ -67,9 +74,7 @@ fn attributes_reach_the_limits_of_erofs_and_not_beyond() {
     let with = |count: usize, bytes: usize| {
         let mut node = Node::new(NodeKind::Fifo, 0);
         (0..count).for_each(|n| node.set_xattr(format!("user.{n:03}").as_bytes(), &vec![n as u8; bytes]));
-        let mut tree = trees::empty();
-        tree.add(NodeId::ROOT, b"f", node).unwrap();
-        tree
+        tree_of(node)
     };
     for (count, bytes) in [(1, 65_535), (4, 65_525), (250, 1000)] {
         let tree = with(count, bytes);
@@ -79,21 +84,14 @@ fn attributes_reach_the_limits_of_erofs_and_not_beyond() {
         let found = write_bootstrap(&with(count, bytes));
         assert!(matches!(found, Err(WriteError::Xattrs { node: 1, .. })), "{count} of {bytes}: {found:?}");
     }
-    let mut foreign = trees::empty();
     let mut node = Node::new(NodeKind::Fifo, 0);
     node.set_xattr(b"com.apple.quarantine", b"x");
-    foreign.add(NodeId::ROOT, b"f", node).unwrap();
-    assert!(matches!(write_bootstrap(&foreign), Err(WriteError::Xattrs { .. })));
+    assert!(matches!(write_bootstrap(&tree_of(node)), Err(WriteError::Xattrs { .. })));
 }
 
 #[test]
 fn files_reach_as_far_as_the_device() {
-    let file = |device_offset, size| {
-        let mut tree = trees::empty();
-        let node = Node::new(NodeKind::Regular { device_offset, size }, 0o644);
-        tree.add(NodeId::ROOT, b"f", node).unwrap();
-        tree
-    };
+    let file = |device_offset, size| tree_of(Node::new(NodeKind::Regular { device_offset, size }, 0o644));
     let (tib, end) = (1u64 << 40, u64::from(u32::MAX) * 4096);
     for (offset, size) in [(0, 1), (4096, 4097), (0, 8 * tib), (0, 8 * tib + 1), (0, end), (end - 4096, 4096)]
     {

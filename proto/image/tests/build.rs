@@ -3,9 +3,9 @@
 use crate::fixture;
 use std::io::{self, Read, Write};
 
-use crate::fixture::{Built, Item, Store, build, build_with, compress, layer_ref, listing, sha256, tar};
+use crate::fixture::{Item, Store, build, build_with, compress, layer_ref, listing, noise, sha256, tar};
 use d7y_image::{
-    BuildError, BuildOptions, Chunk, ChunkSink, Codec, LayerIndex, Limits, NodeKind, build_layer, layer_tree,
+    BuildError, BuildOptions, Chunk, ChunkSink, Codec, LayerIndex, Limits, build_layer, layer_tree,
     rebuild_layer,
 };
 use d7y_types::{Compression, LayerRef};
@@ -13,27 +13,13 @@ use proptest::prelude::*;
 
 const KIB: usize = 1024;
 
-/// Bytes that do not compress.
-fn noise(bytes: usize) -> Vec<u8> {
-    let mut state = bytes as u64;
-    let next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 56) as u8
-    };
-    std::iter::repeat_with(next).take(bytes).collect()
-}
-
 /// Blocks and codec of each chunk.
 fn chunks(index: &LayerIndex) -> Vec<(u32, Codec)> {
     index.chunks.iter().map(|chunk| (chunk.blocks, chunk.codec)).collect()
 }
 
-fn file(built: &Built, path: &str) -> Vec<u8> {
-    let tree = layer_tree(&built.index).expect("what is built can be read");
-    match tree.node(tree.lookup(path.as_bytes()).expect(path)).kind {
-        NodeKind::Regular { device_offset, size } => built.store.read(device_offset, size),
-        _ => panic!("{path} is not a file"),
-    }
+fn index_of(spec: &LayerRef, blob: impl Read) -> Result<LayerIndex, BuildError> {
+    build_layer(spec, blob, &mut Store::new(), &BuildOptions::default())
 }
 
 #[test]
@@ -77,7 +63,7 @@ fn content_is_cut_into_chunks_that_no_large_file_shares() {
         let built = build_with(&tar(&items), Compression::Gzip, &BuildOptions::default()).unwrap();
         assert_eq!(chunks(&built.index), expected, "{what}");
         for (n, data) in files.iter().enumerate() {
-            assert!(file(&built, &format!("f{n}")) == *data, "{what}: content of f{n}");
+            assert!(built.content(&format!("f{n}")) == *data, "{what}: content of f{n}");
         }
         assert_eq!(built.index.pack_bytes(), built.store.pack.len() as u64);
     }
@@ -95,7 +81,7 @@ fn a_hole_of_a_tebibyte_costs_nothing() {
     let codecs: Vec<Codec> = built.index.chunks.iter().map(|chunk| chunk.codec).collect();
     assert_eq!(codecs, [Codec::Zero, Codec::Zstd, Codec::Zstd, Codec::Zero, Codec::Zstd]);
     assert!(built.index.device_bytes() > tib && built.index.pack_bytes() < 200);
-    assert_eq!(file(&built, "g"), b"after");
+    assert_eq!(built.content("g"), b"after");
     assert_eq!(built.store.read(tib - mib - 4, 7), b"\0abcde\0");
     let error = build(&tar(&[sparse(9 * tib)])).err().unwrap();
     assert!(matches!(error, BuildError::Limit(_)), "{error:?}");
@@ -116,12 +102,7 @@ fn every_compression_gives_the_same_index() {
     // Several members or frames follow one another: pigz, eStargz, zstd:chunked.
     for compression in [Compression::Gzip, Compression::Zstd] {
         let blob: Vec<u8> = archive.chunks(50_000).flat_map(|part| compress(part, compression)).collect();
-        let index = build_layer(
-            &layer_ref(&blob, &archive, compression),
-            &blob[..],
-            &mut Store::new(),
-            &BuildOptions::default(),
-        );
+        let index = index_of(&layer_ref(&blob, &archive, compression), &blob[..]);
         assert_eq!(index.unwrap().bootstrap, plain.index.bootstrap, "{compression:?}");
     }
 }
@@ -160,20 +141,23 @@ fn the_first_bytes_say_how_a_layer_is_compressed() {
     let skipping = [&SKIPPABLE[..], &compress(&archive, Compression::Zstd)].concat();
     let blobs = ALL.map(|is| compress(&archive, is)).into_iter().chain([skipping]);
     for (blob, said) in blobs.flat_map(|blob| ALL.map(|said| (blob.clone(), said))) {
-        let spec = layer_ref(&blob, &archive, said);
-        let built = build_layer(&spec, &blob[..], &mut Store::new(), &BuildOptions::default());
+        let built = index_of(&layer_ref(&blob, &archive, said), &blob[..]);
         let built = built.unwrap_or_else(|error| panic!("{said:?}, but {:x?}: {error}", &blob[..4]));
         assert_eq!(built.bootstrap, plain.index.bootstrap, "{said:?}, but {:x?}", &blob[..4]);
     }
 }
 
+fn noisy_archive() -> Vec<u8> {
+    tar(&[Item::file("a", noise(300 * KIB))])
+}
+
 /// A blob that is not what it should be, and how.
 fn wrong(change: impl Fn(&mut Vec<u8>, &mut LayerRef), compression: Compression) -> BuildError {
-    let archive = tar(&[Item::file("a", noise(300 * KIB))]);
+    let archive = noisy_archive();
     let mut blob = compress(&archive, compression);
     let mut spec = layer_ref(&blob, &archive, compression);
     change(&mut blob, &mut spec);
-    build_layer(&spec, &blob[..], &mut Store::new(), &BuildOptions::default()).expect_err("it was accepted")
+    index_of(&spec, &blob[..]).expect_err("it was accepted")
 }
 
 #[test]
@@ -193,35 +177,21 @@ fn damage_is_told_from_forgery() {
         let diff_id = wrong(|_, spec| spec.diff_id = sha256(b"other"), compression);
         assert!(matches!(diff_id, BuildError::DiffIdMismatch { .. }), "{diff_id:?}");
         // The blob is what the manifest says, but no layer.
-        let bad = wrong(
-            |blob, spec| {
-                *blob = compress(&b"nonsense".repeat(1000), compression);
-                *spec = layer_ref(blob, b"", compression);
-            },
-            compression,
-        );
+        let nonsense = compress(&b"nonsense".repeat(1000), compression);
+        let refusal =
+            |blob: &[u8]| index_of(&layer_ref(blob, b"", compression), blob).expect_err("it was accepted");
+        let bad = refusal(&nonsense);
         assert!(matches!(bad, BuildError::Tar { offset: 0, .. }), "{bad:?}");
-        let published_cut = wrong(
-            |blob, spec| {
-                blob.truncate(100_000);
-                *spec = layer_ref(blob, b"", compression);
-            },
-            compression,
-        );
-        match compression {
-            Compression::None => {
-                assert!(matches!(published_cut, BuildError::Tar { .. }), "{published_cut:?}")
-            }
-            _ => assert!(matches!(published_cut, BuildError::Decompress(_)), "{published_cut:?}"),
+        match (compression, refusal(&compress(&noisy_archive(), compression)[..100_000])) {
+            (Compression::None, BuildError::Tar { .. }) => {}
+            (Compression::Gzip | Compression::Zstd, BuildError::Decompress(_)) => {}
+            published_cut => panic!("{published_cut:?}"),
         }
     }
-    let trailing = wrong(
-        |blob, spec| {
-            blob.extend(b"junk after the gzip member");
-            *spec = LayerRef { diff_id: spec.diff_id, ..layer_ref(blob, b"", Compression::Gzip) };
-        },
-        Compression::Gzip,
-    );
+    let archive = noisy_archive();
+    let blob = [&compress(&archive, Compression::Gzip)[..], b"junk after the gzip member"].concat();
+    let trailing =
+        index_of(&layer_ref(&blob, &archive, Compression::Gzip), &blob[..]).expect_err("it was accepted");
     assert!(matches!(trailing, BuildError::Decompress(_)), "{trailing:?}");
 }
 
@@ -299,8 +269,7 @@ fn sources_and_sinks_that_fail_are_heard() {
             assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         }
         for length in [0, 5, 1000, blob.len() - 1] {
-            let source = Broken(&blob[..length]);
-            let error = build_layer(&spec, source, &mut Store::new(), &BuildOptions::default()).err();
+            let error = index_of(&spec, Broken(&blob[..length])).err();
             let Some(BuildError::Read(error)) = error else { panic!("{length}: {error:?}") };
             assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         }
@@ -414,7 +383,7 @@ fn options_that_make_no_sense_are_refused() {
 fn sixty_five_thousand_files_in_one_directory_are_a_layer() {
     let items: Vec<Item> = (0..65_536).map(|n| Item::file(format!("d/file-{n}"), [n as u8; 3])).collect();
     let built = build_with(&tar(&items), Compression::Gzip, &BuildOptions::default()).unwrap();
-    assert_eq!(file(&built, "d/file-65535"), [255; 3]);
+    assert_eq!(built.content("d/file-65535"), [255; 3]);
     let tree = layer_tree(&built.index).unwrap();
     assert_eq!(tree.children(tree.lookup(b"d").unwrap()).unwrap().len(), 65_536);
 }
@@ -437,7 +406,7 @@ proptest! {
         let options = BuildOptions { chunk_bytes: chunk_blocks * 4096, ..BuildOptions::default() };
         let built = build_with(&tar(&items), Compression::None, &options).unwrap();
         for (n, data) in files.iter().enumerate() {
-            prop_assert!(file(&built, &format!("f{n}")) == *data, "f{}", n);
+            prop_assert!(built.content(&format!("f{n}")) == *data, "f{}", n);
         }
         prop_assert_eq!(listing(&built).len(), files.len() + 1);
     }

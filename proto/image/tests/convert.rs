@@ -1,9 +1,7 @@
 //! Converted layers have the files of their tars, for our readers. Those of the formats' own are asked in `tests/e2e`.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
-use std::io::Read;
-
-use crate::fixture::{Built, Item, build, layer_ref, listing, sha256, tar, unpacked};
+use crate::fixture::{Built, Item, build, gunzip, layer_ref, listing, sha256, tar, unpacked};
 use d7y_image::{
     BuildOptions, ConvertError, NodeId, NodeKind, RafsImage, layer_tree, read_index, write_estargz,
 };
@@ -50,12 +48,6 @@ fn described(built: &Built) -> Vec<String> {
         }
     }
     lines
-}
-
-fn gunzip(blob: &[u8]) -> Vec<u8> {
-    let mut tar = Vec::new();
-    flate2::read::MultiGzDecoder::new(blob).read_to_end(&mut tar).unwrap();
-    tar
 }
 
 /// As a node reads a layer on demand.

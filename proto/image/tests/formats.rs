@@ -1,12 +1,10 @@
 //! Foreign formats give the files that their tars have.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
-use std::io::Read;
-
-use crate::fixture::{Built, Store, build, compress, layer_ref, listing, sha256, unpacked};
+use crate::fixture::{Built, Store, build, compress, gunzip, layer_ref, listing, sha256, unpacked};
 use d7y_image::{
-    BuildError, BuildOptions, Fault, LayerIndex, NodeKind, build_erofs_layer, decode_span, index_of_rafs,
-    index_of_toc, index_of_ztoc, layer_tree, read_index,
+    BuildError, BuildOptions, Fault, LayerIndex, build_erofs_layer, decode_span, index_of_rafs, index_of_toc,
+    index_of_ztoc, layer_tree, read_index,
 };
 use d7y_types::{ByteRange, Compression, Format, LayerRef};
 use proptest::prelude::*;
@@ -24,32 +22,20 @@ fn of_rafs(bootstrap: &[u8]) -> Result<LayerIndex, BuildError> {
 fn of_erofs(image: &[u8], diff: &[u8]) -> Result<Built, BuildError> {
     let (blob, mut store, scratch) =
         (compress(image, Compression::Zstd), Store::new(), tempfile::tempfile().unwrap());
-    let index = build_erofs_layer(
-        &layer_ref(&blob, diff, Compression::Zstd),
-        &*blob,
-        &scratch,
-        &mut store,
-        &BuildOptions::default(),
-    )?;
+    let spec = layer_ref(&blob, diff, Compression::Zstd);
+    let index = build_erofs_layer(&spec, &*blob, &scratch, &mut store, &BuildOptions::default())?;
     Ok(Built { index, store })
 }
 
 fn of_toc(entries: &Value, blob_bytes: u64) -> Result<LayerIndex, BuildError> {
     let format = Format::ZstdChunked { toc: sha256(b""), offset: 0, length: 0 };
     let spec = LayerRef { format, size: blob_bytes, ..layer_ref(b"", b"", Compression::Zstd) };
-    index_of_toc(
-        &spec,
-        json!({ "version": 1, "entries": entries }).to_string().as_bytes(),
-        &BuildOptions::default(),
-    )
+    let toc = json!({ "version": 1, "entries": entries }).to_string();
+    index_of_toc(&spec, toc.as_bytes(), &BuildOptions::default())
 }
 
 fn gunzipped(name: &str) -> Vec<u8> {
-    let file =
-        std::fs::File::open(format!("{}/tests/foreign/{name}.gz", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let mut bytes = Vec::new();
-    flate2::read::GzDecoder::new(file).read_to_end(&mut bytes).unwrap();
-    bytes
+    gunzip(&std::fs::read(format!("{}/tests/foreign/{name}.gz", env!("CARGO_MANIFEST_DIR"))).unwrap())
 }
 
 /// From the layer of a bootstrap. Nothing else is asked for.
@@ -72,21 +58,12 @@ fn patched(bytes: &[u8], at: usize, new: &[u8]) -> Vec<u8> {
     [&bytes[..at], new, &bytes[at + new.len()..]].concat()
 }
 
-fn content(built: &Built, path: &str) -> Vec<u8> {
-    let tree = layer_tree(&built.index).unwrap();
-    let NodeKind::Regular { device_offset, size } = tree.node(tree.lookup(path.as_bytes()).unwrap()).kind
-    else {
-        panic!("{path}")
-    };
-    built.store.read(device_offset, size)
-}
-
 fn assert_is_the_tar(built: &Built) {
     let tar = build(TAR).unwrap();
     // The root is not the layer's to describe.
     assert_eq!(listing(built)[1..], listing(&tar)[1..]);
     for path in ["d/1", "d/5", "d/long", "d/zeros"] {
-        assert!(content(built, path) == content(&tar, path), "{path}");
+        assert!(built.content(path) == tar.content(path), "{path}");
     }
 }
 
@@ -100,10 +77,10 @@ fn batches_of_nydus_and_an_erofs_image_have_the_files_of_their_tar() {
 
 /// It has `files.tar`, and the files that `sums` lists.
 fn assert_has_its_sums(built: &Built) {
-    let sums = String::from_utf8(content(built, "sums")).unwrap();
+    let sums = String::from_utf8(built.content("sums")).unwrap();
     assert_eq!(sums.lines().count(), 3);
     for (sum, path) in sums.lines().map(|line| line.split_once("  ").unwrap()) {
-        assert_eq!(sha256(&content(built, path)).to_hex(), sum, "{path}");
+        assert_eq!(sha256(&built.content(path)).to_hex(), sum, "{path}");
     }
     let mut lines = listing(built);
     lines.retain(|line| !line.starts_with("/text/") && !line.starts_with("/sums"));
@@ -166,9 +143,7 @@ fn nydus_v3_is_held_to_its_diff_id_and_its_blake3() {
 fn a_ztoc_gives_the_tree_of_its_tar_and_no_chunk_needs_two_spans() {
     let [ztoc, blob] = ["soci.ztoc", "soci.blob"].map(gunzipped);
     let index = of_ztoc(&ztoc, &blob).unwrap();
-    let mut tar = Vec::new();
-    flate2::read::MultiGzDecoder::new(&*blob).read_to_end(&mut tar).unwrap();
-    let (built, expected) = (unpacked(&index, &[&blob]).unwrap(), build(&tar).unwrap());
+    let (built, expected) = (unpacked(&index, &[&blob]).unwrap(), build(&gunzip(&blob)).unwrap());
     assert_eq!(listing(&built), listing(&expected));
     assert!(layer_tree(&built.index).unwrap() == layer_tree(&expected.index).unwrap());
     // Neighbours share the byte in which a checkpoint lies.
@@ -328,7 +303,7 @@ proptest! {
         prop_assert!(index == of_toc(&entries, blob.len() as u64).unwrap());
         let built = unpacked(&index, &[&blob]).unwrap();
         for (name, expected) in contents.iter().enumerate() {
-            prop_assert!(content(&built, &name.to_string()) == *expected, "file {name}");
+            prop_assert!(built.content(&name.to_string()) == *expected, "file {name}");
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::trees;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use crate::fixture::{Built, Item, build, build_with, tar};
+use crate::fixture::{Built, Item, build, build_with, noise, tar};
 use crate::mount::{Mounted, compare_with_tree, fsck, is_root};
 use d7y_image::{BuildOptions, layer_tree, write_bootstrap};
 use d7y_skip::Extent;
@@ -51,16 +51,6 @@ fn acl() -> Vec<u8> {
         out.extend(tag.to_le_bytes().into_iter().chain(permission.to_le_bytes()).chain(id.to_le_bytes()));
     }
     out
-}
-
-fn noise(bytes: usize) -> Vec<u8> {
-    let mut state = 1u64;
-    std::iter::repeat_with(|| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 56) as u8
-    })
-    .take(bytes)
-    .collect()
 }
 
 fn judge(built: &Built) {

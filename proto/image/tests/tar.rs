@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::fixture::{Item, build, header, listing, push, push_raw, record, seal, tar};
+use crate::fixture::{Item, build, header, listing, plain, push_raw, record, seal, tar};
 use d7y_image::{EntryKind, Extent, TarError, TarReader};
 use proptest::prelude::*;
 
@@ -54,12 +54,6 @@ fn patched(item: &Item, change: impl Fn(&mut [u8; 512])) -> Vec<u8> {
 
 fn put(block: &mut [u8; 512], at: usize, value: &[u8]) {
     block[at..at + value.len()].copy_from_slice(value);
-}
-
-fn plain(items: &[Item]) -> Vec<u8> {
-    let mut out = Vec::new();
-    items.iter().for_each(|item| push(&mut out, item));
-    out
 }
 
 fn one(item: &Item) -> Vec<u8> {
@@ -201,11 +195,10 @@ fn sparse_files_of_every_form_are_read() {
             put(b, 257, b"ustar  \0");
             put(b, 345, &[0; 155]);
             put(b, 386, b"00000000003\x0000000000002\0");
-            put(
-                b,
-                if extended { 482 } else { 410 },
-                if extended { b"\x01" } else { b"00000000012\x0000000000003\0" },
-            );
+            match extended {
+                true => put(b, 482, b"\x01"),
+                false => put(b, 410, b"00000000012\x0000000000003\0"),
+            }
             put(b, 483, b"00000000024\0");
         });
         if extended {

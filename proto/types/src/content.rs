@@ -388,17 +388,21 @@ impl FileRef {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_blob_is_a_file_with_its_own_digest() {
-        let blob = LayerRef {
+    fn layer() -> LayerRef {
+        LayerRef {
             registry: "registry.example:5000".into(),
             repository: "team/app".into(),
             digest: Sha256Digest([7; 32]),
-            diff_id: Sha256Digest([7; 32]),
+            diff_id: Sha256Digest([2; 32]),
             size: 9,
-            compression: Compression::None,
+            compression: Compression::Gzip,
             format: Format::Tar,
-        };
+        }
+    }
+
+    #[test]
+    fn a_blob_is_a_file_with_its_own_digest() {
+        let blob = LayerRef { diff_id: Sha256Digest([7; 32]), compression: Compression::None, ..layer() };
         let file = FileRef::of_blob(&blob);
         assert_eq!((file.host(), file.blob()), ("registry.example:5000", Some(blob.clone())));
         assert_eq!(Content::File(file.clone()).repository(), blob.repository);
@@ -473,16 +477,7 @@ mod tests {
 
     #[test]
     fn contents_are_told_apart_on_the_wire() {
-        let layer = LayerRef {
-            registry: "registry.example".into(),
-            repository: "app".into(),
-            digest: Sha256Digest([1; 32]),
-            diff_id: Sha256Digest([2; 32]),
-            size: 3,
-            compression: Compression::Gzip,
-            format: Format::Tar,
-        };
-        for content in [Content::Layer(layer), Content::File(file("https://files.example/a"))] {
+        for content in [Content::Layer(layer()), Content::File(file("https://files.example/a"))] {
             let text = serde_json::to_string(&content).unwrap();
             assert_eq!(serde_json::from_str::<Content>(&text).unwrap(), content, "{text}");
         }

@@ -79,18 +79,19 @@ fn load_traced(given: Given) -> Result<Loaded<Config>, String> {
     let path = directory.path().join("config.yaml");
     std::fs::write(&path, given.file).unwrap();
     let owned = |&(key, value): &(&str, &str)| (key.to_owned(), value.to_owned());
-    let flag = |pair| {
-        let (key, value) = owned(pair);
-        Assignment { key, value }
-    };
+    let flag = |&(key, value): &(&str, &str)| Assignment { key: key.into(), value: value.into() };
     let args = DaemonArgs {
         config: Some(path),
         assignments: given.flags.iter().map(flag).collect(),
         ..DaemonArgs::default()
     };
-    let loaded =
-        load_from(NAME, &args, given.environment.iter().map(owned)).map_err(|error| error.to_string())?;
-    Ok(loaded)
+    load_from(NAME, &args, given.environment.iter().map(owned)).map_err(|error| error.to_string())
+}
+
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in\n{text}");
+    }
 }
 
 #[test]
@@ -164,10 +165,7 @@ fn faults_name_their_place_and_what_is_allowed() {
         (flags(&[("label.deep", "1")]), &["--set label.deep"]),
     ];
     for (given, parts) in table {
-        let message = load_given(given).unwrap_err();
-        for part in parts {
-            assert!(message.contains(part), "{message:?} lacks {part:?}");
-        }
+        assert_has(&load_given(given).unwrap_err(), parts);
     }
 }
 
@@ -175,9 +173,7 @@ fn faults_name_their_place_and_what_is_allowed() {
 fn a_missing_file_is_told_what_would_do() {
     let args = DaemonArgs { config: Some("/nonexistent/peer.yaml".into()), ..DaemonArgs::default() };
     let message = load_from::<Config>(NAME, &args, []).unwrap_err().to_string();
-    for part in ["there is no configuration file /nonexistent/peer.yaml", "{}"] {
-        assert!(message.contains(part), "{message:?} lacks {part:?}");
-    }
+    assert_has(&message, &["there is no configuration file /nonexistent/peer.yaml", "{}"]);
     assert_eq!(load_given(Given { file: "{}\n", ..Given::default() }), Ok(Config::default()));
 }
 
@@ -199,9 +195,7 @@ fn all_faults_are_named_at_once_with_their_places() {
         "environment variable D7Y_TEST__STORE__SYNC: invalid",
         "flag --set tls.cert: missing field `key`",
     ];
-    for place in places {
-        assert!(message.contains(place), "{place:?} is not in\n{message}");
-    }
+    assert_has(&message, &places);
 }
 
 #[test]
@@ -224,9 +218,7 @@ fn printed_values_say_where_they_come_from() {
         "token: \"***\"  # ",
         "mirrors: [{\"host\":\"a\",\"port\":0}]  # ",
     ];
-    for line in lines {
-        assert!(yaml.contains(line), "{line:?} is not in\n{yaml}");
-    }
+    assert_has(&yaml, &lines);
     assert!(!yaml.contains("hunter2"));
     let read: Config = serde_saphyr::from_str_with_options(&yaml, yaml_options()).unwrap();
     assert_eq!(read.label, "12", "what is printed can be read: {yaml}");

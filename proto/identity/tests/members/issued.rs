@@ -23,13 +23,8 @@ fn joined(days: i64) -> (Host, HostKey) {
     let file = ClusterFile { secrets: Vec::new(), host: Some(own), index_keys: Vec::new() };
     fs::write(&secret_file, file.expose()).unwrap();
     let config = ClusterConfig { secret_file, ..ClusterConfig::default() };
-    (
-        Host {
-            identity: Identity::open(&config, "other", &[Component::Scheduler], HERE).unwrap(),
-            directory,
-        },
-        key,
-    )
+    let identity = Identity::open(&config, "other", &[Component::Scheduler], HERE).unwrap();
+    (Host { identity, directory }, key)
 }
 
 #[tokio::test]
@@ -90,12 +85,8 @@ async fn a_word_that_may_have_come_unencrypted_does_not_count() {
 #[tokio::test]
 async fn a_spiffe_id_says_what_and_who_its_holder_is() {
     let directory = tempfile::tempdir().unwrap();
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
     let authority = directory.path().join("ca.crt");
-    fs::write(&authority, params.self_signed(&key).unwrap().pem()).unwrap();
-    let issuer = Issuer::new(params, key);
+    let issuer = new_authority(&authority);
     let svid = |path: &str, components: &[Component]| {
         let (directory, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::default();

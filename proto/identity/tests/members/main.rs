@@ -166,6 +166,14 @@ async fn the_metrics_say_plaintext_until_a_secret_is_taken_over() {
     assert!(registry.text().unwrap().contains("d7y_peer_plaintext 0\n"));
 }
 
+/// Writes its certificate to `file`.
+fn new_authority(file: &Path) -> Issuer<'static, KeyPair> {
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    fs::write(file, params.self_signed(&key).unwrap().pem()).unwrap();
+    Issuer::new(params, key)
+}
+
 /// A certificate of an authority that is not ours, as cert-manager lays it into a pod.
 fn issued(
     authority: &Issuer<'_, KeyPair>,
@@ -192,15 +200,8 @@ fn issued(
 #[tokio::test(start_paused = true)]
 async fn a_renewed_certificate_for_people_is_taken_over() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = |name: &str| {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
-        let file = directory.path().join(name);
-        fs::write(&file, params.self_signed(&key).unwrap().pem()).unwrap();
-        (Issuer::new(params, key), file)
-    };
-    let ((old, old_file), (new, new_file)) = (authority("old.crt"), authority("new.crt"));
+    let [old_file, new_file] = ["old.crt", "new.crt"].map(|name| directory.path().join(name));
+    let (old, new) = (new_authority(&old_file), new_authority(&new_file));
     let files = issued(&old, directory.path(), &["manager.example"], 4000);
     let web = Web::open(&Identity::unencrypted("manager"), &files.certificate, &files.key).unwrap();
     let (web, listener) = (Arc::new(web), TcpListener::bind((HERE, 0)).await.unwrap());
@@ -227,11 +228,7 @@ async fn a_renewed_certificate_for_people_is_taken_over() {
 #[tokio::test]
 async fn an_authority_of_ones_own_says_who_is_what() {
     let directory = tempfile::tempdir().unwrap();
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
-    fs::write(directory.path().join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
-    let authority = Issuer::new(params, key);
+    let authority = new_authority(&directory.path().join("ca.crt"));
     let host = |names: &[&str], components: &[Component], last_year| {
         let directory = tempfile::tempdir_in(&directory).unwrap();
         let mut config = issued(&authority, directory.path(), names, last_year);

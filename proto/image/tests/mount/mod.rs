@@ -124,7 +124,9 @@ fn compare_node(tree: &Tree, device: &File, id: NodeId, path: &Path) {
     assert_eq!((found.mtime(), found.mtime_nsec()), (node.mtime.0, node.mtime.1.into()), "time of {path:?}");
     assert_eq!(found.nlink(), u64::from(node.nlink), "links of {path:?}");
     if kind.is_file() || kind.is_dir() {
-        compare_xattrs(&node.xattrs, path);
+        let mut expected = node.xattrs.clone();
+        expected.sort();
+        assert_eq!(xattrs(path), expected, "extended attributes of {path:?}");
     }
 }
 
@@ -137,12 +139,6 @@ fn read(device: &File, offset: u64, bytes: u64) -> Vec<u8> {
 fn encode_device(number: u64) -> u32 {
     let (major, minor) = (nix::sys::stat::major(number) as u32, nix::sys::stat::minor(number) as u32);
     (minor & 0xff) | major << 8 | (minor & !0xff) << 12
-}
-
-fn compare_xattrs(expected: &[(Vec<u8>, Vec<u8>)], path: &Path) {
-    let mut expected = expected.to_vec();
-    expected.sort();
-    assert_eq!(xattrs(path), expected, "extended attributes of {path:?}");
 }
 
 /// Sorted names and values.

@@ -82,23 +82,19 @@ fn node() -> impl Strategy<Value = Node> {
 }
 
 fn kind() -> impl Strategy<Value = NodeKind> {
-    let directory = || match Node::directory(0).kind {
-        kind @ NodeKind::Directory { .. } => kind,
-        _ => unreachable!("a directory is one"),
-    };
     let target = || any::<u8>().prop_map(|byte| byte.max(1));
     let regular = (0..DEVICE_BYTES / 4096, 0..300_000u64).prop_map(|(block, size)| {
         let size = size.min(DEVICE_BYTES - block * 4096);
         NodeKind::Regular { device_offset: if size == 0 { 0 } else { block * 4096 }, size }
     });
     prop_oneof![
-        4 => Just(()).prop_map(move |()| directory()),
-        3 => regular,
-        1 => vec(target(), 1..60).prop_map(NodeKind::Symlink),
-        1 => vec(target(), 3900..=4095).prop_map(NodeKind::Symlink),
-        1 => any::<u32>().prop_map(NodeKind::CharDevice),
-        1 => any::<u32>().prop_map(NodeKind::BlockDevice),
-        1 => Just(NodeKind::Fifo),
-        1 => Just(NodeKind::Socket),
-    ]
+    4 => Just(Node::directory(0).kind),
+            3 => regular,
+            1 => vec(target(), 1..60).prop_map(NodeKind::Symlink),
+            1 => vec(target(), 3900..=4095).prop_map(NodeKind::Symlink),
+            1 => any::<u32>().prop_map(NodeKind::CharDevice),
+            1 => any::<u32>().prop_map(NodeKind::BlockDevice),
+            1 => Just(NodeKind::Fifo),
+            1 => Just(NodeKind::Socket),
+        ]
 }
