@@ -25,75 +25,64 @@ fn read_in() -> Vec<u8> {
     body
 }
 
-fn bodies() -> Vec<(u32, Vec<u8>)> {
-    let forgets: Vec<u8> = [2u64, 1, 3, 5].iter().flat_map(|word| word.to_ne_bytes()).collect();
+/// Each request's opcode and body, and what they say.
+fn bodies() -> Vec<(u32, Vec<u8>, Operation<'static>)> {
+    let (offset, size) = ((1 << 32) + 5, 8192);
+    let list = |listing| Operation::ReadDirectory(ListRequest { offset, size, listing });
+    let init = InitRequest { major: 7, minor: 45, max_readahead: 131_072, flags: 1 << 39 | 1 << 30 | 1 };
+    let get_xattr = Operation::GetXattr { name: b"user.x", size: 64 };
     vec![
-        (1, b"name\0".to_vec()),
-        (2, 3u64.to_ne_bytes().to_vec()),
-        (3, vec![0; 16]),
-        (5, vec![]),
-        (14, vec![0; 8]),
-        (15, read_in()),
-        (17, vec![]),
-        (22, [words(&[64, 0]), b"user.x\0".to_vec()].concat()),
-        (23, words(&[0, 0])),
-        (26, words(&[7, 45, 131_072, 1 << 30 | 1, 1 << 7])),
-        (28, read_in()),
-        (44, read_in()),
-        (42, [words(&[2, 0]), forgets].concat()),
-        (16, vec![0; 40]),
-        (34, vec![0; 8]),
-        (25, vec![0; 24]),
-        (9999, vec![1, 2, 3]),
+        (1, b"name\0".to_vec(), Operation::Lookup { name: b"name" }),
+        (2, 3u64.to_ne_bytes().to_vec(), Operation::Forget { lookups: 3 }),
+        (3, vec![0; 16], Operation::GetAttributes),
+        (5, vec![], Operation::ReadLink),
+        (14, vec![0; 8], Operation::Open),
+        (15, read_in(), Operation::Read { offset, size }),
+        (17, vec![], Operation::StatFs),
+        (22, [words(&[64, 0]), b"user.x\0".to_vec()].concat(), get_xattr),
+        (23, words(&[0, 0]), Operation::ListXattr { size: 0 }),
+        (26, words(&[7, 45, 131_072, 1 << 30 | 1, 1 << 7]), Operation::Init(init)),
+        (28, read_in(), list(Listing::Plain)),
+        (44, read_in(), list(Listing::Plus)),
+        (16, vec![0; 40], Operation::Modify),
+        (34, vec![0; 8], Operation::Unsupported),
+        (25, vec![0; 24], Operation::Unsupported),
+        (9999, vec![1, 2, 3], Operation::Unsupported),
     ]
+}
+
+fn batch_forget() -> (u32, Vec<u8>) {
+    (42, [words(&[2, 0]), [2u64, 1, 3, 5].map(u64::to_ne_bytes).concat()].concat())
+}
+
+fn parse(request: &[u8]) -> Result<Operation<'_>, Malformed> {
+    let (header, body) = Header::parse(request).unwrap();
+    assert_eq!((header.unique, header.node), (7, NodeId(9)));
+    header.operation(body)
 }
 
 #[test]
 fn requests() {
-    let node = |id| NodeId(id);
-    let offset = (1 << 32) + 5;
-    let forgets = [(node(2), 1), (node(3), 5)];
-    for (opcode, body) in bodies() {
-        let request = request(opcode, &body);
-        let (header, body) = Header::parse(&request).unwrap();
-        assert_eq!((header.unique, header.node), (7, node(9)));
-        let operation = header.operation(body).unwrap();
-        let expected = match opcode {
-            1 => Operation::Lookup { name: b"name" },
-            2 => Operation::Forget { lookups: 3 },
-            3 => Operation::GetAttributes,
-            5 => Operation::ReadLink,
-            14 => Operation::Open,
-            15 => Operation::Read { offset, size: 8192 },
-            17 => Operation::StatFs,
-            22 => Operation::GetXattr { name: b"user.x", size: 64 },
-            23 => Operation::ListXattr { size: 0 },
-            26 => {
-                let flags = 1 << 39 | 1 << 30 | 1;
-                Operation::Init(InitRequest { major: 7, minor: 45, max_readahead: 131_072, flags })
-            }
-            28 => Operation::ReadDirectory(ListRequest { offset, size: 8192, listing: Listing::Plain }),
-            44 => Operation::ReadDirectory(ListRequest { offset, size: 8192, listing: Listing::Plus }),
-            16 => Operation::Modify,
-            42 => {
-                let Operation::BatchForget(found) = operation else { panic!("{operation:?}") };
-                assert_eq!(found.collect::<Vec<_>>(), forgets);
-                continue;
-            }
-            _ => Operation::Unsupported,
-        };
-        assert_eq!(operation, expected, "opcode {opcode}");
+    for (opcode, body, expected) in bodies() {
+        assert_eq!(parse(&request(opcode, &body)), Ok(expected), "opcode {opcode}");
+    }
+    let (opcode, body) = batch_forget();
+    match parse(&request(opcode, &body)) {
+        Ok(Operation::BatchForget(found)) => {
+            assert_eq!(Vec::from_iter(found), [(NodeId(2), 1), (NodeId(3), 5)])
+        }
+        other => panic!("{other:?}"),
     }
 }
 
 /// Every prefix of every request, with a header that admits to the length: an error or a request, never a panic.
 #[test]
 fn truncated_requests() {
-    for (opcode, body) in bodies() {
+    for (opcode, body) in bodies().into_iter().map(|(opcode, body, _)| (opcode, body)).chain([batch_forget()])
+    {
         for cut in 0..=body.len() {
             let request = request(opcode, &body[..cut]);
-            let (header, body) = Header::parse(&request).unwrap();
-            let _ = header.operation(body);
+            let _ = parse(&request);
             for end in 0..request.len() {
                 assert_eq!(Header::parse(&request[..end]), Err(Malformed));
             }
@@ -114,9 +103,7 @@ fn lengths_that_lie() {
         (42, words(&[u32::MAX, 0, 0, 0])),
     ];
     for (opcode, body) in table {
-        let request = request(*opcode, body);
-        let (header, body) = Header::parse(&request).unwrap();
-        assert_eq!(header.operation(body), Err(Malformed), "opcode {opcode}");
+        assert_eq!(parse(&request(*opcode, body)), Err(Malformed), "opcode {opcode}");
     }
 }
 

@@ -20,13 +20,7 @@ pub fn require_root() {
 }
 
 /// A mount point that is unmounted on drop, and its connection aborted, so that nothing hangs in it.
-pub struct MountGuard(PathBuf);
-
-impl MountGuard {
-    pub fn new(target: &Path) -> Self {
-        Self(target.into())
-    }
-}
+pub struct MountGuard(pub PathBuf);
 
 impl Drop for MountGuard {
     fn drop(&mut self) {
@@ -71,7 +65,7 @@ impl Unserved {
         let scratch = Scratch::new();
         let target = scratch.directory("mount");
         let device = FuseDevice::mount(&target, privileges).unwrap();
-        let guard = MountGuard::new(&target);
+        let guard = MountGuard(target.clone());
         Self { device, target, guard, scratch }
     }
 }

@@ -38,7 +38,7 @@ fn mount_layer(mounted: &Mounted, name: &str, device_reads: DeviceReads) -> (Pat
     let read_ahead_kb = mounts::READ_AHEAD_KB;
     let source = ErofsSource { bootstrap: &bootstrap, devices, device_reads, read_ahead_kb };
     mounts::mount_erofs(&source, &target).unwrap();
-    let guard = MountGuard::new(&target);
+    let guard = MountGuard(target.clone());
     (target, guard)
 }
 
@@ -73,7 +73,7 @@ fn containers_write_above_layers() {
     let target = scratch.directory("root");
     let upper = OverlayUpper { upper: &upper, work: &work };
     mounts::mount_overlay(&[&other, &lower], Some(upper), &target).unwrap();
-    let _root = MountGuard::new(&target);
+    let _root = MountGuard(target.clone());
 
     assert!(fs::read(target.join(FILE_NAME)).unwrap() == pattern(FILE_BYTES));
     assert_eq!(fs::read(target.join("second")).unwrap(), b"2");
@@ -107,7 +107,7 @@ fn bind_mounts_are_read_only() {
     let (source, target) = (scratch.directory("source"), scratch.directory("target"));
     fs::write(source.join("file"), b"x").unwrap();
     mounts::bind_read_only(&source, &target).unwrap();
-    let _guard = MountGuard::new(&target);
+    let _guard = MountGuard(target.clone());
     assert_eq!(fs::read(target.join("file")).unwrap(), b"x");
     let refused = fs::write(target.join("file"), b"y").unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(libc::EROFS));
@@ -168,7 +168,7 @@ fn xino_overlay_takes_more_layers_than_a_page_of_paths() {
     let [upper, work, target] = ["upper", "work", "root"].map(|name| scratch.directory(name));
     let before = std::env::current_dir().unwrap();
     mounts::mount_overlay_with_xino(&lowers, OverlayUpper { upper: &upper, work: &work }, &target).unwrap();
-    let _guard = MountGuard::new(&target);
+    let _guard = MountGuard(target.clone());
     assert_eq!(std::env::current_dir().unwrap(), before);
     let device = |path: &Path| fs::metadata(path).unwrap().dev();
     assert_eq!(device(&target.join(FILE_NAME)), device(&target));

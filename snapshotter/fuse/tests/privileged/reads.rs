@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
-use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 
 use d7y_fuse::{Errno, FileKind, NodeId, Privileges, mounts};
@@ -201,10 +200,8 @@ fn what_the_kernel_has_it_does_not_ask_for_again() {
 
 #[test]
 fn a_reply_kept_and_sent_from_elsewhere() {
-    let (sender, kept) = mpsc::channel();
-    let sender = Mutex::new(sender);
-    let keep = move |range, reply| sender.lock().unwrap().send((range, reply)).unwrap();
-    let mounted = Mounted::container(Tree::with("late", Node::hooked(5, keep)));
+    let (late, kept) = Node::kept(5);
+    let mounted = Mounted::container(Tree::with("late", late));
     let path = mounted.path("late");
     let reader = background(move || fs::read(path).unwrap());
 
@@ -243,18 +240,11 @@ fn a_raised_background_limit_lets_reads_pass_those_that_wait() {
 fn failures_are_errors_and_not_zeros() {
     let short = tempfile::tempfile().unwrap();
     short.write_all_at(b"present", 0).unwrap();
-    let mut tree = Tree::new();
-    tree.add(NodeId::ROOT, "dropped", Node::hooked(10, |_, reply| drop(reply)));
-    tree.add(
-        NodeId::ROOT,
-        "panics",
-        Node::hooked(10, |_, _reply| panic!("the filesystem panics, as the test wants")),
-    );
-    tree.add(
-        NodeId::ROOT,
-        "truncated",
-        Node::hooked(10, move |_, reply| drop(reply.file(&short, ByteRange::new(0, 10)))),
-    );
+    let mut tree = Tree::with("dropped", Node::hooked(10, |_, reply| drop(reply)));
+    let panics = Node::hooked(10, |_, _reply| panic!("the filesystem panics, as the test wants"));
+    let truncated = Node::hooked(10, move |_, reply| drop(reply.file(&short, ByteRange::new(0, 10))));
+    tree.add(NodeId::ROOT, "panics", panics);
+    tree.add(NodeId::ROOT, "truncated", truncated);
     tree.add(NodeId::ROOT, "late", Node::hooked(10, |_, reply| reply.error(Errno::TIMED_OUT)));
     tree.add(NodeId::ROOT, "fine", Node::file(b"fine"));
     let mounted = Mounted::container(tree);

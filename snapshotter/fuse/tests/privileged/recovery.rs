@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
@@ -43,11 +43,6 @@ impl Server {
         let lines = BufReader::new(self.0.stdout.take().unwrap()).lines();
         let said = background(move || lines.map_while(Result::ok).any(|line| line.contains(HOLDING)));
         assert!(said.result(), "the server ended before it held a read");
-    }
-
-    fn kill(mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
     }
 }
 
@@ -99,17 +94,11 @@ fn check_readers_survive(ledger: Option<&Path>) {
     let Unserved { device, target, scratch: _scratch, guard: _guard } = Unserved::new(Privileges::Container);
     let mut server = Server::start(&device, ledger);
     let path = target.join("file");
-    let readers: Vec<_> = (0..3)
-        .map(|_| {
-            background({
-                let path = path.clone();
-                move || fs::read(path)
-            })
-        })
-        .collect();
+    let read = |path: PathBuf| background(move || fs::read(path));
+    let readers = [(); 3].map(|()| read(path.clone()));
     server.wait_until_holding();
-    server.kill();
-    let while_down = background(move || fs::read(path));
+    drop(server);
+    let while_down = read(path);
     assert!(readers.iter().all(|reader| reader.is_pending()) && while_down.is_pending());
 
     let device = on_old_kernel(device, ledger);
@@ -145,15 +134,12 @@ fn a_kernel_that_does_not_resend_keeps_no_successor_from_serving() {
 #[test]
 fn stopping_leaves_what_is_unanswered_to_the_successor() {
     let Unserved { device, target, scratch: _scratch, guard: _guard } = Unserved::new(Privileges::Container);
-    let (sender, kept) = mpsc::channel();
-    let sender = Mutex::new(sender);
-    let keep = move |_: ByteRange, reply: ReadReply| sender.lock().unwrap().send(reply).unwrap();
-    let tree = Tree::with("file", Node::hooked(FILE_BYTES as u64, keep));
-    let first = Session::start(device, Arc::new(tree), Start::Fresh, THREADS).unwrap();
+    let (file, kept) = Node::kept(FILE_BYTES as u64);
+    let first = Session::start(device, Arc::new(Tree::with("file", file)), Start::Fresh, THREADS).unwrap();
     let parked = FuseDevice::from_fd(first.duplicate().unwrap()).unwrap();
     let path = target.join("file");
     let reader = background(move || fs::read(path));
-    let reply = kept.recv_timeout(PATIENCE).unwrap();
+    let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
 
     let stopped = first.stop(Duration::from_secs(1));
     assert!(stopped.unanswered >= 1 && stopped.busy_threads == 0, "{stopped:?}");
@@ -168,17 +154,15 @@ fn stopping_leaves_what_is_unanswered_to_the_successor() {
 
 #[test]
 fn stopping_finishes_what_was_taken() {
-    let (sender, kept) = mpsc::channel();
-    let sender = Mutex::new(sender);
-    let keep = move |_: ByteRange, reply: ReadReply| sender.lock().unwrap().send(reply).unwrap();
-    let mut tree = Tree::with("file", Node::hooked(4, keep));
+    let (file, kept) = Node::kept(4);
+    let mut tree = Tree::with("file", file);
     tree.add(NodeId::ROOT, "other", Node::file(b""));
     let mounted = Mounted::container(tree);
     // The first close asks whether FLUSH is wanted; the reader's must not be the first once nobody answers.
     fs::read(mounted.path("other")).unwrap();
     let path = mounted.path("file");
     let reader = background(move || fs::read(path).unwrap());
-    let reply = kept.recv_timeout(PATIENCE).unwrap();
+    let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
     std::thread::scope(|scope| {
         let stopping = scope.spawn(|| mounted.session.stop(PATIENCE));
         wait_until("the threads end", || mounted.session.ended().is_some());
@@ -228,13 +212,11 @@ fn the_end_of_the_mount_ends_the_session() {
 
 #[test]
 fn an_abort_frees_the_readers() {
-    let (sender, kept) = mpsc::channel();
-    let sender = Mutex::new(sender);
-    let keep = move |_: ByteRange, reply: ReadReply| sender.lock().unwrap().send(reply).unwrap();
-    let mounted = Mounted::container(Tree::with("file", Node::hooked(4, keep)));
+    let (file, kept) = Node::kept(4);
+    let mounted = Mounted::container(Tree::with("file", file));
     let path = mounted.path("file");
     let reader = background(move || fs::read(path));
-    let reply = kept.recv_timeout(PATIENCE).unwrap();
+    let (_, reply) = kept.recv_timeout(PATIENCE).unwrap();
     mounts::abort_connection(&mounted.target).unwrap();
     assert!(reader.result().is_err());
     let end = mounted.session.wait();

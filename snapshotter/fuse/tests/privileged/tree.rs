@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::sync::mpsc::{Receiver, channel};
 
 use d7y_fuse::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply,
@@ -46,6 +47,12 @@ impl Node {
     /// A file of `size` bytes whose reads go to `hook`.
     pub fn hooked(size: u64, hook: impl Fn(ByteRange, ReadReply) + Send + Sync + 'static) -> Self {
         Self::new(FileKind::Regular, size, Body::Hooked(Box::new(hook)))
+    }
+
+    /// A file of `size` bytes whose reads are answered by the test.
+    pub fn kept(size: u64) -> (Self, Receiver<(ByteRange, ReadReply)>) {
+        let (sender, kept) = channel();
+        (Self::hooked(size, move |range, reply| sender.send((range, reply)).unwrap()), kept)
     }
 }
 
