@@ -68,16 +68,8 @@ fn new_job() -> NewJob {
 }
 
 fn new_token(user_id: i64, hash: &str) -> NewToken {
-    let (name, scopes) = ("cli".into(), vec!["jobs".into()]);
-    NewToken {
-        user_id,
-        name,
-        hash: hash.into(),
-        prefix: hash.into(),
-        scopes,
-        expires_at: None,
-        made_with: None,
-    }
+    let (name, scopes, prefix) = ("cli".into(), vec!["jobs".into()], hash.into());
+    NewToken { user_id, name, hash: hash.into(), prefix, scopes, expires_at: None, made_with: None }
 }
 
 fn new_placement(job_id: i64, layer: i32, state: PlacementState, bytes_done: i64) -> Placement {

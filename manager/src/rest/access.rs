@@ -4,7 +4,9 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use axum::extract::{ConnectInfo, Request, State};
+use axum::Extension;
+use axum::extract::rejection::ExtensionRejection;
+use axum::extract::{ConnectInfo, FromRequestParts, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
@@ -12,6 +14,7 @@ use base64::prelude::BASE64_STANDARD;
 use d7y_chassis::Secret;
 use d7y_manager_db::Timestamp;
 use d7y_manager_db::entity::{token, user};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use super::audit::Record;
@@ -82,6 +85,23 @@ pub(super) struct Caller {
     pub address: IpAddr,
 }
 
+/// The manager and the caller, as the argument of a handler behind a [`Guard`].
+pub(super) struct Call {
+    pub app: App,
+    pub caller: Caller,
+}
+
+impl FromRequestParts<App> for Call {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, ExtensionRejection> {
+        let Extension(caller) = Extension::from_request_parts(parts, app).await?;
+        Ok(Self { app: app.clone(), caller })
+    }
+}
+
+impl super::openapi::Input for Call {}
+
 impl Caller {
     async fn new(
         app: &App,
@@ -121,13 +141,13 @@ impl Caller {
                 "you cannot grant permissions that your user or token does not have; ask an administrator"
             }
         };
-        Err(ApiError::new(StatusCode::FORBIDDEN, problem))
+        Err(ApiError::forbidden(problem))
     }
 
     /// Refuses a tenant who wants `to` do this.
     pub fn needs_all_clusters(&self, to: &str) -> Result<(), ApiError> {
         let problem = || format!("a tenant may not {to}; ask a user with access to all clusters");
-        if self.reach == Reach::Whole { Ok(()) } else { Err(ApiError::new(StatusCode::FORBIDDEN, problem())) }
+        if self.reach == Reach::Whole { Ok(()) } else { Err(ApiError::forbidden(problem())) }
     }
 
     /// A token may revoke itself whatever its scopes are, so that `d7y logout` works.
@@ -225,10 +245,7 @@ impl Guard {
             }
             false => "which your user does not have; ask an administrator",
         };
-        Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            format!("this needs the permission to {}, {cause}", self.permission),
-        ))
+        Err(ApiError::forbidden(format!("this needs the permission to {}, {cause}", self.permission)))
     }
 }
 

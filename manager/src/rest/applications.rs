@@ -1,8 +1,7 @@
 //! Applications, one by one. They are the entries of a cluster's setting `applications` and lie nowhere else, so peers have them as they
 //! have every setting.
 
-use axum::Extension;
-use axum::extract::{FromRequestParts, Path, Query, State};
+use axum::extract::{FromRequestParts, Path, Query};
 use d7y_chassis::ByteSize;
 use d7y_chassis::config::ApplicationConfig;
 use d7y_manager_db::entity::cluster;
@@ -14,14 +13,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::{ApiError, internal};
 use super::listing::{Listed, Listing};
 use super::openapi::{Input, Operation};
-use super::pages::Page;
-use super::versions::{IfMatch, Tagged};
+use super::pages::Paged;
+use super::versions::{IfMatch, Shown, Tagged};
 use crate::manager::App;
 use crate::settings::{self, APPLICATIONS, Of};
 
@@ -81,10 +80,9 @@ pub(super) struct ApplicationPatch {
 }
 
 pub(super) async fn list(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     listing: Listing<ApplicationView>,
-) -> Result<Page<ApplicationView>, ApiError> {
+) -> Paged<ApplicationView> {
     let mut all = Vec::new();
     for row in app.db.clusters().await?.iter().filter(|row| caller.reach.has(row.id)) {
         all.extend(entries(row)?.iter().map(|entry| ApplicationView::of(row, entry)));
@@ -92,10 +90,7 @@ pub(super) async fn list(
     Ok(listing.cut(all))
 }
 
-pub(super) async fn get(
-    Path(name): Path<String>,
-    within: Within,
-) -> Result<Tagged<ApplicationView>, ApiError> {
+pub(super) async fn get(Path(name): Path<String>, within: Within) -> Shown<ApplicationView> {
     let row = within.cluster;
     let all = entries(&row)?;
     Ok(Tagged(ApplicationView::of(&row, &all[place(&row, &all, &name)?])))

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::error::{ApiError, internal};
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use crate::manager::{App, KEEP_AUDITS, Manager};
 
 const MAX_PATH_CHARS: usize = 255;
@@ -133,10 +133,7 @@ impl Listed for AuditView {
 }
 
 /// `search` also looks at what was changed.
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<AuditView>,
-) -> Result<Page<AuditView>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<AuditView>) -> Paged<AuditView> {
     let (rows, total) = app.db.audits(listing.selection()).await?;
     Ok(listing.answer(rows.into_iter().map(view), total))
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, Query, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::{Path, Query};
 use d7y_manager_db::entity::cluster;
 use d7y_manager_db::{ClusterChange, Kind};
 use d7y_origin::image::ImageName;
@@ -12,13 +12,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
-use super::versions::{IfMatch, Tagged};
+use super::pages::{Paged, time};
+use super::versions::{IfMatch, Shown, Tagged};
 use crate::manager::App;
 use crate::searcher::{Scopes, Whereabouts};
 use crate::settings::{self, Of};
@@ -114,26 +114,17 @@ pub(super) struct Fit {
     chosen: bool,
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<ClusterView>,
-) -> Result<Page<ClusterView>, ApiError> {
+pub(super) async fn list(Call { app, caller }: Call, listing: Listing<ClusterView>) -> Paged<ClusterView> {
     let all = app.db.clusters().await?.into_iter();
     Ok(listing.cut(all.filter(|row| caller.reach.has(row.id)).map(|row| ClusterView::from(&row))))
 }
 
-pub(super) async fn get(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Result<Tagged<ClusterView>, ApiError> {
+pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Shown<ClusterView> {
     Ok(Tagged((&find(&app, &caller, id).await?).into()))
 }
 
 pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(new): Sent<NewCluster>,
 ) -> Changed<Tagged<ClusterView>> {
     caller.needs_all_clusters("create a cluster")?;
@@ -149,8 +140,7 @@ pub(super) async fn create(
 
 /// Keys that are not named stay as they are.
 pub(super) async fn change(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
     Sent(wanted): Sent<ClusterPatch>,
@@ -179,16 +169,14 @@ pub(super) async fn change(
 
 /// For good. Its jobs stay until their time is over.
 pub(super) async fn delete(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {
     let before = find(&app, &caller, id).await?;
     caller.needs_all_clusters("delete a cluster")?;
     if before.is_default {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
+        return Err(ApiError::conflict(
             "the default cluster cannot be deleted, because daemons without manager.cluster use it",
         ));
     }
@@ -196,7 +184,7 @@ pub(super) async fn delete(
     if let Some(member) = members.iter().find(|member| member.cluster_id == id) {
         let problem =
             format!("{} is still in this cluster; stop it, or give it another manager.cluster", member.name);
-        return Err(ApiError::new(StatusCode::CONFLICT, problem));
+        return Err(ApiError::conflict(problem));
     }
     let was_there = app.db.remove_cluster(id, version.seen(&before, &ClusterView::from(&before))?).await?;
     was_there.then(|| audit::deleted(audited(&before))).ok_or_else(|| missing(id))
@@ -211,8 +199,7 @@ pub(super) async fn keys() -> Json<ClusterKeys> {
 
 /// The best first.
 pub(super) async fn explain(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Query(node): Query<Whereabouts>,
 ) -> Result<Json<Vec<Fit>>, ApiError> {
     let clusters = app.db.clusters().await?;

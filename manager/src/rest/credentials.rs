@@ -12,7 +12,7 @@ use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use crate::manager::App;
 
 #[derive(Deserialize, JsonSchema)]
@@ -40,10 +40,7 @@ impl Listed for CredentialView {
     const TIMES: &'static [&'static str] = &["updated_at"];
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<CredentialView>,
-) -> Result<Page<CredentialView>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<CredentialView>) -> Paged<CredentialView> {
     let view = |name: CredentialName| CredentialView {
         id: name.id,
         registry: name.registry,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::State;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use d7y_chassis::quotas::{Quota, Quotas};
@@ -15,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, StatusCode, header};
 use tokio::sync::broadcast;
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::error::ApiError;
 use super::openapi::{Input, Operation, Output};
 use super::serve::{Ending, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS};
@@ -43,8 +42,7 @@ struct Listener {
 
 /// Ends with its connection's time, with the manager, and before the first event after its credential has ended.
 pub(super) async fn listen(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Extension(Streams(places)): Extension<Streams>,
     Ending(ending): Ending,
     headers: HeaderMap,

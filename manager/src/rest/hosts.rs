@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::{Path, State};
-use axum::{Extension, Json};
 use d7y_chassis::HumanDuration;
 use d7y_manager_db::entity::{host, join_token};
 use http::StatusCode;
@@ -11,12 +11,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::Caller;
+use super::access::Call;
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use crate::hosts::{Hosts, TokenTerms, Unissued, audited_host, audited_token};
 use crate::manager::App;
 
@@ -82,10 +82,7 @@ impl Listed for JoinTokenView {
     const TIMES: &'static [&'static str] = &["created_at", "expired_at"];
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<JoinedHost>,
-) -> Result<Page<JoinedHost>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<JoinedHost>) -> Paged<JoinedHost> {
     let (rows, total) = app.db.select_hosts(listing.selection()).await?;
     let view = |row: host::Model| JoinedHost {
         id: row.id,
@@ -105,16 +102,12 @@ pub(super) async fn revoke(State(app): State<App>, Path(name): Path<String>) -> 
     Ok(audit::deleted(audited_host(&host)))
 }
 
-pub(super) async fn tokens(
-    State(app): State<App>,
-    listing: Listing<JoinTokenView>,
-) -> Result<Page<JoinTokenView>, ApiError> {
+pub(super) async fn tokens(State(app): State<App>, listing: Listing<JoinTokenView>) -> Paged<JoinTokenView> {
     Ok(listing.cut(app.db.join_tokens(app.clock.wall()).await?.into_iter().map(JoinTokenView::from)))
 }
 
 pub(super) async fn create_token(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(new): Sent<NewJoinToken>,
 ) -> Changed<Json<JoinTokenView>> {
     let terms = TokenTerms {
@@ -125,11 +118,11 @@ pub(super) async fn create_token(
     };
     if caller.until.is_some_and(|until| until < app.clock.wall().plus(terms.life)) {
         let problem = "a join token cannot outlive the token that creates it; use a shorter ttl";
-        return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
+        return Err(ApiError::forbidden(problem));
     }
     let (row, token) = Hosts(app).issue_token(terms).await.map_err(|error| match error {
         Unissued::Terms(fault) => ApiError::bad(fault),
-        Unissued::Identity(error) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
+        Unissued::Identity(error) => ApiError::conflict(error.to_string()),
         Unissued::Database(error) => error.into(),
     })?;
     Ok((audit::made(audited_token(&row)), Json(JoinTokenView { token: Some(token.expose()), ..row.into() })))

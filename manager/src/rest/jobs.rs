@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::job;
@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Change, Changed};
 use super::body::Sent;
 use super::error::ApiError;
@@ -22,7 +22,7 @@ use super::file_lookup;
 use super::files;
 use super::job_view::JobView;
 use super::listing::Listing;
-use super::pages::Page;
+use super::pages::Paged;
 use crate::manager::App;
 use crate::preheat::{DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Terms, Unwished, Wish};
 
@@ -172,8 +172,7 @@ pub(crate) fn exercise(body: &[u8]) {
 }
 
 pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(request): Sent<JobRequest>,
 ) -> Changed<Json<JobView>> {
     let job = add(&app, &caller, request).await?;
@@ -192,14 +191,13 @@ pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> 
 
 /// A new job, with the caller's rights, for what one that has failed has left undone.
 pub(super) async fn retry(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     Sent(login): Sent<BroughtLogin>,
 ) -> Changed<Json<JobView>> {
     let failed = find(&app, &caller, id).await?;
     if failed.state != JobState::Failure {
-        return Err(ApiError::new(StatusCode::CONFLICT, format!("job {id} has not failed")));
+        return Err(ApiError::conflict(format!("job {id} has not failed")));
     }
     let wish = Wish { login: login.check()?, ..app.rest_of(&failed).await? };
     let job = app.begin(app.plan(caller.user_id, &caller.reach, wish).await?).await?;
@@ -207,31 +205,19 @@ pub(super) async fn retry(
 }
 
 /// `search` also looks at the arguments.
-pub(super) async fn list(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<JobView>,
-) -> Result<Page<JobView>, ApiError> {
+pub(super) async fn list(Call { app, caller }: Call, listing: Listing<JobView>) -> Paged<JobView> {
     let (jobs, total) = app.db.jobs(caller.reach.ids(), listing.selection()).await?;
     Ok(listing.answer(jobs.iter().map(JobView::of), total))
 }
 
-pub(super) async fn get(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Result<Json<JobView>, ApiError> {
+pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Result<Json<JobView>, ApiError> {
     let job = find(&app, &caller, id).await?;
     let (layers, placements) = (app.db.layers(id).await?, app.db.placements(id).await?);
     Ok(Json(JobView::with_progress(&job, &layers, &placements)))
 }
 
 /// Ends a job that is under way: peers keep what has come. One that has ended stays as it is.
-pub(super) async fn end(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Result<StatusCode, ApiError> {
+pub(super) async fn end(Call { app, caller }: Call, Path(id): Path<i64>) -> Result<StatusCode, ApiError> {
     let job = find(&app, &caller, id).await?;
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());

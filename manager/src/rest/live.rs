@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::offline;
@@ -175,7 +175,7 @@ pub(super) struct Located {
     tasks: String,
 }
 
-pub(super) async fn overview(State(app): State<App>, Extension(caller): Extension<Caller>) -> Json<Overview> {
+pub(super) async fn overview(Call { app, caller }: Call) -> Json<Overview> {
     Json(Overview::of(&app, &caller.reach).await)
 }
 
@@ -222,19 +222,14 @@ impl Overview {
     }
 }
 
-pub(super) async fn throughput(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Query(of): Query<OfCluster>,
-) -> Json<Vec<Sample>> {
+pub(super) async fn throughput(Call { app, caller }: Call, Query(of): Query<OfCluster>) -> Json<Vec<Sample>> {
     let surveyed = app.survey.clusters();
     let shown = surveyed.iter().filter(|(id, _)| is_shown(**id, &caller, of.cluster));
     Json(survey::throughput(shown.map(|(_, cluster)| cluster)))
 }
 
 pub(super) async fn peers(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Query(which): Query<WhichPeers>,
     page: PageQuery,
     uri: Uri,
@@ -290,8 +285,7 @@ pub(super) async fn peer(
 
 /// The layers of an image, asked of its registry as for a preheat; for a tenant with none of the manager's logins.
 pub(super) async fn image(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Query(named): Query<Named>,
 ) -> Changed<Result<Json<LiveImage>, ApiError>> {
     let name: ImageName = named.name.parse().map_err(|error| ApiError::bad(format!("{error}")))?;

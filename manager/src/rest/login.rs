@@ -124,7 +124,7 @@ impl<'a> Attempt<'a> {
             app.db.disown(&person.subject).await?;
             let problem =
                 format!("{name} is in no group that has a role here, or is disabled; ask an administrator");
-            return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
+            return Err(ApiError::forbidden(problem));
         };
         let before =
             known.map(|user| json!({ "role": user.role.to_string(), "clusters": Reach::of(&user).ids() }));

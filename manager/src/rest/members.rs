@@ -1,16 +1,13 @@
 //! Schedulers, seed peers and peers. Only those that are active are ever shown.
 
-use axum::Extension;
-use axum::extract::State;
 use d7y_manager_db::entity::{member, peer};
 use d7y_manager_db::{Kind, PeerRole, Timestamp};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::access::Caller;
-use super::error::ApiError;
+use super::access::Call;
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use crate::manager::App;
 
 #[derive(Serialize, JsonSchema)]
@@ -86,10 +83,9 @@ impl Listed for PeerView {
 }
 
 pub(super) async fn schedulers(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     listing: Listing<SchedulerView>,
-) -> Result<Page<SchedulerView>, ApiError> {
+) -> Paged<SchedulerView> {
     let clusters = app.db.clusters().await?;
     let view = |row: member::Model| {
         let own = clusters.iter().filter(|cluster| cluster.id == row.cluster_id);
@@ -102,11 +98,7 @@ pub(super) async fn schedulers(
     Ok(listing.cut(alive.filter(|row| caller.reach.has(row.cluster_id)).map(view)))
 }
 
-pub(super) async fn seed_peers(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<SeedView>,
-) -> Result<Page<SeedView>, ApiError> {
+pub(super) async fn seed_peers(Call { app, caller }: Call, listing: Listing<SeedView>) -> Paged<SeedView> {
     let view = |row: member::Model| SeedView {
         seed_peer_cluster_id: row.cluster_id,
         kind: "super",
@@ -116,11 +108,7 @@ pub(super) async fn seed_peers(
     Ok(listing.cut(alive.filter(|row| caller.reach.has(row.cluster_id)).map(view)))
 }
 
-pub(super) async fn peers(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<PeerView>,
-) -> Result<Page<PeerView>, ApiError> {
+pub(super) async fn peers(Call { app, caller }: Call, listing: Listing<PeerView>) -> Paged<PeerView> {
     let view = |row: peer::Model| PeerView {
         host: HostPart::new(row.id, row.name, &row.address, row.created_at),
         kind: match row.role {

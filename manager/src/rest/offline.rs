@@ -1,6 +1,5 @@
 //! Nodes and seeds that were connected to a scheduler and are now connected to none.
 
-use axum::Extension;
 use axum::extract::{Path, State};
 use d7y_manager_db::PeerRole;
 use d7y_manager_db::entity::peer;
@@ -8,11 +7,11 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::access::Caller;
+use super::access::Call;
 use super::audit::{self, Changed};
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use crate::manager::App;
 use crate::survey::{Problem, Trouble};
 
@@ -36,11 +35,7 @@ impl Listed for OfflinePeer {
     const TIMES: &'static [&'static str] = &["offline_since"];
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<OfflinePeer>,
-) -> Result<Page<OfflinePeer>, ApiError> {
+pub(super) async fn list(Call { app, caller }: Call, listing: Listing<OfflinePeer>) -> Paged<OfflinePeer> {
     let peers = app.offline_peers().await?;
     Ok(listing.cut(peers.iter().filter(|peer| caller.reach.has(peer.cluster_id)).map(OfflinePeer::from)))
 }

@@ -1,4 +1,3 @@
-use std::fmt::Write;
 use std::marker::PhantomData;
 
 use axum::Json;
@@ -38,6 +37,9 @@ pub(super) struct PageQuery {
 
 /// Some rows of a list.
 pub(super) struct Page<T>(Response, PhantomData<fn() -> T>);
+
+/// The result of a handler that lists rows.
+pub(super) type Paged<T> = Result<Page<T>, ApiError>;
 
 impl<T> IntoResponse for Page<T> {
     fn into_response(self) -> Response {
@@ -117,13 +119,8 @@ impl PageQuery {
 
     fn links(self, uri: &Uri, total: u64) -> String {
         let is_filter = |pair: &&str| !matches!(pair.split('=').next(), Some("" | "page" | "per_page"));
-        let filters: String = uri
-            .query()
-            .unwrap_or_default()
-            .split('&')
-            .filter(is_filter)
-            .flat_map(|pair| [pair, "&"])
-            .collect();
+        let pairs = uri.query().unwrap_or_default().split('&');
+        let filters: String = pairs.filter(is_filter).flat_map(|pair| [pair, "&"]).collect();
         let path = uri.path();
         let (at, size) = (self.number(), self.size());
         let last = total.div_ceil(size).max(1);
@@ -133,13 +130,10 @@ impl PageQuery {
             ("first", Some(1)),
             ("last", Some(last)),
         ];
-        let known = links.into_iter().filter_map(|(relation, page)| Some((relation, page?)));
-        known.fold(String::new(), |mut text, (relation, page)| {
-            let separator = if text.is_empty() { "" } else { ", " };
-            let _ =
-                write!(text, r#"{separator}<{path}?{filters}page={page}&per_page={size}>; rel="{relation}""#);
-            text
-        })
+        let link =
+            |relation, page| format!(r#"<{path}?{filters}page={page}&per_page={size}>; rel="{relation}""#);
+        let known = links.into_iter().filter_map(|(relation, page)| Some(link(relation, page?)));
+        known.collect::<Vec<_>>().join(", ")
     }
 }
 

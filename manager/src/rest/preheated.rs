@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use axum::Extension;
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use d7y_manager_db::entity::{cluster, job, member};
 use d7y_manager_db::{Kind, PlacementState, Selection};
 use d7y_origin::image::ImageName;
@@ -13,10 +12,10 @@ use http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::Caller;
+use super::access::Call;
 use super::error::ApiError;
 use super::job_view;
-use super::pages::{Page, PageQuery, time};
+use super::pages::{PageQuery, Paged, time};
 use super::tenure::{HolderReports, PeerTenure};
 use crate::auth::pace::Cost;
 use crate::manager::App;
@@ -73,12 +72,11 @@ struct Brought<'a> {
 
 /// The newest first.
 pub(super) async fn list(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Query(query): Query<PreheatedQuery>,
     page: PageQuery,
     uri: Uri,
-) -> Result<Page<Preheated>, ApiError> {
+) -> Paged<Preheated> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let image = query.image.parse::<ImageName>().map_or(query.image, |name| name.to_string());
     let search: String =

@@ -3,20 +3,19 @@
 
 use std::collections::HashMap;
 
-use axum::extract::{Path, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::Path;
 use d7y_chassis::Secret;
 use d7y_manager_db::JobState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::Caller;
+use super::access::Call;
 use super::audit::Changed;
 use super::body::Sent;
 use super::error::ApiError;
 use super::jobs::{self, JobRequest};
 use super::pages::time;
-use crate::manager::App;
 
 /// The image to preheat. Other keys, which repeat parts of the URL, are ignored.
 #[derive(Deserialize, JsonSchema)]
@@ -50,20 +49,12 @@ pub(super) struct OldJob {
     error_msg: Option<String>,
 }
 
-pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Sent(image): Sent<Image>,
-) -> Changed<Json<OldJobId>> {
+pub(super) async fn create(Call { app, caller }: Call, Sent(image): Sent<Image>) -> Changed<Json<OldJobId>> {
     let job = jobs::add(&app, &caller, JobRequest::preheat(image.url, image.headers)).await?;
     Ok((jobs::made(&job), Json(OldJobId { id: job.id.to_string() })))
 }
 
-pub(super) async fn get(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Result<Json<OldJob>, ApiError> {
+pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Result<Json<OldJob>, ApiError> {
     let job = jobs::find(&app, &caller, id).await?;
     let status = match job.state {
         JobState::Pending if job.manifest.is_none() => "WAITING",

@@ -1,6 +1,5 @@
 //! OpenID providers. A client's secret is written and used, never shown; and as the issuer stays, it is never sent to another.
 
-use axum::Extension;
 use axum::extract::{Path, State};
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::provider;
@@ -9,16 +8,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use super::roles::{self, LABEL, MAX_TEXT_CHARS, check_label, check_text};
 use super::users::check_clusters;
-use super::versions::{IfMatch, Tagged};
+use super::versions::{IfMatch, Shown, Tagged};
 use crate::groups::GroupMapping;
 use crate::ldap::LDAP;
 use crate::manager::App;
@@ -97,23 +96,16 @@ pub(super) struct ProviderPatch {
     mappings: Option<Vec<GroupMapping>>,
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<ProviderView>,
-) -> Result<Page<ProviderView>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<ProviderView>) -> Paged<ProviderView> {
     Ok(listing.cut(app.db.providers().await?.iter().map(view)))
 }
 
-pub(super) async fn get(
-    State(app): State<App>,
-    Path(id): Path<i64>,
-) -> Result<Tagged<ProviderView>, ApiError> {
+pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Shown<ProviderView> {
     Ok(Tagged(view(&find(&app, id).await?)))
 }
 
 pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(new): Sent<NewProvider>,
 ) -> Changed<Tagged<ProviderView>> {
     check_label(&new.name)?;
@@ -143,8 +135,7 @@ pub(super) async fn create(
 }
 
 pub(super) async fn change(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
     Sent(wanted): Sent<ProviderPatch>,
@@ -159,8 +150,7 @@ pub(super) async fn change(
 }
 
 pub(super) async fn delete(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {
@@ -222,15 +212,9 @@ fn check(row: &provider::Model) -> Result<(), ApiError> {
     {
         check_needed(field, text)?;
     }
-    match urls
-        .iter()
-        .find(|(_, text)| oidc::confidential(text).is_none() || text.contains(['?', '#', '@', ' ']))
-    {
-        Some((field, _)) => {
-            Err(ApiError::bad(format!("{field} must be an https:// URL without a query or a login")))
-        }
-        None => Ok(()),
-    }
+    let is_unfit = |text: &str| oidc::confidential(text).is_none() || text.contains(['?', '#', '@', ' ']);
+    let Some((field, _)) = urls.iter().find(|(_, text)| is_unfit(text)) else { return Ok(()) };
+    Err(ApiError::bad(format!("{field} must be an https:// URL without a query or a login")))
 }
 
 fn check_needed(field: &str, text: &str) -> Result<(), ApiError> {

@@ -1,6 +1,5 @@
 //! Roles: names for permissions. `root` and `guest` are built in.
 
-use axum::Extension;
 use axum::extract::{Path, State};
 use d7y_manager_db::entity::role;
 use d7y_manager_db::{DbError, UserRole};
@@ -9,13 +8,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::Page;
-use super::versions::{IfMatch, Tagged};
+use super::pages::Paged;
+use super::versions::{IfMatch, Shown, Tagged};
 use crate::auth::rights::{MAX_RIGHTS, Right, Rights};
 use crate::manager::App;
 
@@ -68,20 +67,16 @@ pub(super) struct RolePatch {
     permissions: Option<Vec<String>>,
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<RoleView>,
-) -> Result<Page<RoleView>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<RoleView>) -> Paged<RoleView> {
     Ok(listing.cut(app.db.roles().await?.iter().map(view)))
 }
 
-pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Tagged<RoleView>, ApiError> {
+pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Shown<RoleView> {
     Ok(Tagged(view(&app.db.role(id).await?.ok_or_else(|| missing(id))?)))
 }
 
 pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(new): Sent<NewRole>,
 ) -> Changed<Tagged<RoleView>> {
     check_label(&new.name)?;
@@ -93,8 +88,7 @@ pub(super) async fn create(
 }
 
 pub(super) async fn change(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
     Sent(wanted): Sent<RolePatch>,
@@ -160,10 +154,7 @@ fn granted(caller: &Caller, words: &[String]) -> Result<String, ApiError> {
 async fn custom(app: &App, id: i64) -> Result<role::Model, ApiError> {
     let row = app.db.role(id).await?.ok_or_else(|| missing(id))?;
     if view(&row).built_in {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
-            format!("{} is built in; create a custom role instead", row.name),
-        ));
+        return Err(ApiError::conflict(format!("{} is built in; create a custom role instead", row.name)));
     }
     Ok(row)
 }

@@ -34,37 +34,26 @@ pub(super) struct Route {
 /// A route that still lacks its name.
 pub(super) struct Unnamed(Routes, Route);
 
+/// A handler that describes itself; `T` are its arguments as axum has them.
+pub(super) trait Api<T>: Handler<T, App> + Signature<T> {}
+
+impl<T, H: Handler<T, App> + Signature<T>> Api<T> for H {}
+
 impl Routes {
-    pub fn get<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
-    where
-        H: Handler<T, App> + Signature<T>,
-        T: 'static,
-    {
-        self.add(Method::GET, path, permission, handler)
+    pub fn get<T: 'static>(self, path: &'static str, needs: Permission, handler: impl Api<T>) -> Unnamed {
+        self.add(Method::GET, path, needs, handler)
     }
 
-    pub fn post<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
-    where
-        H: Handler<T, App> + Signature<T>,
-        T: 'static,
-    {
-        self.add(Method::POST, path, permission, handler)
+    pub fn post<T: 'static>(self, path: &'static str, needs: Permission, handler: impl Api<T>) -> Unnamed {
+        self.add(Method::POST, path, needs, handler)
     }
 
-    pub fn patch<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
-    where
-        H: Handler<T, App> + Signature<T>,
-        T: 'static,
-    {
-        self.add(Method::PATCH, path, permission, handler)
+    pub fn patch<T: 'static>(self, path: &'static str, needs: Permission, handler: impl Api<T>) -> Unnamed {
+        self.add(Method::PATCH, path, needs, handler)
     }
 
-    pub fn delete<H, T>(self, path: &'static str, permission: Permission, handler: H) -> Unnamed
-    where
-        H: Handler<T, App> + Signature<T>,
-        T: 'static,
-    {
-        self.add(Method::DELETE, path, permission, handler)
+    pub fn delete<T: 'static>(self, path: &'static str, needs: Permission, handler: impl Api<T>) -> Unnamed {
+        self.add(Method::DELETE, path, needs, handler)
     }
 
     /// For browsers, open to all, and no part of the API.
@@ -75,7 +64,7 @@ impl Routes {
 
     fn add<H, T>(self, method: Method, path: &'static str, permission: Permission, handler: H) -> Unnamed
     where
-        H: Handler<T, App> + Signature<T>,
+        H: Api<T>,
         T: 'static,
     {
         let filter = MethodFilter::try_from(method.clone()).expect("the methods above are HTTP's own");
@@ -90,17 +79,16 @@ impl Routes {
     }
 
     pub fn into_router(self, app: App) -> Router {
-        let operations = self
-            .operations
-            .into_iter()
-            .map(|route| (route.path, route.permission, route.recorder, route.handler));
-        let pages =
-            self.pages.into_iter().map(|(path, handler)| (path, Permission::Open, Recorder::Nobody, handler));
-        let router =
-            operations.chain(pages).fold(Router::new(), |router, (path, permission, recorder, handler)| {
-                let guarded = Guard { app: app.clone(), permission, recorder };
-                router.route(path, handler.route_layer(from_fn_with_state(guarded, guard)))
-            });
+        let guarded = |handler: MethodRouter<App>, permission, recorder| {
+            handler.route_layer(from_fn_with_state(Guard { app: app.clone(), permission, recorder }, guard))
+        };
+        let mut router = Router::new();
+        for route in self.operations {
+            router = router.route(route.path, guarded(route.handler, route.permission, route.recorder));
+        }
+        for (path, handler) in self.pages {
+            router = router.route(path, guarded(handler, Permission::Open, Recorder::Nobody));
+        }
         let router = router.fallback(|| async { ApiError::not_found("there is no such path") });
         router.layer(map_response(as_problem)).with_state(app)
     }

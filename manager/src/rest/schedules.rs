@@ -1,7 +1,6 @@
 //! Schedules: preheats that are begun again and again.
 
-use axum::Extension;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use d7y_manager_db::entity::schedule;
 use d7y_manager_db::{MAX_SCHEDULES, MAX_SCHEDULES_OF_A_USER};
 use http::StatusCode;
@@ -9,14 +8,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::Caller;
+use super::access::{Call, Caller};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::jobs::{self, MAX_BIO_CHARS};
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
-use super::versions::{IfMatch, Tagged};
+use super::pages::{Paged, time};
+use super::versions::{IfMatch, Shown, Tagged};
 use crate::auth::reach::Reach;
 use crate::manager::App;
 use crate::preheat::{DEFAULT_TIMEOUT, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time};
@@ -97,26 +96,17 @@ pub(super) struct SchedulePatch {
     bio: Option<String>,
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<ScheduleView>,
-) -> Result<Page<ScheduleView>, ApiError> {
+pub(super) async fn list(Call { app, caller }: Call, listing: Listing<ScheduleView>) -> Paged<ScheduleView> {
     let all = app.db.schedules().await?;
     Ok(listing.cut(all.iter().map(ScheduleView::from).filter(|view| view.is_shown_to(&caller))))
 }
 
-pub(super) async fn get(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Result<Tagged<ScheduleView>, ApiError> {
+pub(super) async fn get(Call { app, caller }: Call, Path(id): Path<i64>) -> Shown<ScheduleView> {
     Ok(Tagged(find(&app, &caller, id).await?.1))
 }
 
 pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(new): Sent<NewSchedule>,
 ) -> Changed<Tagged<ScheduleView>> {
     let (platform, scope) = (new.platform.unwrap_or_default(), new.scope.unwrap_or_default());
@@ -151,7 +141,7 @@ pub(super) async fn create(
         let most = format!(
             "the limit of {MAX_SCHEDULES_OF_A_USER} schedules per user or {MAX_SCHEDULES} in total is reached; delete one"
         );
-        ApiError::new(StatusCode::CONFLICT, most)
+        ApiError::conflict( most)
     })?;
     let view = ScheduleView::from(&row);
     Ok((audit::made(&view), Tagged(view)))
@@ -159,8 +149,7 @@ pub(super) async fn create(
 
 /// Its next time is counted from now.
 pub(super) async fn change(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
     Sent(wanted): Sent<SchedulePatch>,
@@ -187,8 +176,7 @@ pub(super) async fn change(
 
 /// Its jobs go on.
 pub(super) async fn delete(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {

@@ -16,14 +16,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::access::{COOKIE, Caller, Credential, Remote, session_hash};
+use super::access::{COOKIE, Call, Caller, Credential, Remote, session_hash};
 use super::audit::{self, Changed, Record};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
 use super::openapi::Answered;
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use super::users;
 use crate::auth::pace::{Cost, Payer};
 use crate::auth::permission::{Permission, Resource};
@@ -120,7 +120,7 @@ pub(super) async fn list(
     app: State<App>,
     Extension(caller): Extension<Caller>,
     listing: Listing<SessionView>,
-) -> Result<Page<SessionView>, ApiError> {
+) -> Paged<SessionView> {
     of_user(app, Path(caller.user_id), listing).await
 }
 
@@ -128,17 +128,13 @@ pub(super) async fn of_user(
     State(app): State<App>,
     Path(id): Path<i64>,
     listing: Listing<SessionView>,
-) -> Result<Page<SessionView>, ApiError> {
+) -> Paged<SessionView> {
     let user = users::find(&app, id).await?;
     Ok(listing.cut(app.db.sessions(user.id, app.clock.wall()).await?.iter().map(view)))
 }
 
 /// Of somebody else only for who may write users.
-pub(super) async fn delete(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Changed<StatusCode> {
+pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> Changed<StatusCode> {
     let may = |row: &session::Model| {
         row.user_id == caller.user_id || caller.rights.have(Permission::Write(Resource::Users))
     };

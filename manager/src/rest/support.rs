@@ -5,9 +5,9 @@
 
 use std::sync::LazyLock;
 
+use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
-use axum::{Extension, Json};
 use d7y_manager_db::Kind;
 use d7y_manager_db::entity::job;
 use http::header;
@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::access::Caller;
+use super::access::Call;
 use super::clusters::ClusterView;
 use super::error::{ApiError, internal};
 use super::live::{LiveMember, LivePeer, Overview};
@@ -84,10 +84,7 @@ pub(super) async fn settings(State(app): State<App>) -> Result<Answered<Json<Rep
     without_secrets(&Replica::of(&app))
 }
 
-pub(super) async fn bundle(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-) -> Result<Answered<Json<SupportBundle>>, ApiError> {
+pub(super) async fn bundle(Call { app, caller }: Call) -> Result<Answered<Json<SupportBundle>>, ApiError> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
     let surveyed = app.survey.clusters();
     let worst = surveyed.order(PeerOrder::Health).iter().take(MAX_PEERS);

@@ -89,6 +89,13 @@ impl Api {
         Self { manager: Arc::new(manager), _directory: directory }
     }
 
+    /// With a token of root that has no limits.
+    async fn with_root() -> (Self, String) {
+        let api = Self::new().await;
+        let root = api.token(1, &[]).await;
+        (api, root)
+    }
+
     /// A token of a user: 1 is root, 2 is guest.
     async fn token(&self, user_id: i64, scopes: &[&str]) -> String {
         let token = identity::new_token();
@@ -186,12 +193,10 @@ async fn a_token_is_shown_once_and_gives_no_more_than_its_maker_has() {
 
 #[tokio::test]
 async fn what_harbor_sends_becomes_a_job_without_its_token() {
-    // The last is Harbor's default until it follows Dragonfly's rename.
-    for (scope, means) in
-        [("", "single_seed_peer"), ("all_peers", "all_peers"), ("single_peer", "single_seed_peer")]
-    {
-        harbor_asks(scope, means).await;
-    }
+    harbor_asks("", "single_seed_peer").await;
+    harbor_asks("all_peers", "all_peers").await;
+    // This is Harbor's default until it follows Dragonfly's rename.
+    harbor_asks("single_peer", "single_seed_peer").await;
 }
 
 async fn harbor_asks(scope: &str, means: &str) {
@@ -247,29 +252,19 @@ async fn an_older_harbor_preheats_as_with_dragonfly_1() {
 
 #[tokio::test]
 async fn jobs_that_cannot_be_are_refused_with_a_sentence() {
-    let api = Api::new().await;
-    let token = api.token(1, &[]).await;
-    let job = |kind: &str, args: Value, rest: Value| {
-        let mut request = json!({ "type": kind, "args": args });
-        request.as_object_mut().unwrap().extend(rest.as_object().cloned().unwrap_or_default());
-        request
-    };
+    let (api, token) = Api::with_root().await;
+    let job = |args: Value| json!({ "type": "preheat", "args": args });
+    let placed = |key: &str, at: Value| json!({ "type": "preheat", "args": { "url": "app" }, key: at });
     let table = [
-        (job("gc", json!({ "url": "app" }), json!({})), "type must be preheat"),
-        (job("preheat", json!({ "url": "APP" }), json!({})), "not the name of an image"),
-        (job("preheat", json!({ "url": "app", "platform": "linux" }), json!({})), "not a platform"),
-        (
-            job("preheat", json!({ "url": "app", "platform": format!("a/{}", "b".repeat(99)) }), json!({})),
-            "os/architecture",
-        ),
-        (job("preheat", json!({ "url": "app", "scope": "moon" }), json!({})), "not a scope"),
-        (
-            job("preheat", json!({ "url": "app", "scope": "all_peers", "percentage": 101 }), json!({})),
-            "1% to 100%",
-        ),
-        (job("preheat", json!({ "url": "app", "username": "me" }), json!({})), "must be given together"),
-        (job("preheat", json!({ "url": "app" }), json!({ "scheduler_cluster_ids": [9] })), "no cluster 9"),
-        (job("preheat", json!({ "url": "app" }), json!({ "clusters": ["prod"] })), "no cluster \"prod\""),
+        (json!({ "type": "gc", "args": { "url": "app" } }), "type must be preheat"),
+        (job(json!({ "url": "APP" })), "not the name of an image"),
+        (job(json!({ "url": "app", "platform": "linux" })), "not a platform"),
+        (job(json!({ "url": "app", "platform": format!("a/{}", "b".repeat(99)) })), "os/architecture"),
+        (job(json!({ "url": "app", "scope": "moon" })), "not a scope"),
+        (job(json!({ "url": "app", "scope": "all_peers", "percentage": 101 })), "1% to 100%"),
+        (job(json!({ "url": "app", "username": "me" })), "must be given together"),
+        (placed("scheduler_cluster_ids", json!([9])), "no cluster 9"),
+        (placed("clusters", json!(["prod"])), "no cluster \"prod\""),
     ];
     for (request, expected) in table {
         api.refuses(expected, "POST jobs", &token, request).await;
@@ -278,8 +273,7 @@ async fn jobs_that_cannot_be_are_refused_with_a_sentence() {
 
 #[tokio::test]
 async fn cve_2026_49254_credentials_go_in_and_never_come_out() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     let new = json!({ "registry": "Registry.example:5000", "username": "robot", "password": "hunter2" });
     api.expect(200, "POST registry-credentials", &root, new).await;
     let listed = api.get("registry-credentials", &root).await;
@@ -296,8 +290,7 @@ async fn cve_2026_49254_credentials_go_in_and_never_come_out() {
 
 #[tokio::test]
 async fn users_are_made_changed_and_shut_out() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     let made = api.expect(200, "POST users", &root, json!({ "name": "ann", "role": "guest" })).await;
     let (id, first) = (&made["id"], made["password"].as_str().unwrap());
     assert!(!api.get("users", &root).await.to_string().contains(first), "shown once");
@@ -374,8 +367,7 @@ async fn nobody_gives_more_than_they_have() {
 
 #[tokio::test]
 async fn pages_that_cannot_be_are_refused_with_a_sentence() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     let routes = routes().table();
     let lists = routes
         .iter()

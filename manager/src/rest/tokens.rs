@@ -1,19 +1,19 @@
 //! Personal access tokens. One is shown once, to whoever made it.
 
+use axum::Json;
 use axum::extract::{Path, State};
-use axum::{Extension, Json};
 use d7y_manager_db::entity::token;
 use d7y_manager_db::{NewToken, Timestamp};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::{Caller, Credential};
+use super::access::{Call, Credential};
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use super::roles::check_text;
 use crate::auth::permission::{Permission, Resource};
 use crate::auth::rights::{MAX_RIGHTS, Right, Rights};
@@ -68,26 +68,18 @@ pub(super) struct MadeToken {
     token: String,
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<TokenView>,
-) -> Result<Page<TokenView>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<TokenView>) -> Paged<TokenView> {
     let (tokens, total) = app.db.tokens(None, listing.selection()).await?;
     Ok(listing.answer(tokens.iter().map(view), total))
 }
 
-pub(super) async fn own(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    listing: Listing<TokenView>,
-) -> Result<Page<TokenView>, ApiError> {
+pub(super) async fn own(Call { app, caller }: Call, listing: Listing<TokenView>) -> Paged<TokenView> {
     let (tokens, total) = app.db.tokens(Some(caller.user_id), listing.selection()).await?;
     Ok(listing.answer(tokens.iter().map(view), total))
 }
 
 pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Sent(request): Sent<TokenRequest>,
 ) -> Changed<Json<MadeToken>> {
     check_text("name", &request.name)?;
@@ -99,12 +91,12 @@ pub(super) async fn create(
     let is_within = Rights::of_scopes(&caller.scopes).cover(&Rights::of_scopes(&scopes));
     if !is_within || (scopes.is_empty() && !caller.scopes.is_empty()) {
         let problem = "a token can create only tokens within its own scopes; name the scopes";
-        return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
+        return Err(ApiError::forbidden(problem));
     }
     let expires_at = request.expired_at.as_deref().map(expiry).transpose()?;
     if caller.until.is_some_and(|until| expires_at.is_none_or(|at| at > until)) {
         let problem = "a token cannot create a token that outlives it; set an earlier expired_at";
-        return Err(ApiError::new(StatusCode::FORBIDDEN, problem));
+        return Err(ApiError::forbidden(problem));
     }
     let token = identity::new_token();
     let new = NewToken {
@@ -124,11 +116,7 @@ pub(super) async fn create(
 }
 
 /// Of somebody else only for who may write tokens, which no tenant may.
-pub(super) async fn delete(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<i64>,
-) -> Changed<StatusCode> {
+pub(super) async fn delete(Call { app, caller }: Call, Path(id): Path<i64>) -> Changed<StatusCode> {
     let of = (!caller.rights.have(Permission::Write(Resource::Tokens))).then_some(caller.user_id);
     let before = app.db.token_by_id(id).await?.as_ref().map(audited);
     let was_there = app.db.remove_token(id, of).await?;

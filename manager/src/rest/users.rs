@@ -1,7 +1,7 @@
 //! Users: what they may do, whether they still may, and their passwords.
 
+use axum::Json;
 use axum::extract::{Path, State};
-use axum::{Extension, Json};
 use d7y_chassis::Secret;
 use d7y_manager_db::entity::user;
 use d7y_manager_db::{NewAccount, UserChange};
@@ -9,15 +9,15 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::access::Caller;
+use super::access::Call;
 use super::audit::{self, Changed};
 use super::body::Sent;
 use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::login;
-use super::pages::{Page, time};
+use super::pages::{Paged, time};
 use super::roles::{self, LABEL};
-use super::versions::{IfMatch, Tagged};
+use super::versions::{IfMatch, Shown, Tagged};
 use crate::auth::reach::Reach;
 use crate::config::MIN_PASSWORD_CHARS;
 use crate::identity;
@@ -114,30 +114,20 @@ pub(super) struct PasswordReset {
     new_password: Secret,
 }
 
-pub(super) async fn list(
-    State(app): State<App>,
-    listing: Listing<UserView>,
-) -> Result<Page<UserView>, ApiError> {
+pub(super) async fn list(State(app): State<App>, listing: Listing<UserView>) -> Paged<UserView> {
     Ok(listing.cut(app.db.users().await?.iter().map(view)))
 }
 
-pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Result<Tagged<UserView>, ApiError> {
+pub(super) async fn get(State(app): State<App>, Path(id): Path<i64>) -> Shown<UserView> {
     Ok(Tagged(view(&find(&app, id).await?)))
 }
 
-pub(super) async fn own(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-) -> Result<Json<Oneself>, ApiError> {
+pub(super) async fn own(Call { app, caller }: Call) -> Result<Json<Oneself>, ApiError> {
     let permissions = caller.rights.iter().map(|permission| permission.to_string()).collect();
     Ok(Json(Oneself { view: view(&find(&app, caller.user_id).await?), permissions }))
 }
 
-pub(super) async fn create(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
-    Sent(new): Sent<NewUser>,
-) -> Changed<Json<MadeUser>> {
+pub(super) async fn create(Call { app, caller }: Call, Sent(new): Sent<NewUser>) -> Changed<Json<MadeUser>> {
     let role = roles::to_give(&app, &caller, &new.role).await?;
     if !login::is_name(&new.name) {
         return Err(ApiError::bad("a user's name must have 1 to 64 letters, digits, '.', '_', '-' or '@'"));
@@ -154,8 +144,7 @@ pub(super) async fn create(
 }
 
 pub(super) async fn change(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
     Sent(wanted): Sent<UserPatch>,
@@ -185,8 +174,7 @@ pub(super) async fn change(
 
 /// For good, with its tokens and sessions. Its jobs and its records stay.
 pub(super) async fn delete(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     version: IfMatch,
 ) -> Changed<StatusCode> {
@@ -202,19 +190,18 @@ pub(super) async fn delete(
 
 /// One's own, knowing the old one. Sessions end; tokens stay good.
 pub(super) async fn reset_password(
-    State(app): State<App>,
-    Extension(caller): Extension<Caller>,
+    Call { app, caller }: Call,
     Path(id): Path<i64>,
     Sent(wanted): Sent<PasswordReset>,
 ) -> Result<StatusCode, ApiError> {
-    let foreign = || ApiError::new(StatusCode::FORBIDDEN, "users can change only their own password");
+    let foreign = || ApiError::forbidden("users can change only their own password");
     if caller.user_id != id {
         return Err(foreign());
     }
     let user = app.db.user(id).await?.ok_or_else(foreign)?;
     is_local(&user, "manages the password; change it there")?;
     if login::check(&app, caller.address, &user.name, wanted.old_password).await?.is_none() {
-        return Err(ApiError::new(StatusCode::FORBIDDEN, "the old password is wrong"));
+        return Err(ApiError::forbidden("the old password is wrong"));
     }
     check_password(&wanted.new_password)?;
     let hash = app.logins.hashing.hash(wanted.new_password).await?;
@@ -243,7 +230,7 @@ pub(super) async fn find(app: &App, id: i64) -> Result<user::Model, ApiError> {
 fn is_local(user: &user::Model, or_its_provider: &str) -> Result<(), ApiError> {
     user.provider.as_ref().map_or(Ok(()), |provider| {
         let problem = format!("{} signs in at {provider}, which {or_its_provider}", user.name);
-        Err(ApiError::new(StatusCode::CONFLICT, problem))
+        Err(ApiError::conflict(problem))
     })
 }
 

@@ -19,6 +19,9 @@ use super::openapi::{Input, Operation, Output};
 /// One resource, with its entity tag.
 pub(super) struct Tagged<T>(pub T);
 
+/// The result of a handler that shows one resource.
+pub(super) type Shown<T> = Result<Tagged<T>, ApiError>;
+
 /// The entity tags of which a resource has to have one to be changed; none for any.
 pub(super) struct IfMatch(Vec<String>);
 

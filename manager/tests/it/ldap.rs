@@ -133,8 +133,7 @@ async fn log_in(manager: &Manager, name: &str, password: &str) -> (u16, Value) {
 #[tokio::test]
 async fn a_directory_checks_the_names_that_nobody_has_here_and_its_groups_give_the_role() {
     let Some(mut slapd) = Slapd::start().await else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start_with(directory.path(), |config| config.ldap = slapd.config()).await;
+    let manager = Manager::fresh(|config| config.ldap = slapd.config()).await;
     let (_, ann) = log_in(&manager, "ann", "sesame").await;
     assert_eq!(
         json!([ann["name"], ann["role"], ann["clusters"]]),
@@ -171,8 +170,8 @@ async fn a_directory_is_believed_by_its_certificate_and_guessing_is_throttled() 
         (ldaps, Some(ca_file.clone()), 200),
         (slapd.config().url, Some(ca_file), 200),
     ] {
-        let (directory, ldap) = (tempfile::tempdir().unwrap(), LdapConfig { url, ca_file, ..slapd.config() });
-        let manager = Manager::start_with(directory.path(), |config| config.ldap = ldap.clone()).await;
+        let ldap = LdapConfig { url, ca_file, ..slapd.config() };
+        let manager = Manager::fresh(|config| config.ldap = ldap.clone()).await;
         assert_eq!(log_in(&manager, "ann", "sesame").await.0, expected, "{ldap:?}");
         if expected == 200 && ldap.url.starts_with("ldaps") {
             let guesses =

@@ -62,8 +62,7 @@ async fn guess(tally: Arc<Tally>, from: Ipv4Addr, rest: SocketAddr) {
 
 /// Runs the guessers until a true login from elsewhere has been served; returns for how long they ran.
 async fn beside_guessers(addresses: usize, home: Ipv4Addr) -> (Duration, Arc<Tally>) {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let rest = manager.running.rest;
     let (tally, began) = (Arc::new(Tally::default()), Instant::now());
     let guessers: Vec<_> = (0..GUESSERS)

@@ -23,6 +23,7 @@ pub struct Manager {
     client: Client,
     tasks: Tasks,
     runtime: Option<tokio::runtime::Runtime>,
+    _directory: Option<tempfile::TempDir>,
 }
 
 /// Root, at a manager's REST.
@@ -41,6 +42,14 @@ impl std::ops::Deref for Manager {
 }
 
 impl Manager {
+    /// In a directory of its own, which goes with it.
+    pub async fn fresh(change: impl FnOnce(&mut Config)) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut manager = Self::start_with(directory.path(), change).await;
+        manager._directory = Some(directory);
+        manager
+    }
+
     pub async fn start(directory: &Path) -> Self {
         Self::start_with(directory, |_| {}).await
     }
@@ -85,7 +94,8 @@ impl Manager {
         let starting = tasks.clone();
         let running = runtime.spawn(async move { d7y_manager::start_by(clock, config, &starting).await });
         let running = running.await.unwrap().expect("the manager starts");
-        Self { client: Client::log_in(running.rest).await, running, tasks, runtime: Some(runtime) }
+        let client = Client::log_in(running.rest).await;
+        Self { client, running, tasks, runtime: Some(runtime), _directory: None }
     }
 
     async fn kill(mut self) {

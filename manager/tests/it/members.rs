@@ -88,8 +88,7 @@ pub async fn discover(grpc: SocketAddr, cluster: &str) -> Result<Discovery, Stat
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_names_no_cluster_is_sent_to_the_one_that_fits() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     for (name, scopes) in [("here", r#"{"cidrs": ["127.0.0.0/8"]}"#), ("gpu", r#"{"hostnames": ["^gpu"]}"#)] {
         let scopes: serde_json::Value = serde_json::from_str(scopes).unwrap();
         manager.post("/api/v1/clusters", &serde_json::json!({ "name": name, "scopes": scopes })).await;
@@ -113,8 +112,7 @@ async fn a_node_that_names_no_cluster_is_sent_to_the_one_that_fits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_silent_or_gone_leaves_every_view() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let grpc = manager.running.grpc;
     let scheduler = Member::join(grpc, Kind::Scheduler, "s1", "").await.unwrap();
     let seed = Member::join(grpc, Kind::Seed, "seed", "").await.unwrap();
@@ -185,8 +183,7 @@ fn millis(time: &str) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clusters_do_not_mix_and_unknown_ones_are_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let grpc = manager.running.grpc;
     manager.post("/api/v1/clusters", &serde_json::json!({ "name": "prod" })).await;
     let refused = Member::join(grpc, Kind::Seed, "seed", "test").await.map(drop).unwrap_err();
@@ -201,8 +198,7 @@ async fn clusters_do_not_mix_and_unknown_ones_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newer_stream_of_the_same_member_is_not_silenced_by_the_older() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let older = Member::join(manager.running.grpc, Kind::Seed, "seed", "").await.unwrap();
     let mut newer = Member::join(manager.running.grpc, Kind::Seed, "seed", "").await.unwrap();
     drop(older);

@@ -166,9 +166,7 @@ async fn a_server_fails_in_three_ways(dbms: Dbms) {
         Dbms::Postgres => format!("postgres://d7y@{address}/postgres"),
         Dbms::MariaDb => format!("mysql://d7y@{address}/d7y"),
     };
-    let directory = tempfile::tempdir().unwrap();
-    let manager =
-        Manager::start_with(directory.path(), |config| config.database.url = Secret::new(url)).await;
+    let manager = Manager::fresh(|config| config.database.url = Secret::new(url)).await;
     let mut scene = Scene::new(manager).await;
 
     set_read_only(&server, dbms, "on").await;
@@ -217,14 +215,12 @@ async fn a_member_leaves_the_replica_that_alone_has_lost_the_database() {
     let Some(server) = Server::for_test(Dbms::Postgres) else { return };
     let delay = watch::Sender::new(Duration::ZERO);
     let relayed = format!("postgres://d7y@{}/postgres", relay(server.socket(), delay.subscribe()).await);
-    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let at = |url: String| {
         move |config: &mut d7y_manager::Config| {
             (config.database.url, config.secrets.key) = (Secret::new(url), Secret::new("ab".repeat(32)));
         }
     };
-    let lonely = Manager::start_with(directories[0].path(), at(relayed)).await;
-    let other = Manager::start_with(directories[1].path(), at(server.url())).await;
+    let (lonely, other) = (Manager::fresh(at(relayed)).await, Manager::fresh(at(server.url())).await);
     let address = balancer(lonely.running.grpc, other.running.grpc).await.to_string();
     let register =
         Register { kind: Kind::Seed.into(), name: "s".into(), address: "s:1".into(), ..Register::default() };
@@ -266,12 +262,11 @@ fn fill(disk: &Path) {
 
 /// A server takes what fits into the pages that its tables have.
 async fn a_server_runs_full(dbms: Dbms) {
-    let (directory, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let disk = tempfile::tempdir().unwrap();
     let Some(_mounted) = SmallDisk::mount(disk.path()) else { return d7y_skip::test("a tmpfs") };
     let Some(server) = Server::for_test(dbms) else { return };
     let url = server.url_of_one_on(disk.path()).await.unwrap();
-    let manager =
-        Manager::start_with(directory.path(), |config| config.database.url = Secret::new(url)).await;
+    let manager = Manager::fresh(|config| config.database.url = Secret::new(url)).await;
     let mut scene = Scene::new(manager).await;
     fill(disk.path());
     let (status, said) = loop {

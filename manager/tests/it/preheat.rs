@@ -23,16 +23,10 @@ async fn note_of(manager: &Manager, url: &str, more: Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_wrong_is_said_in_one_sentence() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let registry = with_image(FakeRegistry::start().await);
-    let private = with_image(
-        FakeRegistry::start_with(
-            Access::Token { login: Login::Password("robot", "secret"), uses: 100 },
-            Ending::Orderly,
-        )
-        .await,
-    );
+    let access = Access::Token { login: Login::Password("robot", "secret"), uses: 100 };
+    let private = with_image(FakeRegistry::start_with(access, Ending::Orderly).await);
     let (open, closed) = (registry.host(), private.host());
     let login = json!({ "username": "robot", "password": "secret" });
     let wrong = json!({ "username": "robot", "password": "guess" });
@@ -58,8 +52,7 @@ async fn what_is_wrong_is_said_in_one_sentence() {
 /// It ran on in silence until its hour was over.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_that_cannot_be_listed_ends_its_job_soon() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let mut jobs = Vec::new();
     let damaged = Turn::Status(200, vec![], r#"{"schemaVersion":"#.to_owned());
     for (turn, why) in [(Turn::RedirectToSelf, "redirects in a loop"), (damaged, "the manifest of")] {
@@ -88,8 +81,7 @@ async fn a_killed_manager_goes_on_with_its_jobs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_ends_with_its_cluster() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start(directory.path()).await;
+    let manager = Manager::fresh(|_| {}).await;
     let registry = with_image(FakeRegistry::start().await);
     manager.post("/api/v1/clusters", &json!({ "name": "east" })).await;
     let args = json!({ "url": format!("{}/app:1", registry.host()) });
@@ -101,11 +93,7 @@ async fn a_job_ends_with_its_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_jobs_do_not_pile_up() {
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start_with(directory.path(), |config| {
-        config.jobs.keep_most = 2.try_into().unwrap();
-    })
-    .await;
+    let manager = Manager::fresh(|config| config.jobs.keep_most = 2.try_into().unwrap()).await;
     let registry = FakeRegistry::start().await;
     let args = json!({ "type": "image", "url": format!("{}/app:1", registry.host()) });
     for _ in 0..5 {
@@ -146,12 +134,8 @@ async fn cve_2025_59346_what_only_this_machine_has_is_not_read_for_strangers() {
     let (leads_in, _) = answering(http_answer("307 Temporary Redirect", &to_inner, "")).await;
     let realm = format!("www-authenticate: Bearer realm=\"http://{inner}/token\"\r\n");
     let (asks_in, _) = answering(http_answer("401 Unauthorized", &realm, "")).await;
-    let directory = tempfile::tempdir().unwrap();
-    let manager = Manager::start_with(directory.path(), |config| {
-        let hosts = [named, leads_in, asks_in].map(|address| RegistryConfig::new(address.to_string()));
-        config.origin.registries = hosts.into();
-    })
-    .await;
+    let hosts = [named, leads_in, asks_in].map(|address| RegistryConfig::new(address.to_string()));
+    let manager = Manager::fresh(|config| config.origin.registries = hosts.into()).await;
     let port = inner.port();
     let refused = "an address of this machine";
     let table = [

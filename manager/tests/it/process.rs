@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -56,41 +56,36 @@ fn faults_are_told_before_anything_starts() {
     }
 }
 
-struct Run {
-    child: Child,
-    log: Vec<String>,
-}
+/// A child process that is killed when this is dropped.
+pub struct Killed(pub Child);
 
-impl Run {
-    /// Starts the program and stops it in order once it is ready. Returns what it printed.
-    fn to_its_end(directory: &Path) -> String {
-        let child = manager(directory, &[]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut run = Self { child, log: Vec::new() };
-        let mut lines = BufReader::new(run.child.stderr.take().unwrap()).lines().map(Result::unwrap);
-        run.log.extend(lines.by_ref().take_while(|line| !line.contains("is ready")));
-        let id = run.child.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
-        run.log.extend(lines);
-        assert_eq!(run.child.wait().unwrap().code(), Some(0), "{:?}", run.log);
-        let mut printed = String::new();
-        run.child.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
-        assert!(!printed.is_empty() || run.log.iter().all(|line| !line.contains("password")));
-        printed
-    }
-}
-
-impl Drop for Run {
+impl Drop for Killed {
     fn drop(&mut self) {
-        let _ = self.child.kill();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
+}
+
+/// Starts the program and stops it in order once it is ready. Returns what it printed.
+fn run_to_its_end(directory: &Path) -> String {
+    let mut run =
+        Killed(manager(directory, &[]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(run.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut log: Vec<_> = lines.by_ref().take_while(|line| !line.contains("is ready")).collect();
+    assert!(Command::new("kill").args(["-TERM", &run.0.id().to_string()]).status().unwrap().success());
+    log.extend(lines);
+    assert_eq!(run.0.wait().unwrap().code(), Some(0), "{log:?}");
+    let printed = std::io::read_to_string(run.0.stdout.take().unwrap()).unwrap();
+    assert!(!printed.is_empty() || log.iter().all(|line| !line.contains("password")));
+    printed
 }
 
 #[test]
 fn the_first_password_is_printed_once_and_files_are_the_owners() {
     let directory = tempfile::tempdir().unwrap();
-    let printed = Run::to_its_end(directory.path());
+    let printed = run_to_its_end(directory.path());
     assert!(printed.contains("The first user is root, with the password "), "{printed}");
-    assert_eq!(Run::to_its_end(directory.path()), "", "a second start makes no user");
+    assert_eq!(run_to_its_end(directory.path()), "", "a second start makes no user");
     let mode = std::fs::metadata(directory.path().join("secrets.key")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 }
@@ -105,16 +100,16 @@ fn a_lost_root_password_is_replaced_while_the_manager_runs_or_not() {
     let (code, told) = reset();
     assert!(code == Some(1) && told.contains("there is no database"), "{told}");
     assert!(!directory.path().join("manager.db").exists(), "none is made");
-    Run::to_its_end(directory.path());
+    run_to_its_end(directory.path());
     let (code, told) = reset();
     assert!(code == Some(0) && told.contains("The password of root is now "), "{told}");
 
     let child = manager(directory.path(), &[]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut run = Run { child, log: Vec::new() };
-    let mut lines = BufReader::new(run.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut run = Killed(child);
+    let mut lines = BufReader::new(run.0.stderr.take().unwrap()).lines().map(Result::unwrap);
     let rest = lines.find(|line| line.contains("listening")).expect("it listens");
     let rest = rest.split("rest=").nth(1).unwrap().split(' ').next().unwrap().to_owned();
-    run.log.extend(lines.by_ref().take_while(|line| !line.contains("is ready")));
+    lines.find(|line| line.contains("is ready"));
     let (code, told) = reset();
     assert_eq!(code, Some(0), "{told}");
     let password = told.split(" is now ").nth(1).unwrap().split(". ").next().unwrap();
@@ -122,8 +117,7 @@ fn a_lost_root_password_is_replaced_while_the_manager_runs_or_not() {
     let mut socket = std::net::TcpStream::connect(rest).unwrap();
     let request = format!("GET /api/v1/audits HTTP/1.0\r\nHost: d7y\r\nAuthorization: Basic {login}\r\n\r\n");
     std::io::Write::write_all(&mut socket, request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
+    let answer = std::io::read_to_string(socket).unwrap();
     assert!(answer.starts_with("HTTP/1.0 200") || answer.starts_with("HTTP/1.1 200"), "{answer}");
     assert_eq!(answer.matches("--reset-root-password").count(), 2, "each has its record: {answer}");
 }

@@ -2,18 +2,19 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::manager::{Manager, http};
+use crate::process::Killed;
 
 const PROGRAM: &str = "/usr/bin/docker-registry";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 struct Distribution {
-    child: Child,
+    _child: Killed,
     address: SocketAddr,
 }
 
@@ -29,14 +30,14 @@ impl Distribution {
         });
         let file = directory.join("registry.yml");
         std::fs::write(&file, config.to_string()).unwrap();
-        let child =
-            Command::new(PROGRAM).arg("serve").arg(file).env_clear().stderr(Stdio::piped()).spawn().unwrap();
-        let mut registry = Self { child, address: ([0; 4], 0).into() };
-        let mut log = BufReader::new(registry.child.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let mut command = Command::new(PROGRAM);
+        let mut child =
+            Killed(command.arg("serve").arg(file).env_clear().stderr(Stdio::piped()).spawn().unwrap());
+        let mut log = BufReader::new(child.0.stderr.take().unwrap()).lines().map(Result::unwrap);
         let address = |line: String| line.split_once("listening on ")?.1.split('"').next()?.parse().ok();
-        registry.address = log.find_map(address).expect("the registry starts");
+        let address = log.find_map(address).expect("the registry starts");
         std::thread::spawn(move || log.count());
-        registry
+        Self { _child: child, address }
     }
 
     async fn ask(&self, line: &str, kind: &str, body: &str) -> String {
@@ -66,13 +67,6 @@ impl Distribution {
                 .to_string();
         self.ask(&format!("PUT /v2/team/app/manifests/{tag}"), MANIFEST, &manifest).await;
         digest(&manifest)
-    }
-}
-
-impl Drop for Distribution {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

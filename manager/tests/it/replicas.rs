@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -23,11 +23,11 @@ use tonic::{Request, Response, Status};
 use crate::SOON;
 use crate::manager::{Client, Manager, PASSWORD};
 use crate::members::{Member, discover};
-use crate::process::{manager, text};
+use crate::process::{Killed, manager, text};
 
 /// The program, killed when this is dropped.
 struct Replica {
-    child: Child,
+    _child: Killed,
     rest: SocketAddr,
     grpc: SocketAddr,
 }
@@ -49,23 +49,15 @@ fn command(directory: &Path, url: &str, key: &str) -> Command {
 
 impl Replica {
     fn start(directory: &Path, url: &str) -> Self {
-        let mut child = command(directory, url, "ab").stderr(Stdio::piped()).spawn().unwrap();
-        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let mut child = Killed(command(directory, url, "ab").stderr(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(child.0.stderr.take().unwrap()).lines().map_while(Result::ok);
         let log: Vec<_> = lines.by_ref().take_while(|line| !line.contains("is ready")).collect();
         std::thread::spawn(move || lines.count());
         let fields: HashMap<_, _> =
             log.iter().flat_map(|line| line.split(' ')).filter_map(|word| word.split_once('=')).collect();
         let address = |name| fields.get(name).unwrap_or_else(|| panic!("{log:?}")).parse().unwrap();
-        let replica = Self { rest: address("rest"), grpc: address("grpc"), child };
         assert!(!log.concat().contains("hunter2"), "{log:?}");
-        replica
-    }
-}
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Self { rest: address("rest"), grpc: address("grpc"), _child: child }
     }
 }
 

@@ -2,8 +2,7 @@ use super::*;
 
 #[tokio::test]
 async fn applications_are_the_entries_of_the_setting_that_peers_are_told() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     let yaml = json!({ "peer_cluster_config": { "applications": "[{name: no, quota: 1GiB}]" } });
     api.expect(200, "PATCH clusters/1", &root, yaml).await;
     let create = |n: u8| api.expect(200, "POST applications", &root, json!({ "name": format!("a{n}") }));
@@ -45,8 +44,7 @@ async fn applications_are_the_entries_of_the_setting_that_peers_are_told() {
 
 #[tokio::test]
 async fn a_tenant_has_the_applications_of_his_clusters() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     api.expect(200, "POST clusters", &root, json!({ "name": "east" })).await;
     let (tenant, new) = (api.tenant(&[2]).await, json!({ "name": "a", "priority": "low" }));
     api.expect(200, "POST applications", &root, new.clone()).await;

@@ -31,8 +31,7 @@ async fn secrets_are_planted_everywhere_and_the_bundle_has_none() {
         ("jobs", json!({ "type": "preheat", "args": header })),
         ("clusters", json!({ "name": "second", "bio": pasted })),
     ] {
-        let (status, made) = api.ask(Method::POST, &format!("/api/v1/{path}"), Some(&root), &body).await;
-        assert_eq!(status, 200, "{path}: {made}");
+        let made = api.expect(200, &format!("POST {path}"), &root, body).await;
         secrets.extend(made["token"].as_str().map(String::from));
     }
     secrets.push(root.trim_start_matches("Bearer ").to_owned());

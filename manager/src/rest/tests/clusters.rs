@@ -6,8 +6,7 @@ const CLUSTERS: &str = "/api/v1/clusters";
 
 /// Clusters 2, 3 and 4.
 async fn with_scopes() -> (Api, String) {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     for (name, scopes) in [
         ("east", json!({ "cidrs": ["10.1.0.0/16", "fd00::/8"], "idc": "e1|e2", "location": "eu|de|fra" })),
         ("gpu", json!({ "hostnames": ["^gpu-\\d+$"], "location": "eu|de|ber|a|b|c" })),

@@ -4,8 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn every_refusal_is_a_problem_in_json() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     for (method, path, body, status) in [
         (Method::GET, "/nothing", "", 404),
         (Method::PUT, "/api/v1/clusters", "", 405),

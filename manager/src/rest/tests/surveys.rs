@@ -124,8 +124,7 @@ async fn peers_are_sorted_once_for_each_survey() {
 
 #[tokio::test]
 async fn cold_starts_are_summed_and_lead_to_the_slowest_node() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     let node = |name: &str, cold_starts: &[u64]| Peer {
         name: name.into(),
         vitals: Some(Vitals { cold_starts: cold_starts.to_vec(), ..Vitals::default() }),

@@ -4,8 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn lists_ignore_unknown_query_parameters() {
-    let api = Api::new().await;
-    let root = api.token(1, &[]).await;
+    let (api, root) = Api::with_root().await;
     for list in [
         "clusters",
         "schedulers",
