@@ -89,7 +89,7 @@ impl Settings {
 }
 
 /// What a run came to.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Report {
     /// Until the last living node had all, and half of them.
     pub makespan: Duration,

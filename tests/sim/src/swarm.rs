@@ -55,25 +55,6 @@ enum Happening {
     Silence(usize, Moment),
 }
 
-/// What is counted for the report.
-#[derive(Debug, Default)]
-struct Tally {
-    origin_requests: usize,
-    origin_bytes: u64,
-    most_origin_bytes: u64,
-    seed_bytes: u64,
-    cross_zone_bytes: u64,
-    cross_rack_bytes: u64,
-    last_progress: Moment,
-    standstill: Duration,
-    most_queued: usize,
-    longest_read: Duration,
-    /// Pieces that were sent to a peer that had them.
-    twice_bytes: u64,
-    quarantines: usize,
-    trace: Trace,
-}
-
 /// A hash of all events. It is cheaper than the standard hasher.
 #[derive(Debug, Default)]
 struct Trace(u64);
@@ -110,7 +91,10 @@ struct Swarm {
     unfinished: usize,
     incidents_left: usize,
     network: Network<Load>,
-    tally: Tally,
+    /// The counts so far.
+    tally: Report,
+    last_progress: Moment,
+    trace: Trace,
 }
 
 /// Distributes one task to all nodes.
@@ -163,7 +147,9 @@ impl Swarm {
             unfinished: 0,
             incidents_left: settings.incidents.len(),
             network: Network::new(),
-            tally: Tally::default(),
+            tally: Report::default(),
+            last_progress: Moment::START,
+            trace: Trace::default(),
             settings,
         };
         (0..swarm.settings.seeds).for_each(|seed| swarm.add(&format!("seed-{seed}"), Role::Seed));
@@ -187,14 +173,9 @@ impl Swarm {
 
     fn add(&mut self, name: &str, role: Role) {
         let id = PeerId::new(name).expect("a name without spaces");
-        let host = Some(std::net::Ipv6Addr::from(self.peers.len() as u128).into());
-        let info = PeerInfo {
-            id: id.clone(),
-            role,
-            address: self.peers.len().to_string(),
-            host,
-            is_certified: true,
-        };
+        let (address, host) =
+            (self.peers.len().to_string(), std::net::Ipv6Addr::from(self.peers.len() as u128));
+        let info = PeerInfo { id: id.clone(), role, address, host: Some(host.into()), is_certified: true };
         let is_whole = role == Role::Seed && self.settings.is_seeded;
         let pieces = if is_whole { Bits::all(self.settings.pieces) } else { Bits::new(self.settings.pieces) };
         self.network.host(self.settings.rate_of(role));
@@ -230,7 +211,7 @@ impl Swarm {
         let (time, number, what) = self.agenda.pop().expect("the scheduler ticks for ever");
         let at = Moment::after_start(time);
         self.now = at;
-        (time.as_nanos() as u64, number).hash(&mut self.tally.trace);
+        (time.as_nanos() as u64, number).hash(&mut self.trace);
         match what {
             Happening::Tick => {
                 self.tell_schedulers(&core::Event::Tick);
@@ -297,33 +278,19 @@ impl Swarm {
         let mut done: Vec<_> =
             nodes.filter_map(|peer| peer.complete_at).map(|at| at.since(self.begins)).collect();
         done.sort_unstable();
+        let failures = || self.peers.iter().filter_map(|peer| peer.failed_at);
         Report {
             makespan: done.last().copied().unwrap_or_default(),
             median: done.get(done.len() / 2).copied().unwrap_or_default(),
             bound: self.settings.bound(),
-            failed: self.peers.iter().filter(|peer| peer.failed_at.is_some()).count(),
-            last_failure: self
-                .peers
-                .iter()
-                .filter_map(|peer| peer.failed_at)
-                .max()
-                .map(|at| at.since(self.begins)),
-            origin_requests: self.tally.origin_requests,
-            origin_bytes: self.tally.origin_bytes,
-            most_origin_bytes: self.tally.most_origin_bytes,
-            seed_bytes: self.tally.seed_bytes,
-            cross_zone_bytes: self.tally.cross_zone_bytes,
-            cross_rack_bytes: self.tally.cross_rack_bytes,
+            failed: failures().count(),
+            last_failure: failures().max().map(|at| at.since(self.begins)),
             zones: self.route().first().map_or(0, |owner| self.schedulers[*owner].core.zones().len()),
             most_probes: self.peers.iter().map(|peer| peer.probes).max().unwrap_or_default(),
             task_bytes: self.settings.task_bytes(),
-            standstill: self.tally.standstill,
-            most_queued: self.tally.most_queued,
-            longest_read: self.tally.longest_read,
-            twice_bytes: self.tally.twice_bytes,
-            quarantines: self.tally.quarantines,
             events: self.agenda.added(),
-            trace: self.tally.trace.finish(),
+            trace: self.trace.finish(),
+            ..self.tally
         }
     }
 }

@@ -6,14 +6,18 @@ use std::time::Duration;
 use d7y_sim::{Incident, Report, Settings, run, scenario};
 
 /// 20 MiB for eight nodes, with an origin that gives 100 Mbit/s.
+fn swarm(script: &str) -> Settings {
+    let incidents = Incident::script(script).unwrap();
+    Settings { pieces: 160, origin_rate: 12.5e6, incidents, ..Settings::gigabit(8) }
+}
+
 fn play(script: &str) -> Report {
-    let settings = Settings::gigabit(8);
-    run(&Settings {
-        pieces: 160,
-        origin_rate: 12.5e6,
-        incidents: Incident::script(script).unwrap(),
-        ..settings
-    })
+    run(&swarm(script))
+}
+
+/// Containers read 60 pieces each, which nobody has.
+fn play_cold(seeds: usize, script: &str) -> Report {
+    run(&Settings { seeds, is_seeded: false, reads: 60, ..swarm(script) })
 }
 
 #[test]
@@ -41,11 +45,8 @@ fn each_illness_costs_no_more_than_its_time() {
         ("50 ms node-3 is cut off", 1, 80),
     ] {
         let report = play(script);
-        eprintln!(
-            "{script}: {:.2} copies, {:?}",
-            report.origin_bytes as f64 / report.task_bytes as f64,
-            report.makespan
-        );
+        let read = report.origin_bytes as f64 / report.task_bytes as f64;
+        eprintln!("{script}: {read:.2} copies, {:?}", report.makespan);
         assert!(report.origin_bytes <= copies * report.task_bytes, "{script}: {report:?}");
         assert!(report.makespan < Duration::from_secs(seconds), "{script}: {report:?}");
     }
@@ -56,12 +57,8 @@ fn each_illness_costs_no_more_than_its_time() {
 fn liars_end_in_quarantine() {
     let late: String =
         (1..8).map(|node| format!("0 ms node-{node} is absent\n100 ms node-{node} recovers\n")).collect();
-    let incidents = Incident::script(&format!(
-        "0 ms seed-0 is absent\n50 ms node-0 boasts\n100 ms seed-0 recovers\n{late}"
-    ))
-    .unwrap();
-    let cold = Settings { is_seeded: false, incidents, ..Settings::gigabit(8) };
-    let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+    let script = format!("0 ms seed-0 is absent\n50 ms node-0 boasts\n100 ms seed-0 recovers\n{late}");
+    let report = run(&Settings { is_seeded: false, ..swarm(&script) });
     // One copy is its own.
     assert_eq!((report.quarantines, report.origin_bytes), (1, report.task_bytes * 2), "{report:?}");
     assert!(report.makespan < Duration::from_secs(6), "{report:?}");
@@ -112,9 +109,7 @@ fn a_sick_seed_costs_what_it_has_read_and_keeps_no_container_waiting_for_long() 
         ("denies", 2),
     ] {
         for (at, copies) in [(0, copies_at_once), (1750, 2)] {
-            let incidents = Incident::script(&format!("{at} ms seed-0 {illness}")).unwrap();
-            let cold = Settings { seeds: 2, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
-            let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+            let report = play_cold(2, &format!("{at} ms seed-0 {illness}"));
             let what = format!("{at} ms {illness}: {report:?}");
             eprintln!("{what}");
             // One piece has dripped in before the lease is handed over.
@@ -137,9 +132,7 @@ fn a_seed_that_falls_silent_in_a_first_read_is_left_after_three_seconds() {
         ("1200 ms seed-0 is cut off", true, 7000),
         ("1200 ms seed-0 stops\n2700 ms seed-0 recovers", false, 4500),
     ] {
-        let incidents = Incident::script(script).unwrap();
-        let cold = Settings { seeds: 2, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
-        let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+        let report = play_cold(2, script);
         eprintln!("{script}: {:?}", report.makespan);
         assert_eq!(report.origin_bytes > report.task_bytes, is_left, "{script}: {report:?}");
         assert!(report.makespan < Duration::from_millis(milliseconds), "{script}: {report:?}");
@@ -155,9 +148,7 @@ fn a_first_read_that_drips_goes_to_the_next_seed_and_then_to_a_node() {
         (1, "0 ms seed-0 drips", 8),
         (2, "0 ms seed-0 drips\n0 ms seed-1 drips", 11),
     ] {
-        let incidents = Incident::script(script).unwrap();
-        let cold = Settings { seeds, is_seeded: false, reads: 60, incidents, ..Settings::gigabit(8) };
-        let report = run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold });
+        let report = play_cold(seeds, script);
         let lost_bytes = if script.starts_with("1000") { 13_000_000 } else { 500_000 };
         assert!(report.origin_bytes <= report.task_bytes + lost_bytes, "{script}: {report:?}");
         assert!(report.makespan < Duration::from_secs(seconds), "{script}: {report:?}");
@@ -167,8 +158,7 @@ fn a_first_read_that_drips_goes_to_the_next_seed_and_then_to_a_node() {
 /// Seed, seed, node and seed again: then it is known that the origin is what is slow.
 #[test]
 fn an_origin_that_drips_for_all_costs_three_hand_overs_and_no_more() {
-    let cold = Settings { seeds: 2, is_seeded: false, ..Settings::gigabit(8) };
-    let report = run(&Settings { pieces: 160, origin_rate: 200e3, ..cold });
+    let report = run(&Settings { seeds: 2, is_seeded: false, origin_rate: 200e3, ..swarm("") });
     let one_read = Duration::from_secs_f64(report.task_bytes as f64 / 200e3);
     assert!(report.origin_bytes * 10 <= report.task_bytes * 11, "{report:?}");
     assert!(report.makespan < one_read + Duration::from_secs(10), "{report:?}");
@@ -176,9 +166,7 @@ fn an_origin_that_drips_for_all_costs_three_hand_overs_and_no_more() {
 
 /// 20 MiB that no peer has, for nodes whose containerd pulls by itself after 15 s.
 fn first_pull(nodes: usize, script: &str) -> Report {
-    let (incidents, client_waits) = (Incident::script(script).unwrap(), Some(Duration::from_secs(15)));
-    let cold = Settings { is_seeded: false, incidents, client_waits, ..Settings::gigabit(nodes) };
-    run(&Settings { pieces: 160, origin_rate: 12.5e6, ..cold })
+    run(&Settings { nodes, is_seeded: false, client_waits: Some(Duration::from_secs(15)), ..swarm(script) })
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Swarm {
     }
 
     pub(super) fn carry_out(&mut self, peer: usize, action: Action) {
-        (peer, std::mem::discriminant(&action)).hash(&mut self.tally.trace);
+        (peer, std::mem::discriminant(&action)).hash(&mut self.trace);
         match action {
             Action::Want(_) => self.want(peer, true),
             Action::Forget(_) => self.want(peer, false),

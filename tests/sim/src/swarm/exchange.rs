@@ -132,9 +132,9 @@ impl Swarm {
     }
 
     pub(super) fn note_progress(&mut self) {
-        let stood = self.now.since(self.tally.last_progress);
+        let stood = self.now.since(self.last_progress);
         self.tally.standstill = self.tally.standstill.max(stood);
-        self.tally.last_progress = self.now;
+        self.last_progress = self.now;
     }
 
     pub(super) fn spread_haves(&mut self, number: usize) {

@@ -94,10 +94,8 @@ impl Swarm {
 
     pub(super) fn ask(&mut self, peer: usize, parent: usize) {
         self.peers[peer].asked += 1;
-        let (asker, following) = (
-            Asker { peer, number: self.peers[peer].asked },
-            Following { parent, signs: 0, heard_at: self.now },
-        );
+        let asker = Asker { peer, number: self.peers[peer].asked };
+        let following = Following { parent, signs: 0, heard_at: self.now };
         self.peers[peer].process.opening.iter_mut().for_each(|opening| opening.following = Some(following));
         if !self.are_in_touch(peer, parent) {
             let after = if self.peers[parent].is_there() { PARENT_GREETS } else { LATENCY * 2 };
@@ -114,11 +112,8 @@ impl Swarm {
             _ if !self.are_in_touch(asker.peer, parent) => {}
             Condition::Lying => self.answer(asker, LATENCY, Refusal::Lied(unavailable())),
             Condition::Dripping => {
-                self.to(
-                    asker.peer,
-                    Duration::from_secs_f64(RECORD_BYTES * f64::from(self.settings.pieces) / DRIP),
-                    table,
-                );
+                let seconds = RECORD_BYTES * f64::from(self.settings.pieces) / DRIP;
+                self.to(asker.peer, Duration::from_secs_f64(seconds), table);
             }
             _ => self.to(asker.peer, LATENCY, table),
         }

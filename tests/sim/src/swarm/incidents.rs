@@ -33,7 +33,7 @@ impl Swarm {
             }
         }
         self.count_unfinished();
-        self.tally.last_progress = self.now;
+        self.last_progress = self.now;
     }
 
     pub(super) fn count_unfinished(&mut self) {
@@ -116,7 +116,7 @@ impl Swarm {
         if !self.peers[number].is_there() {
             return;
         }
-        self.tally.last_progress = self.tally.last_progress.max(self.begins);
+        self.last_progress = self.last_progress.max(self.begins);
         match (self.peers[number].has_table, self.peers[number].info.role) {
             (true, Role::Node) => self.engage(number),
             (false, Role::Node) => self.open(number),

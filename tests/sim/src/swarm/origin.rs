@@ -56,11 +56,8 @@ impl Origin {
 impl Swarm {
     pub(super) fn ask_to_read(&mut self, asker: usize, other: usize, first: Option<u32>) {
         if self.are_in_touch(asker, other) {
-            return self.to(
-                other,
-                Duration::ZERO,
-                Task::AskedToRead { asker, life: self.peers[asker].life, first },
-            );
+            let asked = Task::AskedToRead { asker, life: self.peers[asker].life, first };
+            return self.to(other, Duration::ZERO, asked);
         }
         let after = if self.peers[other].is_there() { PARENT_GREETS } else { LATENCY * 2 };
         self.to(asker, after, self.answer_of(other, Consent::Silent));

@@ -66,11 +66,8 @@ impl Swarm {
             let time = LATENCY * 2 + self.settings.sites.detour(from, to) + noise;
             round_trips.extend(self.are_in_touch(from, to).then(|| (target.id.clone(), time)));
         }
-        self.to(
-            from,
-            PROBES_TAKE,
-            Task::Measured(scheduler, Box::new(Event::Measured { peer, round_trips })),
-        );
+        let measured = Box::new(Event::Measured { peer, round_trips });
+        self.to(from, PROBES_TAKE, Task::Measured(scheduler, measured));
     }
 
     /// Begins a peer's session with one scheduler.
@@ -142,10 +139,9 @@ impl Swarm {
         let peer = &self.peers[number];
         if peer.in_session && peer.is_in_touch() {
             let event = Event::Inventory { peer: peer.info.id.clone(), task: TASK, state };
-            peer.route
-                .clone()
-                .into_iter()
-                .for_each(|scheduler| self.tell_scheduler(scheduler, event.clone()));
+            for scheduler in peer.route.clone() {
+                self.tell_scheduler(scheduler, event.clone());
+            }
         }
     }
 
@@ -154,10 +150,9 @@ impl Swarm {
         known.process.wants = wants;
         if known.in_session && known.is_in_touch() {
             let (peer, task) = (known.info.id.clone(), TASK);
-            self.tell_owner(
-                number,
-                if wants { Event::TaskOpened { peer, task } } else { Event::TaskClosed { peer, task } },
-            );
+            let event =
+                if wants { Event::TaskOpened { peer, task } } else { Event::TaskClosed { peer, task } };
+            self.tell_owner(number, event);
         }
     }
 
