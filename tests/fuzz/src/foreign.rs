@@ -10,7 +10,8 @@ use d7y_image::{
 };
 use d7y_types::{ByteRange, ChunkHash, Compression, Format, LayerRef};
 
-use crate::fixture::{layer_ref, sha256};
+use crate::fixture::{gunzip, layer_ref, sha256};
+use crate::layer::sealed;
 use crate::seeds::Seeds;
 
 const BOOTSTRAP: &[u8] = include_bytes!("../../../proto/image/tests/foreign/batch.boot");
@@ -35,9 +36,7 @@ fn replaced(mut bytes: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
 
 /// The seed of a fixture in gzip, which the parser takes.
 fn squeezed(gzip: &[u8], parse: fn(&[u8]) -> Option<LayerIndex>) -> Seeds {
-    let mut bytes = Vec::new();
-    flate2::read::GzDecoder::new(gzip).read_to_end(&mut bytes).expect("it is a gzip");
-    let seed = replaced(&bytes, ZEROS[1], ZEROS[0]);
+    let seed = replaced(&gunzip(gzip), ZEROS[1], ZEROS[0]);
     assert!(parse(&seed).is_some());
     vec![seed]
 }
@@ -48,7 +47,7 @@ fn options() -> BuildOptions {
 }
 
 fn assert_opens(index: LayerIndex) {
-    let sealed = [index.encode().expect("it is small"), vec![0; 96]].concat();
+    let sealed = sealed(&index);
     let decoded = LayerIndex::decode(&sealed).expect("what was made can be decoded");
     layer_tree(&decoded).expect("and mounted");
     assert!(
@@ -69,10 +68,8 @@ pub fn rafs_seeds() -> Seeds {
 
 /// A blob, then the bootstrap.
 pub fn rafs(data: &[u8]) {
-    data.split_at_checked(BLOB.len())
-        .and_then(|(blob, bootstrap)| of_rafs(blob, bootstrap))
-        .into_iter()
-        .for_each(assert_opens);
+    let Some((blob, bootstrap)) = data.split_at_checked(BLOB.len()) else { return };
+    of_rafs(blob, bootstrap).into_iter().for_each(assert_opens);
 }
 
 fn of_nydus_v3(data: &[u8]) -> Option<LayerIndex> {
@@ -120,11 +117,8 @@ pub fn toc_seeds() -> Seeds {
 }
 
 pub fn toc(data: &[u8]) {
-    let spec = LayerRef {
-        format: Format::Estargz { toc: sha256(b"") },
-        size: u64::MAX,
-        ..layer_ref(b"", b"", Compression::Gzip)
-    };
+    let format = Format::Estargz { toc: sha256(b"") };
+    let spec = LayerRef { format, size: u64::MAX, ..layer_ref(b"", b"", Compression::Gzip) };
     index_of_toc(&spec, data, &options()).into_iter().for_each(assert_opens);
 }
 
@@ -163,18 +157,9 @@ pub fn recipe_seeds() -> Seeds {
 /// A frame from a peer that has made the chunk's record too.
 pub fn recipe(data: &[u8]) {
     let Some((length, rest)) = data.split_first_chunk() else { return };
-    let hash = ChunkHash(blake3::derive_key(
-        "d7y recipe 1",
-        rest.get(..u32::from_le_bytes(*length) as usize).unwrap_or_default(),
-    ));
-    let chunk = Chunk {
-        device_block: 0,
-        blocks: 9,
-        pack_offset: 0,
-        frame_bytes: data.len() as u32,
-        codec: Codec::Span,
-        hash,
-    };
+    let recipe = rest.get(..u32::from_le_bytes(*length) as usize).unwrap_or_default();
+    let (hash, frame_bytes) = (ChunkHash(blake3::derive_key("d7y recipe 1", recipe)), data.len() as u32);
+    let chunk = Chunk { device_block: 0, blocks: 9, pack_offset: 0, frame_bytes, codec: Codec::Span, hash };
     assert!(decode_span(&chunk, data).is_none_or(|data| data.len() as u64 == chunk.bytes()));
 }
 

@@ -13,7 +13,10 @@ use d7y_types::{ByteRange, Compression};
 
 use crate::fixture::{Item, layer_ref, seal, sha256, tar};
 
-const TRAILER_BYTES: usize = 96;
+/// With zeros in the place of the trailer, at which `TrustedKeys` has looked before.
+pub fn sealed(index: &LayerIndex) -> Vec<u8> {
+    [index.encode().expect("an index that was built or decoded can be encoded"), vec![0; 96]].concat()
+}
 
 /// Small enough that no input costs seconds.
 fn options() -> BuildOptions {
@@ -63,9 +66,7 @@ pub fn build(blob: &[u8], compression: Compression) {
     let Ok(index) = build_layer(&spec, blob, &mut chunks, &options()) else { return };
     assert_eq!((index.layer, index.diff_id), (sha256(blob), spec.diff_id));
     assert_eq!(index.chunks, chunks.0);
-    let mut encoded = index.encode().expect("what was built can be encoded");
-    encoded.extend([0; TRAILER_BYTES]);
-    assert_eq!(LayerIndex::decode(&encoded).expect("and decoded"), index);
+    assert_eq!(LayerIndex::decode(&sealed(&index)).expect("what was built can be decoded"), index);
 
     let tree = layer_tree(&index).expect("what was built can be read");
     for id in (0..tree.node_count() as u32).map(NodeId) {

@@ -12,14 +12,9 @@ use crate::layer;
 pub type Seeds = Vec<Vec<u8>>;
 
 pub fn tar() -> Seeds {
-    let plain: Vec<_> = archives()
-        .into_iter()
-        .flat_map(|tar| [[&[2], &tar[..]].concat(), [&[3], &tar[..]].concat()])
-        .collect();
-    let tar = archive(&tree());
-    let gzip = [&[0], &compress(&tar, Compression::Gzip)[..]].concat();
-    let zstd = [&[1], &compress(&tar, Compression::Zstd)[..]].concat();
-    [plain, vec![gzip, zstd]].concat()
+    let plain = archives().into_iter().flat_map(|tar| [2, 3].map(|first| [&[first], &tar[..]].concat()));
+    let packed = |first, compression| [&[first], &compress(&archive(&tree()), compression)[..]].concat();
+    plain.chain([packed(0, Compression::Gzip), packed(1, Compression::Zstd)]).collect()
 }
 
 pub fn bootstrap() -> Seeds {
@@ -27,8 +22,7 @@ pub fn bootstrap() -> Seeds {
 }
 
 pub fn index() -> Seeds {
-    let sealed = |index: d7y_image::LayerIndex| [index.encode().expect("it is small"), vec![0; 96]].concat();
-    built().into_iter().map(|(index, _)| sealed(index)).collect()
+    built().iter().map(|(index, _)| layer::sealed(index)).collect()
 }
 
 pub fn rebuild() -> Seeds {
@@ -136,23 +130,19 @@ pub fn local() -> Seeds {
 }
 
 pub fn challenge() -> Seeds {
-    [
+    texts(&[
         r#"Bearer realm="https://a/token",service="s",scope="repository:x/y:pull""#,
         "Basic realm=x, Bearer realm=https://a/token\nNegotiate YWJj/+==, Basic",
         r#"Basic realm="x, Bearer realm=\"https://evil/\"""#,
-    ]
-    .map(|text| text.as_bytes().to_vec())
-    .into()
+    ])
 }
 
 pub fn docker_config() -> Seeds {
-    [
+    texts(&[
         r#"{"auths":{"https://index.docker.io/v1/":{"auth":"dTpw"},"registry.example:5000":{"identitytoken":"t"}}}"#,
         r#"{"auths":{"https://registry.example:5000/v2/":{"username":"u","password":"p"}},"credsStore":"pass"}"#,
         r#"{"credHelpers":{"registry.example:5000":"ecr-login"},"auths":{"docker.io":null}}"#,
-    ]
-    .map(|text| text.as_bytes().to_vec())
-    .into()
+    ])
 }
 
 pub fn image_document() -> Seeds {
@@ -165,26 +155,22 @@ pub fn image_document() -> Seeds {
     };
     let (linux, variant) = (platform("linux", ""), platform("linux", r#","variant":"v2""#));
     let gzip = layer("docker.image.rootfs.diff.tar.gzip");
-    [
+    texts(&[
         format!(r#"{{"schemaVersion":2,"manifests":[{linux},{variant},{}]}}"#, platform("unknown", "")),
         format!(r#"{{"config":{},"layers":[{gzip},{gzip}]}}"#, layer("oci.image.config.v1+json")),
         format!(r#"{{"config":{gzip},"layers":[{}]}}"#, layer("oci.image.layer.v1.tar+zstd")),
         format!(r#"{{"rootfs":{{"type":"layers","diff_ids":["{digest}","{digest}"]}}}}"#),
-    ]
-    .map(String::into_bytes)
-    .into()
+    ])
 }
 
 pub fn image_name() -> Seeds {
     let digest = format!("sha256:{}", "0a".repeat(32));
-    [
-        "registry.example:5000/team/app:1.2".to_owned(),
-        "https://harbor/v2/team/app/manifests/1.2".to_owned(),
-        format!("[::1]:5000/app:1@{digest}"),
-        "linux/arm64/v8".to_owned(),
-    ]
-    .map(String::into_bytes)
-    .into()
+    texts(&[
+        "registry.example:5000/team/app:1.2",
+        "https://harbor/v2/team/app/manifests/1.2",
+        &format!("[::1]:5000/app:1@{digest}"),
+        "linux/arm64/v8",
+    ])
 }
 
 pub fn reply_head() -> Seeds {
@@ -292,24 +278,22 @@ pub fn trace() -> Seeds {
 }
 
 pub fn proxy() -> Seeds {
-    let asked = [
+    texts(&[
         "http://h:81/a.deb?sig=1&sv=2\nx-dragonfly-filter: a&b\nrange: bytes=1-5\nif-range: \"1\"\netag: \"1\"",
         "[::1]:443\netag: W/\"1\"\ncontent-length: 9\ncache-control: max-age=5, public\nage: 3\nvary: accept\nconnection: a",
         "https://h./%2e/\netag: a\ncontent-length: 9\ndate: Thu, 24 Dec 2026 10:00:00 GMT\nexpires: Fri, 31 Dec 9999 23:59:59 GMT",
-    ];
-    asked.map(Vec::from).into()
+    ])
 }
 
 pub fn s3() -> Seeds {
-    let asked = [
+    texts(&[
         "/b/k?X-Amz-Credential=id/1/r/s3/aws4_request&X-Amz-Date=19700101T000000Z&X-Amz-Expires=9&X-Amz-SignedHeaders=a;b&X-Amz-Signature=00",
         "/b/%2e.k?AWSAccessKeyId=id&Expires=9&Signature=AA%3D%3D&x-amz-acl=private&versionId=1\nx-amz-copy-source: b/a+b?versionId=1",
         "/b/k\nauthorization: AWS4-HMAC-SHA256 Credential=id/1/r/s3/aws4_request, SignedHeaders=a, Signature=00\nx-amz-date: 19700101T000000Z\n\
          x-amz-content-sha256: STREAMING-AWS4-HMAC-SHA256-PAYLOAD\nx-amz-decoded-content-length: 1\n\n1;chunk-signature=00\r\na\r\n",
         "/b/k\nx-amz-content-sha256: STREAMING-UNSIGNED-PAYLOAD-TRAILER\nx-amz-trailer: x-amz-checksum-crc32\n\
          x-amz-decoded-content-length: 3\n\n1\r\na\r\n2\r\nbc\r\n0\r\nx-amz-checksum-crc32:AA==\r\n\r\n",
-    ];
-    asked.map(Vec::from).into()
+    ])
 }
 
 pub fn mirror() -> Seeds {
@@ -337,8 +321,8 @@ pub fn config() -> Seeds {
     ])
 }
 
-fn texts(texts: &[&str]) -> Seeds {
-    texts.iter().map(|text| text.as_bytes().to_vec()).collect()
+fn texts(texts: &[impl AsRef<[u8]>]) -> Seeds {
+    texts.iter().map(|text| text.as_ref().to_vec()).collect()
 }
 
 #[derive(Default)]

@@ -1,6 +1,5 @@
 //! One function per target: it panics when something that has to hold does not.
 
-use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -8,7 +7,7 @@ use std::sync::LazyLock;
 use d7y_image::{CHUNK_RECORD_BYTES, Chunk, Codec, LayerIndex, read_bootstrap, write_bootstrap};
 use d7y_types::{Compression, Sha256Digest};
 use prost::Message;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::fixture::sha256;
 use crate::foreign;
@@ -86,8 +85,6 @@ impl Target {
 
 /// The flag in the superblock that says that it has a checksum, which mutation cannot guess.
 const CHECKSUM_FLAG_AT: usize = 1024 + 8;
-/// Follows an index; `TrustedKeys` has looked at it before.
-const TRAILER_BYTES: usize = 96;
 /// What a socket's buffer takes at once.
 const MAX_LOCAL_BYTES: usize = 64 << 10;
 
@@ -130,9 +127,10 @@ fn emit_again(image: &[u8]) {
 
 fn index(data: &[u8]) {
     let Ok(index) = LayerIndex::decode(data) else { return };
-    let mut encoded = index.encode().expect("what was decoded can be encoded");
-    encoded.extend([0; TRAILER_BYTES]);
-    assert_eq!(LayerIndex::decode(&encoded).expect("and decoded"), index);
+    assert_eq!(
+        LayerIndex::decode(&layer::sealed(&index)).expect("what was decoded can be decoded again"),
+        index
+    );
     let _ = d7y_image::layer_tree(&index);
     let _ = LayerIndex::spans_in(data);
     let device = index.device_bytes();
@@ -154,13 +152,9 @@ fn chunk(data: &[u8]) {
     let (records, frame) = data.as_chunks::<CHUNK_RECORD_BYTES>();
     let mut last = None;
     for record in records {
-        match Chunk::decode(record, last.as_ref()) {
-            Some(chunk) => {
-                assert_eq!(chunk.encode(), *record);
-                last = Some(chunk);
-            }
-            None => break,
-        }
+        let Some(chunk) = Chunk::decode(record, last.as_ref()) else { break };
+        assert_eq!(chunk.encode(), *record);
+        last = Some(chunk);
     }
     let Some(chunk) = last else { return };
     for frame in [frame, &data[CHUNK_RECORD_BYTES..]] {
@@ -182,16 +176,10 @@ fn transfer(data: &[u8]) {
 
 fn local(data: &[u8]) {
     thread_local! {
-        static RUNTIME: OnceCell<Runtime> = const { OnceCell::new() };
+        static RUNTIME: Runtime = Builder::new_current_thread().enable_io().build().expect("descriptors for a runtime");
     }
     let data = &data[..data.len().min(MAX_LOCAL_BYTES)];
     RUNTIME.with(|runtime| {
-        let runtime = runtime.get_or_init(|| {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_io()
-                .build()
-                .expect("descriptors for a runtime")
-        });
         runtime.block_on(d7y_peer_client::fuzzing::frames(data)).expect("descriptors for a socket");
     });
 }
@@ -235,7 +223,7 @@ fn proxy(data: &[u8]) {
 }
 
 fn s3(data: &[u8]) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+    let runtime = Builder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(d7y_peer::fuzzing::asked_of_s3(&String::from_utf8_lossy(data)));
 }
 
