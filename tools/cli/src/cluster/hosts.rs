@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use d7y_identity::{ClusterConfig, Component, Identity};
 use d7y_proto::manager::hosts_client::HostsClient;
 use d7y_proto::manager::revoke_request::What;
@@ -14,7 +14,7 @@ use d7y_proto::manager::{Host, HostList, ListRequest, RevokeRequest, TokenReques
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{MANAGER_PORT, address, host_name, read};
+use super::{MANAGER_PORT, address, host_name, secrets};
 use crate::doctor::secrets::parse;
 use crate::status::table::Table;
 
@@ -124,12 +124,7 @@ impl Manager {
         &self,
         call: impl AsyncFnOnce(&mut HostsClient<Channel>) -> Result<Response<T>, Status>,
     ) -> Result<T> {
-        let has_secret = read(&self.file)?.is_some_and(|file| !file.secrets.is_empty());
-        ensure!(
-            has_secret,
-            "{} does not contain the cluster secret; run this on the manager's host",
-            self.file.display()
-        );
+        secrets(&self.file)?;
         let config = ClusterConfig { secret_file: self.file.clone(), ..ClusterConfig::default() };
         let me = Identity::open(&config, "d7y", &[Component::Manager], Ipv4Addr::UNSPECIFIED.into())?;
         let manager = address(&self.manager, MANAGER_PORT)?;

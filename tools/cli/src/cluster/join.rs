@@ -31,13 +31,8 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let is_member = || {
-        Ok::<_, anyhow::Error>(
-            read(&args.file)?.is_some_and(|file| file.host.is_some() || !file.secrets.is_empty()),
-        )
-    };
     ensure!(
-        args.replace || !is_member()?,
+        args.replace || read(&args.file)?.is_none_or(|file| file.host.is_none() && file.secrets.is_empty()),
         "this host already belongs to a cluster, according to {}; use --replace to join anyway",
         args.file.display()
     );

@@ -55,13 +55,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Command::Hosts(at) => hosts::list(at),
         Command::Revoke(args) => hosts::revoke(args),
         Command::Authority { file } => {
-            let secrets = read(file)?.map(|found| found.secrets).unwrap_or_default();
-            ensure!(
-                !secrets.is_empty(),
-                "{} does not contain the cluster secret; run this on the manager's host",
-                file.display()
-            );
-            secrets.iter().for_each(|secret| print!("{}", secret.authority_pem()));
+            secrets(file)?.iter().for_each(|secret| print!("{}", secret.authority_pem()));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -85,6 +79,14 @@ fn read(file: &Path) -> Result<Option<ClusterFile>> {
     let parsed =
         || durable::read(file)?.map(|text| Ok(ClusterFile::parse(&String::from_utf8(text)?)?)).transpose();
     parsed().map_err(|error: anyhow::Error| error.context(format!("cannot read {}", file.display())))
+}
+
+/// At least one.
+fn secrets(file: &Path) -> Result<Vec<ClusterSecret>> {
+    let found = read(file)?.map(|found| found.secrets).filter(|secrets| !secrets.is_empty());
+    found.with_context(|| {
+        format!("{} does not contain the cluster secret; run this on the manager's host", file.display())
+    })
 }
 
 fn make(file: &Path) -> Result<ExitCode> {

@@ -180,15 +180,12 @@ pub fn dump(program: &Path, config: &Path) -> Result<Document> {
 
 /// An import may have the last word.
 fn in_effect(effective: &Document) -> Result<()> {
-    let name = stanza::snapshotters(effective);
-    match name.iter().find(|name| *name != NAME) {
-        Some(other) => {
-            bail!(
-                "a file that containerd's configuration imports sets the snapshotter to {other:?}; change the setting in that file"
-            )
-        }
-        None => Ok(()),
+    if let Some(other) = stanza::snapshotters(effective).iter().find(|name| *name != NAME) {
+        bail!(
+            "a file that containerd's configuration imports sets the snapshotter to {other:?}; change the setting in that file"
+        );
     }
+    Ok(())
 }
 
 /// Beside the file, under a name that is not taken.

@@ -111,7 +111,8 @@ impl CriSettings {
 impl Stanza {
     pub fn new(containerd: Version, socket: &Path, root: &Path) -> Result<Self> {
         ensure!(containerd >= OLDEST, "containerd {containerd} is too old: d7y needs {OLDEST} or newer");
-        let (socket, root, platform) = (absolute(socket)?, absolute(root)?, platform()?);
+        let (socket, root) = (absolute(socket)?, absolute(root)?);
+        let platform = format!("linux/{}", architecture()?);
         let disable_annotations = pulls::disable_annotations(containerd, &Document::empty());
         let user_namespaces = UserNamespaces::Unknown;
         Ok(Self { containerd, user_namespaces, disable_annotations, socket, root, platform })
@@ -172,10 +173,8 @@ impl Stanza {
         let mut wanted = listed.clone();
         match self.user_namespaces {
             UserNamespaces::Unknown if self.is_2() => {}
-            UserNamespaces::Lazy if self.is_2() => match listed.iter().any(|name| name == REMAP_IDS) {
-                true => {}
-                false => wanted.push(REMAP_IDS.to_owned()),
-            },
+            UserNamespaces::Lazy if self.is_2() && listed.iter().any(|name| name == REMAP_IDS) => {}
+            UserNamespaces::Lazy if self.is_2() => wanted.push(REMAP_IDS.to_owned()),
             _ => wanted.retain(|name| name != REMAP_IDS),
         }
         match wanted == listed {
@@ -318,10 +317,6 @@ fn full_names(document: &mut Document, key: &str) -> Result<()> {
 fn absolute(path: &Path) -> Result<String> {
     ensure!(path.is_absolute(), "{} is not an absolute path", path.display());
     Ok(path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_owned())
-}
-
-fn platform() -> Result<String> {
-    Ok(format!("linux/{}", architecture()?))
 }
 
 /// This machine's architecture, as images name it.

@@ -3,11 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use crate::daemons::{manager_config, tasks};
-use crate::program::{Ended, d7y, d7y_with};
-
-fn assert_fails(ended: &Ended, with: &str) {
-    assert!(ended.code == Some(1) && ended.stderr.contains(with), "{with:?}: {ended:?}");
-}
+use crate::program::{d7y, d7y_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
@@ -27,13 +23,10 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
         d7y_with(&[("D7Y_JOIN_TOKEN", &token)], words)
     };
     let mistyped = join(&manager, &[&token[..60]]);
-    assert_fails(&mistyped, "96 hex digits");
+    mistyped.fails(1, "96 hex digits");
     assert!(!mistyped.stderr.contains(&token[..60]));
-    assert_fails(
-        &join(&manager, &[&of_another_cluster(&token)]),
-        "is not the manager that created this token",
-    );
-    assert_fails(&join("127.0.0.1:1", &[]), "the request to the manager at");
+    join(&manager, &[&of_another_cluster(&token)]).fails(1, "is not the manager that created this token");
+    join("127.0.0.1:1", &[]).fails(1, "the request to the manager at");
     let pending = std::fs::read_to_string(at("node/cluster.joining")).unwrap();
     assert_eq!(join(&manager, &[]).code, Some(0));
     let (joined, first) = (std::fs::read_to_string(&own).unwrap(), std::fs::read_to_string(&secret).unwrap());
@@ -44,14 +37,12 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
     );
     assert_eq!(std::fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(file_names(&at("node")), ["cluster.secret", "cluster.secured"]);
-    assert_fails(&join(&manager, &[]), "--replace");
-    assert_fails(&with(&own, &["join-token"]), "on the manager's host");
+    join(&manager, &[]).fails(1, "--replace");
+    with(&own, &["join-token"]).fails(1, "on the manager's host");
     std::fs::write(at("first/manager.yaml"), "{}").unwrap();
-    assert_fails(
-        &d7y(["cluster", "join", &manager, &token, "--replace", "--file", &secret]),
-        "a manager needs the secret",
-    );
-    assert_fails(&d7y(["cluster", "init", "--file", &own]), "has already joined");
+    d7y(["cluster", "join", &manager, &token, "--replace", "--file", &secret])
+        .fails(1, "a manager needs the secret");
+    d7y(["cluster", "init", "--file", &own]).fails(1, "has already joined");
 
     let text = format!(
         "manager: {{address: \"{manager}\"}}\ncluster: {{secretFile: {own}}}\nstore: {{directory: {}}}\n",
@@ -63,7 +54,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
     assert!(listed().contains("node-1 node valid") && listed().contains("1 node any 2"), "{}", listed());
     let revoked = with(&secret, &["revoke", "node-1"]);
     assert!(revoked.code == Some(0) && revoked.stderr.contains("revoke --token 1"), "{revoked:?}");
-    assert_fails(&with(&secret, &["revoke", "node-1"]), "already revoked");
+    with(&secret, &["revoke", "node-1"]).fails(1, "already revoked");
     assert!(doctor().starts_with("warning") && doctor().contains("has been revoked"), "{}", doctor());
     assert_eq!(join(&manager, &["--replace"]).code, Some(0));
     assert_eq!(with(&secret, &["revoke", "--token", "1"]).code, Some(0));

@@ -91,8 +91,7 @@ fn the_rest_of_a_file_stays_as_it_is() {
     ];
     for (version, before, parts) in table {
         let node = Node::new(version, before);
-        let ended = node.d7y("--write");
-        assert_eq!(ended.code, Some(0), "{version}: {ended:?}");
+        node.d7y("--write").check(0, &[]);
         let after = node.text();
         for part in parts {
             assert!(after.contains(part), "{version}: {part:?} is not in\n{after}");

@@ -3,13 +3,19 @@
 use crate::daemons::{manager_config, tasks};
 use crate::program::{d7y, d7y_with};
 
+/// Writes the configuration of a peer, and returns its path.
+fn peer_file(directory: &tempfile::TempDir, text: &str) -> String {
+    let path = directory.path().join("peer.yaml");
+    std::fs::write(&path, text).unwrap();
+    path.display().to_string()
+}
+
 #[test]
 fn faults_are_named_with_what_mends_them_and_the_exit_code_says_so() {
     let directory = tempfile::tempdir().unwrap();
-    let peer = directory.path().join("peer.yaml");
-    std::fs::write(&peer, "store:\n  limits: 5GiB\n").unwrap();
-    let nowhere = directory.path().join("none.yaml");
-    let [peer, nowhere] = [&peer, &nowhere].map(|path| path.to_str().unwrap());
+    let (peer, nowhere) =
+        (&peer_file(&directory, "store:\n  limits: 5GiB\n"), directory.path().join("none.yaml"));
+    let nowhere = nowhere.to_str().unwrap();
     let ended =
         d7y(["doctor", "--peer", peer, "--snapshotter", nowhere, "--containerd", "/no/such/containerd"]);
     assert_eq!(ended.code, Some(1), "{ended:?}");
@@ -49,13 +55,12 @@ async fn the_manager_is_asked_where_the_cluster_is() {
         ("127.0.0.1:1".to_owned(), "", "127.0.0.1:1: ", "127.0.0.1:1: "),
     ];
     for (address, cluster, of_manager, of_scheduler) in table {
-        let peer = directory.path().join("peer.yaml");
         let text = format!(
             "store:\n  directory: {}\nmanager:\n  address: {address}\n  cluster: \"{cluster}\"\n",
             store.display()
         );
-        std::fs::write(&peer, text).unwrap();
-        let ended = d7y(["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"]);
+        let peer = peer_file(&directory, &text);
+        let ended = d7y(["doctor", "--peer", &peer, "--containerd", "/no/such/containerd"]);
         let line = |name: &str| ended.stdout.lines().find(|line| line.contains(name)).unwrap_or_default();
         let (manager, scheduler) = (line("warning  manager "), line("warning  scheduler "));
         assert!(manager.contains(of_manager), "{address} {cluster}: {}", ended.stdout);
@@ -73,9 +78,8 @@ async fn what_the_running_peer_was_told_counts() {
     for (told, state, said) in table {
         let address = answering_peer(told).await;
         let directory = tempfile::tempdir().unwrap();
-        let peer = directory.path().join("peer.yaml");
-        std::fs::write(&peer, format!("observability:\n  listen: [\"{address}\"]\n")).unwrap();
-        let ended = d7y(["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"]);
+        let peer = peer_file(&directory, &format!("observability:\n  listen: [\"{address}\"]\n"));
+        let ended = d7y(["doctor", "--peer", &peer, "--containerd", "/no/such/containerd"]);
         let found = ended.stdout.lines().any(|line| line.starts_with(state) && line.contains(said));
         assert!(found, "{said:?} is not in\n{}", ended.stdout);
     }
@@ -98,13 +102,12 @@ async fn gossip_members_schedulers_and_zone_are_shown() {
         status["schedulers"] = serde_json::json!({"connected": 1, "listed": listed});
         status["zone"] = "z".into();
         let (address, directory) = (answering(status.clone()).await, tempfile::tempdir().unwrap());
-        let peer = directory.path().join("peer.yaml");
         let config = serde_json::json!({
             "role": "seed", "observability": {"listen": [address]},
             "store": {"directory": directory.path()}, "local": {"socket": directory.path().join("peer.sock")},
         });
-        std::fs::write(&peer, config.to_string()).unwrap();
-        let run = |words: &[&str]| d7y([words, &["--peer", peer.to_str().unwrap()]].concat()).stdout;
+        let peer = peer_file(&directory, &config.to_string());
+        let run = |words: &[&str]| d7y([words, &["--peer", &peer]].concat()).stdout;
         let (doctor, text) = (run(&["doctor"]), run(&["status"]));
         assert!(doctor.lines().any(|line| line.starts_with(check)), "{doctor}");
         assert!(text.starts_with(head), "{text}");
@@ -121,16 +124,15 @@ async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("peer.sock");
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-    let peer = directory.path().join("peer.yaml");
     let text = format!(
         "role: seed\nstore:\n  directory: {at}/store\nlocal:\n  socket: {socket}\n\
          transfer:\n  listen: 127.0.0.1:4000\nobservability:\n  listen: [\"{address}\"]\norigin:\n  registries: [{{host: \"{address}\"}}]\n",
         at = directory.path().display(),
         socket = socket.display(),
     );
-    std::fs::write(&peer, text).unwrap();
+    let peer = peer_file(&directory, &text);
     let registry = address.to_string();
-    let args = ["doctor", "--peer", peer.to_str().unwrap(), "--containerd", "/no/such/containerd"];
+    let args = ["doctor", "--peer", &peer, "--containerd", "/no/such/containerd"];
     let ended = d7y(args.into_iter().chain(["--registry", &registry]));
     assert_eq!(ended.code, Some(0), "{ended:?}");
     for part in ["containerd", "kernel", "snapshotter", "disk.snapshots"] {
@@ -138,7 +140,7 @@ async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     }
     let asked = ended.stdout.lines().filter(|line| line.starts_with("ok       registry "));
     assert_eq!(asked.count(), 1, "the registry was asked twice:\n{}", ended.stdout);
-    let status = d7y(["status", "--peer", peer.to_str().unwrap()]);
+    let status = d7y(["status", "--peer", &peer]);
     assert!(status.code == Some(0) && status.stdout.contains("scheduler connected"), "{status:?}");
 }
 
@@ -166,10 +168,9 @@ fn a_login_that_is_pasted_with_a_registry_is_in_no_line() {
 #[test]
 fn a_registry_is_asked_as_the_running_peer_would_ask() {
     let directory = tempfile::tempdir().unwrap();
-    let (socket, peer) = (directory.path().join("peer.sock"), directory.path().join("peer.yaml"));
+    let socket = directory.path().join("peer.sock");
     let _this_process = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-    std::fs::write(&peer, format!("local: {{socket: {socket:?}}}\n")).unwrap();
-    let peer = peer.to_str().unwrap();
+    let peer = &peer_file(&directory, &format!("local: {{socket: {socket:?}}}\n"));
     let args = ["doctor", "--peer", peer, "--containerd", "/no/such", "--registry", "registry.invalid"];
     let proxied = [("HTTPS_PROXY", "http://127.0.0.1:1"), ("NO_PROXY", ""), ("no_proxy", "")];
     let ended = d7y_with(&proxied, args);

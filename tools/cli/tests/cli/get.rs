@@ -75,15 +75,13 @@ fn a_file_is_put_where_it_belongs_with_and_without_a_peer() {
         assert_eq!(ended.stderr.contains("no peer answers"), !is_there, "{}", ended.stderr);
         assert!(std::fs::read(&out).unwrap() == content);
         assert_eq!(std::fs::metadata(&out).unwrap().permissions().mode() & 0o600, 0o600);
-        let ended = place.get(&file, &["-o", &directory]);
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        place.get(&file, &["-o", &directory]).check(0, &[]);
         let mut names = place.outputs();
         names.sort();
         assert_eq!(names, ["a.bin", &file.digest.to_string()], "under its own name, and nothing beside it");
     }
-    let ended = place.get(&file, &["--digest", &format!("sha256:{}", "7".repeat(64)), "-o", &out_text]);
-    assert_eq!(ended.code, Some(1), "{}", ended.stderr);
-    assert!(ended.stderr.contains("expected sha256:7777"), "{}", ended.stderr);
+    let other = format!("sha256:{}", "7".repeat(64));
+    place.get(&file, &["--digest", &other, "-o", &out_text]).fails(1, "expected sha256:7777");
     assert!(std::fs::read(&out).unwrap() == content, "what was there stays");
 }
 
@@ -106,12 +104,10 @@ fn pipes_and_links_stay_what_they_are() {
             let pipe = pipe.clone();
             move || std::fs::read(pipe).unwrap()
         });
-        let ended = place.get(&file, &["-o", &pipe.display().to_string()]);
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        place.get(&file, &["-o", &pipe.display().to_string()]).check(0, &[]);
         assert!(reader.join().unwrap() == content);
         assert!(std::fs::metadata(&pipe).unwrap().file_type().is_fifo());
-        let ended = place.get(&file, &["-o", &link.display().to_string()]);
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        place.get(&file, &["-o", &link.display().to_string()]).check(0, &[]);
         assert!(std::fs::read_link(&link).is_ok() && std::fs::read(&private).unwrap() == content);
         assert_eq!(std::fs::metadata(&private).unwrap().permissions().mode() & 0o777, 0o600);
     }
@@ -149,21 +145,14 @@ fn who_is_ended_leaves_nothing_behind_and_tells_no_secret() {
 fn what_cannot_be_had_is_said_with_what_to_do() {
     let place = Place::new();
     let text = place.origin.add_blob("files", "text");
-    let refused = place.get(&text, &["--disable-back-to-source", "-o", "-"]);
-    assert_eq!(refused.code, Some(1));
-    assert!(refused.stderr.contains("no peer answers"), "{}", refused.stderr);
+    place.get(&text, &["--disable-back-to-source", "-o", "-"]).fails(1, "no peer answers");
     place.start_peer();
     assert_eq!(place.get(&text, &["-o", "-"]).stdout, "text");
     let gone = LayerRef { repository: "gone".into(), ..text.clone() };
-    let ended = place.get(&gone, &["-o", "-"]);
-    assert_eq!(ended.code, Some(1));
-    assert!(ended.stderr.contains("no such file (404"), "{}", ended.stderr);
+    place.get(&gone, &["-o", "-"]).fails(1, "no such file (404");
     place.origin.always(Turn::StallHead);
-    let ended = place.get(&text, &["--no-cache", "--timeout", "1s", "-o", "-"]);
-    assert_eq!(ended.code, Some(3), "{}", ended.stderr);
-    let ended = d7y(["get", "gopher://h/a"]);
-    assert_eq!(ended.code, Some(1));
-    assert!(ended.stderr.contains("http://"), "{}", ended.stderr);
+    place.get(&text, &["--no-cache", "--timeout", "1s", "-o", "-"]).check(3, &[]);
+    d7y(["get", "gopher://h/a"]).fails(1, "http://");
 }
 
 /// The login that the URL has, or a header in a file.
@@ -177,8 +166,7 @@ fn a_private_directory_comes_with_the_login_that_opened_it() {
     std::fs::write(&header, "Authorization: Basic bWU6c2VjcmV0\n").unwrap();
     let host = place.origin.host();
     let get = |url: &str, more: &[&str]| {
-        let ended = d7y(["get", "-r", url, "--peer", &peer, "-o", &out].iter().chain(more));
-        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        d7y(["get", "-r", url, "--peer", &peer, "-o", &out].iter().chain(more)).check(0, &[]);
         assert_eq!(std::fs::read_to_string(place.path("out/a")).unwrap(), "first");
         std::fs::remove_dir_all(&out).unwrap();
     };
@@ -213,8 +201,7 @@ fn a_directory_comes_with_all_that_the_origin_lists_below_it() {
         }
         let directory = place.path(out);
         let ended = d7y(["get", "-r", &url, "--peer", &peer, "-o", &directory.display().to_string()]);
-        assert_eq!(ended.code, Some(1));
-        assert!(ended.stderr.contains("failed to download 1 of 3 files"), "{}", ended.stderr);
+        ended.fails(1, "failed to download 1 of 3 files");
         let warnings = ended.stderr.matches("no peer answers").count();
         assert_eq!(warnings, usize::from(!is_there), "{ended:?}");
         let read = |path: &str| std::fs::read_to_string(directory.join(path)).unwrap();

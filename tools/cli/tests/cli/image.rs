@@ -35,9 +35,7 @@ fn the_format_of_a_file_is_told_by_its_bytes() {
 fn the_blobs_of_a_bootstrap_lie_beside_it() {
     let dir = tempfile::tempdir().unwrap();
     let (bootstrap, mut blob) = (dir.path().join("image.boot"), fs::read(kept("batch.blob")).unwrap());
-    let beside = dir
-        .path()
-        .join(d7y_types::Sha256Digest(Sha256::digest(&blob).into()).to_string().replace("sha256:", ""));
+    let beside = dir.path().join(d7y_types::Sha256Digest(Sha256::digest(&blob).into()).to_hex());
     fs::copy(kept("batch.boot"), &bootstrap).unwrap();
     let is_refused_for = |why: &str| {
         let ended = image("check", &bootstrap);
@@ -74,7 +72,6 @@ fn what_is_no_layer_is_refused_with_a_sentence() {
         (kept("README.md"), "it is not a tar, an EROFS image"),
         (kept("encrypted.boot"), "encrypted"),
     ] {
-        let ended = image("tree", &file);
-        assert!(ended.code == Some(1) && ended.stderr.contains(why), "{ended:?}");
+        image("tree", &file).fails(1, why);
     }
 }

@@ -24,20 +24,6 @@ fn containerds() -> Vec<PathBuf> {
 /// A containerd with places of its own.
 struct Running(Child);
 
-impl Running {
-    fn start(program: &Path, config: &Path, log: &Path) -> Self {
-        let log = std::fs::File::create(log).unwrap();
-        let child = Command::new(program)
-            .arg("--config")
-            .arg(config)
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        Self(child)
-    }
-}
-
 impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.0.kill();
@@ -60,17 +46,15 @@ fn started_with(program: &Path) -> String {
          [ttrpc]\naddress = \"{root}/t.sock\"\n"
     );
     std::fs::write(&config, text).unwrap();
-    let installed = d7y([
-        "containerd".as_ref(),
-        "config".as_ref(),
-        "--write".as_ref(),
-        "--config".as_ref(),
-        config.as_os_str(),
-        "--containerd".as_ref(),
-        program.as_os_str(),
-    ]);
-    assert_eq!(installed.code, Some(0), "{installed:?}");
-    let mut running = Running::start(program, &config, &log);
+    let [file, checker] = [&config, program].map(|path| path.to_str().unwrap());
+    d7y(["containerd", "config", "--write", "--config", file, "--containerd", checker]).check(0, &[]);
+    let mut containerd = Command::new(program);
+    containerd
+        .arg("--config")
+        .arg(&config)
+        .stdout(Stdio::null())
+        .stderr(std::fs::File::create(&log).unwrap());
+    let mut running = Running(containerd.spawn().unwrap());
     let deadline = Instant::now() + PATIENCE;
     loop {
         if let Some(plugins) = plugins(&socket) {

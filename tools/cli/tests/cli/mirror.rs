@@ -36,8 +36,7 @@ fn what_is_written_can_be_taken_out_again_and_nothing_else_changes() {
     let shown = config(etc, &["docker"]);
     assert!(shown.code == Some(0) && shown.stdout.contains("http://127.0.0.1:4001"), "{shown:?}");
     for _ in 0..2 {
-        let written = config(etc, &["--write", "--registry", "ghcr.io", "--registry", "docker.io"]);
-        assert!(written.code == Some(0), "{written:?}");
+        config(etc, &["--write", "--registry", "ghcr.io", "--registry", "docker.io"]).check(0, &[]);
         for (file, before, peer) in files {
             let now = fs::read_to_string(etc.join(file)).unwrap();
             assert_eq!(now.matches(peer).count(), 1, "{file}: {now}");
@@ -47,8 +46,7 @@ fn what_is_written_can_be_taken_out_again_and_nothing_else_changes() {
             assert!(before.is_empty() || other < now.len(), "{file}: {now}");
         }
     }
-    let undone = config(etc, &["--undo"]);
-    assert!(undone.code == Some(0), "{undone:?}");
+    config(etc, &["--undo"]).check(0, &[]);
     for (file, before, _) in files {
         assert_eq!(fs::read_to_string(etc.join(file)).unwrap_or_default(), before, "{file}");
     }
@@ -76,8 +74,7 @@ fn who_installs_it_is_told_that_no_peer_listens_there() {
 fn files_that_are_not_what_they_should_be_stay() {
     let directory = tempfile::tempdir().unwrap();
     let etc = directory.path();
-    let nobody = config(etc, &["--write"]);
-    assert!(nobody.code == Some(1) && nobody.stderr.contains("name the program"), "{nobody:?}");
+    config(etc, &["--write"]).fails(1, "name the program");
     for (client, file, text) in [
         ("docker", "docker/daemon.json", "[1]"),
         ("docker", "docker/daemon.json", "{\"registry-mirrors\": 1}"),
@@ -85,8 +82,7 @@ fn files_that_are_not_what_they_should_be_stay() {
     ] {
         fs::create_dir_all(etc.join(file).parent().unwrap()).unwrap();
         fs::write(etc.join(file), text).unwrap();
-        let refused = config(etc, &["--write", client]);
-        assert!(refused.code == Some(1) && refused.stderr.contains("was not changed"), "{refused:?}");
+        config(etc, &["--write", client]).fails(1, "was not changed");
         assert_eq!(fs::read_to_string(etc.join(file)).unwrap(), text);
     }
 }
@@ -173,8 +169,7 @@ fn what_is_no_host_is_written_nowhere() {
     for words in
         [["--at", "http://127.0.0.1:4001"], ["--at", "a:b"], ["--registry", "a\"b"], ["--registry", ""]]
     {
-        let ended = config(etc.path(), &[&["--write", "docker", "podman"][..], &words].concat());
-        assert!(ended.code == Some(2) && ended.stderr.contains("host:port"), "{ended:?}");
+        config(etc.path(), &[&["--write", "docker", "podman"][..], &words].concat()).fails(2, "host:port");
     }
 }
 

@@ -153,8 +153,12 @@ async fn exchange(
     (head.to_owned(), serde_json::from_str(body).unwrap())
 }
 
-fn push_layer(registry: &FakeRegistry) -> LayerRef {
-    push_layer_of(registry, 0)
+/// A registry with the image `app:1`, and its one layer.
+async fn registry_with_app() -> (FakeRegistry, LayerRef) {
+    let registry = FakeRegistry::start().await;
+    let layer = push_layer_of(&registry, 0);
+    registry.add_image("app", "1", std::slice::from_ref(&layer));
+    (registry, layer)
 }
 
 /// A layer with one file, whose bytes begin with this one.
@@ -173,8 +177,7 @@ fn push_layer_of(registry: &FakeRegistry, first: u8) -> LayerRef {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_exit_code_is_0_only_when_every_image_is_where_it_should_be() {
-    let registry = FakeRegistry::start().await;
-    registry.add_image("app", "1", &[push_layer(&registry)]);
+    let (registry, _) = registry_with_app().await;
     let site = Site::start().await;
     let (good, bad) = (format!("{}/app:1", registry.host()), format!("{}/app:2", registry.host()));
     let all = ["--scope", "all-peers"];
@@ -195,8 +198,7 @@ async fn the_exit_code_is_0_only_when_every_image_is_where_it_should_be() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_is_kept_for_its_own_manager_and_gives_way_to_what_is_said() {
-    let registry = FakeRegistry::start().await;
-    registry.add_image("app", "1", &[push_layer(&registry)]);
+    let (registry, _) = registry_with_app().await;
     let site = Site::start().await;
     let (rest, image) = (site.rest.to_string(), format!("{}/app:1", registry.host()));
     let home = tempfile::tempdir().unwrap();
@@ -269,8 +271,7 @@ async fn a_manager_elsewhere_is_known_before_it_hears_a_password() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_done_in_its_time_ends_with_a_code_of_its_own() {
-    let registry = FakeRegistry::start().await;
-    registry.add_image("app", "1", &[push_layer(&registry)]);
+    let (registry, _) = registry_with_app().await;
     let site = Site::start().await;
     let (good, bad) = (format!("{}/app:1", registry.host()), format!("{}/app:2", registry.host()));
     for timeout in ["0s", "8days", "soon"] {

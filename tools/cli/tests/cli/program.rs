@@ -17,6 +17,15 @@ impl Ended {
         let has = |part: &&str| self.stdout.contains(part) || self.stderr.contains(part);
         assert!(self.code == Some(code) && parts.iter().all(has), "expected {code} with {parts:?}: {self:?}");
     }
+
+    /// Checks the exit code, and that the error output has these words.
+    #[track_caller]
+    pub fn fails(&self, code: i32, words: &str) {
+        assert!(
+            self.code == Some(code) && self.stderr.contains(words),
+            "expected {code} with {words:?}: {self:?}"
+        );
+    }
 }
 
 pub fn d7y<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Ended {

@@ -70,9 +70,5 @@ fn head(title: &str, introduction: &str) -> String {
 
 /// `source`: node, origin, seed
 fn label(DescribedLabel { name, values, are_all }: &DescribedLabel) -> String {
-    let values = values.join(", ");
-    match are_all {
-        true => format!("`{name}`: {values}"),
-        false => format!("`{name}`: such as {values}"),
-    }
+    format!("`{name}`: {}{}", if *are_all { "" } else { "such as " }, values.join(", "))
 }

@@ -74,8 +74,7 @@ async fn a_cluster_is_made_set_explained_and_deleted() {
         ("cluster rm east", 4, "no cluster \"east\""),
         ("cluster get 2", 4, "no cluster 2"),
     ] {
-        let ended = shell.run(line);
-        assert!(ended.code == Some(code) && ended.stderr.contains(said), "{line}: {ended:?}");
+        shell.run(line).fails(code, said);
     }
 }
 
@@ -86,10 +85,8 @@ async fn secrets_come_from_files_and_a_narrow_token_is_told_of_a_wider_one() {
     assert_eq!(shell.run(&format!("{create} --password hunter2")).code, Some(2));
     shell.text(&format!("{create} --password-file {}", shell.file("hunter2\n")));
     assert_eq!(shell.json("registry-credential ls")[0]["registry"], "a.example");
-    let ended = shell.run("user ls");
-    assert!(ended.code == Some(5) && ended.stderr.contains("--scope all"), "{ended:?}");
-    let ended = shell.run(&format!("user ls --token-file {}", shell.file("")));
-    assert!(ended.code == Some(5) && ended.stderr.contains("token is needed"), "{ended:?}");
+    shell.run("user ls").fails(5, "--scope all");
+    shell.run(&format!("user ls --token-file {}", shell.file(""))).fails(5, "token is needed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,13 +19,8 @@ fn unit(name: &str) -> String {
 
 /// Nothing where systemd is not installed, which is said.
 fn systemd_analyze(arguments: &[&str]) -> Option<Output> {
-    match Command::new("systemd-analyze").args(arguments).output() {
-        Ok(output) => Some(output),
-        Err(error) => {
-            d7y_skip::test(format_args!("systemd-analyze: {error}"));
-            None
-        }
-    }
+    let output = Command::new("systemd-analyze").args(arguments).output();
+    output.inspect_err(|error| d7y_skip::test(format_args!("systemd-analyze: {error}"))).ok()
 }
 
 #[test]

@@ -49,9 +49,7 @@ async fn named_and_counted_peers_get_an_image_and_stat_says_who_has_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_cancelled_retried_and_scheduled() {
-    let registry = FakeRegistry::start().await;
-    let layer = push_layer(&registry);
-    registry.add_image("app", "1", std::slice::from_ref(&layer));
+    let (registry, layer) = registry_with_app().await;
     let (site, image) = (Site::start().await, format!("{}/app:1", registry.host()));
     // The config is served, the layer behind it is not.
     registry.then([Turn::Serve]);

@@ -40,8 +40,7 @@ impl Drop for Mortal {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_names_dead_nodes_and_fails_when_it_reaches_none() {
-    let registry = FakeRegistry::start().await;
-    registry.add_image("app", "1", &[push_layer(&registry)]);
+    let (registry, _) = registry_with_app().await;
     let (site, image) = (Site::alone().await, format!("{}/app:1", registry.host()));
     site.add_scheduler("").await;
     let seed = d7y_peer::Config { role: d7y_peer::Role::Seed, ..site.node_config("", "seed") };

@@ -112,9 +112,7 @@ async fn warm_up(site: &Site, name: &str, args: &[&str]) -> (Option<i32>, String
 async fn a_node_takes_its_clusters_images_and_is_released_unless_it_is_to_be_held() {
     const RELEASED: &str = "late gpu zone";
     const HELD: &str = "d7y.io/cold gpu d7y.io/cold zone";
-    let registry = FakeRegistry::start().await;
-    let layer = push_layer(&registry);
-    registry.add_image("app", "1", std::slice::from_ref(&layer));
+    let (registry, layer) = registry_with_app().await;
     let site = Site::start().await;
     site.add_node("", "other").await;
     let set = async |tag: u8| {
@@ -147,8 +145,7 @@ async fn a_node_asks_for_itself_alone_and_a_scheduler_for_nobody() {
     let site = Site::alone_in(with(&secret)).await;
     let manager = site.grpc.to_string();
     let token = d7y(["cluster", "join-token", "--manager", &manager, "--file", &secret]).stdout;
-    let joined = d7y(["cluster", "join", &manager, token.trim(), "--name", "a", "--file", &own]);
-    assert_eq!(joined.code, Some(0), "{joined:?}");
+    d7y(["cluster", "join", &manager, token.trim(), "--name", "a", "--file", &own]).check(0, &[]);
     let denied = Some(tonic::Code::PermissionDenied);
     for (file, component, peer, expected) in [
         (&own, Component::Peer, "a", None),
