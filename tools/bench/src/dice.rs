@@ -12,11 +12,9 @@ impl Dice {
     }
 
     fn roll(&mut self) -> u64 {
+        let rolled = d7y_types::rendezvous::mix(self.0);
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        rolled
     }
 
     /// Less than `limit`; 0 when that is 0.

@@ -116,12 +116,8 @@ mod tests {
             Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash }
         };
         let chunks = [(0, 1, Codec::Raw), (1, 3, Codec::Raw), (4, 8, Codec::Zero), (12, 1, Codec::Zstd)];
-        let index = LayerIndex::new(
-            Sha256Digest([7; 32]),
-            Sha256Digest([7; 32]),
-            chunks.map(chunk).to_vec(),
-            Vec::new(),
-        );
+        let digest = Sha256Digest([7; 32]);
+        let index = LayerIndex::new(digest, digest, chunks.map(chunk).to_vec(), Vec::new());
         let layers = BTreeMap::from([("07".repeat(32), index)]);
         let run = |layer: u8, first_chunk, chunks| TraceRun { layer: vec![layer; 32], first_chunk, chunks };
         let had = |bits: u8| Had(BTreeMap::from([("07".repeat(32), vec![bits])]));

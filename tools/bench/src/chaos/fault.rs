@@ -84,9 +84,8 @@ impl fmt::Display for Fault {
 pub fn corrupt(store: &Path, dice: &mut Dice) -> io::Result<()> {
     for layer in fs::read_dir(store.join("layers"))? {
         let file = match File::options().read(true).write(true).open(layer?.path().join("pack")) {
-            Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(error),
+            opened => opened?,
         };
         let bytes = u32::try_from(file.metadata()?.len()).unwrap_or(u32::MAX);
         if bytes > 0 {

@@ -84,12 +84,9 @@ pub struct Plan {
 impl Plan {
     /// What can befall whom.
     fn pairs(&self) -> Vec<(Fault, Process)> {
-        let of = |fault: &Fault| {
-            let fault = *fault;
-            let befallen = self.processes.iter().filter(move |process| fault.befalls(**process));
-            befallen.map(move |process| (fault, *process))
-        };
-        self.faults.iter().flat_map(of).collect()
+        let all =
+            self.faults.iter().flat_map(|fault| self.processes.iter().map(|process| (*fault, *process)));
+        all.filter(|(fault, process)| fault.befalls(*process)).collect()
     }
 }
 
@@ -100,10 +97,7 @@ impl Plan {
 pub fn run(options: &Options) -> Result<()> {
     let lab = Lab::open(Places::find()?)?;
     let processes = if options.process.is_empty() { Process::ALL.to_vec() } else { options.process.clone() };
-    let seed = match options.seed {
-        Some(seed) => seed,
-        None => u64::from(u32::from_le_bytes(random_bytes()?)),
-    };
+    let seed = options.seed.unwrap_or(u64::from(u32::from_le_bytes(random_bytes()?)));
     println!("--seed {seed} repeats the order and the times of these faults.");
     let plan = Plan {
         times: options.times,

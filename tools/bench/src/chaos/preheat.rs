@@ -24,11 +24,7 @@ pub struct Preheater {
 
 impl Preheater {
     pub fn run(mut self) {
-        let images = self.images.clone();
-        for image in images.iter().cycle() {
-            if self.log.is_stopping() {
-                return;
-            }
+        for image in self.images.iter().cycle().take_while(|_| !self.log.is_stopping()) {
             match self.jobs.preheat(&image.wanted.reference, Instant::now() + LONGEST) {
                 Ok(()) => self.log.preheated(),
                 Err(error) => self.log.violation(ViolationKind::Preheat, format!("{error:#}")),

@@ -23,7 +23,7 @@ const SEED: Link = Link(Some(1000));
 /// Of a machine that drips.
 const DRIP: Link = Link(Some(1));
 /// Of a clock that jumps, ahead or back.
-const JUMP_YEARS: i32 = 10;
+const JUMPS: [&str; 2] = ["+10y", "-10y"];
 
 /// What something can befall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -128,10 +128,8 @@ impl Site {
     /// One of the daemons does not come up.
     pub fn set(lab: &Lab, sizes: Sizes) -> Result<Self> {
         let mut cluster = Cluster::managed(lab, SEED)?;
-        cluster
-            .seed
-            .service
-            .restart_with(lab, &[format!("--set=store.limit={}MiB", sizes.seed_limit_mib())])?;
+        let seed_limit = format!("--set=store.limit={}MiB", sizes.seed_limit_mib());
+        cluster.seed.service.restart_with(lab, &[seed_limit])?;
         let set = |option: &str| ["--set".to_owned(), option.to_owned()];
         let limit = format!("store.limit={}MiB", sizes.node_limit_mib());
         // Nothing comes to a node but what a container reads: something is missing at any time.
@@ -180,9 +178,7 @@ impl Site {
                 corrupt(self.peer(victim).store(), dice).context("cannot change what a store holds")
             }
             Fault::Lie => Lie::begin(self.peer(victim).store()).map(|lie| self.lie = Some(lie)),
-            Fault::Clock => {
-                self.clock(victim)?.set_off(if dice.below(2) == 0 { JUMP_YEARS } else { -JUMP_YEARS })
-            }
+            Fault::Clock => self.clock(victim)?.set(JUMPS[dice.below(2) as usize]),
         }
     }
 
@@ -199,7 +195,7 @@ impl Site {
             // What lies on the disk stays as it is: who finds it mends it.
             Fault::Corrupt => Ok(()),
             Fault::Lie => self.lie.take().map_or(Ok(()), Lie::end),
-            Fault::Clock => self.clock(victim)?.set_off(0),
+            Fault::Clock => self.clock(victim)?.set("+0y"),
         }
     }
 

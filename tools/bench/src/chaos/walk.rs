@@ -76,10 +76,8 @@ pub fn walk(image: &Stocked, started: Started, log: &Arc<Log>, dice: &mut Dice) 
         })
         .collect();
     if let Err(error) = hear(&started, image.files) {
-        log.violation(
-            ViolationKind::FailedRead,
-            format!("{} in {}: {error:#}", started.id, image.wanted.reference),
-        );
+        let what = format!("{} in {}: {error:#}", started.id, image.wanted.reference);
+        log.violation(ViolationKind::FailedRead, what);
     }
     // A reader that panicked is no reader that failed.
     readers

@@ -72,11 +72,8 @@ impl Generator {
                 0..4 => {}
                 4 if merged.0.remove(&name).is_some() => fs::write(dir.join(format!(".wh.{name}")), "")?,
                 roll if depth > 0 && roll < if is_directory { 11 } else { 7 } => {
-                    self.directory(
-                        &path,
-                        merged.0.entry(name).or_default().get_or_insert_default(),
-                        depth - 1,
-                    )?;
+                    let below = merged.0.entry(name).or_default().get_or_insert_default();
+                    self.directory(&path, below, depth - 1)?;
                 }
                 _ => {
                     self.leaf(&path)?;
@@ -106,10 +103,8 @@ impl Generator {
             3 => symlink("../a/".repeat(1 + self.dice.below(200) as usize) + "b", path)?,
             4 => symlink(self.pick(&["a", "/a/b", "..", "/nowhere"]), path)?,
             5 | 6 if !self.files.is_empty() => {
-                return Ok(fs::hard_link(
-                    &self.files[self.dice.below(self.files.len() as u32) as usize],
-                    path,
-                )?);
+                let file = self.dice.below(self.files.len() as u32) as usize;
+                return Ok(fs::hard_link(&self.files[file], path)?);
             }
             _ => {
                 fs::write(path, self.content())?;

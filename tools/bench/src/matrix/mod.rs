@@ -172,10 +172,8 @@ fn play_format(
         let lie = Lie::begin(nodes[0].peer.store())?;
         for driver in DRIVERS {
             reads::under_faults(lab, &mut cluster, driver, &converted[0], options.seed).context(driver)?;
-            findings.count(
-                [format.to_string(), driver.to_owned(), "random reads".to_owned()],
-                reads::FILES.count as usize,
-            );
+            let cell = [format.to_string(), driver.to_owned(), "random reads".to_owned()];
+            findings.count(cell, reads::FILES.count as usize);
         }
         lie.end()?;
     }

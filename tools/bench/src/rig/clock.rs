@@ -22,18 +22,18 @@ impl Clock {
     pub fn new(file: PathBuf) -> Result<Self> {
         let library = library().context("libfaketime is not installed: cargo xtask setup")?;
         let clock = Self { library, file };
-        clock.set_off(0)?;
+        clock.set("+0y")?;
         Ok(clock)
     }
 
-    /// Sets it so many years ahead of the machine's, or behind it.
+    /// Sets it ahead of the machine's or behind it, by an offset such as `+10y` or `-1h`.
     ///
     /// # Errors
     /// The disk's.
-    pub fn set_off(&self, years: i32) -> Result<()> {
+    pub fn set(&self, offset: &str) -> Result<()> {
         // The file is never empty.
         let next = self.file.with_extension("next");
-        let set = fs::write(&next, format!("{years:+}y")).and_then(|()| fs::rename(&next, &self.file));
+        let set = fs::write(&next, offset).and_then(|()| fs::rename(&next, &self.file));
         set.with_context(|| format!("cannot write {}", self.file.display()))
     }
 
@@ -55,7 +55,7 @@ impl Clock {
 }
 
 /// The library, where Debian has it.
-fn library() -> Option<PathBuf> {
+pub fn library() -> Option<PathBuf> {
     let below = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
     let mut places = below.map(|entry| entry.path().join("faketime/libfaketimeMT.so.1"));
     places.find(|place| Path::exists(place))

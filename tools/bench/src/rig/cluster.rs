@@ -184,15 +184,8 @@ impl D7yNode {
     /// Either command fails.
     pub fn pull_whole(&self, lab: &Lab, reference: &str) -> Result<()> {
         let hosts = self.use_mirror(lab)?;
-        super::command::run(&mut self.node.ctr(&[
-            "images",
-            "pull",
-            "--hosts-dir",
-            &hosts,
-            "--snapshotter",
-            "overlayfs",
-            reference,
-        ]))
+        let mut pull = self.node.ctr(&["images", "pull", "--hosts-dir", &hosts]);
+        super::command::run(pull.args(["--snapshotter", "overlayfs", reference]))
     }
 
     /// Has `d7y mirror config` write the directory of hosts that leads containerd's clients to the mirror, and gives its path.

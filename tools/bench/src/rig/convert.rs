@@ -52,18 +52,9 @@ impl Converter {
             // By way of a directory: in the same registry it would link the blobs that are there.
             let between = format!("oci:{}:{}", self.node.host.dir.join(repository).display(), image.tag);
             let skopeo = self.skopeo.as_ref().context("no recent skopeo is installed")?;
-            let copy = || {
-                command(
-                    skopeo,
-                    [
-                        "--insecure-policy",
-                        "copy",
-                        "--quiet",
-                        "--src-tls-verify=false",
-                        "--dest-tls-verify=false",
-                    ],
-                )
-            };
+            let unchecked = ["--src-tls-verify=false", "--dest-tls-verify=false"];
+            let copy =
+                || command(skopeo, ["--insecure-policy", "copy", "--quiet"].into_iter().chain(unchecked));
             run(copy().args(["--dest-compress-format=zstd:chunked", &format!("docker://{from}"), &between]))?;
             run(copy().args(["--preserve-digests", &between, &format!("docker://{to}")]))?;
             return Ok(converted);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use http::header::{HOST, RANGE};
+use http::header::RANGE;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -86,7 +86,7 @@ pub struct Asked {
 impl Asked {
     /// The bytes that it asks for, where it names one range by its beginning (RFC 9110, section 14.1.2).
     pub fn range(&self) -> Option<std::ops::RangeInclusive<u64>> {
-        let range = self.headers.get(http::header::RANGE)?.to_str().ok()?;
+        let range = self.headers.get(RANGE)?.to_str().ok()?;
         let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
         Some(first.parse().ok()?..=last.parse().unwrap_or(u64::MAX))
     }
@@ -284,16 +284,8 @@ impl Shared {
     /// The Host header stays the client's, so that the registry's Location headers lead back here.
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Incoming>> {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-        let uri = Uri::builder()
-            .scheme("http")
-            .authority(self.upstream.to_string())
-            .path_and_query(path)
-            .build()?;
-        let host = request.headers().get(HOST).cloned();
-        *request.uri_mut() = uri;
-        if let Some(host) = host {
-            request.headers_mut().insert(HOST, host);
-        }
+        let uri = Uri::builder().scheme("http").authority(self.upstream.to_string()).path_and_query(path);
+        *request.uri_mut() = uri.build()?;
         Ok(self.http.request(request).await?)
     }
 

@@ -69,23 +69,11 @@ impl Host {
     /// # Errors
     /// tc refused.
     pub fn limit(&self, link: Link) -> Result<()> {
-        let outside: [&str; 0] = [];
-        let inside = ["-n", self.namespace.as_str()];
-        for (prefix, device) in [(&outside[..], self.port.as_str()), (&inside[..], INSIDE)] {
-            let mut tc = command("tc", prefix);
-            match link.0 {
-                Some(mbit) => tc.args(["qdisc", "replace", "dev", device, "root", "tbf", "rate"]).args([
-                    format!("{mbit}mbit").as_str(),
-                    "burst",
-                    "512kb",
-                    "latency",
-                    "50ms",
-                ]),
-                None => tc.args(["qdisc", "replace", "dev", device, "root", "pfifo_fast"]),
-            };
-            run(&mut tc)?;
-        }
-        Ok(())
+        let shaped = |mbit| format!("tbf rate {mbit}mbit burst 512kb latency 50ms");
+        let queue = link.0.map_or_else(|| "pfifo_fast".to_owned(), shaped);
+        let tc = |words: String| run(&mut command("tc", words.split(' ')));
+        tc(format!("qdisc replace dev {} root {queue}", self.port))?;
+        tc(format!("-n {} qdisc replace dev {INSIDE} root {queue}", self.namespace))
     }
 
     /// Has new connections to the lab's other machines use this congestion control, whatever the kernel's default is.

@@ -65,13 +65,11 @@ impl Jobs {
     fn until(&self, deadline: Instant, ask: impl Fn() -> Result<String>) -> Result<Value> {
         loop {
             match ask() {
-                Ok(answer) => {
+                Err(_) if Instant::now() < deadline => std::thread::sleep(LOOK),
+                answer => {
+                    let answer = answer.context("the manager does not answer")?;
                     return serde_json::from_str(&answer).context("the manager's answer is not JSON");
                 }
-                Err(error) if Instant::now() >= deadline => {
-                    return Err(error).context("the manager does not answer");
-                }
-                Err(_) => std::thread::sleep(LOOK),
             }
         }
     }

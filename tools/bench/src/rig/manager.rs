@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -55,15 +55,9 @@ impl Manager {
         let at = |port| SocketAddr::new(host.address.into(), port);
         let (rest, grpc, health) =
             (at(config::MANAGER_REST_PORT), at(config::MANAGER_GRPC_PORT), at(config::MANAGER_STATUS_PORT));
-        let text = config::Manager { dir: &host.dir, rest, grpc, status: health, registry }.text();
-        let plan = Plan {
-            name: "manager".into(),
-            program: "d7y-manager",
-            config: text,
-            arguments: Vec::new(),
-            host,
-            health,
-        };
+        let config = config::Manager { dir: &host.dir, rest, grpc, status: health, registry }.text();
+        let (name, program) = ("manager".into(), "d7y-manager");
+        let plan = Plan { name, program, config, arguments: Vec::new(), host, health };
         let service = Service::start(lab, plan)?;
         let password = first_password(&service.daemon)?;
         let login = format!("Basic {}", BASE64_STANDARD.encode(format!("root:{password}")));
@@ -135,10 +129,8 @@ impl Manager {
             let answer = http::get_as(self.rest, path, &authorization);
             let rows = answer.and_then(|text| Ok(serde_json::from_str::<Value>(&text)?));
             last = format!("{rows:?}");
-            rows.is_ok_and(|rows| {
-                rows.as_array()
-                    .is_some_and(|rows| rows.iter().filter(|row| row["state"] == "active").count() >= count)
-            })
+            let active = |rows: &Vec<Value>| rows.iter().filter(|row| row["state"] == "active").count();
+            rows.is_ok_and(|rows| rows.as_array().is_some_and(|rows| active(rows) >= count))
         };
         let waited = self.service.daemon.wait_ready(SOON, here);
         waited.with_context(|| format!("the manager has no {member:?}: {path} has {last}"))
@@ -165,10 +157,7 @@ fn first_password(daemon: &Daemon) -> Result<String> {
         found = password(&log).map(str::to_owned);
         found.is_some()
     })?;
-    match found {
-        Some(password) => Ok(password),
-        None => bail!("the manager printed no password"),
-    }
+    found.context("the manager printed no password")
 }
 
 fn password(log: &str) -> Option<&str> {

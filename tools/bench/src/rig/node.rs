@@ -48,23 +48,22 @@ pub enum Containerd {
 
 impl Containerd {
     fn program(&self, name: &str) -> PathBuf {
+        self.directory().map_or_else(|| name.into(), |dir| dir.join(name))
+    }
+
+    fn directory(&self) -> Option<PathBuf> {
         match self {
-            Self::Packaged => name.into(),
-            Self::Unpacked(dir) | Self::Built(dir) => dir.join(name),
+            Self::Packaged => None,
+            Self::Unpacked(dir) | Self::Built(dir) => Some(dir.clone()),
         }
     }
 
     /// Where it finds its shims: in the first of these directories that has one. Tests may add shims to the host's `bin`.
     fn path(&self, host: &Host) -> Result<OsString> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let own = match self {
-            Self::Packaged => None,
-            Self::Unpacked(dir) | Self::Built(dir) => Some(dir.clone()),
-        };
-        std::env::join_paths(
-            own.into_iter().chain([host.dir.join("bin")]).chain(std::env::split_paths(&path)),
-        )
-        .context("containerd is in a directory that PATH cannot name")
+        let all =
+            self.directory().into_iter().chain([host.dir.join("bin")]).chain(std::env::split_paths(&path));
+        std::env::join_paths(all).context("containerd is in a directory that PATH cannot name")
     }
 }
 

@@ -82,9 +82,8 @@ impl Service {
     /// # Errors
     /// As [`Service::start`].
     pub fn confine(&mut self, lab: &Lab, group: Group) -> Result<()> {
-        self.daemon.kill()?;
         self.group = Some(group);
-        self.restart(lab)
+        self.restart_with(lab, &[])
     }
 
     /// Kills it and starts it again with a wall clock of its own, which it keeps.
@@ -93,8 +92,7 @@ impl Service {
     /// As [`Service::start`] and [`Clock::new`].
     pub fn give_own_clock(&mut self, lab: &Lab) -> Result<()> {
         self.clock = Some(Clock::new(self.file.with_extension("clock"))?);
-        self.daemon.kill()?;
-        self.restart(lab)
+        self.restart_with(lab, &[])
     }
 
     pub fn clock(&self) -> Option<&Clock> {

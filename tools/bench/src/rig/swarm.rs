@@ -198,12 +198,8 @@ impl Swarm {
         };
         self.spare = hosts.pop_if(|_| layout.has_spare_scheduler);
         for host in hosts {
-            self.schedulers.push(start_scheduler(
-                lab,
-                host,
-                self.manager.as_ref(),
-                &self.scheduler_arguments,
-            )?);
+            let scheduler = start_scheduler(lab, host, self.manager.as_ref(), &self.scheduler_arguments)?;
+            self.schedulers.push(scheduler);
         }
         let count = self.schedulers.len();
         self.manager.as_ref().map_or(Ok(()), |manager| manager.wait_for_all(Member::Scheduler, count))?;

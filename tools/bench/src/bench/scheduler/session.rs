@@ -112,14 +112,8 @@ impl Session {
             bail!("the scheduler did not welcome session {number}");
         };
         let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_interval_ms));
-        Ok(Self {
-            number,
-            outbound,
-            inbound,
-            heartbeat,
-            unanswered: HashMap::new(),
-            outcome: Outcome::default(),
-        })
+        let (unanswered, outcome) = Default::default();
+        Ok(Self { number, outbound, inbound, heartbeat, unanswered, outcome })
     }
 
     pub fn is_seed(&self) -> bool {

@@ -149,13 +149,8 @@ impl<'a> Site<'a> {
         let source = format!("docker://127.0.0.1:4001/app:{}", reference.tag);
         let pull = |node: &Peer| {
             let to = format!("dir:{}", node.host.dir.join("pulled").display());
-            succeed(node.host.command("skopeo").args([
-                "copy",
-                "--quiet",
-                "--src-tls-verify=false",
-                &source,
-                &to,
-            ]))
+            let arguments = ["copy", "--quiet", "--src-tls-verify=false", &source, &to];
+            succeed(node.host.command("skopeo").args(arguments))
         };
         self.measure(content, || Ok(()), pull)
     }

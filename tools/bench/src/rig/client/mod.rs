@@ -128,20 +128,16 @@ impl Started {
     }
 
     /// Kills and removes the container.
-    pub fn end(mut self) {
-        self.finish();
-    }
-
-    fn finish(&mut self) {
-        if let Some(end) = self.end.take() {
-            end();
-        }
+    pub fn end(self) {
+        drop(self);
     }
 }
 
 impl Drop for Started {
     fn drop(&mut self) {
-        self.finish();
+        if let Some(end) = self.end.take() {
+            end();
+        }
     }
 }
 

@@ -41,6 +41,13 @@ impl Report {
     pub fn is_equal(&self) -> bool {
         self.differences.is_empty() && self.compared > 0
     }
+
+    /// # Errors
+    /// The trees differ. The message has `what` and the differences.
+    pub fn ensure_equal(&self, what: &str) -> Result<()> {
+        anyhow::ensure!(self.is_equal(), "{what}: {self}");
+        Ok(())
+    }
 }
 
 impl fmt::Display for Report {
@@ -160,20 +167,14 @@ fn upper_dir(rootfs: &Path) -> Result<PathBuf> {
 }
 
 fn paths_below(dir: &Path) -> Result<BTreeSet<Vec<u8>>> {
-    fn walk(dir: &Path, root: &Path, paths: &mut BTreeSet<Vec<u8>>) -> Result<()> {
-        paths.insert(dir.strip_prefix(root)?.as_os_str().as_bytes().to_vec());
-        for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
+    let (mut paths, mut open) = (BTreeSet::from([Vec::new()]), vec![dir.to_owned()]);
+    while let Some(next) = open.pop() {
+        for entry in fs::read_dir(&next).with_context(|| format!("cannot list {}", next.display()))? {
             let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                walk(&entry.path(), root, paths)?;
-            } else {
-                paths.insert(entry.path().strip_prefix(root)?.as_os_str().as_bytes().to_vec());
-            }
+            paths.insert(entry.path().strip_prefix(dir)?.as_os_str().as_bytes().to_vec());
+            open.extend(entry.file_type()?.is_dir().then(|| entry.path()));
         }
-        Ok(())
     }
-    let mut paths = BTreeSet::new();
-    walk(dir, dir, &mut paths)?;
     // overlayfs opens the writable layer's root only to look into it: the root's own metadata come
     // from there, and runtimes copy them from the image or not. It is not the image's doing.
     Ok(paths)
@@ -182,7 +183,7 @@ fn paths_below(dir: &Path) -> Result<BTreeSet<Vec<u8>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn sample(dir: &Path) -> Result<Tree> {
         fs::create_dir(dir.join("d"))?;
@@ -211,28 +212,19 @@ mod tests {
             fs::write(dir.join("d/file"), "CONTENT")?;
             fs::File::options().append(true).open(dir.join("d/file"))?.set_modified(meta.modified()?)
         };
+        let unlink: Change = |dir| {
+            fs::remove_file(dir.join("duplicate"))?;
+            fs::copy(dir.join("d/file"), dir.join("duplicate")).map(drop)
+        };
+        let chmod: Change = |dir| fs::set_permissions(dir.join("d"), PermissionsExt::from_mode(0o700));
+        let touch: Change = |dir| fs::File::open(dir.join("duplicate"))?.set_modified(std::time::UNIX_EPOCH);
         let changes: [(&str, Change, &str); 6] = [
             ("content", rewrite, "d/file: content is"),
-            (
-                "mode",
-                |dir| fs::set_permissions(dir.join("d"), std::os::unix::fs::PermissionsExt::from_mode(0o700)),
-                "d: mode is",
-            ),
+            ("mode", chmod, "d: mode is"),
             ("extra", |dir| fs::write(dir.join("extra"), ""), "extra: should not be there"),
             ("missing", |dir| fs::remove_file(dir.join("d/link")), "d/link: missing"),
-            (
-                "unlinked",
-                |dir| {
-                    fs::remove_file(dir.join("duplicate"))
-                        .and_then(|()| fs::copy(dir.join("d/file"), dir.join("duplicate")).map(|_| ()))
-                },
-                "duplicate: first name of the inode is duplicate",
-            ),
-            (
-                "mtime",
-                |dir| fs::File::open(dir.join("duplicate"))?.set_modified(std::time::UNIX_EPOCH),
-                "duplicate: mtime is",
-            ),
+            ("unlinked", unlink, "duplicate: first name of the inode is duplicate"),
+            ("mtime", touch, "duplicate: mtime is"),
         ];
         for (name, change, expected) in changes {
             let dir = tempfile::tempdir()?;

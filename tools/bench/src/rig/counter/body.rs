@@ -15,22 +15,7 @@ use super::{Answer, Asked, BoxedError, Shared};
 const BEFORE_OUTAGE: Duration = Duration::from_secs(1);
 
 pub(super) fn counted(body: Incoming, asked: Asked, answer: &Answer, shared: Arc<Shared>) -> Counted {
-    let (breaks_at, flips_at) = match answer {
-        Answer::Break(offset) | Answer::Outage(offset, _) => (Some(*offset), None),
-        Answer::Flip(offset) => (None, Some(*offset)),
-        _ => (None, None),
-    };
-    Counted {
-        body,
-        asked,
-        shared,
-        answer: answer.clone(),
-        sent: 0,
-        breaks_at,
-        flips_at,
-        breaking: Breaking::No,
-        stall: None,
-    }
+    Counted { body, asked, shared, answer: answer.clone(), sent: 0, breaking: Breaking::No, stall: None }
 }
 
 /// A response body on its way to the client.
@@ -39,8 +24,6 @@ pub(super) struct Counted {
     asked: Asked,
     shared: Arc<Shared>,
     sent: u64,
-    breaks_at: Option<u64>,
-    flips_at: Option<u64>,
     breaking: Breaking,
     answer: Answer,
     stall: Option<Pin<Box<Sleep>>>,
@@ -56,7 +39,12 @@ enum Breaking {
 
 impl Counted {
     fn pass(&mut self, data: Bytes) -> Result<Bytes, BoxedError> {
-        let data = match self.breaks_at.and_then(|offset| offset.checked_sub(self.sent)) {
+        let (breaks_at, flips_at) = match self.answer {
+            Answer::Break(offset) | Answer::Outage(offset, _) => (offset.checked_sub(self.sent), None),
+            Answer::Flip(offset) => (None, offset.checked_sub(self.sent)),
+            _ => (None, None),
+        };
+        let data = match breaks_at {
             Some(left) if left < data.len() as u64 => {
                 self.breaking = Breaking::Flush;
                 if matches!(self.answer, Answer::Outage(..)) {
@@ -68,7 +56,7 @@ impl Counted {
         };
         let length = data.len() as u64;
         let end = self.sent + length;
-        let data = match self.flips_at.and_then(|offset| offset.checked_sub(self.sent)) {
+        let data = match flips_at {
             Some(offset) if offset < length => {
                 let mut changed = data.to_vec();
                 changed[usize::try_from(offset)?] ^= 1;

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
@@ -152,22 +151,8 @@ fn deb(name: &str) -> String {
 
 fn install(root: &Path, names: &[String]) -> Result<()> {
     let mut apt = command("chroot", [root]);
-    apt.args([
-        "apt-get",
-        "install",
-        "-y",
-        "-qq",
-        "--no-install-recommends",
-        "-o",
-        "Dpkg::Options::=--force-unsafe-io",
-    ]);
-    run(quiet(apt.args(names), root))
-}
-
-fn quiet<'a>(command: &'a mut Command, root: &Path) -> &'a mut Command {
-    command
-        .current_dir(root)
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .env("LC_ALL", "C.UTF-8")
-        .env("SOURCE_DATE_EPOCH", EPOCH.to_string())
+    apt.args(["apt-get", "install", "-y", "-qq", "--no-install-recommends"]);
+    apt.args(["-o", "Dpkg::Options::=--force-unsafe-io"]).args(names).current_dir(root);
+    apt.env("DEBIAN_FRONTEND", "noninteractive").env("LC_ALL", "C.UTF-8");
+    run(apt.env("SOURCE_DATE_EPOCH", EPOCH.to_string()))
 }

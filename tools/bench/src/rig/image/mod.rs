@@ -10,7 +10,7 @@ mod small;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use d7y_types::{Compression, Format, LayerRef};
 use serde_json::Value;
 
@@ -89,9 +89,8 @@ impl Image {
         let index = json(&layout.join("index.json"))?;
         let manifests = index["manifests"].as_array().context("index.json has no manifests")?;
         let name = |entry: &Value| entry["annotations"]["org.opencontainers.image.ref.name"] == *tag;
-        let Some(entry) = manifests.iter().find(|entry| name(entry)) else {
-            bail!("{} has no image {tag:?}", layout.display());
-        };
+        let entry = manifests.iter().find(|entry| name(entry));
+        let entry = entry.with_context(|| format!("{} has no image {tag:?}", layout.display()))?;
         let digest = entry["digest"].as_str().context("a manifest without digest")?.to_owned();
         let manifest = json(&layout.join("blobs").join(digest.replace(':', "/")))?;
         let layers =

@@ -137,9 +137,7 @@ impl Cri {
         let counted = SystemTime::UNIX_EPOCH + Duration::from_nanos(usage.timestamp.cast_unsigned());
         Ok(ImageFs { mountpoint, used_bytes: usage.used_bytes.unwrap_or_default(), counted })
     }
-}
 
-impl Cri {
     /// Kills a container, and leaves its pod.
     ///
     /// # Errors
