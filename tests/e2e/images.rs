@@ -17,8 +17,8 @@ use d7y_bench::rig::places::make_dir;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use rustix::fs::{XattrFlags, lsetxattr};
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
+use crate::privileged::fixtures::digest;
 use crate::tar::Tar;
 
 /// `cap_net_raw=ep`, as `security.capability` stores it (linux/capability.h, `vfs_cap_data`, revision 2).
@@ -205,14 +205,13 @@ pub fn over_busybox(lab: &Lab, tag: &str, layer: Content<'_>) -> Result<Image> {
 pub fn with_media_type(image: &Image, media_type: &str) -> Result<Image> {
     let index_path = image.layout.join("index.json");
     let mut index: Value = serde_json::from_slice(&fs::read(&index_path)?)?;
-    let blob = |digest: &str| image.layout.join("blobs").join(digest.replace(':', "/"));
-    let mut manifest: Value = serde_json::from_slice(&fs::read(blob(&image.digest))?)?;
+    let mut manifest: Value = serde_json::from_slice(&fs::read(image.blob(&image.digest))?)?;
     for layer in manifest["layers"].as_array_mut().context("a manifest has layers")? {
         layer["mediaType"] = media_type.into();
     }
     let manifest = manifest.to_string();
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&manifest)));
-    fs::write(blob(&digest), &manifest)?;
+    let digest = digest(manifest.as_bytes());
+    fs::write(image.blob(&digest), &manifest)?;
     let entry = &mut index["manifests"][0];
     (entry["digest"], entry["size"]) = (digest.into(), manifest.len().into());
     fs::write(index_path, index.to_string())?;

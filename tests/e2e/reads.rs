@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::images::Files;
 
@@ -68,8 +68,6 @@ pub fn read_within(path: PathBuf, limit: Duration) -> Result<(std::io::Result<Ve
     let (sender, result) = channel();
     let began = Instant::now();
     std::thread::spawn(move || sender.send(fs::read(path)));
-    match result.recv_timeout(limit) {
-        Ok(result) => Ok((result, began.elapsed())),
-        Err(_) => bail!("a read hangs for {limit:?}"),
-    }
+    let result = result.recv_timeout(limit).with_context(|| format!("a read hangs for {limit:?}"))?;
+    Ok((result, began.elapsed()))
 }

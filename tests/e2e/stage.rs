@@ -11,10 +11,11 @@ use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra, Peer};
 use d7y_bench::rig::command::tail;
 use d7y_bench::rig::host::Link;
-use d7y_bench::rig::image::Image;
+use d7y_bench::rig::image::{Data, Image};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
 use d7y_bench::rig::metrics::Samples;
+use d7y_bench::rig::service::Service;
 
 /// Everything that a test waits for comes much sooner on an idle machine.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -26,8 +27,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// the ends of all its logs are shown.
 pub fn in_lab(test: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
     if !nix::unistd::geteuid().is_root() || std::env::var_os("D7Y_TEST_UNPRIVILEGED").is_some() {
-        d7y_skip::test("root: an end-to-end test makes namespaces and mounts");
-        return Ok(());
+        return skipped("root: an end-to-end test makes namespaces and mounts");
     }
     let places = d7y_tests::built().clone();
     let began = Instant::now();
@@ -60,11 +60,14 @@ pub fn dice() -> Result<Dice> {
 pub fn with_nerdctl(test: impl FnOnce(&Lab, &dyn Client) -> Result<()>) -> Result<()> {
     in_lab(|lab| match lab.places.nerdctl() {
         Some(program) => test(lab, &Nerdctl::new(program)),
-        None => {
-            d7y_skip::test("nerdctl, which needs Go");
-            Ok(())
-        }
+        None => skipped("nerdctl, which needs Go"),
     })
+}
+
+/// Reports a test as skipped for lack of `what`, and is that test's result.
+pub fn skipped(what: &str) -> Result<()> {
+    d7y_skip::test(what);
+    Ok(())
 }
 
 fn show_logs(dir: &Path) {
@@ -110,6 +113,12 @@ pub fn serving(lab: &Lab, image: &Image) -> Result<(Cluster, Wanted)> {
     push(&cluster, image).map(|wanted| (cluster, wanted))
 }
 
+/// As [`serving`], with an image whose container prints the sum of its `count` files.
+pub fn serving_data(lab: &Lab, count: u32, bytes: usize) -> Result<(Data, Cluster, Wanted)> {
+    let data = Data::summing(lab, "data", count, bytes)?;
+    serving(lab, &data.image).map(|(cluster, wanted)| (data, cluster, wanted))
+}
+
 /// Starts a container of an image that the CRI plugin pulls, and returns it with the first line that it prints.
 pub fn start(node: &D7yNode, wanted: &Wanted, container: &str) -> Result<(Started, String)> {
     start_with(&Ctr, node, wanted, container)
@@ -133,6 +142,13 @@ pub fn printed((started, line): (Started, String), expected: &str) -> Result<Sta
     Ok(started)
 }
 
+/// As [`printed`], for a container whose first line has not been read yet.
+pub fn prints(started: &Started, expected: &str) -> Result<()> {
+    let line = started.first_output(SOON)?.line;
+    ensure!(line == expected, "{} printed {line:?} instead of {expected:?}", started.id);
+    Ok(())
+}
+
 /// Checks that something has failed, with these words in its message.
 pub fn fails_with<T>(result: Result<T>, expected: &str) -> Result<()> {
     let Err(error) = result else { bail!("expected an error with {expected:?}") };
@@ -154,17 +170,10 @@ pub fn wait_parked(node: &D7yNode) -> Result<()> {
 }
 
 /// Waits until a look says yes.
-pub fn wait_until(what: &str, look: impl FnMut() -> Result<bool>) -> Result<()> {
-    wait_within(SOON, what, look)
-}
-
-/// As [`wait_until`], with a deadline of its own.
-pub fn wait_within(limit: Duration, what: &str, mut look: impl FnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + limit;
+pub fn wait_until(what: &str, mut look: impl FnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + SOON;
     while !look().with_context(|| what.to_owned())? {
-        if Instant::now() >= deadline {
-            bail!("not within {limit:?}: {what}");
-        }
+        ensure!(Instant::now() < deadline, "not within {SOON:?}: {what}");
         std::thread::sleep(LOOK_AGAIN);
     }
     Ok(())
@@ -176,12 +185,13 @@ pub fn wait_complete(peer: &Peer, image: &Image) -> Result<()> {
 }
 
 /// The sum of a metric of a daemon.
-pub fn metric(
-    service: &d7y_bench::rig::service::Service,
-    name: &str,
-    labels: &[(&str, &str)],
-) -> Result<u64> {
+pub fn metric(service: &Service, name: &str, labels: &[(&str, &str)]) -> Result<u64> {
     Ok(Samples::of(service.address())?.sum(name, labels) as u64)
+}
+
+/// The number of layers that the seed has opened with this outcome.
+pub fn opened(cluster: &Cluster, outcome: &str) -> Result<u64> {
+    metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", outcome)])
 }
 
 /// Bytes of an image's layers that the registry has sent to anybody.

@@ -1,8 +1,6 @@
 //! The wall clock jumps under a peer that has layers.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
+use d7y_bench::rig::clock::{Clock, library};
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer_client::LocalClient;
 use d7y_tests::tar::Tar;
@@ -10,7 +8,7 @@ use d7y_types::{ByteRange, LayerRef};
 
 use crate::daemon::PEER;
 use crate::obstacles::{free_address, healthy};
-use crate::running::{PATIENCE, Running};
+use crate::running::{PATIENCE, Running, runtime};
 
 const BYTES: usize = 100_000;
 
@@ -18,19 +16,18 @@ const BYTES: usize = 100_000;
 /// and the files' times alone.
 #[test]
 fn the_peer_keeps_its_layers_when_the_clock_jumps() {
-    let Some(library) = library() else { return d7y_skip::test("libfaketime") };
+    if library().is_none() {
+        return d7y_skip::test("libfaketime");
+    }
     let place = tempfile::tempdir().unwrap();
-    let (clock, address) = (place.path().join("clock"), free_address());
+    let (clock, address) = (Clock::new(place.path().join("clock")).unwrap(), free_address());
     let start = || {
         let listen = PEER.metrics_at(&address);
         let mut command = PEER.command(place.path(), &["standalone=true", &listen]);
-        command.env("LD_PRELOAD", &library).env("FAKETIME_TIMESTAMP_FILE", &clock);
-        for setting in ["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"] {
-            command.env(setting, "1");
-        }
+        clock.give_to(&mut command);
         Running::start(command)
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = runtime();
     let _inside = runtime.enter();
     let registry = runtime.block_on(FakeRegistry::start());
     let client = LocalClient::new(place.path().join(PEER.socket.unwrap().1));
@@ -40,16 +37,10 @@ fn the_peer_keeps_its_layers_when_the_clock_jumps() {
             client.ensure_range(layer.digest, ByteRange::new(0, BYTES as u64), PATIENCE).await.unwrap();
         });
     };
-    // Never empty: every look at the time reads it.
-    let set = |jump: &str| {
-        let next = clock.with_extension("next");
-        fs::write(&next, jump).and_then(|()| fs::rename(&next, &clock)).unwrap();
-    };
-    set("+0");
     let mut peer = start();
     let (mut layers, mut seen) = (Vec::new(), Vec::new());
     for (number, jump) in ["+0", "+10y", "-1h"].into_iter().enumerate() {
-        set(jump);
+        clock.set(jump).unwrap();
         let tar = Tar::default().file(b"data", &vec![number as u8 + 1; BYTES]).end();
         layers.push(registry.add_blob("app", tar));
         layers.iter().for_each(reads);
@@ -61,11 +52,4 @@ fn the_peer_keeps_its_layers_when_the_clock_jumps() {
     drop((peer, registry));
     let _again = start();
     layers.iter().for_each(reads);
-}
-
-/// Where Debian has it.
-fn library() -> Option<PathBuf> {
-    let below = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
-    let mut places = below.map(|entry| entry.path().join("faketime/libfaketimeMT.so.1"));
-    places.find(|place| Path::exists(place))
 }

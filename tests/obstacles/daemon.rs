@@ -121,13 +121,17 @@ fn newer_tables(place: &Path) {
     let directory = place.join("manager");
     std::fs::create_dir_all(&directory).unwrap();
     let url = format!("sqlite:{}/manager.db?mode=rwc", directory.display());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    let steps = "PRAGMA journal_mode = WAL;
+        CREATE TABLE seaql_migrations (version TEXT PRIMARY KEY, applied_at BIGINT NOT NULL);
+        INSERT INTO seaql_migrations VALUES ('0077_later', 0)";
+    execute(&url, steps);
+}
+
+/// Runs SQL on a manager's database.
+pub fn execute(url: &str, statements: &str) {
+    crate::running::runtime().block_on(async {
         let database = sea_orm::Database::connect(url).await.unwrap();
-        let steps = "PRAGMA journal_mode = WAL;
-                     CREATE TABLE seaql_migrations (version TEXT PRIMARY KEY, applied_at BIGINT NOT NULL);
-                     INSERT INTO seaql_migrations VALUES ('0077_later', 0)";
-        sea_orm::ConnectionTrait::execute_unprepared(&database, steps).await.unwrap();
+        sea_orm::ConnectionTrait::execute_unprepared(&database, statements).await.unwrap();
         database.close().await.unwrap();
     });
 }
@@ -143,14 +147,6 @@ impl Daemon {
     pub fn command(&self, place: &Path, settings: &[&str]) -> Command {
         let script: &[&str] = if self.mounts { &[PRIVATE_MOUNTS, "exec \"$@\""] } else { &[] };
         self.through(script, place, settings)
-    }
-
-    /// As [`Daemon::command`], where `directory` cannot be written.
-    pub fn command_without(&self, directory: &Path, place: &Path, settings: &[&str]) -> Command {
-        let directory = directory.display();
-        let read_only =
-            format!("mount --bind {directory} {directory} && mount -o remount,bind,ro {directory}");
-        self.command_after(&read_only, place, settings)
     }
 
     /// As [`Daemon::command`], with mounts of its own that `prepare` makes, a line of shell.

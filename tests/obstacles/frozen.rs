@@ -10,14 +10,14 @@ use d7y_types::{ByteRange, LayerRef};
 
 use crate::daemon::PEER;
 use crate::obstacles::{free_address, healthy, wait_for};
-use crate::running::{PATIENCE, Running};
+use crate::running::{PATIENCE, Running, runtime};
 
 /// For a read that has to fail. The disk stays frozen until the reads that have to succeed have ended.
 const BRIEFLY: Duration = Duration::from_secs(1);
 
 pub fn what_is_here_is_given() {
     let place = tempfile::tempdir().unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = runtime();
     let registry = runtime.block_on(FakeRegistry::start());
     let layer = |name: &str| -> LayerRef { registry.add_blob("app", crate::names::layer_of_one_file(name)) };
     let [here, wanted] = ["one", "two"].map(layer);
@@ -28,12 +28,8 @@ pub fn what_is_here_is_given() {
         image = image.display(),
         disk = disk.display(),
     );
-    let settings = [
-        format!("store.directory={}/store", disk.display()),
-        PEER.metrics_at(&address),
-        "standalone=true".to_owned(),
-    ];
-    let command = PEER.command_after(&prepare, place.path(), &settings.each_ref().map(String::as_str));
+    let (store, listen) = (format!("store.directory={}/store", disk.display()), PEER.metrics_at(&address));
+    let command = PEER.command_after(&prepare, place.path(), &[&store, &listen, "standalone=true"]);
     let running = Running::start(command);
     let client = runtime.block_on(async { LocalClient::new(place.path().join("socket/peer.sock")) });
     let read = async |layer: &LayerRef, within| {

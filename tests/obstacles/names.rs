@@ -15,7 +15,7 @@ use d7y_types::LayerRef;
 
 use crate::daemon::{Daemon, PEER};
 use crate::obstacles::{free_address, healthy, wait_for};
-use crate::running::{PATIENCE, Running};
+use crate::running::{PATIENCE, Running, runtime};
 
 /// Of the test's own, so that nobody else has its port 53.
 const SERVER: Ipv4Addr = Ipv4Addr::new(127, 36, 0, 1);
@@ -33,7 +33,7 @@ const ENDED: Duration = Duration::from_secs(5);
 pub fn silent_then_wrong_then_right() {
     let place = tempfile::tempdir().unwrap();
     let answers = serve();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = runtime();
     let registry = runtime.block_on(FakeRegistry::start());
     let layer = |name: &str| {
         let host = registry.host().replace("127.0.0.1", name);
@@ -65,13 +65,9 @@ fn peer(daemon: &Daemon, place: &Path, layers: &[&LayerRef], address: &str) -> C
     let resolver = place.join("resolv.conf");
     fs::write(&resolver, format!("nameserver {SERVER}\noptions timeout:3 attempts:2\n")).unwrap();
     let entries = layers.iter().map(|layer| format!("{{host: \"{}\", scheme: http}}", layer.registry));
-    let settings = [
-        format!("origin.registries=[{}]", entries.collect::<Vec<_>>().join(", ")),
-        PEER.metrics_at(address),
-        "standalone=true".to_owned(),
-    ];
+    let registries = format!("origin.registries=[{}]", entries.collect::<Vec<_>>().join(", "));
     let prepare = format!("mount --bind {} /etc/resolv.conf", resolver.display());
-    daemon.command_after(&prepare, place, &settings.each_ref().map(String::as_str))
+    daemon.command_after(&prepare, place, &[&registries, &PEER.metrics_at(address), "standalone=true"])
 }
 
 pub fn layer_of_one_file(name: &str) -> Vec<u8> {

@@ -115,14 +115,11 @@ fn power_cut(daemon: &Daemon) {
             fs::write(path, damage(content)).unwrap();
             let said = running::ready_or_refusal(daemon.command(place.path(), &[]));
             let what = format!("{} {name}", path.display());
-            match said {
-                Ok(()) => {}
-                Err((code, complaint)) => {
-                    assert!(name != "emptied" && name != "zeroed", "{what}: {code:?} {complaint}");
-                    assert!(CODES.contains(&code.unwrap_or_default()) || code == Some(1), "{what}: {code:?}");
-                    let remedies = ["move it away", "restore"];
-                    assert!(remedies.iter().any(|remedy| complaint.contains(remedy)), "{what}: {complaint}");
-                }
+            if let Err((code, complaint)) = said {
+                assert!(name != "emptied" && name != "zeroed", "{what}: {code:?} {complaint}");
+                assert!(CODES.contains(&code.unwrap_or_default()) || code == Some(1), "{what}: {code:?}");
+                let remedies = ["move it away", "restore"];
+                assert!(remedies.iter().any(|remedy| complaint.contains(remedy)), "{what}: {complaint}");
             }
             before.iter().for_each(|(path, content)| fs::write(path, content).unwrap());
         }
@@ -251,11 +248,8 @@ fn no_directory(daemon: &Daemon) {
         let path = path.to_str().unwrap();
         for key in daemon.directories {
             let parts = [*key, path, what, remedy];
-            check_predicted_refusal(
-                daemon.command(place.path(), &[&format!("{key}={path}")]),
-                DIRECTORY,
-                &parts,
-            );
+            let command = daemon.command(place.path(), &[&format!("{key}={path}")]);
+            check_predicted_refusal(command, DIRECTORY, &parts);
         }
     }
     assert_eq!(fs::read(file).unwrap(), b"precious");
@@ -269,13 +263,11 @@ pub fn read_only(daemon: &Daemon) {
     let path = directory.to_str().unwrap();
     let sockets = daemon.socket.map(|(key, _)| (key, format!("{path}/d7y.sock")));
     let directories = daemon.directories.iter().map(|key| (*key, path.to_owned()));
+    let read_only = format!("mount --bind {path} {path} && mount -o remount,bind,ro {path}");
     for (key, value) in directories.chain(sockets) {
-        let command = daemon.command_without(&directory, place.path(), &[&format!("{key}={value}")]);
-        check_predicted_refusal(
-            command,
-            DIRECTORY,
-            &[key, &value, "its file system is read-only", "set another path"],
-        );
+        let command = daemon.command_after(&read_only, place.path(), &[&format!("{key}={value}")]);
+        let parts = [key, &value, "its file system is read-only", "set another path"];
+        check_predicted_refusal(command, DIRECTORY, &parts);
     }
 }
 
@@ -284,11 +276,8 @@ fn newer_layout(daemon: &Daemon) {
     let place = tempfile::tempdir().unwrap();
     make_newer(place.path());
     let before = files(place.path());
-    check_predicted_refusal(
-        daemon.command(place.path(), &[]),
-        NEWER,
-        &["77", "this program writes version", "start the version that wrote it", "move it away"],
-    );
+    let parts = ["77", "this program writes version", "start the version that wrote it", "move it away"];
+    check_predicted_refusal(daemon.command(place.path(), &[]), NEWER, &parts);
     let after = files(place.path());
     for (name, content) in before {
         assert!(after.get(&name) == Some(&content), "{} was changed", name.display());
@@ -323,11 +312,8 @@ fn no_socket(daemon: &Daemon) {
     check_predicted_refusal(daemon.command(place.path(), &[]), UNAVAILABLE, &parts);
     assert_eq!(fs::read(&path).unwrap(), b"precious");
     let long = format!("{key}=@/{}", "x".repeat(200));
-    check_predicted_refusal(
-        daemon.command(place.path(), &[&long]),
-        DIRECTORY,
-        &[key, "too long", "set a shorter one"],
-    );
+    let parts = [key, "too long", "set a shorter one"];
+    check_predicted_refusal(daemon.command(place.path(), &[&long]), DIRECTORY, &parts);
 }
 
 fn configuration(daemon: &Daemon) {
@@ -339,11 +325,8 @@ fn configuration(daemon: &Daemon) {
     };
     let missing = place.path().join("d7y.yaml");
     let name = missing.to_str().unwrap().to_owned();
-    check_predicted_refusal(
-        with(&missing),
-        CONFIGURATION,
-        &[&name, "there is no configuration file", "is enough"],
-    );
+    let parts = [&name, "there is no configuration file", "is enough"];
+    check_predicted_refusal(with(&missing), CONFIGURATION, &parts);
     let parts = [place.path().to_str().unwrap(), "cannot read", "a directory", "name a file"];
     check_predicted_refusal(with(place.path()), CONFIGURATION, &parts);
     fs::write(&missing, "{}").unwrap();

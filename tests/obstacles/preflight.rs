@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
-use sea_orm::ConnectionTrait;
 
 use crate::daemon::{Daemon, MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
 use crate::obstacles::files;
@@ -101,12 +100,6 @@ fn manager_migrates_only_after_all_checks_and_a_copy() {
 
 /// Migrations can be repeated, so this makes one pending.
 fn forget_last_migration(database: &Path) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let database = sea_orm::Database::connect(format!("sqlite:{}", database.display())).await.unwrap();
-        let forget =
-            "DELETE FROM seaql_migrations WHERE version = (SELECT max(version) FROM seaql_migrations)";
-        database.execute_unprepared(forget).await.unwrap();
-        database.close().await.unwrap();
-    });
+    let forget = "DELETE FROM seaql_migrations WHERE version = (SELECT max(version) FROM seaql_migrations)";
+    crate::daemon::execute(&format!("sqlite:{}", database.display()), forget);
 }

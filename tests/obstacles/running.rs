@@ -13,6 +13,11 @@ use nix::unistd::Pid;
 /// Far above what any of these tests needs.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// For the clients and registries of a test that is not asynchronous itself.
+pub fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
+}
+
 /// A started daemon; killed with the test.
 pub struct Running {
     child: Child,

@@ -12,7 +12,7 @@ use d7y_types::{Compression, LayerRef, Sha256Digest};
 use nix::sys::signal::Signal;
 
 use crate::daemon::{Daemon, HeldUp};
-use crate::running::{PATIENCE, Running};
+use crate::running::{PATIENCE, Running, runtime};
 
 /// 128 and the signal.
 pub const CODES: [i32; 2] = [INTERRUPTED, TERMINATED];
@@ -93,7 +93,7 @@ fn waiting(socket: &Path) -> impl Any {
         compression: Compression::Gzip,
         format: d7y_types::Format::Tar,
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = runtime();
     let client = runtime.block_on(async { LocalClient::new(socket) });
     runtime.spawn(async move { client.open_layer(&layer, PATIENCE).await });
     let asked = registry.accept().unwrap();

@@ -1,14 +1,15 @@
 //! Whatever is not there at first, the rest waits for it or does without.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use d7y_bench::chaos::Process::{self, Containerd, Manager, Peer, Registry, Scheduler, Seed, Snapshotter};
-use d7y_bench::rig::client::Wanted;
+use d7y_bench::rig::client::{Started, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::image::{Data, Files};
 use d7y_bench::rig::lab::Lab;
 
-use crate::stage::{UNLIMITED, dice, in_lab, node, push, start, wait_until};
+use super::cleanup::kill;
+use crate::stage::{UNLIMITED, dice, in_lab, node, printed, push, start, wait_until};
 
 const PARTS: [Process; 7] = [Registry, Manager, Scheduler, Seed, Peer, Snapshotter, Containerd];
 
@@ -18,18 +19,6 @@ struct Site {
 }
 
 impl Site {
-    fn kill(&self, part: Process) -> Result<()> {
-        part.daemon(&self.cluster, &self.node).context("no such process")?.kill().map(drop)
-    }
-
-    fn start(&mut self, lab: &Lab, part: Process) -> Result<()> {
-        part.restart(lab, &mut self.cluster, &mut self.node)
-    }
-
-    fn manager(&self) -> Result<&d7y_bench::rig::manager::Manager> {
-        self.cluster.manager.as_ref().context("a managed cluster")
-    }
-
     /// An image that nobody has seen before.
     fn image(&self, lab: &Lab, series: u32) -> Result<(Wanted, String)> {
         let files = Files { count: 2, bytes: 100_000, series };
@@ -46,10 +35,7 @@ impl Site {
             started = start(&self.node, wanted, &format!("{container}-{attempt}")).ok();
             Ok(started.is_some())
         })?;
-        let (started, line) = started.context("waited for above")?;
-        ensure!(line == sum, "{container} read {line}");
-        started.end();
-        Ok(())
+        printed(started.context("waited for above")?, sum).map(Started::end)
     }
 }
 
@@ -68,22 +54,21 @@ fn any_part_may_be_absent_at_first() -> Result<()> {
             dice.shuffle(&mut order[..PARTS.len() - 1]);
             let (last, others) = order.split_last().context("seven parts")?;
             let images = [site.image(lab, 2 * series)?, site.image(lab, 2 * series + 1)?];
-            deaths.iter().try_for_each(|part| site.kill(*part))?;
+            let drawn = || format!("killed {deaths:?}, started {order:?}");
+            deaths.iter().try_for_each(|part| kill(&site.cluster, &site.node, *part))?;
             others
                 .iter()
-                .try_for_each(|part| site.start(lab, *part))
-                .with_context(|| format!("killed {deaths:?}, started {order:?}"))?;
+                .try_for_each(|part| part.restart(lab, &mut site.cluster, &mut site.node))
+                .with_context(drawn)?;
             let [(first, first_sum), (second, second_sum)] = &images;
             // What the data path does not need. Without a seed the node reads the registry itself.
             if [Manager, Scheduler, Seed].contains(last) {
-                site.runs(first, first_sum, &format!("without-{last:?}"))
-                    .with_context(|| format!("killed {deaths:?}, started {order:?}"))?;
+                site.runs(first, first_sum, &format!("without-{last:?}")).with_context(drawn)?;
             }
-            site.start(lab, *last)?;
-            site.runs(second, second_sum, &format!("after-{last:?}"))
-                .with_context(|| format!("killed {deaths:?}, started {order:?}"))?;
-            let mut preheat = site.manager()?.preheat(&lab.places, &second.reference)?;
-            output(&mut preheat).with_context(|| format!("killed {deaths:?}, started {order:?}"))?;
+            last.restart(lab, &mut site.cluster, &mut site.node)?;
+            site.runs(second, second_sum, &format!("after-{last:?}")).with_context(drawn)?;
+            let manager = site.cluster.manager.as_ref().context("a managed cluster")?;
+            output(&mut manager.preheat(&lab.places, &second.reference)?).with_context(drawn)?;
         }
         Ok(())
     })

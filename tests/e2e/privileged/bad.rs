@@ -17,6 +17,7 @@ use d7y_bench::rig::leftovers::mounts_below;
 use d7y_bench::rig::node::Snapshotter;
 
 use crate::images::{STAY, noise, over_busybox};
+use crate::privileged::complete::for_second_layer;
 use crate::privileged::fallback::prepares;
 use crate::privileged::status::d7y;
 use crate::stage::{SOON, in_lab, metric, node, printed, serving, start, start_with, wait_until};
@@ -30,11 +31,7 @@ fn changed_bytes_are_refused() -> Result<()> {
     in_lab(|lab| {
         let tar = Tar::default().file(b"noise", &noise(1, 300_000)).end();
         refused(lab, Content::Tar(&tar), |cluster, image| {
-            let bad = image.layers[1].0.clone();
-            cluster.registry.counter.set_rule(Some(Arc::new(move |asked| match &asked.blob {
-                Some(blob) if *blob == bad => Answer::Flip(200_000),
-                _ => Answer::Pass,
-            })));
+            cluster.registry.counter.set_rule(for_second_layer(image, || Answer::Flip(200_000)));
             Ok(())
         })
     })
@@ -60,11 +57,10 @@ fn one_changed_byte_in_one_reply_is_noticed_by_nobody() -> Result<()> {
         let tar = Tar::default().file(b"noise", &noise(3, 300_000)).end();
         let image = over_busybox(lab, "once", Content::Tar(&tar))?;
         let (cluster, wanted) = serving(lab, &image)?;
-        let (bad, once) = (image.layers[1].0.clone(), AtomicBool::new(true));
-        cluster.registry.counter.set_rule(Some(Arc::new(move |asked| match &asked.blob {
-            Some(blob) if *blob == bad && once.swap(false, Ordering::Relaxed) => Answer::Flip(200_000),
-            _ => Answer::Pass,
-        })));
+        let once = AtomicBool::new(true);
+        let answer =
+            move || if once.swap(false, Ordering::Relaxed) { Answer::Flip(200_000) } else { Answer::Pass };
+        cluster.registry.counter.set_rule(for_second_layer(&image, answer));
         let node = node(&cluster, lab, "node", &[], &[])?;
         let _started = printed(start(&node, &wanted, "once")?, "up")?;
         ensure!(prepares(&node, "Lazy")? == 2, "a layer was left to containerd");
@@ -168,9 +164,7 @@ fn left_to_containerd(lab: &Lab, image: &Image, tag: &str, files: &[&str]) -> Re
 fn is_as_without_d7y(client: &dyn Client, node: &D7yNode, wanted: &Wanted, lazy: &Started) -> Result<()> {
     let plain = Wanted { snapshotter: Snapshotter::Overlayfs, ..wanted.clone() };
     let (plain, _) = start_with(client, node, &plain, "plain").context("without d7y")?;
-    let report = compare::container(&Tree::scan(&plain.rootfs)?, &lazy.rootfs)?;
-    ensure!(report.is_equal(), "{}: {report}", client.name());
-    Ok(())
+    compare::container(&Tree::scan(&plain.rootfs)?, &lazy.rootfs)?.ensure_equal(client.name())
 }
 
 /// Every client says no to an image whose upper layer is bad, and neither node nor seed keeps of it.
@@ -205,11 +199,8 @@ fn refused(lab: &Lab, layer: Content<'_>, spoil: impl FnOnce(&Cluster, &Image) -
 }
 
 fn fails(client: &dyn Client, node: &D7yNode, wanted: &Wanted) -> Result<()> {
-    let error = match client.start(&node.node, wanted, "bad") {
-        Ok(started) => match started.first_output(SOON) {
-            Ok(output) => bail!("{} runs it: {}", client.name(), output.line),
-            Err(error) => error,
-        },
+    let error = match client.start(&node.node, wanted, "bad").and_then(|started| started.first_output(SOON)) {
+        Ok(output) => bail!("{} runs it: {}", client.name(), output.line),
         Err(error) => error,
     };
     let message = format!("{error:#}");

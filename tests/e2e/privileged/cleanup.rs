@@ -10,14 +10,12 @@ use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::output;
 use d7y_bench::rig::leftovers::mounts_below;
 
-use crate::images::Data;
-use crate::stage::{ctr, dice, in_lab, metric, node, printed, serving, start, wait_parked, wait_until};
+use crate::stage::{ctr, dice, in_lab, metric, node, printed, serving_data, start, wait_parked, wait_until};
 
 #[test]
 fn removed_containers_and_images_leave_nothing() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
+        let (data, cluster, wanted) = serving_data(lab, 4, 100_000)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         let dir = &node.node.host.dir;
         let before = mounts_below(dir);
@@ -41,7 +39,7 @@ fn removed_containers_and_images_leave_nothing() -> Result<()> {
     })
 }
 
-fn kill(cluster: &Cluster, node: &D7yNode, part: Process) -> Result<()> {
+pub fn kill(cluster: &Cluster, node: &D7yNode, part: Process) -> Result<()> {
     part.daemon(cluster, node).context("no such process")?.kill().map(drop)
 }
 
@@ -49,8 +47,7 @@ fn kill(cluster: &Cluster, node: &D7yNode, part: Process) -> Result<()> {
 fn restarts_in_any_order_converge() -> Result<()> {
     use Process::{Containerd, Peer, Snapshotter};
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (mut cluster, wanted) = serving(lab, &data.image)?;
+        let (data, mut cluster, wanted) = serving_data(lab, 4, 100_000)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
         let first = printed(start(&node, &wanted, "first")?, &data.sum())?;
 
@@ -89,9 +86,7 @@ fn restarts_in_any_order_converge() -> Result<()> {
                 started = start(&node, &wanted, &name).ok();
                 Ok(started.is_some())
             })?;
-            let (started, line) = started.context("waited for above")?;
-            ensure!(line == data.sum(), "after {order:?} the container read {line}");
-            started.end();
+            printed(started.context("waited for above")?, &data.sum())?.end();
         }
         Ok(())
     })

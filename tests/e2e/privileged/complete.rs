@@ -9,6 +9,7 @@ use d7y_bench::rig::client::{Client, Ctr, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::{command, output, run};
 use d7y_bench::rig::counter::{Answer, Rule};
+use d7y_bench::rig::image::Image;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::{Node, Snapshotter};
 use http::StatusCode;
@@ -18,32 +19,32 @@ use super::status::{d7y, json};
 use crate::images::Data;
 use crate::reads::Readers;
 use crate::stage::{
-    SOON, UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, serving, start, wait_complete,
-    wait_until,
+    SOON, UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, serving, serving_data, start,
+    wait_complete, wait_until,
 };
 
 /// Shortens the wait before an image is reported as at risk.
 const IMPATIENT: &str = "fetch.originFallbackAfter=3s";
 
-/// Applies an answer to the image's data layer.
-fn for_data_layer(data: &Data, answer: impl Fn() -> Answer + Send + Sync + 'static) -> Option<Rule> {
-    let layer = data.image.layers[1].0.clone();
+/// Applies an answer to the image's second layer, which holds its data.
+pub fn for_second_layer(image: &Image, answer: impl Fn() -> Answer + Send + Sync + 'static) -> Option<Rule> {
+    let layer = image.layers[1].0.clone();
     Some(Arc::new(move |asked| if asked.blob.as_ref() == Some(&layer) { answer() } else { Answer::Pass }))
 }
 
 /// The pull succeeds while the data layer downloads. The registry then loses that layer, and the seed its download.
 fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted) -> Result<D7yNode> {
     let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
-    cluster.registry.counter.set_rule(for_data_layer(data, stall));
+    cluster.registry.counter.set_rule(for_second_layer(&data.image, stall));
     let node = node(cluster, lab, "node", &[IMPATIENT], &[])?;
     Ctr.pull(&node.node, wanted)?;
     ensure!(metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")])? == 2);
-    cluster.registry.counter.set_rule(for_data_layer(data, not_found));
+    cluster.registry.counter.set_rule(for_second_layer(&data.image, not_found));
     cluster.seed.service.restart_with(lab, &[])?;
     Ok(node)
 }
 
-fn not_found() -> Answer {
+pub fn not_found() -> Answer {
     Answer::Refuse(StatusCode::NOT_FOUND, Vec::new())
 }
 
@@ -82,17 +83,15 @@ fn unused_image_is_at_risk_during_an_outage_and_completes_after_it() -> Result<(
             ensure!(text.contains(words) && text.contains("cannot be downloaded completely"), "{text}");
         }
         let manager = cluster.manager.as_ref().context("a cluster with a manager")?;
-        let (login, url) = (
-            format!("root:{}", manager.password()),
-            format!("http://{}/api/v1/live/overview", manager.rest()),
-        );
+        let login = format!("root:{}", manager.password());
+        let url = format!("http://{}/api/v1/live/overview", manager.rest());
         let overview = || output(&mut command("curl", ["-sS", "--noproxy", "*", "-u", &login, &url]));
         wait_until("the console shows it", || Ok(overview()?.contains("images_at_risk")))?;
 
         cluster.registry.counter.set_rule(None);
         wait_until("the image is complete", || Ok(image_status(lab, &node)?["present"] == 1.0))?;
         wait_until("the risk has ended", || Ok(layers_at_risk(&node)? == 0))?;
-        cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
+        cluster.registry.counter.set_rule(for_second_layer(&data.image, not_found));
         cluster.seed.service.daemon.kill()?;
         printed(start(&node, &wanted, "app")?, &data.sum()).map(drop)
     })
@@ -119,8 +118,7 @@ fn shared_layer_comes_from_the_second_repository_when_the_first_has_lost_it() ->
 #[test]
 fn loaded_archive_completes_a_layer_without_an_index() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 400_000)?;
-        let (mut cluster, wanted) = serving(lab, &data.image)?;
+        let (data, mut cluster, wanted) = serving_data(lab, 4, 400_000)?;
         let archive = archive(lab, &wanted)?;
         let node = pull_and_lose(lab, &mut cluster, &data, &wanted)?;
         fails_with(start(&node, &wanted, "before"), "no such blob")?;
@@ -139,7 +137,7 @@ fn loaded_archive_completes_a_layer_under_a_running_container() -> Result<()> {
         let archive = archive(lab, &wanted)?;
         let mut node = node(&cluster, lab, "node", &["fetch.background=false"], &[])?;
         let held = Ctr.hold(&node.node, &wanted, "held")?;
-        cluster.registry.counter.set_rule(for_data_layer(&data, not_found));
+        cluster.registry.counter.set_rule(for_second_layer(&data.image, not_found));
         cluster.seed.service.daemon.kill()?;
         node.peer.service.restart_with(lab, &options(&["fetch.background=true"]))?;
         ensure!(node.peer.share_present(&data.image)? < 1.0, "nothing is missing");

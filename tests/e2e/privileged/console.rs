@@ -11,7 +11,7 @@ use d7y_bench::rig::host::Link;
 
 use super::doctor::Found;
 use crate::images::Data;
-use crate::stage::{UNLIMITED, in_lab, node, push, start};
+use crate::stage::{UNLIMITED, in_lab, node, push, skipped, start};
 
 const BROWSER: &str = "/usr/bin/chromium";
 
@@ -19,8 +19,7 @@ const BROWSER: &str = "/usr/bin/chromium";
 fn a_browser_walks_every_page() -> Result<()> {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manager/console");
     if !console.join("dist/index.html").exists() || !Path::new(BROWSER).exists() {
-        d7y_skip::test("chromium, and the console, which is built with Node.js");
-        return Ok(());
+        return skipped("chromium, and the console, which is built with Node.js");
     }
     in_lab(|lab| {
         let (data, mut cluster) =

@@ -20,7 +20,8 @@ use super::doctor::Found;
 use super::kubelet;
 use crate::images::{Data, Files, STAY, everything};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, options, printed, push, restart_containerd, serving, start_with,
+    SOON, UNLIMITED, in_lab, options, printed, push, restart_containerd, serving, serving_data, skipped,
+    start_with,
 };
 
 const NODE: &str = "node";
@@ -35,10 +36,7 @@ type Start = fn(&Lab, &D7yNode, &Wanted) -> Result<(Started, String)>;
 fn nerdctl_starts_lazily_on_containerd_2() -> Result<()> {
     on_containerd_2(|lab, containerd| match lab.places.nerdctl() {
         Some(_) => starts_lazily(lab, containerd, by_nerdctl).map(drop),
-        None => {
-            d7y_skip::test("nerdctl, which needs Go");
-            Ok(())
-        }
+        None => skipped("nerdctl, which needs Go"),
     })
 }
 
@@ -69,10 +67,7 @@ fn serves_the_kubelet(lab: &Lab, containerd: Containerd) -> Result<()> {
 pub fn on_containerd_2(test: impl FnOnce(&Lab, Containerd) -> Result<()>) -> Result<()> {
     in_lab(|lab| match lab.places.containerd_2() {
         Some(containerd) => test(lab, containerd),
-        None => {
-            d7y_skip::test("containerd 2.x, which needs Go");
-            Ok(())
-        }
+        None => skipped("containerd 2.x, which needs Go"),
     })
 }
 
@@ -170,9 +165,7 @@ impl Site {
     }
 
     fn is_read_by(&self, container: &Started) -> Result<()> {
-        let report = compare::container(&self.expected, &container.rootfs)?;
-        ensure!(report.is_equal(), "{report}");
-        Ok(())
+        compare::container(&self.expected, &container.rootfs)?.ensure_equal(&container.id)
     }
 
     /// By `ctr`, which mounts what containerd answers and runs nothing.
@@ -183,8 +176,7 @@ impl Site {
         let ctr = |words: &[&str]| output(&mut node.node.ctr(&[&["images"], words].concat()));
         let with = ["--snapshotter", Snapshotter::D7y.name()];
         ctr(&["mount", "--rw", with[0], with[1], &reference, &target_word])?;
-        let report = compare::container(&self.expected, &target)?;
-        ensure!(report.is_equal(), "{report}");
+        compare::container(&self.expected, &target)?.ensure_equal("the mounted image")?;
         std::fs::write(target.join("new"), "").context("it was mounted to be changed")?;
         ctr(&["unmount", "--rm", with[0], with[1], &target_word]).map(drop)
     }
@@ -213,6 +205,14 @@ pub fn push_pause(lab: &Lab, cluster: &Cluster) -> Result<Image> {
     std::fs::write(root.join("etc/pause"), "")?;
     let pause = assemble(lab, PAUSE.1, &STAY, &[Content::Tree(&root)])?;
     cluster.registry.offer(&pause, PAUSE.0).map(|_| pause)
+}
+
+/// A cluster that serves a data image and the pause image, and a node with this containerd.
+pub fn pod_site(lab: &Lab, containerd: Containerd) -> Result<(Data, Cluster, Wanted, D7yNode)> {
+    let (data, cluster, wanted) = serving_data(lab, 4, 100_000)?;
+    push_pause(lab, &cluster)?;
+    let node = cluster.node(lab, NODE, UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+    Ok((data, cluster, wanted, node))
 }
 
 pub fn all_was_prepared_lazily(node: &D7yNode, layers: usize) -> Result<()> {

@@ -12,9 +12,9 @@ use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::nydusd;
 use d7y_bench::rig::places::make_dir;
 
-use super::formats::{d7y_image, lazily};
+use super::formats::{copy_image, d7y_image, lazily};
 use crate::images::{STAY, everything, portable};
-use crate::stage::{UNLIMITED, in_lab, node, push, start};
+use crate::stage::{UNLIMITED, in_lab, node, push, skipped, start};
 use crate::tar::Tar;
 
 /// The new image has the format's name for its repository.
@@ -31,27 +31,17 @@ fn d7y_reads_on_demand(lab: &Lab, cluster: &Cluster, image: &Reference, expected
     run(&mut d7y_image(lab, "check", image)?)?;
     let node = node(cluster, lab, "node", &[], &[])?;
     let (started, _) = start(&node, &lazily(image.clone()), "app")?;
-    let report = compare::container(expected, &started.rootfs)?;
-    ensure!(report.is_equal(), "d7y: {report}");
-    Ok(())
-}
-
-fn download(image: &Reference, place: &str) -> Result<()> {
-    let mut copy = command("skopeo", ["copy", "--quiet", "--preserve-digests", "--src-tls-verify=false"]);
-    run(copy.args([&format!("docker://{image}"), place]))
+    compare::container(expected, &started.rootfs)?.ensure_equal("d7y")
 }
 
 fn nydusd_shows(lab: &Lab, image: &Reference, expected: &Tree) -> Result<()> {
-    let report = compare::trees(expected, &nydusd::tree(lab, image)?, &BTreeSet::new());
-    ensure!(report.is_equal(), "nydusd: {report}");
-    Ok(())
+    compare::trees(expected, &nydusd::tree(lab, image)?, &BTreeSet::new()).ensure_equal("nydusd")
 }
 
 fn with_nydusd(test: impl FnOnce(&Lab, &Cluster) -> Result<()>) -> Result<()> {
     in_lab(|lab| {
         if lab.places.nydusd().is_none() {
-            d7y_skip::test("nydusd");
-            return Ok(());
+            return skipped("nydusd");
         }
         test(lab, &Cluster::start(lab, UNLIMITED)?)
     })
@@ -89,14 +79,13 @@ fn estargz_is_the_same_image_for_umoci_gnu_tar_and_d7y() -> Result<()> {
         let (image, cluster) = (portable(lab, "all")?, Cluster::start(lab, UNLIMITED)?);
         let (expected, new) = (compare::unpacked(lab, &image)?, converted(lab, &cluster, &image, "estargz")?);
         let layout = lab.dir().join("estargz");
-        download(&new, &format!("oci:{}:new", layout.display()))?;
+        copy_image(&format!("docker://{new}"), &format!("oci:{}:new", layout.display()))?;
         let copy = Image::open(&layout, "new")?;
         let own = [&b".no.prefetch.landmark"[..], b"stargz.index.json"].map(Vec::from).into();
         let report = compare::trees(&expected, &compare::unpacked(lab, &copy)?, &own);
         ensure!(report.is_equal() && report.left_out.len() == 2, "umoci: {report}");
         for (digest, _) in &copy.layers {
-            let blob = layout.join("blobs").join(digest.replace(':', "/"));
-            let names = output(command("tar", ["--list", "--gzip", "--file"]).arg(blob))?;
+            let names = output(command("tar", ["--list", "--gzip", "--file"]).arg(copy.blob(digest)))?;
             ensure!(names.trim_end().ends_with("\nstargz.index.json"), "{names}");
         }
         d7y_reads_on_demand(lab, &cluster, &new, &expected)

@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::host::Link;
 
 use crate::images::Data;
 use crate::reads::Readers;
-use crate::stage::{SOON, UNLIMITED, in_lab, node, printed, start, wait_until, warm};
+use crate::stage::{SOON, UNLIMITED, in_lab, node, printed, prints, start, wait_until, warm};
 
 /// 3 MB/s: most is missing when the cache goes.
 const SLOW: Link = Link(Some(24));
@@ -27,8 +27,7 @@ fn containers_read_on_when_the_cache_is_deleted() -> Result<()> {
         fs::remove_dir_all(node.peer.store().join("layers")).context("the cache")?;
         node.node.host.limit(UNLIMITED)?;
         readers.finish(SOON).context("after the cache was deleted")?;
-        let line = first.first_output(SOON)?.line;
-        ensure!(line == data.sum(), "the container read {line}");
+        prints(&first, &data.sum())?;
 
         drop_caches();
         Readers::start(&first.rootfs, data.files()).finish(SOON).context("past the page cache")?;

@@ -20,7 +20,7 @@ use super::bad::stopping_in;
 use super::containerds::{all_was_prepared_lazily, on_containerd_2};
 use super::export::wait_for_blobs;
 use crate::images::{STAY, noise};
-use crate::stage::{SOON, UNLIMITED, options, push, wait_until};
+use crate::stage::{SOON, UNLIMITED, options, push, skipped, wait_until};
 use crate::tar::Tar;
 
 const DATA_BYTES: usize = 8 << 20;
@@ -30,8 +30,7 @@ fn the_first_host_waits_for_the_index_and_the_second_starts_lazily() -> Result<(
     on_containerd_2(|lab, containerd| {
         let programs = lab.places.tools.join("docker-26/usr");
         if !programs.exists() {
-            d7y_skip::test("Debian 13's docker.io");
-            return Ok(());
+            return skipped("Debian 13's docker.io");
         }
         let base = busybox(lab, "base")?;
         fs::set_permissions(base.join("etc"), fs::Permissions::from_mode(0o775))?;

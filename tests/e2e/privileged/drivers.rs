@@ -17,11 +17,10 @@ fn both_drivers_show_the_same_tree() -> Result<()> {
         let (by_erofs, _) = start(&erofs, &wanted, "erofs")?;
         let (by_fuse, _) = start(&fuse, &wanted, "fuse")?;
         for started in [&by_erofs, &by_fuse] {
-            let report = compare::container(&expected, &started.rootfs)?;
-            ensure!(report.is_equal(), "{} and umoci: {report}", started.id);
+            compare::container(&expected, &started.rootfs)?.ensure_equal(&started.id)?;
         }
-        let report = compare::container(&Tree::scan(&by_erofs.rootfs)?, &by_fuse.rootfs)?;
-        ensure!(report.is_equal(), "erofs and fuse: {report}");
+        compare::container(&Tree::scan(&by_erofs.rootfs)?, &by_fuse.rootfs)?
+            .ensure_equal("erofs and fuse")?;
         ensure!(mounts("erofs", &erofs.node.host.dir)? > 0, "no layer is mounted with EROFS");
         ensure!(
             mounts("erofs", &fuse.node.host.dir)? == 0,

@@ -21,14 +21,12 @@ use crate::stage::{SOON, UNLIMITED, options, push, restart_containerd, wait_comp
 const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
 const SECTION: &str = "Use containerd's erofs snapshotter\n";
 
-fn shows(node: &Node, snapshotter: &str, image: &str, expected: &Tree) -> Result<()> {
+pub fn shows(node: &Node, snapshotter: &str, image: &str, expected: &Tree) -> Result<()> {
     run(&mut node.ctr(&["run", "--detach", "--null-io", "--snapshotter", snapshotter, image, "app"]))?;
     let report = compare::container(expected, &node.rootfs("app"));
     output(&mut node.ctr(&["tasks", "delete", "--force", "app"]))?;
     run(&mut node.ctr(&["containers", "delete", "app"]))?;
-    let report = report?;
-    ensure!(report.is_equal(), "{report}");
-    Ok(())
+    report?.ensure_equal(snapshotter)
 }
 
 fn pull(node: &Node, snapshotter: &str, image: &str) -> Result<()> {

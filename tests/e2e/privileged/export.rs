@@ -1,10 +1,9 @@
 //! Images that are to leave the node: what docs/how-to/containerd.md says about them is what is done here.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Client, Cri, Nerdctl, Wanted};
@@ -16,15 +15,15 @@ use d7y_bench::rig::image::{Content, Image, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Node;
 use d7y_bench::rig::registry::Second;
-use http::StatusCode;
 
+use super::complete::not_found;
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
-use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without};
+use super::secrets::{BASIC, NEXT_BASIC, SECRET, closed_without, expire_proofs};
 use super::status::d7y;
 use crate::images::{Data, STAY};
 use crate::stage::{
-    SOON, UNLIMITED, fails_with, in_lab, layer_bytes, node, printed, push, serving, start, start_with,
-    wait_until, with_nerdctl,
+    SOON, UNLIMITED, fails_with, in_lab, layer_bytes, node, printed, push, serving, serving_data, start,
+    start_with, wait_until, with_nerdctl,
 };
 
 const PAGE: &str = include_str!("../../../docs/how-to/containerd.md");
@@ -74,7 +73,7 @@ fn leaves(lab: &Lab, node: &Node, name: &str, image: &Image) -> Result<()> {
     let second = Second::start(lab)?;
     run(&mut node.ctr(&["images", "push", "--plain-http", &format!("{}/copy:1", second.address), name]))?;
     for digest in image.layers.iter().map(|(digest, _)| digest).chain([&image.digest]) {
-        let original = fs::read(image.layout.join("blobs").join(digest.replace(':', "/")))?;
+        let original = fs::read(image.blob(digest))?;
         ensure!(second.blob(digest)? == original, "{digest} has other bytes at the second registry");
     }
     Ok(())
@@ -83,8 +82,7 @@ fn leaves(lab: &Lab, node: &Node, name: &str, image: &Image) -> Result<()> {
 #[test]
 fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 400_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
+        let (data, cluster, wanted) = serving_data(lab, 4, 400_000)?;
         let mut lazy = node(&cluster, lab, "node", &[], &[])?;
         let _running = printed(start(&lazy, &wanted, "first")?, &data.sum())?;
         lazy.node = lazy.node.of_pods();
@@ -104,10 +102,7 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         ensure!(fetch(lab, &lazy, &namespace, &image)?.contains("already has all unpacked layers"));
 
         // Nothing of what follows needs the registry, or the peer.
-        cluster
-            .registry
-            .counter
-            .set_rule(Some(Arc::new(|_| Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()))));
+        cluster.registry.counter.set_rule(Some(Arc::new(|_| not_found())));
         lazy.node.collect_garbage()?;
         leaves(lab, &lazy.node, &image, &data.image)?;
         is_mounted(&lazy.node, &image)?;
@@ -134,8 +129,7 @@ fn is_mounted(node: &Node, image: &str) -> Result<()> {
 #[test]
 fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let data = Data::summing(lab, "data", 4, 400_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
+        let (data, cluster, wanted) = serving_data(lab, 4, 400_000)?;
         let (image, layers) = (wanted.reference.to_string(), data.image.layers.len());
         let extra = Extra { containerd, ..Extra::default() };
         let pull = |name| {
@@ -245,9 +239,7 @@ fn a_private_layer_is_given_while_a_proof_of_access_stands() -> Result<()> {
         forget()?;
         ensure!(fetch(lab, &node, "k8s.io", &image)?.contains("1 fetched"));
         forget()?;
-        for layer in fs::read_dir(node.peer.store().join("layers"))? {
-            File::open(layer?.path().join("reference.json"))?.set_modified(SystemTime::UNIX_EPOCH)?;
-        }
+        expire_proofs(&node)?;
         fails_with(fetch(lab, &node, "k8s.io", &image), "401")
     })
 }

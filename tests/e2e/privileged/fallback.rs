@@ -14,8 +14,8 @@ use http::StatusCode;
 
 use crate::images::{Data, everything, tar, with_media_type};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, metric, node, printed, push, serving, start, start_with,
-    with_nerdctl,
+    UNLIMITED, in_lab, layer_bytes, metric, node, printed, prints, push, serving, serving_data, start,
+    start_with, with_nerdctl,
 };
 use crate::tar::Tar;
 
@@ -64,8 +64,7 @@ fn a_foreign_media_type_is_left_to_containerd() -> Result<()> {
 #[test]
 fn without_its_peer_the_node_pulls_as_ever() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
+        let (data, cluster, wanted) = serving_data(lab, 4, 100_000)?;
         let node = node(&cluster, lab, "node", &[], &[])?;
         node.peer.service.daemon.kill()?;
         let _first = printed(start(&node, &wanted, "first")?, &data.sum())?;
@@ -84,8 +83,7 @@ fn a_client_without_labels_gets_an_overlay_snapshotter() -> Result<()> {
         run(&mut node.node.ctr(&["images", "pull", "--plain-http", "--snapshotter", "d7y", &reference]))?;
         ensure!(prepares(&node, "Lazy")? == 0, "ctr of containerd 1.6 sends no labels");
         let first = Ctr.start_pulled(&node.node, &wanted, "first")?;
-        let line = first.first_output(SOON)?.line;
-        ensure!(line == "up", "the container said {line}");
+        prints(&first, "up")?;
         let kept = fs::read_to_string(first.rootfs.join("kept"))?;
         ensure!(kept == "kept" && !first.rootfs.join("gone").exists(), "whiteouts do not work");
         ensure!(!first.rootfs.join("opaque/hidden").exists(), "opaque directories do not work");

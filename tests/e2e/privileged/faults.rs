@@ -24,7 +24,8 @@ use nix::sys::signal::Signal;
 use crate::images::Data;
 use crate::reads::Readers;
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, serving, start, start_with, wait_until, warm,
+    SOON, UNLIMITED, in_lab, layer_bytes, node, printed, prints, push, serving_data, skipped, start,
+    start_with, wait_until, warm,
 };
 
 /// 32 MiB take 45 s, several times as long as all that is done meanwhile, even on a loaded machine.
@@ -90,9 +91,7 @@ impl Reads {
     fn finish(self, node: &D7yNode) -> Result<()> {
         node.node.host.limit(UNLIMITED)?;
         self.readers.finish(SOON)?;
-        let line = self.container.first_output(SOON)?.line;
-        ensure!(line == self.data.sum(), "the container read {line}");
-        Ok(())
+        prints(&self.container, &self.data.sum())
     }
 }
 
@@ -174,8 +173,7 @@ fn each_daemon_does_its_work_in_64_mebibytes() -> Result<()> {
         Jobs::of(manager).preheat_on("all-seeds", &wanted.reference, Instant::now() + SOON, |_| ())?;
         let container = Ctr.start(&node.node, &wanted, "app")?;
         Readers::start(&container.rootfs, data.files()).finish(SOON)?;
-        let line = container.first_output(SOON)?.line;
-        ensure!(line == data.sum(), "the container read {line}");
+        prints(&container, &data.sum())?;
         for (daemon, group) in groups {
             let kills = group.memory_kills()?;
             ensure!(kills == 0 && daemon.ended().is_none(), "{} was killed", daemon.name());
@@ -208,8 +206,7 @@ fn a_kill_for_want_of_memory_fails_no_read() -> Result<()> {
 #[test]
 fn a_twentieth_of_a_core_is_enough_to_start_and_to_say_so() -> Result<()> {
     in_groups(|lab| {
-        let data = Data::summing(lab, "data", 8, 512 << 10)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
+        let (data, cluster, wanted) = serving_data(lab, 8, 512 << 10)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
         let groups = confine_node(lab, Share::CpuPercent(CPU_PERCENT), &mut node)?;
         let (_container, line) = std::thread::scope(|scope| {
@@ -256,8 +253,7 @@ fn without_one_more_thread_all_is_read() -> Result<()> {
 
 fn in_groups(test: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
     if !Group::are_here() {
-        d7y_skip::test("control groups with memory, cpu and pids");
-        return Ok(());
+        return skipped("control groups with memory, cpu and pids");
     }
     in_lab(test)
 }

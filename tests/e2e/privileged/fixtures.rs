@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use d7y_bench::rig::client::Wanted;
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::command::{output, run};
 use d7y_bench::rig::counter::{Answer, Asked};
 use d7y_bench::rig::image::{Content, Layout, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
@@ -15,8 +15,8 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::formats::{d7y_image, lazily};
-use crate::stage::{UNLIMITED, ctr, fails_with, in_lab, metric, node, options, printed, start};
+use super::formats::{copy_image, d7y_image, lazily};
+use crate::stage::{UNLIMITED, ctr, fails_with, in_lab, node, opened, options, printed, start};
 
 const GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -87,12 +87,8 @@ impl<'a> Author<'a> {
             directory.join("index.json"),
             json!({ "schemaVersion": 2, "manifests": [entry] }).to_string(),
         )?;
-        let places = [
-            format!("oci:{}:{tag}", directory.display()),
-            format!("docker://{}", self.named(tag)?.reference),
-        ];
-        run(command("skopeo", ["copy", "--quiet", "--preserve-digests", "--dest-tls-verify=false"])
-            .args(places))?;
+        let place = format!("oci:{}:{tag}", directory.display());
+        copy_image(&place, &format!("docker://{}", self.named(tag)?.reference))?;
         Ok(digest(manifest.as_bytes()))
     }
 
@@ -195,10 +191,7 @@ fn soci_starts_without_its_layer_and_a_forged_ztoc_harms_only_its_image() -> Res
         let checked = d7y_image(lab, "check", &forged.reference)?.arg("--soci").output()?;
         ensure!(String::from_utf8_lossy(&checked.stdout).contains("its tar differ in /d/9"), "{checked:?}");
         says(&node(&cluster, lab, "third", &[], &READ_SOCI)?, &lost, "lost", "3 d/1")?;
-        ensure!(
-            metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "without_toc")])?
-                == 1
-        );
+        ensure!(opened(&cluster, "without_toc")? == 1);
         Ok(())
     })
 }
@@ -220,9 +213,7 @@ fn by_default_soci_images_are_ordinary_ones_that_share_a_layer_and_its_published
         says(&node, &two, "two", "3 d/1")?;
         let sent = cluster.registry.counter.total().since(&before).blobs[&digest(&blob)].body_bytes;
         ensure!(sent < blob.len() as u64 / 10, "{sent} bytes");
-        ensure!(
-            metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "published")])? == 2
-        );
+        ensure!(opened(&cluster, "published")? == 2);
         // Preheats name the layers as this does.
         let inspected = output(&mut d7y_image(lab, "inspect", &two.reference)?)?;
         ensure!(inspected.matches("published by").count() == 2 && !inspected.contains("soci"), "{inspected}");

@@ -16,12 +16,12 @@ use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::image::{Content, Image, LayerBlob, Layout, assemble, busybox};
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::node::Snapshotter;
-use http::StatusCode;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
+use super::complete::not_found;
+use super::fixtures::digest;
 use crate::images::{Data, Files, STAY, everything, portable, with_media_type};
-use crate::stage::{UNLIMITED, in_lab, metric, node, options, push, start, start_with};
+use crate::stage::{UNLIMITED, in_lab, node, opened, options, push, skipped, start, start_with};
 use crate::tar::Tar;
 
 /// Repository, and how the image in it is made.
@@ -39,15 +39,19 @@ const FORMATS: [(&str, &str); 5] = [
 pub fn with_converter(test: impl FnOnce(&Lab, &Converter, &Nerdctl) -> Result<()>) -> Result<()> {
     in_lab(|lab| match (lab.places.nerdctl(), lab.places.nydus_image(), lab.places.containerd_2()) {
         (Some(nerdctl), Some(_), Some(_)) => test(lab, &Converter::start(lab)?, &Nerdctl::new(nerdctl)),
-        _ => {
-            d7y_skip::test("nydus-image, and nerdctl and containerd 2.x, which need Go");
-            Ok(())
-        }
+        _ => skipped("nydus-image, and nerdctl and containerd 2.x, which need Go"),
     })
 }
 
 pub fn lazily(reference: Reference) -> Wanted {
     Wanted { reference, snapshotter: Snapshotter::D7y }
+}
+
+/// Copies between two of skopeo's places, and keeps all digests.
+pub fn copy_image(from: &str, to: &str) -> Result<()> {
+    let words =
+        ["copy", "--quiet", "--preserve-digests", "--src-tls-verify=false", "--dest-tls-verify=false"];
+    run(command("skopeo", words).args([from, to]))
 }
 
 #[test]
@@ -67,8 +71,8 @@ fn each_format_shows_the_tree_of_umoci_with_both_drivers() -> Result<()> {
             let wanted = lazily(converter.convert(&plain, name, how)?);
             for (client, node) in [(nerdctl as &dyn Client, &erofs), (&Ctr, &fuse)] {
                 let (started, _) = start_with(client, node, &wanted, name).context(name)?;
-                let report = compare::container(&expected, &started.rootfs)?;
-                ensure!(report.is_equal(), "{name} on {}: {report}", node.node.host.name);
+                let what = format!("{name} on {}", node.node.host.name);
+                compare::container(&expected, &started.rootfs)?.ensure_equal(&what)?;
             }
             let inspected = output(&mut d7y_image(lab, "inspect", &wanted.reference)?)?;
             ensure!(inspected.contains("on demand") && !inspected.contains("in full"), "{inspected}");
@@ -118,10 +122,7 @@ fn a_table_of_contents_that_has_lost_a_name_is_not_used() -> Result<()> {
         let says_so =
             String::from_utf8_lossy(&checked.stdout).contains("cannot compare it with its table of contents");
         ensure!(says_so && !checked.status.success(), "{checked:?}");
-        ensure!(
-            metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "without_toc")])?
-                == 1
-        );
+        ensure!(opened(&cluster, "without_toc")? == 1);
         Ok(())
     })
 }
@@ -135,11 +136,8 @@ fn what_was_preheated_starts_without_anybody_else() -> Result<()> {
         let mut all = Vec::new();
         for (name, how) in &FORMATS[..2] {
             let wanted = lazily(converter.convert(&plain, name, how)?);
-            run(&mut cluster
-                .manager
-                .as_ref()
-                .context("no manager")?
-                .preheat(&lab.places, &wanted.reference)?)?;
+            let manager = cluster.manager.as_ref().context("no manager")?;
+            run(&mut manager.preheat(&lab.places, &wanted.reference)?)?;
             nerdctl.pull(&node.node, &wanted)?;
             all.push((name, wanted));
         }
@@ -161,31 +159,19 @@ pub fn changed(
     change: impl FnOnce(&mut Value, &mut Value),
 ) -> Result<Reference> {
     let directory = lab.dir().join(repository);
-    let copy = || {
-        command(
-            "skopeo",
-            ["copy", "--quiet", "--preserve-digests", "--src-tls-verify=false", "--dest-tls-verify=false"],
-        )
-    };
-    let (place, other) = (
-        format!("dir:{}", directory.display()),
-        Reference { repository: repository.into(), ..image.clone() },
-    );
-    run(copy().args([&format!("docker://{image}"), &place]))?;
-    let read = |name: &str| {
-        anyhow::Ok(serde_json::from_slice::<Value>(&fs::read(
-            directory.join(name.trim_start_matches("sha256:")),
-        )?)?)
-    };
+    let place = format!("dir:{}", directory.display());
+    let other = Reference { repository: repository.into(), ..image.clone() };
+    copy_image(&format!("docker://{image}"), &place)?;
+    let file = |name: &str| directory.join(name.trim_start_matches("sha256:"));
+    let read = |name: &str| anyhow::Ok(serde_json::from_slice::<Value>(&fs::read(file(name))?)?);
     let mut manifest = read("manifest.json")?;
     let mut config = read(manifest["config"]["digest"].as_str().context("no config")?)?;
     change(&mut manifest, &mut config);
-    let (digest, size) = (hex::encode(Sha256::digest(config.to_string())), config.to_string().len());
-    fs::write(directory.join(&digest), config.to_string())?;
-    (manifest["config"]["digest"], manifest["config"]["size"]) =
-        (format!("sha256:{digest}").into(), size.into());
-    fs::write(directory.join("manifest.json"), manifest.to_string())?;
-    run(copy().args([&place, &format!("docker://{other}")])).map(|()| other)
+    let (digest, size) = (digest(config.to_string().as_bytes()), config.to_string().len());
+    fs::write(file(&digest), config.to_string())?;
+    (manifest["config"]["digest"], manifest["config"]["size"]) = (digest.into(), size.into());
+    fs::write(file("manifest.json"), manifest.to_string())?;
+    copy_image(&place, &format!("docker://{other}")).map(|()| other)
 }
 
 /// Somebody runs an image first whose config has the diff ids of another one.
@@ -206,12 +192,8 @@ fn a_forged_image_of_any_format_is_not_taken_for_its_victim() -> Result<()> {
             let forge = |_: &mut Value, config: &mut Value| {
                 diff_ids.iter().enumerate().for_each(|(n, id)| config["rootfs"]["diff_ids"][n] = id.clone());
             };
-            let forged = lazily(changed(
-                lab,
-                &converter.convert(&evil, name, how)?,
-                &format!("forged-{name}"),
-                forge,
-            )?);
+            let converted = converter.convert(&evil, name, how)?;
+            let forged = lazily(changed(lab, &converted, &format!("forged-{name}"), forge)?);
             let node = node(&cluster, lab, name, &[], &[])?;
             let (liar, said) = start_with(nerdctl, &node, &forged, "forged").context(name)?;
             ensure!(said == "false", "{name}: the forgery was never mounted");
@@ -273,7 +255,7 @@ fn native_erofs_layers_show_the_tree_that_the_kernel_shows() -> Result<()> {
                 .arg(layout.unnamed())
                 .arg(lab.dir().join(format!("trees/all-{tree}"))))?;
             let image = fs::read(layout.unnamed())?;
-            let digest = format!("sha256:{}", hex::encode(Sha256::digest(&image)));
+            let digest = digest(&image);
             fs::rename(layout.unnamed(), layout.blob(&digest))?;
             lowers.insert(0, format!("{}/mounted-{tree}", lab.dir().display()));
             run(command("mount", ["--mkdir", "-t", "erofs"]).arg(layout.blob(&digest)).arg(&lowers[0]))?;
@@ -290,18 +272,12 @@ fn native_erofs_layers_show_the_tree_that_the_kernel_shows() -> Result<()> {
         with_media_type(&Image::open(&directory, "erofs")?, "application/vnd.erofs.layer.v1")?;
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let wanted = lazily(format!("{}/app:erofs", cluster.registry.name()).parse()?);
-        let places = [format!("oci:{}:erofs", directory.display()), format!("docker://{}", wanted.reference)];
-        run(command("skopeo", ["copy", "--quiet", "--preserve-digests", "--dest-tls-verify=false"])
-            .args(places))?;
+        copy_image(&format!("oci:{}:erofs", directory.display()), &format!("docker://{}", wanted.reference))?;
         let extra = Extra { containerd: lab.places.containerd_2().unwrap_or_default(), ..Extra::default() };
         let (node, image) =
             (cluster.node(lab, "node", UNLIMITED, &extra)?.node, wanted.reference.to_string());
         run(&mut node.ctr(&["images", "pull", "--plain-http", "--snapshotter=d7y", &image]))?;
-        run(&mut node.ctr(&["run", "--detach", "--null-io", "--snapshotter=d7y", &image, "erofs"]))?;
-        let report = compare::container(&compare::Tree::scan(&merged)?, &node.rootfs("erofs"));
-        run(&mut node.ctr(&["tasks", "delete", "--force", "erofs"]))?;
-        let report = report?;
-        ensure!(report.is_equal(), "{report}");
+        super::erofs::shows(&node, "d7y", &image, &compare::Tree::scan(&merged)?)?;
         run(&mut d7y_image(lab, "check", &wanted.reference)?)
     })
 }
@@ -340,15 +316,11 @@ fn a_published_index_makes_the_first_start_of_a_plain_image_lazy() -> Result<()>
         let received = node.peer.received()?.total();
         ensure!(received < data.image.blob_bytes() / 3, "{received} bytes");
         start(&node, &of_stranger, "stranger")?;
-        ensure!(
-            metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "published")])? == 2
-        );
+        ensure!(opened(&cluster, "published")? == 2);
         // Somebody deletes the packs under the running container.
         let layers = data.image.layers.clone();
         cluster.registry.counter.set_rule(Some(Arc::new(move |asked| match &asked.blob {
-            Some(blob) if layers.iter().all(|(layer, _)| layer != blob) => {
-                Answer::Refuse(StatusCode::NOT_FOUND, Vec::new())
-            }
+            Some(blob) if layers.iter().all(|(layer, _)| layer != blob) => not_found(),
             _ => Answer::Pass,
         })));
         ensure!(is_right(11)?);

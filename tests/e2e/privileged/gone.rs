@@ -13,7 +13,7 @@ use http::StatusCode;
 use crate::images::{Data, Files};
 use crate::reads::{Readers, read_within};
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, start, wait_complete, wait_within, warm,
+    SOON, UNLIMITED, in_lab, layer_bytes, node, printed, push, start, wait_complete, wait_until, warm,
 };
 
 /// A registry that is down for layers: clients still have to see manifests and configs.
@@ -85,15 +85,8 @@ fn a_read_that_nobody_can_serve_fails_at_its_deadline() -> Result<()> {
         ensure!(log.contains("unable to freeze"), "the log does not explain a failed pause: {log}");
 
         cluster.seed.service.restart(lab)?;
-        let mut last = String::new();
-        wait_within(SOON, "the read works once the seed is back", || {
-            match read_within(path.clone(), SOON)?.0 {
-                Ok(bytes) => Ok(bytes == data.files().content(7)),
-                Err(error) => {
-                    last = error.to_string();
-                    Ok(false)
-                }
-            }
+        wait_until("the read works once the seed is back", || {
+            Ok(read_within(path.clone(), SOON)?.0.is_ok_and(|bytes| bytes == data.files().content(7)))
         })?;
         Readers::start(&held.rootfs, data.files()).finish(SOON)?;
         let rootfs = held.rootfs.clone();

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use d7y_bench::histories::{Options, run};
 
-use crate::stage::in_lab;
+use crate::stage::{in_lab, skipped};
 
 #[test]
 fn the_erofs_driver_matches_overlayfs() -> Result<()> {
@@ -19,8 +19,7 @@ fn the_fuse_driver_matches_overlayfs() -> Result<()> {
 fn check(driver: &str, histories: [(&str, u64); 2]) -> Result<()> {
     in_lab(|lab| {
         if lab.places.nerdctl().is_none() || lab.places.containerd_2().is_none() {
-            d7y_skip::test("nerdctl and containerd 2.x, which need Go");
-            return Ok(());
+            return skipped("nerdctl and containerd 2.x, which need Go");
         }
         histories.into_iter().try_for_each(|(containerd, seed)| {
             let options = format!("{driver} --containerd {containerd} --seed {seed} --steps 25 --shrink 120");

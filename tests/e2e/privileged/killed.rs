@@ -3,13 +3,15 @@
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::client::{Client, Ctr};
+use d7y_bench::rig::cluster::Peer;
 use d7y_bench::rig::host::Link;
 use d7y_bench::rig::lab::Lab;
 
 use crate::images::Data;
 use crate::reads::Readers;
 use crate::stage::{
-    SOON, UNLIMITED, in_lab, metric, node, printed, serving, start, wait_parked, wait_until, warm,
+    SOON, UNLIMITED, in_lab, metric, node, printed, prints, serving_data, start, wait_parked, wait_until,
+    warm,
 };
 
 /// Slow enough that reads are under way when something is killed: 3 MB/s.
@@ -39,8 +41,7 @@ fn a_killed_snapshotter_fails_no_read() -> Result<()> {
         node.snapshotter.restart(lab)?;
         node.node.host.limit(UNLIMITED)?;
         readers.finish(SOON)?;
-        let line = first.first_output(SOON)?.line;
-        ensure!(line == data.sum(), "the container read {line}");
+        prints(&first, &data.sum())?;
         printed(start(&node, &wanted, "second").context("after the restart")?, &data.sum()).map(drop)
     })
 }
@@ -52,9 +53,7 @@ fn a_killed_peer_fails_no_read_and_keeps_its_chunks() -> Result<()> {
         let (cluster, wanted, warm) = warm(lab, &data.image)?;
         let mut node = node(&cluster, lab, "node", &[], &[])?;
         let uploaded = || -> Result<u64> {
-            let of = |peer: &d7y_bench::rig::cluster::Peer| {
-                metric(&peer.service, "d7y_peer_uploaded_bytes_total", &[])
-            };
+            let of = |peer: &Peer| metric(&peer.service, "d7y_peer_uploaded_bytes_total", &[]);
             Ok(of(&cluster.seed)? + of(&warm.peer)?)
         };
         let before = uploaded()?;
@@ -70,8 +69,7 @@ fn a_killed_peer_fails_no_read_and_keeps_its_chunks() -> Result<()> {
         ensure!(kept >= present - 0.05, "{present} was there before the kill, {kept} after it");
         node.node.host.limit(UNLIMITED)?;
         readers.finish(SOON)?;
-        let line = first.first_output(SOON)?.line;
-        ensure!(line == data.sum(), "the container read {line}");
+        prints(&first, &data.sum())?;
         let (sent, size) = (uploaded()? - before, data.image.blob_bytes());
         ensure!(sent <= size + IN_FLIGHT_BYTES, "{sent} bytes were sent for an image of {size}");
 
@@ -86,8 +84,7 @@ fn a_killed_peer_fails_no_read_and_keeps_its_chunks() -> Result<()> {
 #[test]
 fn a_seed_killed_in_the_first_read_ever_delays_the_start() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 16, 512 << 10)?;
-        let (mut cluster, wanted) = serving(lab, &data.image)?;
+        let (data, mut cluster, wanted) = serving_data(lab, 16, 512 << 10)?;
         let one = node(&cluster, lab, "node1", &[], &[])?;
         cluster.seed.host.limit(SLOW)?;
         let line = std::thread::scope(|scope| {

@@ -16,7 +16,7 @@ use super::fixtures::{Author, MANIFEST, digest};
 use super::formats::{lazily, with_converter};
 use crate::images::{Data, Files, noise, tar};
 use crate::stage::{
-    UNLIMITED, fails_with, in_lab, node, printed, push, start, start_with, wait_until, with_nerdctl,
+    UNLIMITED, fails_with, in_lab, node, printed, push, skipped, start, start_with, wait_until, with_nerdctl,
 };
 use crate::tar::Tar;
 
@@ -188,8 +188,7 @@ fn of_an_index_with_a_nydus_entry_the_plain_one_runs_and_the_other_by_its_digest
 fn what_is_not_read_is_named_and_left_to_containerd() -> Result<()> {
     in_lab(|lab| {
         let Some(builder) = lab.places.nydus_image() else {
-            d7y_skip::test("nydus-image");
-            return Ok(());
+            return skipped("nydus-image");
         };
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let (author, node) = (Author::new(lab, &cluster)?, node(&cluster, lab, "node", &[], &[])?);

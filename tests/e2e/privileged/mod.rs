@@ -17,7 +17,7 @@ mod erofs;
 mod export;
 mod fallback;
 mod faults;
-mod fixtures;
+pub mod fixtures;
 mod floor;
 mod formats;
 mod full;

@@ -20,7 +20,7 @@ use tokio::sync::Barrier;
 use self::Bound::{Copies, Plain};
 use crate::images::{STAY, noise};
 use crate::privileged::formats::changed;
-use crate::stage::{SOON, UNLIMITED, metric, node, push, wait_until, with_nerdctl};
+use crate::stage::{SOON, UNLIMITED, node, opened, push, wait_until, with_nerdctl};
 use crate::tar::Tar;
 
 /// Large enough for nodes to share the layer's blob.
@@ -218,7 +218,7 @@ fn start_all(
         true => counter.total(),
         false => counter.total().since(&counter.of(cluster.seed.address())),
     };
-    let failures = || metric(&cluster.seed.service, "d7y_peer_layers_opened_total", &[("outcome", "failed")]);
+    let failures = || opened(cluster, "failed");
     let (before, failures_before) = (sent(), failures()?);
     let runs = |node: &Node| {
         let started = client.start(node, wanted, &wanted.reference.tag);

@@ -2,18 +2,17 @@
 
 use std::fs::File;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Result, ensure};
 use d7y_bench::rig::client::{Client, Cri};
-use d7y_bench::rig::cluster::Extra;
+use d7y_bench::rig::cluster::D7yNode;
 use d7y_bench::rig::counter::{Answer, Rule};
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
-use crate::images::Data;
-use crate::stage::{UNLIMITED, fails_with, printed, serving, start_with};
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, pod_site};
+use crate::stage::{fails_with, printed, start_with};
 
 pub const SECRET: (&str, &str) = ("robot", "hunter2");
 /// The same in an Authorization header (RFC 7617).
@@ -24,11 +23,8 @@ pub const NEXT_BASIC: &str = "Basic cm9ib3Q6aHVudGVyMw==";
 #[test]
 fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
-        push_pause(lab, &cluster)?;
+        let (data, cluster, wanted, node) = pod_site(lab, containerd)?;
         cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
-        let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         ensure!(Cri::default().pull(&node.node, &wanted).is_err(), "the registry lets everybody in");
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
         let _started = printed(start_with(&cri, &node, &wanted, "app")?, &data.sum())?;
@@ -44,24 +40,26 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
 #[test]
 fn after_a_login_has_ended_containers_run_on_and_new_ones_start_with_the_next_login() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
-        push_pause(lab, &cluster)?;
+        let (data, cluster, wanted, node) = pod_site(lab, containerd)?;
         cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
-        let node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
         let cri = Cri { secret: Some(SECRET), if_not_present: true, ..Cri::default() };
         let (running, _) = start_with(&cri, &node, &wanted, "first")?;
 
         cluster.registry.counter.set_rule(Some(closed_without(NEXT_BASIC)));
         let cri = Cri { secret: Some(NEXT_SECRET), ..cri };
         start_with(&cri, &node, &wanted, "second")?;
-        for layer in std::fs::read_dir(node.peer.store().join("layers"))? {
-            File::open(layer?.path().join("reference.json"))?.set_modified(SystemTime::UNIX_EPOCH)?;
-        }
+        expire_proofs(&node)?;
         fails_with(start_with(&cri, &node, &wanted, "third"), "access.proofLifetime")?;
         ensure!(std::fs::read_dir(&running.rootfs)?.count() > 0, "the first container has lost its files");
         printed(start_with(&cri, &node, &wanted, "fourth")?, &data.sum()).map(drop)
     })
+}
+
+/// Makes every proof of access on the node older than its lifetime.
+pub fn expire_proofs(node: &D7yNode) -> Result<()> {
+    let mut layers = std::fs::read_dir(node.peer.store().join("layers"))?;
+    Ok(layers
+        .try_for_each(|layer| File::open(layer?.path().join("reference.json"))?.set_modified(UNIX_EPOCH))?)
 }
 
 pub fn closed_without(login: &'static str) -> Rule {

@@ -4,9 +4,10 @@ use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Client, Ctr};
 use d7y_bench::rig::compare;
 
-use crate::images::{Data, everything};
+use crate::images::everything;
 use crate::stage::{
-    in_lab, layer_bytes, metric, node, printed, serving, start, start_with, wait_complete, with_nerdctl,
+    in_lab, layer_bytes, metric, node, printed, serving, serving_data, start, start_with, wait_complete,
+    with_nerdctl,
 };
 
 #[test]
@@ -25,8 +26,7 @@ fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Resul
     let (cluster, wanted) = serving(lab, &image)?;
     let one = node(&cluster, lab, "node1", &[], &[])?;
     let first = printed(start_with(client, &one, &wanted, "first")?, "up")?;
-    let report = compare::container(&expected, &first.rootfs)?;
-    ensure!(report.is_equal(), "node 1: {report}");
+    compare::container(&expected, &first.rootfs)?.ensure_equal("node 1")?;
     let sent = cluster.registry.counter.total();
     for (digest, size) in &image.layers {
         let blob = sent.blobs.get(digest).context("a layer that nobody asked for")?;
@@ -40,12 +40,10 @@ fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Resul
 
     let two = node(&cluster, lab, "node2", &[], &["trace.window=0s"])?;
     let second = printed(start_with(client, &two, &wanted, "second")?, "up")?;
-    let report = compare::container(&expected, &second.rootfs)?;
-    ensure!(report.is_equal(), "node 2: {report}");
+    compare::container(&expected, &second.rootfs)?.ensure_equal("node 2")?;
     wait_complete(&two.peer, &image)?;
     let warm = printed(start_with(client, &two, &wanted, "warm")?, "up")?;
-    let report = compare::container(&expected, &warm.rootfs)?;
-    ensure!(report.is_equal(), "node 2, mounted directly: {report}");
+    compare::container(&expected, &warm.rootfs)?.ensure_equal("node 2, mounted directly")?;
     let direct = metric(&two.snapshotter, "d7y_snapshotter_mounts_total", &[("kind", "Direct")])?;
     ensure!(direct > 0, "nothing of a complete image was mounted directly");
     ensure!(
@@ -58,8 +56,7 @@ fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Resul
 #[test]
 fn what_node_1_has_comes_from_node_1() -> Result<()> {
     in_lab(|lab| {
-        let data = Data::summing(lab, "data", 40, 200_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
+        let (data, cluster, wanted) = serving_data(lab, 40, 200_000)?;
         let one = node(&cluster, lab, "node1", &[], &[])?;
         let _first = printed(start(&one, &wanted, "first")?, &data.sum())?;
         wait_complete(&one.peer, &data.image)?;

@@ -8,13 +8,12 @@ use d7y_bench::measure::drop_caches;
 use d7y_bench::rig::client::{Client, Cri, Wanted};
 use d7y_bench::rig::cluster::{D7yNode, Extra};
 use d7y_bench::rig::command::run;
-use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::leftovers::mounts_below;
 use d7y_bench::rig::node::Containerd;
-use http::StatusCode;
 
-use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
+use super::complete::not_found;
+use super::containerds::{all_was_prepared_lazily, on_containerd_2, pod_site, push_pause};
 use super::doctor::Found;
 use super::secrets::{BASIC, SECRET, closed_without};
 use crate::images::Data;
@@ -37,13 +36,12 @@ fn both_directions_under_running_pods_on_containerd_2() -> Result<()> {
 mod nightly {
     use anyhow::Context;
 
+    use super::*;
+
     #[test]
-    fn both_directions_under_running_pods_on_containerd_1_7() -> anyhow::Result<()> {
-        super::in_lab(|lab| {
-            super::both_directions(
-                lab,
-                lab.places.containerd_1_7().context("containerd 1.7 is not unpacked")?,
-            )
+    fn both_directions_under_running_pods_on_containerd_1_7() -> Result<()> {
+        in_lab(|lab| {
+            both_directions(lab, lab.places.containerd_1_7().context("containerd 1.7 is not unpacked")?)
         })
     }
 }
@@ -75,7 +73,7 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
         cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
             match asked.path == "/v2/" || asked.path.starts_with(&format!("/v2/{repository}/")) {
                 true => private(asked),
-                false => Answer::Refuse(StatusCode::NOT_FOUND, Vec::new()),
+                false => not_found(),
             }
         })));
     };
@@ -91,9 +89,7 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     // This image had no container, so it is pulled again.
     let lazy = run_pod(&node, (&wanted, &data), "lazy")?;
     Readers::start(&before.rootfs, old.files()).finish(SOON)?;
-    let prepared =
-        |node: &D7yNode| metric(&node.snapshotter, "d7y_snapshotter_prepares_total", &[("outcome", "Lazy")]);
-    let lazy_layers = prepared(&node)?;
+    let lazy_layers = super::fallback::prepares(&node, "Lazy")?;
     let own_layers = data.image.layers.iter().filter(|layer| !old.image.layers.contains(layer)).count();
     ensure!(lazy_layers == own_layers as u64, "{lazy_layers} layers are lazy");
 
@@ -142,10 +138,7 @@ fn an_image_whose_tag_has_moved_on_the_node_is_kept_by_its_id() -> Result<()> {
 #[test]
 fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
     on_containerd_2(|lab, containerd| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
-        push_pause(lab, &cluster)?;
-        let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
+        let (_, cluster, wanted, mut node) = pod_site(lab, containerd)?;
         start_with(&Cri::default(), &node, &wanted, "app")?.0.end();
         node.snapshotter.daemon.kill()?;
         restart_containerd(lab, &mut node)?;
@@ -164,10 +157,7 @@ fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
 #[test]
 fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Result<()> {
     with_nerdctl(|lab, nerdctl| {
-        let data = Data::summing(lab, "data", 4, 100_000)?;
-        let (cluster, wanted) = serving(lab, &data.image)?;
-        push_pause(lab, &cluster)?;
-        let mut node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        let (data, cluster, wanted, mut node) = pod_site(lab, Containerd::Packaged)?;
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
         let (running, _) = start_with(&cri, &node, &wanted, "first")?;
         all_was_prepared_lazily(&node, data.image.layers.len())?;

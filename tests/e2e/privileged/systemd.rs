@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::stage::in_lab;
+use crate::stage::{in_lab, skipped};
 
 /// Far above what a boot of five services takes, in seconds.
 const PATIENCE: &str = "120";
@@ -19,8 +19,7 @@ exec "$@""#;
 #[test]
 fn the_units_start_survive_kills_and_let_the_mounts_be_seen() -> Result<()> {
     if !Path::new("/lib/systemd/systemd").exists() {
-        d7y_skip::test("systemd");
-        return Ok(());
+        return skipped("systemd");
     }
     let had_scope = scope_at_root();
     in_lab(|lab| {

@@ -15,7 +15,8 @@ use d7y_bench::rig::node::Containerd;
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::fallback::prepares;
 use crate::stage::{
-    UNLIMITED, fails_with, options, printed, push, restart_containerd, serving, start_with, wait_parked, warm,
+    UNLIMITED, fails_with, options, printed, push, restart_containerd, serving, skipped, start_with,
+    wait_parked, warm,
 };
 use crate::tar::Tar;
 
@@ -40,14 +41,10 @@ fn pods_with_user_namespaces_are_lazy() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
         let node = node(&cluster, lab, containerd, &[])?;
-        let started = look_twice(&node, &wanted)?;
+        let _started = look_twice(&node, &wanted)?;
         all_was_prepared_lazily(&node, 2)?;
-        ensure!(
-            node.peer.received()?.total() < DATA_BYTES as u64 / 2,
-            "the data was read: {:?}",
-            node.peer.received()?
-        );
-        drop(started);
+        let received = node.peer.received()?;
+        ensure!(received.total() < DATA_BYTES as u64 / 2, "the data was read: {received:?}");
         Ok(())
     })
 }
@@ -91,8 +88,10 @@ fn user_namespaces_that_the_driver_cannot_give_are_refused() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
         let node = node(&cluster, lab, containerd, &["driver=fuse"])?;
-        let cri = Cri { root_is: Some(ROOTS[0]), ..Cri::default() };
-        fails_with(start_with(&cri, &node, &wanted, "refused"), "d7y containerd config --write")
+        fails_with(
+            start_with(&with_root(ROOTS[0]), &node, &wanted, "refused"),
+            "d7y containerd config --write",
+        )
     })
 }
 
@@ -106,10 +105,7 @@ fn copies_for_user_namespaces_are_left_as_they_are() -> Result<()> {
             let file = node.node.config_file();
             fs::write(&file, fs::read_to_string(&file)?.replace("\"remap-ids\"", ""))?;
             restart_containerd(lab, &mut node)?;
-            let _started = printed(
-                start_with(&Cri { root_is: Some(ROOTS[1]), ..Cri::default() }, &node, &wanted, "copied")?,
-                SEEN,
-            )?;
+            let _started = printed(start_with(&with_root(ROOTS[1]), &node, &wanted, "copied")?, SEEN)?;
             let copied = bytes_below(&node.node.host.dir.join("snapshotter/s"))?;
             ensure!(copied > DATA_BYTES as u64, "{driver}: {copied} bytes were copied");
         }
@@ -120,11 +116,12 @@ fn copies_for_user_namespaces_are_left_as_they_are() -> Result<()> {
 fn with_user_namespaces(test: impl FnOnce(&Lab, Containerd) -> Result<()>) -> Result<()> {
     on_containerd_2(|lab, containerd| match lab.places.has_runc() {
         true => test(lab, containerd),
-        false => {
-            d7y_skip::test("runc 1.2 or newer, which needs Go");
-            Ok(())
-        }
+        false => skipped("runc 1.2 or newer, which needs Go"),
     })
+}
+
+fn with_root(root: u32) -> Cri {
+    Cri { root_is: Some(root), ..Cri::default() }
 }
 
 fn site(lab: &Lab, image: &Image) -> Result<(Cluster, Wanted, D7yNode)> {
@@ -161,15 +158,7 @@ fn node(cluster: &Cluster, lab: &Lab, containerd: Containerd, settings: &[&str])
 fn look_twice(node: &D7yNode, wanted: &Wanted) -> Result<Vec<Started>> {
     let mut all = Vec::new();
     for (number, root) in ROOTS.into_iter().enumerate() {
-        let started = printed(
-            start_with(
-                &Cri { root_is: Some(root), ..Cri::default() },
-                node,
-                wanted,
-                &format!("pod{number}"),
-            )?,
-            SEEN,
-        )?;
+        let started = printed(start_with(&with_root(root), node, wanted, &format!("pod{number}"))?, SEEN)?;
         for (name, user) in [("made", root), ("other", root + 1000)] {
             let owner = fs::metadata(started.rootfs.join("owned").join(name))?.uid();
             ensure!(owner == user, "{name} belongs to {owner} of the host");
@@ -187,13 +176,11 @@ fn look_twice(node: &D7yNode, wanted: &Wanted) -> Result<Vec<Started>> {
 fn bytes_below(directory: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(directory)? {
-        let (entry, metadata) =
-            (entry.as_ref().map(fs::DirEntry::path), entry.as_ref().map(fs::DirEntry::metadata));
-        let (Ok(path), Ok(metadata)) = (entry, metadata) else { continue };
-        let metadata = metadata?;
+        let Ok(entry) = entry else { continue };
+        let metadata = entry.metadata()?;
         bytes += metadata.blocks() * 512;
         if metadata.is_dir() {
-            bytes += bytes_below(&path)?;
+            bytes += bytes_below(&entry.path())?;
         }
     }
     Ok(bytes)

@@ -14,14 +14,14 @@ use crate::reads::Readers;
 use crate::stage::{SOON, in_lab, node, start, warm};
 
 /// `d7y why` on a node, as a person types it.
-fn why(lab: &Lab, node: &D7yNode, words: &[&str]) -> Result<Output> {
+pub fn why(lab: &Lab, node: &D7yNode, words: &[&str]) -> Result<Output> {
     let mut d7y = node.node.host.command(lab.places.daemon("d7y")?);
     d7y.arg("why").args(words).arg("--snapshotter").arg(node.snapshotter.address().to_string());
     d7y.args(["--containerd", "/nonexistent"]);
     d7y.output().context("cannot start d7y")
 }
 
-fn text(output: &Output) -> Result<&str> {
+pub fn text(output: &Output) -> Result<&str> {
     ensure!(output.status.success(), "{output:?}");
     Ok(std::str::from_utf8(&output.stdout)?)
 }

@@ -17,8 +17,7 @@ pub fn describe(programs: &Path, daemons: Vec<Daemon>) -> Facts {
     let mut facts = Facts::default();
     for daemon in daemons {
         let place = tempfile::tempdir().unwrap();
-        let (key, value) = daemon.listens.last().unwrap();
-        let listen = format!("{key}={}", value.replace("ADDRESS", &SocketAddr::from((HOST, 0)).to_string()));
+        let listen = daemon.metrics_at(&SocketAddr::from((HOST, 0)).to_string());
         let name = daemon.program;
         // An absolute path replaces the directory of today's programs.
         let program = programs.join(name).display().to_string().leak();

@@ -40,10 +40,7 @@ async fn c11_first_reads_after_a_restart_wait_for_no_stopped_scheduler() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn c12_a_layer_whose_first_reader_has_hung_up_has_parents_for_the_next() {
-    let registry = FakeRegistry::start().await;
-    let layer = Layer::push(&registry, 10);
-    let seed = Peer::seed("seed", NOBODY, &[]).await;
-    seed.open(&layer).await;
+    let (registry, layer, seed) = Peer::seed_with(10, &[]).await;
     let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[]).await;
     let device = node.open(&layer).await;
     // The new process learns of the layer from a read, which cannot end before its caller has gone.

@@ -55,6 +55,15 @@ impl Peer {
         Self::node(name, knows, &[&["role=seed", &key], settings].concat()).await
     }
 
+    /// A registry, a layer of it, and a seed that has read that layer.
+    pub async fn seed_with(files: usize, settings: &[&str]) -> (FakeRegistry, Layer, Self) {
+        let registry = FakeRegistry::start().await;
+        let layer = Layer::push(&registry, files);
+        let seed = Self::seed("seed", NOBODY, settings).await;
+        seed.open(&layer).await;
+        (registry, layer, seed)
+    }
+
     /// It fetches only what is read.
     pub async fn node(name: &str, knows: Knows<'_>, settings: &[&str]) -> Self {
         let trusted = hex::encode(IndexSigner::from_hex(SEED_KEY).unwrap().public_key());

@@ -41,10 +41,7 @@ async fn c5_a_parent_that_sends_what_is_no_layer_is_asked_once_and_so_is_the_reg
 
 #[tokio::test(flavor = "multi_thread")]
 async fn c6_one_rotten_frame_at_the_only_seed_holds_up_one_chunk_until_the_seed_has_mended_it() {
-    let registry = FakeRegistry::start().await;
-    let layer = Layer::push(&registry, 20);
-    let seed = Peer::seed("seed", NOBODY, &[IMPATIENT, ONE_ATTEMPT]).await;
-    seed.open(&layer).await;
+    let (registry, layer, seed) = Peer::seed_with(20, &[IMPATIENT, ONE_ATTEMPT]).await;
     let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[]).await;
     let device = node.open(&layer).await;
     seed.rot_first_frame(&layer);
@@ -65,15 +62,9 @@ async fn c6_one_rotten_frame_at_the_only_seed_holds_up_one_chunk_until_the_seed_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn c7_a_parent_that_says_missing_and_have_in_turn_is_left_for_an_honest_one() {
-    let registry = FakeRegistry::start().await;
-    let layer = Layer::push(&registry, 20);
-    let seed = Peer::seed("seed", NOBODY, &[]).await;
-    seed.open(&layer).await;
-    let liar = Liar::start(
-        Lie::Fickle(fs::read(seed.stored(&layer, "index")).unwrap()),
-        Identity::unencrypted("liar"),
-    )
-    .await;
+    let (registry, layer, seed) = Peer::seed_with(20, &[]).await;
+    let lie = Lie::Fickle(fs::read(seed.stored(&layer, "index")).unwrap());
+    let liar = Liar::start(lie, Identity::unencrypted("liar")).await;
     let node = Peer::node("node", Knows::Seeds(&[liar.address, seed.address]), &[]).await;
     let device = node.open(&layer).await;
     // So that the liar is the one to ask.
@@ -92,10 +83,7 @@ async fn c8_when_the_only_seed_is_stopped_or_killed_the_node_reads_the_registry_
     /// A read waited for 25 s when the fault was seen.
     const BEFORE: Duration = Duration::from_secs(20);
     let check = async |signal: Signal| {
-        let registry = FakeRegistry::start().await;
-        let layer = Layer::push(&registry, 20);
-        let seed = Peer::seed("seed", NOBODY, &[]).await;
-        seed.open(&layer).await;
+        let (registry, layer, seed) = Peer::seed_with(20, &[]).await;
         let node = Peer::node("node", Knows::Seeds(&[seed.address]), &[IMPATIENT]).await;
         let device = node.open(&layer).await;
         node.read(&device, 0..1).await;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
 use d7y_bench::rig::client::{Cri, Ctr, Started};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, output, run};
+use d7y_bench::rig::command::{command, run};
 use d7y_bench::rig::compare::{self, Tree};
 use d7y_bench::rig::image::Content;
 use d7y_bench::rig::lab::Lab;
@@ -18,8 +18,9 @@ use d7y_bench::rig::node::Containerd;
 use super::{RUNC, ambiguous_inodes, disk_files, merges, shared_root, vm_node};
 use crate::images::{Data, everything, over_busybox};
 use crate::privileged::containerds::{on_containerd_2, push_pause};
+use crate::privileged::why::{text, why};
 use crate::stage::{
-    UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, restart_containerd, serving,
+    UNLIMITED, fails_with, in_lab, metric, node, options, printed, push, restart_containerd, serving_data,
     start_with, wait_parked, wait_until,
 };
 use crate::tar::Tar;
@@ -35,8 +36,7 @@ fn share_needs_no_configuration() -> Result<()> {
             let root = shared_root(&snapshots.create(&wanted, SHARE, "guest")?)?;
             fs::write(root.join("written"), "by the guest")?;
             ensure!(ambiguous_inodes(&root)? == 0, "{driver}: files share an inode number");
-            let report = compare::container(&expected, &root)?;
-            ensure!(report.is_equal(), "{driver}: {report}");
+            compare::container(&expected, &root)?.ensure_equal(driver)?;
 
             let beside = Ctr.hold(&node.node, &wanted, driver)?;
             ensure!(driver == "fuse" || ambiguous_inodes(&beside.rootfs)? > 0, "the host's overlay would do");
@@ -73,13 +73,11 @@ fn ctr_gets_each_form_on_containerd_2() -> Result<()> {
 }
 
 fn why_names_each_form(lab: &Lab, node: &D7yNode) -> Result<()> {
-    let address = node.snapshotter.address().to_string();
     for (id, form) in
         [("host", None), ("share", Some("share")), ("disk", Some("disk")), ("layer", Some("layerDisk"))]
     {
-        let mut why = node.node.host.command(lab.places.daemon("d7y")?);
-        why.args(["why", id, "--snapshotter", &address, "--containerd", "/nonexistent"]);
-        let text = output(&mut why)?;
+        let output = why(lab, node, &[id])?;
+        let text = text(&output)?;
         let shown = text.split_once("`rootfs: ").and_then(|(_, rest)| rest.split('`').next());
         ensure!(shown == form, "{id}: {text}");
     }
@@ -99,8 +97,8 @@ fn by_ctr(lab: &Lab, containerd: Containerd) -> Result<()> {
     let (root, (disk, _), mounted) =
         (shared_root(&given[1])?, disk_files(&given[2])?, mounted_disk(&given[3])?);
     ensure!(ambiguous_inodes(&root)? == 0, "files share an inode number");
-    let report = compare::trees(&expected, &Tree::scan(&mounted)?, &[Vec::new()].into());
-    ensure!(report.is_equal(), "the merged disk: {report}");
+    compare::trees(&expected, &Tree::scan(&mounted)?, &[Vec::new()].into())
+        .ensure_equal("the merged disk")?;
 
     // The key is not the container's id, and clients read /etc/passwd before the record exists.
     is_host_form(&snapshots.prepare("key", Some("host"), &[])?)?;
@@ -135,8 +133,7 @@ fn cri_gets_each_form_on_containerd_2() -> Result<()> {
 
 /// runc's shim stands in for Kata's, so the containers run on the host, on the mounts that Kata's shim would receive.
 fn by_cri(lab: &Lab, containerd: Containerd) -> Result<()> {
-    let data = Data::summing(lab, "data", 4, 100_000)?;
-    let (cluster, wanted) = serving(lab, &data.image)?;
+    let (data, cluster, wanted) = serving_data(lab, 4, 100_000)?;
     push_pause(lab, &cluster)?;
     let mut node = vm_node(lab, &cluster, "node", containerd.clone(), &[])?;
     add_handlers(lab, &mut node, &containerd)?;
