@@ -3,7 +3,7 @@
 //! An operation that has failed can be repeated.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -68,10 +68,6 @@ impl<'a> Operator<'a> {
             }
             Step::Save(tool, name) => return self.save(tool, name),
             Step::Push(tool, name) => return self.push(tool, name),
-            Step::Pull(tool, name) | Step::Cancel(tool, name, _) if self.snapshotter != Snapshotter::D7y => {
-                self.change_images(step, model)?;
-                self.add_skipped_blobs(tool, name, model)?;
-            }
             Step::Clear => self.clear(model)?,
             _ => self.change_images(step, model)?,
         }
@@ -173,26 +169,19 @@ impl<'a> Operator<'a> {
         output_within(&pull, limit).map(drop)
     }
 
-    /// containerd skips the blob of a layer that it has unpacked, also if it has deleted that blob with an earlier image. It then
-    /// cannot save or push the new image, and the plain node would give no result to compare with.
-    fn add_skipped_blobs(&self, tool: Tool, name: Name, model: &Model) -> Result<()> {
-        let (image, namespace) =
-            (self.shared.stock.image(model.published(name)), self.namespace(tool.namespace()));
-        let present = self.ctr(tool.namespace(), &["content", "ls", "-q"])?;
-        for (digest, _) in image.layers.iter().filter(|(digest, _)| !present.contains(digest)) {
-            let ingest = self.node.ctr(&[
-                "--namespace",
-                namespace,
-                "content",
-                "ingest",
-                "--expected-digest",
-                digest,
-                digest,
-            ]);
-            let mut shell = command("sh", ["-c", "\"$@\" < \"$0\""]);
-            self.finish(shell.arg(image.blob(digest)).arg(ingest.get_program()).args(ingest.get_args()))?;
-        }
-        Ok(())
+    /// Writes a blob into containerd's content store.
+    pub fn add_blob(&self, namespace: Namespace, digest: &str, file: &Path) -> Result<()> {
+        let words = [
+            "--namespace",
+            self.namespace(namespace),
+            "content",
+            "ingest",
+            "--expected-digest",
+            digest,
+            digest,
+        ];
+        let (ingest, mut shell) = (self.node.ctr(&words), command("sh", ["-c", "\"$@\" < \"$0\""]));
+        self.finish(shell.arg(file).arg(ingest.get_program()).args(ingest.get_args())).map(drop)
     }
 
     /// Removes the images of Kubernetes that no pod uses.

@@ -180,6 +180,11 @@ impl Player<'_> {
             }
             (_, (Ok(plain), lazy)) => equal(&plain, &lazy.context(Kind::Failure)?)?,
         }
+        if let (Step::Pull(tool, name) | Step::Cancel(tool, name, _), false) =
+            (step, expected.promise == Promise::Fails)
+        {
+            self.add_skipped_blobs(tool.namespace(), name)?;
+        }
         match step {
             Step::Read(..) | Step::Write(_) => Ok(()),
             Step::Clear => poll(self.shared.deadline, || self.check_leftovers()).context(Kind::Leftovers),
@@ -193,6 +198,19 @@ impl Player<'_> {
                 equal(&plain?, &lazy?)
             }
         }
+    }
+
+    /// Plain containerd skips the blob of a layer that it has unpacked, also if it has deleted that blob with an earlier image. It then
+    /// cannot save or push the new image. Both nodes are given exactly those blobs, so that later steps have a result to compare.
+    fn add_skipped_blobs(&self, namespace: Namespace, name: Name) -> Result<()> {
+        let image = self.shared.stock.image(self.model.published(name));
+        let present = self.plain.ctr(namespace, &["content", "ls", "-q"])?;
+        for (digest, _) in image.layers.iter().filter(|(digest, _)| !present.contains(digest)) {
+            [&self.plain, &self.lazy]
+                .iter()
+                .try_for_each(|node| node.add_blob(namespace, digest, &image.blob(digest)))?;
+        }
+        Ok(())
     }
 
     /// Returns the results of the plain node and of the d7y node.
