@@ -1,17 +1,11 @@
 //! Ways into the parsers of what strangers say.
 
-use std::collections::HashMap;
-
-use d7y_types::Sha256Digest;
-
 use crate::front::{mirror, proxy, s3};
-use d7y_peer_engine::cluster::traces::{MAX_TRACE_CHUNKS, chunks, decode};
+use d7y_peer_engine::traces::{MAX_TRACE_CHUNKS, chunks_of, decode};
 
-/// An access trace of an image that has these layers, each with so many chunks.
-pub fn trace(body: &[u8], layers: &HashMap<Sha256Digest, u32>) {
-    let Some(trace) = decode(body) else { return };
-    let wanted = chunks(&trace, layers);
-    assert!(wanted.len() <= MAX_TRACE_CHUNKS && wanted.iter().all(|(layer, number)| *number < layers[layer]));
+/// An access trace.
+pub fn trace(body: &[u8]) {
+    assert!(decode(body).is_none_or(|trace| chunks_of(&trace).len() <= MAX_TRACE_CHUNKS));
 }
 
 /// A path, and in the next line a `Range`.

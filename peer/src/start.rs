@@ -38,9 +38,9 @@ use crate::reloadable::Reloadable;
 use crate::services::Services;
 use d7y_peer_engine::access::logins::Logins;
 use d7y_peer_engine::cluster::seeds::SeedBook;
-use d7y_peer_engine::cluster::traces::Traces;
 use d7y_peer_engine::failure::chain;
 use d7y_peer_engine::metrics::Metrics;
+use d7y_peer_engine::traces::Traces;
 use d7y_peer_engine::trust::{Trust, TrustConfig, TrustSetupError, key_in};
 use d7y_peer_engine::{Engine, EngineConfig, EngineParts};
 
@@ -152,7 +152,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     };
     let doors = doors.open(&config, &services)?;
     let views = status::views(&config, &peer_id, &services, gossip.as_ref().map(Gossip::view));
-    let traces = Arc::new(Traces::new(store.clone(), cluster.clone())?);
+    let traces = Traces::new(&store, cluster.clone(), services.engine.downloader.clone(), tasks.clone())?;
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
 

@@ -324,7 +324,7 @@ impl Snapshotter {
         }
     }
 
-    /// Records, in the background, what the container that starts now touches, unless the cluster knows it.
+    /// Records, in the background, what the container that starts now touches. The peer adds it to the image's trace.
     pub(crate) fn trace_start(self: &Arc<Self>, key: &str, parent: &str) {
         let Ok(chain) = self.parents(parent) else { return };
         if !is_container(key) {
@@ -346,8 +346,7 @@ impl Snapshotter {
 
     async fn trace(&self, key: &str, top: RemoteLayer, layers: Vec<LayerRef>) {
         let announced = self.announcer.announce(top.manifest, &top.reference, &layers, None).await;
-        let wanted = announced.is_ok_and(|announced| !announced.has_trace);
-        let handed_over = if wanted { self.watch_start(key, &top).await } else { u64::MAX };
+        let handed_over = if announced.is_ok() { self.watch_start(key, &top).await } else { u64::MAX };
         let touched = self.recorder.touched(top.manifest);
         if let Some(trace) = self.recorder.end(top.manifest).filter(|_| touched > handed_over) {
             self.hand_over(trace, &top).await;

@@ -1,6 +1,6 @@
 //! In which order an image's containers touch the chunks of its layers, seen from the reads that reach the FUSE file.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,13 +14,16 @@ pub const MAX_RUNS: usize = 64 << 10;
 const MAX_RECORDINGS: usize = 16;
 /// Images remembered as recorded; when there are more, some may be recorded again.
 const MAX_DONE: usize = 4096;
+/// The starts of one image that are recorded. The first may be an init container or a debug shell.
+const MAX_STARTS: u8 = 4;
 
 /// The recordings that are going on.
 #[derive(Debug, Default)]
 pub struct Recorder {
     active: AtomicUsize,
     recordings: Mutex<HashMap<Sha256Digest, Recording>>,
-    done: Mutex<HashSet<Sha256Digest>>,
+    /// The number of recorded starts of each image.
+    done: Mutex<HashMap<Sha256Digest, u8>>,
 }
 
 #[derive(Debug, Default)]
@@ -38,10 +41,11 @@ struct Run {
 }
 
 impl Recorder {
-    /// Begins to record an image; false when that has been done already or too many are being recorded.
+    /// Begins to record an image; false when that has been done often enough, or it or too many are being recorded.
     pub fn begin(&self, manifest: Sha256Digest, layers: impl IntoIterator<Item = Sha256Digest>) -> bool {
         let mut recordings = self.recordings.lock();
-        let known = recordings.contains_key(&manifest) || self.done.lock().contains(&manifest);
+        let known =
+            recordings.contains_key(&manifest) || self.done.lock().get(&manifest) >= Some(&MAX_STARTS);
         if known || recordings.len() >= MAX_RECORDINGS {
             return false;
         }
@@ -53,7 +57,7 @@ impl Recorder {
 
     /// Whether the image has been recorded since this snapshotter started.
     pub fn is_done(&self, manifest: Sha256Digest) -> bool {
-        self.done.lock().contains(&manifest)
+        self.done.lock().contains_key(&manifest)
     }
 
     /// Notes chunks that a read touched. Cheap while nothing is recorded.
@@ -85,7 +89,7 @@ impl Recorder {
         if done.len() >= MAX_DONE {
             done.clear();
         }
-        done.insert(manifest);
+        *done.entry(manifest).or_default() += 1;
         recording.trace(manifest)
     }
 }
@@ -99,7 +103,7 @@ impl Recording {
         };
         let runs: Vec<_> = self.runs.iter().map(run).collect();
         let manifest_digest = manifest.0.to_vec();
-        (!runs.is_empty()).then_some(RecordTrace { manifest_digest, runs })
+        (!runs.is_empty()).then_some(RecordTrace { manifest_digest, runs, layers: Vec::new() })
     }
 
     fn touch(&mut self, layer: Sha256Digest, chunks: Range<u32>) {
@@ -144,7 +148,8 @@ mod tests {
         assert_eq!(runs, [(1, 5, 3), (2, 100, 1), (1, 4, 1), (1, 8, 1)]);
         assert_eq!(recorder.end(image), None);
         assert!(recorder.is_done(image) && !recorder.is_done(foreign));
-        assert!(!recorder.begin(image, [a]), "an image was recorded twice");
+        let more = (0..9).filter(|_| recorder.begin(image, [a]) && recorder.end(image).is_none());
+        assert_eq!(more.count(), usize::from(MAX_STARTS - 1));
         assert!(recorder.begin(foreign, [a]));
         assert_eq!(recorder.end(foreign), None, "an empty trace was sent");
     }

@@ -39,6 +39,12 @@ impl TestLayer {
         Self::of((0..files).map(|n| if n % 3 == 1 { vec![0; bytes] } else { text(n) }))
     }
 
+    /// The same, with the numbers as the files' names, and other content for each `version`.
+    pub fn release(files: &[u32], version: u32, bytes: usize) -> Self {
+        let contents = files.iter().map(|n| Self::content_of(n + 1000 * version, bytes));
+        Self::called(|at| format!("lib/{}", files[at]), contents)
+    }
+
     pub fn content_of(file: u32, bytes: usize) -> Vec<u8> {
         content(&mut (u64::from(file) + 1), bytes)
     }

@@ -23,6 +23,7 @@ mod mirror;
 mod moved;
 mod parallel;
 mod private;
+mod releases;
 mod replies;
 mod reuse;
 mod rig;

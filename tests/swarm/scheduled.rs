@@ -6,13 +6,12 @@ use std::time::Duration;
 use d7y_chassis::{HumanDuration, Secret};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
-use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
 use futures_util::future::{join_all, select_all};
 
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
 use crate::rig::{
-    Cluster, FROM_ORIGIN, Peer, SEED_KEY, assert_passed_on, fallback_after, seed_with, until, until_within,
+    Cluster, FROM_ORIGIN, Peer, SEED_KEY, assert_passed_on, fallback_after, seed_with, until_within,
 };
 use crate::way::{Line, Way};
 use crate::{NEVER, SOON, blob_requests};
@@ -334,33 +333,6 @@ async fn peers_that_have_all_lost_a_layer_do_not_wait_for_each_other() {
         opened.unwrap();
     }
     assert_eq!(blob_requests(&registry), 2, "once more, for all");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_trace_recorded_on_one_node_is_replayed_on_another() {
-    let (cluster, _registry, _layer, reference) = Cluster::new().with_layer(40, 60_000).await;
-    let scheduler = Scheduler::start().await;
-    let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
-    let one = join(&cluster, scheduler.address, "one", Role::Node).await;
-    let image = || OpenImage {
-        manifest_digest: vec![9; 32],
-        reference: "registry.example/app:1".into(),
-        layers: vec![d7y_peer_client::layer_to_wire(&reference)],
-        wants_blobs: false,
-    };
-    assert!(!one.client.open_image(image(), SOON).await.unwrap(), "nobody knows a trace yet");
-    one.client.open_layer(&reference, SOON).await.unwrap();
-    let run = TraceRun { layer: reference.digest.0.to_vec(), first_chunk: 10, chunks: 5 };
-    let beyond = TraceRun { layer: reference.digest.0.to_vec(), first_chunk: 1 << 30, chunks: 5 };
-    let trace = RecordTrace { manifest_digest: vec![9; 32], runs: vec![run, beyond] };
-    one.client.record_trace(trace, SOON).await.unwrap();
-
-    let two = join(&cluster, scheduler.address, "two", Role::Node).await;
-    assert!(two.client.open_image(image(), SOON).await.unwrap(), "the scheduler passes the trace on");
-    let present =
-        async || two.client.status(SOON).await.unwrap().layers.first().map_or(0, |l| l.chunks_present);
-    until("the traced chunks are here", async || present().await >= 5).await;
-    assert_eq!(present().await, 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]

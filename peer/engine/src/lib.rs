@@ -11,6 +11,7 @@
 //! | [`serve`] | `Uploads` | Answers other peers. |
 //! | [`read`] | `Files` | Reads files and blobs for `d7y get`, mounts, the proxy, the gateways and the mirror. |
 //! | [`cache`] | `Cache` | Lists, pins and removes stored content, and has the `Completer` of this node's images. |
+//! | [`traces`] | `Traces` | Records the order of a start's reads, and prefetches in that order. |
 //! | [`open`] | `Opener` | Gets the index of a layer or file, from a parent or from its origin. |
 //! | [`fetch`] | `Downloader` | Gets the missing chunks of content that has an index. |
 //! | [`access`] | `Access` | Decides which peers, containers and users may have private content. |
@@ -42,6 +43,7 @@ pub mod read;
 pub mod serve;
 mod stored;
 pub mod tally;
+pub mod traces;
 pub mod trust;
 
 #[cfg(test)]

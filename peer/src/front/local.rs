@@ -1,12 +1,10 @@
 //! The peer's interface for the snapshotter and the tools of this node.
 
-use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::spans::{About, Spans};
-use d7y_chassis::tasks::OnEnd;
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_proto::local::{
     CheckAccess, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin,
@@ -24,11 +22,11 @@ use d7y_peer_engine::access::logins::Logins;
 use d7y_peer_engine::access::proofs::Private;
 use d7y_peer_engine::access::user::Requester;
 use d7y_peer_engine::clock;
-use d7y_peer_engine::cluster::traces::{Traces, chunks};
 use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::{Brought, FetchError, Giver};
-use d7y_peer_engine::progress::{Open, Supply};
+use d7y_peer_engine::progress::Supply;
 use d7y_peer_engine::read::reader::assemble;
+use d7y_peer_engine::traces::Traces;
 
 /// One read of the kernel is at most 1 MiB.
 const MAX_RANGE_BYTES: u64 = 4 << 20;
@@ -36,8 +34,6 @@ const MAX_RANGE_BYTES: u64 = 4 << 20;
 const MAX_IMAGE_LAYERS: usize = 1024;
 /// Repositories of one image: each may cost a request.
 const MAX_REPOSITORIES: usize = 16;
-/// The time that a trace waits for the layers' indexes before it is of no use.
-const TRACE_PATIENCE: Duration = Duration::from_secs(600);
 
 /// A read that waited this long is in the log of an ordinary day.
 const SLOW_READ: Duration = Duration::from_secs(1);
@@ -111,23 +107,15 @@ impl LocalService {
             return Answer::failure(Reason::Invalid, "the image has a layer or digest that is malformed");
         };
         let mut opens = Vec::new();
-        for layer in layers.into_iter().map(Content::from) {
+        for layer in layers.iter().map(Content::from) {
             if image.wants_blobs {
                 self.services.engine.opener.want_blob(&layer);
             }
             if let Ok(open) = self.services.engine.opener.open(&layer, Asker::Local).await {
-                opens.push(open);
+                opens.push((layer.task(), open));
             }
         }
-        let trace = self.traces.find(manifest).await;
-        let has_trace = trace.is_some();
-        if let Some(trace) = trace {
-            self.services.tasks.spawn(
-                "replay a trace",
-                OnEnd::Expected,
-                replay(self.services.clone(), opens, trace),
-            );
-        }
+        let has_trace = self.traces.replay(manifest, layers, opens).await;
         Answer::of(response::Kind::ImageOpened(ImageOpened { has_trace }))
     }
 
@@ -364,19 +352,6 @@ impl Read {
             }
         }
     }
-}
-
-async fn replay(services: Arc<Services>, opens: Vec<Open>, trace: RecordTrace) -> anyhow::Result<()> {
-    let mut lengths: HashMap<Sha256Digest, u32> = HashMap::new();
-    let indexes = async {
-        for open in opens {
-            let Ok(layer) = open.ready().await else { continue };
-            lengths.insert(layer.digest(), layer.chunk_count());
-        }
-    };
-    tokio::time::timeout(TRACE_PATIENCE, indexes).await?;
-    services.engine.downloader.prefetch(chunks(&trace, &lengths)).await;
-    Ok(())
 }
 
 /// A layer in the repositories of its image, and in its own.

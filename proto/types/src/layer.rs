@@ -58,6 +58,17 @@ pub fn registry_host(registry: &str) -> &str {
     }
 }
 
+/// The beginning of each [`repository_trace_key`].
+pub const REPOSITORY_TRACE: &[u8; 8] = b"d7y-repo";
+
+/// The key of the latest access trace of the layer's repository. An image's own trace has its manifest's digest as its key.
+pub fn repository_trace_key(layer: &LayerRef) -> Sha256Digest {
+    let mut key =
+        Sha256Digest::of_fields([registry_host(&layer.registry), &layer.repository].map(str::to_owned));
+    key.0[..REPOSITORY_TRACE.len()].copy_from_slice(REPOSITORY_TRACE);
+    key
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,7 @@ pub use digest::{ChunkHash, DigestError, Sha256Digest};
 pub use failure::{FailureCode, OpenFailure, chain};
 pub use format::{Compression, Format, MediaTypeError};
 pub use lane::Lane;
-pub use layer::{LayerRef, registry_host};
+pub use layer::{LayerRef, REPOSITORY_TRACE, registry_host, repository_trace_key};
 pub use mentions::Mentions;
 pub use moment::Moment;
 pub use pack::{PackId, TableHash};

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use d7y_types::Sha256Digest;
+use d7y_types::{REPOSITORY_TRACE, Sha256Digest};
 use lru::LruCache;
 
 use crate::{MAX_TRACE_BYTES, MAX_TRACES, MAX_TRACES_BYTES};
@@ -8,7 +8,8 @@ use crate::{MAX_TRACE_BYTES, MAX_TRACES, MAX_TRACES_BYTES};
 /// The access traces of the images that were used last.
 ///
 /// The first trace of an image stays until a longer one comes: a run that ended early recorded too little, and
-/// keeping what is there otherwise means that nodes replaying the same image agree on the order.
+/// keeping what is there otherwise means that nodes replaying the same image agree on the order. A repository's trace is
+/// always replaced, because it stands for the latest release.
 #[derive(Debug)]
 pub(crate) struct Traces {
     bodies: LruCache<Sha256Digest, Arc<[u8]>>,
@@ -28,7 +29,7 @@ impl Traces {
             return Err(TooLarge);
         }
         let known = self.bodies.get(&image).map_or(0, |known| known.len());
-        if body.len() <= known {
+        if body.len() <= known && !image.0.starts_with(REPOSITORY_TRACE) {
             return Ok(());
         }
         self.bytes = self.bytes - known + body.len();

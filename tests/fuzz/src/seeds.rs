@@ -98,7 +98,11 @@ pub fn local() -> Seeds {
             unreadable: true,
         }),
         request::Kind::PutDescriptor(local::PutDescriptor { name: "fuse".into() }),
-        request::Kind::RecordTrace(local::RecordTrace { manifest_digest: digest.clone(), runs }),
+        request::Kind::RecordTrace(local::RecordTrace {
+            manifest_digest: digest.clone(),
+            runs,
+            layers: Vec::new(),
+        }),
         request::Kind::PinLayers(local::PinLayers { digests: vec![digest.clone()] }),
         request::Kind::GetStatus(local::GetStatus {}),
         request::Kind::SetImageLayers(local::SetImageLayers {
@@ -274,7 +278,7 @@ pub fn trace() -> Seeds {
     let run =
         |layer: u8, first_chunk, chunks| local::TraceRun { layer: vec![layer; 32], first_chunk, chunks };
     let runs = vec![run(7, 0, 2), run(8, 100, 70_000), run(9, 1, 1), run(7, u32::MAX, u32::MAX)];
-    vec![local::RecordTrace { manifest_digest: vec![1; 32], runs }.encode_to_vec()]
+    vec![local::RecordTrace { manifest_digest: vec![1; 32], runs, layers: Vec::new() }.encode_to_vec()]
 }
 
 pub fn proxy() -> Seeds {

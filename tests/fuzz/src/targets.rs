@@ -49,7 +49,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "fuse", seeds: seeds::fuse, run: d7y_fuse::fuzzing::request },
     Target { name: "scheduler", seeds: seeds::scheduler, run: scheduler },
     Target { name: "manager", seeds: seeds::manager, run: manager },
-    Target { name: "trace", seeds: seeds::trace, run: trace },
+    Target { name: "trace", seeds: seeds::trace, run: d7y_peer::fuzzing::trace },
     Target { name: "mirror", seeds: seeds::mirror, run: mirror },
     Target { name: "proxy", seeds: seeds::proxy, run: proxy },
     Target { name: "s3", seeds: seeds::s3, run: s3 },
@@ -207,11 +207,6 @@ fn manager(data: &[u8]) {
         1 => d7y_manager::fuzzing::job(message),
         _ => d7y_manager::fuzzing::settings(message),
     }
-}
-
-fn trace(data: &[u8]) {
-    let layers = HashMap::from([(Sha256Digest([7; 32]), 3), (Sha256Digest([8; 32]), u32::MAX)]);
-    d7y_peer::fuzzing::trace(data, &layers);
 }
 
 fn mirror(data: &[u8]) {

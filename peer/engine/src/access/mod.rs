@@ -140,11 +140,6 @@ impl Access {
         self.probed.cell(id_of(name)).get_or_try_init(probe).await.copied()
     }
 
-    /// The key that peers of every release accept.
-    pub(crate) async fn key_for_all(&self, name: &Content) -> Result<AccessKey, OpenFailure> {
-        self.key_by(name, KeyKind::MiddleAndEnd).await
-    }
-
     /// True when `fits` accepts a key that the registry of this name gives.
     async fn is_key_by(&self, name: &Content, fits: impl Fn(AccessKey) -> bool) -> Result<bool, OpenFailure> {
         for kind in KeyKind::of(name) {

@@ -10,7 +10,6 @@ pub mod seeds;
 pub mod starts;
 #[cfg(test)]
 mod tests;
-pub mod traces;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -120,6 +119,8 @@ impl Cluster {
 
     /// The image's access trace, if a scheduler knows one and says so in time.
     pub async fn trace(&self, image: Sha256Digest, wait: Duration) -> Option<Vec<u8>> {
+        // An earlier answer may be outdated.
+        self.traces.send_modify(|traces| drop(traces.remove(&image)));
         self.said.lock().tell_owner(&image, Topic::GetTrace(image))?;
         let mut traces = self.traces.subscribe();
         let word = traces.wait_for(|traces| traces.contains_key(&image));

@@ -11,7 +11,7 @@ const ENGINE: &str = "peer/engine/src/";
 /// The one file of the engine that sleeps, between two tries to reach a parent.
 const DIALLING: &str = "peer/engine/src/fetch/links.rs";
 /// The rooms that tell one kind of content from another.
-const KNOW_KINDS: [&str; 9] = [
+const KNOW_KINDS: [&str; 10] = [
     "peer/engine/src/access/user.rs",
     "peer/engine/src/cache/mod.rs",
     "peer/engine/src/content/",
@@ -19,6 +19,7 @@ const KNOW_KINDS: [&str; 9] = [
     "peer/engine/src/open/local_blob.rs",
     "peer/engine/src/open/shared_blob.rs",
     "peer/engine/src/read/",
+    "peer/engine/src/traces/mod.rs",
     "peer/src/front/",
     "peer/origin/",
 ];

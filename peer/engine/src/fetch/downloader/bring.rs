@@ -1,13 +1,18 @@
 //! Brings what is missing of an open layer: from what lies on this disk already, else from the swarm.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_image::Chunk;
 use d7y_store::{Layer, Recovered, Scrubbed, StoreError};
-use d7y_types::{ByteRange, Caller, Lane};
+use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
 use super::Downloader;
+use crate::background;
 use crate::fetch::handle::{Brought, FetchError, Giver, unreadable};
+
+/// The chunks that a prefetch copies from other layers in one call of the blocking pool: at most 4 MiB.
+const COPIED_AT_ONCE: usize = 32;
 
 /// Chunks that were no longer here as they were.
 #[derive(Debug, Default)]
@@ -109,6 +114,29 @@ impl Downloader {
         // After a restart of the peer, containers read from layers that nobody has opened since.
         self.engage(layer).await;
         fetch(wanted).await
+    }
+
+    /// Brings those of the chunks that these layers have in the background, in this order and behind those that readers wait for.
+    pub(crate) fn prefetch(self: &Arc<Self>, layers: &[Arc<Layer>], chunks: &[(TaskId, u32)]) {
+        let layers: HashMap<_, _> = layers.iter().map(|layer| (layer.digest(), layer.clone())).collect();
+        let exists =
+            |(task, number): &&(TaskId, u32)| layers.get(task).is_some_and(|it| *number < it.chunk_count());
+        let (this, mut chunks) = (self.clone(), chunks.iter().filter(exists).copied().collect::<Vec<_>>());
+        if chunks.is_empty() {
+            return;
+        }
+        background::spawn(&self.tasks, "prefetch", async move {
+            this.fetcher.prefetch(chunks.clone()).await;
+            // The loop leaves out the chunks that another layer has.
+            chunks.retain(|(task, number)| {
+                !layers[task].readable().get(*number) && layers[task].may_be_here(*number)
+            });
+            for batch in
+                chunks.chunk_by(|one, next| one.0 == next.0).flat_map(|run| run.chunks(COPIED_AT_ONCE))
+            {
+                this.recover(&layers[&batch[0].0], batch.iter().map(|(_, number)| *number).collect()).await;
+            }
+        });
     }
 
     /// Fetches what the disk has lost, and says what is here again. Data with the urgency of a read: the device may be mounted, and then nobody asks.

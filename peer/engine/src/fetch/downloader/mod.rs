@@ -128,11 +128,6 @@ impl Downloader {
         self.fetcher.complete_in(Lane::Preheat, layer, missing).await;
     }
 
-    /// Fetches pieces in this order, behind those that readers wait for.
-    pub async fn prefetch(&self, pieces: Vec<(TaskId, u32)>) {
-        self.fetcher.prefetch(pieces).await;
-    }
-
     pub async fn feed(&self, event: Event) {
         self.fetcher.feed(event).await;
     }

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use d7y_peer_core::policy::{PARENT_GREETS, SILENT_PARENT};
 use d7y_store::Layer;
 use d7y_transfer::{ClientError, Grant, Open, OpenStream, Opened};
 use d7y_types::{Content, FailureCode};
 
 use super::Downloader;
+use crate::content::key::KeyKind;
 use crate::failure::{OpenFailure, unreachable};
 
 /// The reason why a peer that was asked does not go back to source for a layer.
@@ -37,28 +39,42 @@ impl Downloader {
         }
     }
 
-    /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
-    /// damaged.
-    pub(super) async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
-        let open = Open::new(layer.reference());
+    /// The unverified index of a layer that this node does not open. Only a seed that has the layer is asked, because any other would
+    /// download it.
+    pub(crate) async fn index_at_seed(&self, layer: &Content) -> Option<Bytes> {
+        let told = self.cluster.holders(layer.task()).await?;
+        let holders = told.whereabouts?.holders;
+        let seed = told
+            .seeds
+            .iter()
+            .find(|seed| holders.iter().any(|it| it.is_whole && it.peer_id == seed.peer_id))?;
+        self.request_index(&seed.address, layer, KeyKind::of(layer)[0]).await.ok()
+    }
+
+    async fn request_index(&self, from: &str, content: &Content, key: KeyKind) -> Result<Bytes, OpenFailure> {
+        let open = Open::new(content);
         let ask = async |key| {
             let stream = OpenStream::connect_with(from, &self.identity, &open, key, PARENT_GREETS);
             stream.await.map_err(unreachable)?.next(SILENT_PARENT).await.map_err(unreachable)
         };
         let answer = match ask(None).await? {
-            Opened::TicketWanted => ask(Some(self.access.key_for_all(layer.reference()).await?)).await?,
+            Opened::TicketWanted => ask(Some(self.access.key_by(content, key).await?)).await?,
             answer => answer,
         };
-        let sealed = match answer {
-            Opened::Index(sealed) => sealed,
-            Opened::Failed { code, message } => return Err(OpenFailure::new(code, message)),
-            _ => {
-                return Err(OpenFailure::new(
-                    FailureCode::Unavailable,
-                    "the requested peer does not have the layer or file yet",
-                ));
-            }
-        };
+        match answer {
+            Opened::Index(sealed) => Ok(sealed),
+            Opened::Failed { code, message } => Err(OpenFailure::new(code, message)),
+            _ => Err(OpenFailure::new(
+                FailureCode::Unavailable,
+                "the requested peer does not have the layer or file yet",
+            )),
+        }
+    }
+
+    /// Takes the index of a layer that is here from a peer that has the same chunks, in place of one that the disk has
+    /// damaged.
+    pub(super) async fn receive_index(&self, from: &str, layer: &Arc<Layer>) -> Result<(), OpenFailure> {
+        let sealed = self.request_index(from, layer.reference(), KeyKind::MiddleAndEnd).await?;
         let room = self.decoding.room_for(&sealed).await;
         let (this, layer) = (self.origin_reads.clone(), layer.clone());
         let mend = move || {

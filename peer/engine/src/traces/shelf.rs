@@ -1,7 +1,6 @@
-//! Access traces: the order in which an image's containers first touched its chunks. Advisory; never trusted for
-//! more than an order of fetching.
+//! The traces on this node's disk.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -9,59 +8,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use d7y_chassis::durable::{self, Readers};
-use d7y_peer_core::policy::TRACE_LOOK_UP;
-use d7y_proto::local::RecordTrace;
 use d7y_store::Store;
 use d7y_types::{BLOCK_BYTES, Sha256Digest};
 use parking_lot::Mutex;
-use prost::Message;
 
-use crate::cluster::Cluster;
-
-/// A trace of a million chunk runs is not a start-up any more.
-const MAX_TRACE_BYTES: usize = 4 << 20;
 /// Traces of some thousand images; the oldest go. A small store gives them only a part of its limit.
 const MAX_KEPT_BYTES: u64 = 64 << 20;
 const LIMIT_PART: u64 = 32;
-/// Chunks prefetched for one image at most: about 4 GiB of device.
-pub const MAX_TRACE_CHUNKS: usize = 65_536;
-
-pub struct Traces {
-    shelf: Arc<Shelf>,
-    cluster: Arc<Cluster>,
-}
-
-impl Traces {
-    pub fn new(store: Arc<Store>, cluster: Arc<Cluster>) -> io::Result<Self> {
-        let directory = store.directory().join("traces");
-        Ok(Self { shelf: Arc::new(Shelf::open(directory, store)?), cluster })
-    }
-
-    /// From this node's disk, else from the cluster.
-    pub async fn find(&self, image: Sha256Digest) -> Option<RecordTrace> {
-        let kept = tokio::fs::read(self.shelf.path(&image.to_hex())).await.unwrap_or_default();
-        // An empty one is what a power cut leaves.
-        if let Some(trace) = decode(&kept).filter(|trace| !trace.runs.is_empty()) {
-            return Some(trace);
-        }
-        decode(&self.cluster.trace(image, TRACE_LOOK_UP).await?)
-    }
-
-    /// Keeps a trace and tells the cluster. The first one stays: later runs see a warm cache and record less.
-    pub async fn record(&self, image: Sha256Digest, trace: &RecordTrace) -> io::Result<()> {
-        let body = trace.encode_to_vec();
-        if body.len() > MAX_TRACE_BYTES || trace.runs.is_empty() {
-            return Ok(());
-        }
-        let (shelf, kept) = (self.shelf.clone(), body.clone());
-        tokio::task::spawn_blocking(move || shelf.keep(image, &kept)).await.map_err(io::Error::other)??;
-        self.cluster.publish_trace(image, body);
-        Ok(())
-    }
-}
 
 /// The traces on this node's disk, which the store's limit counts.
-struct Shelf {
+pub struct Shelf {
     directory: PathBuf,
     store: Arc<Store>,
     /// Names and sizes, oldest first.
@@ -69,7 +25,7 @@ struct Shelf {
 }
 
 impl Shelf {
-    fn open(directory: PathBuf, store: Arc<Store>) -> io::Result<Self> {
+    pub fn open(directory: PathBuf, store: Arc<Store>) -> io::Result<Self> {
         fs::create_dir_all(&directory)?;
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o700))?;
         let mut found = Vec::new();
@@ -92,12 +48,12 @@ impl Shelf {
         (self.store.usage().limit_bytes / LIMIT_PART).min(MAX_KEPT_BYTES)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
     /// Takes a trace in when there is room for it; it is only advice.
-    fn keep(&self, image: Sha256Digest, body: &[u8]) -> io::Result<()> {
+    pub fn keep(&self, image: Sha256Digest, body: &[u8]) -> io::Result<()> {
         let (name, bytes) = (image.to_hex(), blocks(body.len() as u64));
         if bytes > self.budget_bytes() {
             return Ok(());
@@ -134,28 +90,8 @@ impl Shelf {
     }
 }
 
-pub fn decode(body: &[u8]) -> Option<RecordTrace> {
-    RecordTrace::decode(body).ok()
-}
-
 fn blocks(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES)
-}
-
-/// The chunks of a trace in order, of layers that the image really has. `chunks_of` gives a layer's length.
-pub fn chunks(trace: &RecordTrace, chunks_of: &HashMap<Sha256Digest, u32>) -> Vec<(Sha256Digest, u32)> {
-    let mut out = Vec::new();
-    for run in &trace.runs {
-        let Some(layer) = <[u8; 32]>::try_from(&run.layer[..]).ok().map(Sha256Digest) else { continue };
-        let Some(&len) = chunks_of.get(&layer) else { continue };
-        let end = run.first_chunk.saturating_add(run.chunks).min(len);
-        out.extend((run.first_chunk.min(end)..end).map(|number| (layer, number)));
-        if out.len() >= MAX_TRACE_CHUNKS {
-            out.truncate(MAX_TRACE_CHUNKS);
-            break;
-        }
-    }
-    out
 }
 
 #[cfg(test)]

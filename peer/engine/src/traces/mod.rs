@@ -1,0 +1,271 @@
+//! Access traces: the order in which an image's containers first read its chunks. A trace only decides what is prefetched, and is
+//! not trusted for anything else (`docs/adr/0051`).
+//!
+//! [`Traces`] keeps one for each image, to which later starts add, and the latest one of each repository. A new release replays its
+//! repository's trace: directly in unchanged layers, and by file path in changed ones (`paths`). Each layer is replayed as soon as
+//! it has its index. The `shelf` holds traces on disk, and the schedulers hold them for the cluster.
+
+mod paths;
+mod runs;
+mod shelf;
+
+use std::collections::HashMap;
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_chassis::tasks::Tasks;
+use d7y_image::LayerIndex;
+use d7y_peer_core::policy::TRACE_LOOK_UP;
+use d7y_proto::local::RecordTrace;
+use d7y_proto::{layer_from_wire, layer_to_wire};
+use d7y_store::{Layer, Store};
+use d7y_types::{LayerRef, Sha256Digest, TaskId, repository_trace_key};
+use futures_util::future::{BoxFuture, FutureExt, Shared, join};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use lru::LruCache;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::time::timeout;
+
+use self::paths::FilePart;
+pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
+use self::runs::{ReadOrder, joined, runs_of};
+use self::shelf::Shelf;
+use crate::background;
+use crate::cluster::Cluster;
+use crate::failure::OpenFailure;
+use crate::fetch::downloader::Downloader;
+use crate::progress::Open;
+
+/// A trace of a million chunk runs is not a start-up any more.
+const MAX_TRACE_BYTES: usize = 4 << 20;
+/// The time that a trace waits for the layers' indexes before it is of no use.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
+/// The images whose layers are remembered for their recordings.
+const MAX_IMAGES: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
+/// The layers of the previous release whose files are looked up, and the time that each may take.
+const MAX_REPLACED_LAYERS: usize = 16;
+const INDEX_TIMEOUT: Duration = Duration::from_secs(5);
+/// With fewer traced chunks, a replaced layer's index is not worth its download and the registry request for its ticket.
+const MIN_CHUNKS_FOR_DOWNLOAD: usize = 64;
+/// A start changes a trace if it adds at least one chunk for each this many.
+const MIN_GAIN: usize = 20;
+
+pub struct Traces {
+    shelf: Arc<Shelf>,
+    store: Arc<Store>,
+    cluster: Arc<Cluster>,
+    downloader: Arc<Downloader>,
+    tasks: Tasks,
+    images: Mutex<LruCache<Sha256Digest, Image>>,
+}
+
+#[derive(Clone, Default)]
+struct Image {
+    /// The bottom layer first.
+    layers: Vec<LayerRef>,
+    /// The chunks that the previous release's trace has named in these layers.
+    predicted: RecordTrace,
+    /// The repository's latest trace is this image's.
+    is_latest: bool,
+}
+
+type OpeningLayer = Shared<BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>>;
+type Opens = HashMap<TaskId, OpeningLayer>;
+
+impl Traces {
+    pub fn new(
+        store: &Arc<Store>,
+        cluster: Arc<Cluster>,
+        downloader: Arc<Downloader>,
+        tasks: Tasks,
+    ) -> io::Result<Arc<Self>> {
+        let shelf = Arc::new(Shelf::open(store.directory().join("traces"), store.clone())?);
+        let images = LruCache::new(MAX_IMAGES).into();
+        Ok(Arc::new(Self { shelf, store: store.clone(), cluster, downloader, tasks, images }))
+    }
+
+    /// Prefetches for an image in the background, as its layers open. Returns true if the image has a trace of its own.
+    pub async fn replay(
+        self: &Arc<Self>,
+        manifest: Sha256Digest,
+        layers: Vec<LayerRef>,
+        opens: Vec<(TaskId, Open)>,
+    ) -> bool {
+        let (this, own) = (self.clone(), self.find(manifest).await);
+        self.images.lock().put(manifest, Image { layers: layers.clone(), ..Image::default() });
+        let opens: Opens =
+            opens.into_iter().map(|(task, open)| (task, open.ready().boxed().shared())).collect();
+        let has_trace = !own.is_empty();
+        background::spawn(&self.tasks, "replay a trace", async move {
+            let both = join(this.prefetch(&opens, &own), this.predict(manifest, &layers, &opens, &own));
+            let _ = timeout(REPLAY_TIMEOUT, both).await;
+        });
+        has_trace
+    }
+
+    /// Adds the reads of a start to the image's trace, and makes that the latest one of its repository.
+    pub async fn record(&self, manifest: Sha256Digest, start: &RecordTrace) -> io::Result<()> {
+        let known = self.find(manifest).await;
+        let all = joined(&known, &chunks_of(start));
+        let has_grown = (all.len() - known.len()) * MIN_GAIN >= known.len().max(1);
+        if has_grown {
+            let manifest_digest = manifest.0.to_vec();
+            self.publish(manifest, &RecordTrace { manifest_digest, runs: runs_of(&all), layers: Vec::new() })
+                .await?;
+        }
+        let image = self.change(manifest, |image| Image {
+            is_latest: std::mem::replace(&mut image.is_latest, true),
+            ..image.clone()
+        });
+        let Some(Image { layers, predicted, .. }) = image.filter(|image| has_grown || !image.is_latest)
+        else {
+            return Ok(());
+        };
+        let Some(top) = layers.last().filter(|_| !all.is_empty()) else { return Ok(()) };
+        // A start sees no reads of what the previous release has left in the page cache.
+        let predicted = chunks_of(&predicted);
+        let all = if is_poor(&all, predicted.len()) { joined(&predicted, &all) } else { all };
+        let layers = layers.iter().map(layer_to_wire).collect();
+        let latest = RecordTrace { manifest_digest: Vec::new(), runs: runs_of(&all), layers };
+        self.publish(repository_trace_key(top), &latest).await
+    }
+
+    /// Prefetches the chunks of each layer when it has opened.
+    async fn prefetch(&self, opens: &Opens, chunks: &ReadOrder) {
+        let named = opens.iter().filter(|(task, _)| chunks.iter().any(|(of, _)| of == *task));
+        let opening: FuturesUnordered<_> = named.map(|(_, open)| open.clone()).collect();
+        let mut opened = opening.ready_chunks(opens.len().max(1));
+        while let Some(layers) = opened.next().await {
+            self.downloader.prefetch(&layers.into_iter().flatten().collect::<Vec<_>>(), chunks);
+        }
+    }
+
+    /// Replays the repository's latest trace, unless the image's own is about as good.
+    async fn predict(&self, manifest: Sha256Digest, layers: &[LayerRef], opens: &Opens, own: &ReadOrder) {
+        let Some(top) = layers.last() else { return };
+        let key = repository_trace_key(top);
+        let latest = match self.in_cluster(key).await {
+            Some(latest) => latest,
+            None => self.on_disk(key).await.unwrap_or_default(),
+        };
+        let chunks = chunks_of(&latest);
+        // Any peer can publish a trace, so it must not choose the registry to which this peer shows its login.
+        let here =
+            |layer| LayerRef { registry: top.registry.clone(), repository: top.repository.clone(), ..layer };
+        let before: Vec<_> = latest.layers.into_iter().flat_map(layer_from_wire).map(here).collect();
+        self.change(manifest, |image| image.is_latest = before == layers);
+        if !is_poor(own, chunks.len()) {
+            return;
+        }
+        let unchanged: ReadOrder =
+            chunks.iter().copied().filter(|(task, _)| opens.contains_key(task)).collect();
+        self.change(manifest, |image| image.predicted.runs = runs_of(&unchanged));
+        let replaced =
+            before.iter().filter(|layer| !opens.contains_key(&layer.task())).take(MAX_REPLACED_LAYERS);
+        let new = opens.iter().filter(|(task, _)| before.iter().all(|layer| layer.task() != **task));
+        let (replaced, new) = (replaced.cloned().collect(), new.map(|(_, open)| open.clone()).collect());
+        join(self.prefetch(opens, &unchanged), self.prefetch_by_path(manifest, replaced, &chunks, new)).await;
+    }
+
+    /// Prefetches in the `new` layers the files that the `chunks` of the `replaced` layers held.
+    async fn prefetch_by_path(
+        &self,
+        manifest: Sha256Digest,
+        replaced: Vec<LayerRef>,
+        chunks: &ReadOrder,
+        mut new: FuturesUnordered<OpeningLayer>,
+    ) {
+        if new.is_empty() {
+            return;
+        }
+        let mut files = Vec::new();
+        for layer in &replaced {
+            let read = chunks.iter().zip(0..).filter(|((task, _), _)| *task == layer.task());
+            let places = read.map(|((_, number), place)| (*number, place)).collect();
+            files.extend(self.files_of(layer, places).await.unwrap_or_default());
+        }
+        files.sort_by_key(FilePart::place);
+        let files = Arc::new(files);
+        while !files.is_empty()
+            && let Some(opened) = new.next().await
+        {
+            let (Ok(layer), files) = (opened, files.clone()) else { continue };
+            let Some(sealed) = sealed_index(layer.clone()).await else { continue };
+            let found = self.with_index(sealed, move |index| paths::chunks_of(index, &files)).await;
+            let found: ReadOrder =
+                found.into_iter().flatten().map(|number| (layer.digest(), number)).collect();
+            self.change(manifest, |image| image.predicted.runs.extend(runs_of(&found)));
+            self.downloader.prefetch(&[layer], &found);
+        }
+    }
+
+    fn change<T>(&self, manifest: Sha256Digest, change: impl FnOnce(&mut Image) -> T) -> Option<T> {
+        self.images.lock().get_mut(&manifest).map(change)
+    }
+
+    /// The parts of files that these chunks of a replaced layer hold. Its index is on this node, or comes from a seed for a ticket.
+    async fn files_of(&self, layer: &LayerRef, places: HashMap<u32, usize>) -> Option<Vec<FilePart>> {
+        let sealed = match self.store.layer(layer.task()) {
+            _ if places.is_empty() => return None,
+            Some(known) => sealed_index(known).await?,
+            None if places.len() < MIN_CHUNKS_FOR_DOWNLOAD => return None,
+            None => timeout(INDEX_TIMEOUT, self.downloader.index_at_seed(&layer.into())).await.ok()??.into(),
+        };
+        self.with_index(sealed, move |index| paths::parts_in(index, &places)).await
+    }
+
+    async fn with_index<T: Send + 'static>(
+        &self,
+        sealed: Vec<u8>,
+        work: impl FnOnce(&LayerIndex) -> Option<T> + Send + 'static,
+    ) -> Option<T> {
+        let _room = self.downloader.decoding().room_for(&sealed).await;
+        tokio::task::spawn_blocking(move || work(&LayerIndex::decode(&sealed).ok()?)).await.ok()?
+    }
+
+    /// From this node's disk, else from the cluster.
+    async fn find(&self, manifest: Sha256Digest) -> ReadOrder {
+        let trace = match self.on_disk(manifest).await {
+            Some(trace) => Some(trace),
+            None => self.in_cluster(manifest).await,
+        };
+        trace.as_ref().map(chunks_of).unwrap_or_default()
+    }
+
+    async fn on_disk(&self, key: Sha256Digest) -> Option<RecordTrace> {
+        // An empty one is what a power cut leaves.
+        decode(&tokio::fs::read(self.shelf.path(&key.to_hex())).await.ok()?)
+            .filter(|trace| !trace.runs.is_empty())
+    }
+
+    async fn in_cluster(&self, key: Sha256Digest) -> Option<RecordTrace> {
+        decode(&self.cluster.trace(key, TRACE_LOOK_UP).await?)
+    }
+
+    async fn publish(&self, key: Sha256Digest, trace: &RecordTrace) -> io::Result<()> {
+        let body = trace.encode_to_vec();
+        if body.len() > MAX_TRACE_BYTES {
+            return Ok(());
+        }
+        let (shelf, kept) = (self.shelf.clone(), body.clone());
+        tokio::task::spawn_blocking(move || shelf.keep(key, &kept)).await.map_err(io::Error::other)??;
+        self.cluster.publish_trace(key, body);
+        Ok(())
+    }
+}
+
+pub fn decode(body: &[u8]) -> Option<RecordTrace> {
+    RecordTrace::decode(body).ok()
+}
+
+/// True for a trace with less than half of the chunks of another, such as that of a debug shell.
+fn is_poor(trace: &ReadOrder, other_chunks: usize) -> bool {
+    trace.len() * 2 < other_chunks
+}
+
+async fn sealed_index(layer: Arc<Layer>) -> Option<Vec<u8>> {
+    tokio::task::spawn_blocking(move || layer.sealed_index().ok()).await.ok()?
+}
