@@ -27,9 +27,13 @@ gossip:
 existingSecret: ""
 
 # The `origin` section of the manager, the seeds and the nodes' peers: registries, mirrors and proxies.
-# A file named here, such as a caFile, must exist on every node, and in the manager's and the seeds' pods (see `extraVolumes`).
+# A file named here must exist on every node, and in the manager's and the seeds' pods (see `extraVolumes`).
 # Otherwise those pods do not start.
 origin: {}
+
+# PEM certificates of the registries' CAs, which the manager and the seeds trust besides the public ones: `--set-file registryCA=ca.pem`.
+# Pods need none, because nodes use containerd's settings and supply the seeds. Preheats need it.
+registryCA: ""
 
 persistence:
   # `auto` gives the manager and the seeds volumes, unless `helm install` finds no default StorageClass.

@@ -39,7 +39,7 @@ fn values_select_what_is_rendered() {
     let Some(program) = crate::tool("helm") else { return };
     let optional =
         ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
-    let table: [(&str, &[&str], &[&str]); 8] = [
+    let table: [(&str, &[&str], &[&str]); 9] = [
         (GOSSIP, &["--gossip-secrets=", "key: index.key"], &["StatefulSet", "Deployment", "d7y-manager"]),
         (
             "gossip.enabled=true,gossip.layerTrust=listed,mode=mirror",
@@ -50,6 +50,11 @@ fn values_select_what_is_rendered() {
         (EVERYTHING, &optional, &["type: Recreate", "claimName", "\"configmaps\",\"secrets\""]),
         ("mode=mirror", &["--mirror=", "hostPath"], &["privileged", "hostPID", "pre-delete"]),
         ("mode=mirror,mirror.certsDirectory=", &["--mirror="], &["hostPath", "runAsUser: 0"]),
+        (
+            "registryCA=-----BEGIN CERTIFICATE-----",
+            &["  registry-ca.crt: ", "SSL_CERT_FILE", "key: registry-ca.crt"],
+            &[],
+        ),
         ("persistence.enabled=false", &["10GiB"], &["PersistentVolumeClaim"]),
         ("image.tag=20270101,node.peer.proxy.block={a$(B)}", &["d7y:20270101\"", "a$$(B)"], &[]),
     ];

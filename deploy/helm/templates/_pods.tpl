@@ -131,10 +131,11 @@ sources (more files for /etc/d7y), and data (the volume for /var/lib/d7y, or not
 */}}
 {{- define "d7y.daemon" -}}
 {{- $values := get .root.Values .name -}}
+{{- $ca := ternary "" (.root.Values.registryCA | default "") (eq .name "scheduler") -}}
 metadata:
   labels:
     {{- include "d7y.selector" .name | nindent 4 }}
-  annotations: {{ merge (dict "d7y.io/config" (include (print "d7y.config." .name) .root | sha256sum)) $values.podAnnotations | toJson }}
+  annotations: {{ merge (dict "d7y.io/config" (print (include (print "d7y.config." .name) .root) $ca | sha256sum)) $values.podAnnotations | toJson }}
 spec:
   serviceAccountName: d7y-{{ .name }}
   automountServiceAccountToken: {{ eq .name "manager" }}
@@ -173,6 +174,10 @@ spec:
           valueFrom: {fieldRef: {fieldPath: status.podIP}}
         # For `d7y login` in this container.
         - {name: HOME, value: /run/d7y}
+        {{- if $ca }}
+        - {name: SSL_CERT_DIR, value: /etc/ssl/certs}
+        - {name: SSL_CERT_FILE, value: /etc/d7y/registry-ca.crt}
+        {{- end }}
         {{- if eq .name "manager" }}
         - name: D7Y_MANAGER__INITIAL_ROOT_PASSWORD
           valueFrom: {secretKeyRef: {name: {{ include "d7y.secret" .root }}, key: root-password}}
@@ -206,7 +211,7 @@ spec:
         sources:
           - configMap:
               name: d7y-config
-              items: [{key: {{ .name }}.yaml, path: config.yaml}]
+              items: [{key: {{ .name }}.yaml, path: config.yaml}{{ if $ca }}, {key: registry-ca.crt, path: registry-ca.crt}{{ end }}]
           - secret:
               name: {{ include "d7y.secret" .root }}
               items:

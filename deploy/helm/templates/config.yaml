@@ -8,6 +8,9 @@ data:
   {{- range list "manager" "scheduler" "seed" }}
   {{ . }}.yaml: {{ include (print "d7y.config." .) $ | toJson }}
   {{- end }}
+  {{- with .Values.registryCA }}
+  registry-ca.crt: {{ toJson . }}
+  {{- end }}
   {{- end }}
   {{- if eq .Values.mode "mirror" }}
   peer.yaml: {{ include "d7y.config.peer" . | toJson }}

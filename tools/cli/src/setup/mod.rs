@@ -10,6 +10,7 @@ mod files;
 mod markers;
 mod paths;
 mod plan;
+mod proxy;
 mod report;
 mod request;
 mod secret;

@@ -2,6 +2,7 @@
 
 pub const SECRET: &str = "etc/d7y/cluster.secret";
 pub const INDEX_KEY: &str = "etc/d7y/index.key";
+pub const PROXY_VARIABLES: &str = "etc/d7y/containerd-proxy.env";
 pub const UNIT_DIRECTORY: &str = "etc/systemd/system";
 pub const PACKAGED_UNITS: &str = "usr/lib/systemd/system";
 pub const PACKAGED_PROGRAMS: &str = "usr/bin";

@@ -10,12 +10,13 @@ use serde_json::json;
 use super::docker::Docker;
 use super::files::{Content, Edit, digest};
 use super::paths::{
-    INDEX_KEY, PACKAGED_PROGRAMS, PACKAGED_UNITS, PROGRAM_DIRECTORIES, SECRET, TMPFILES_PATHS, UNIT_DIRECTORY,
+    INDEX_KEY, PACKAGED_PROGRAMS, PACKAGED_UNITS, PROGRAM_DIRECTORIES, PROXY_VARIABLES, SECRET,
+    TMPFILES_PATHS, UNIT_DIRECTORY,
 };
 use super::request::{Request, Role};
-use super::settings;
 use super::switch::Switch;
 use super::systemd::SOCKET_UNIT;
+use super::{proxy, settings};
 use crate::containerd::{self, Layout, Registries, Stage, Unsupported};
 
 const TMPFILES: &str = include_str!("../../../../deploy/systemd/d7y.tmpfiles.conf");
@@ -71,7 +72,8 @@ impl Plan {
             programs: program_directory(root, source),
         };
         let configurations = plan.configurations(request, layout.as_ref())?;
-        let edits = [plan.programs(source), plan.units(), configurations];
+        let proxy = layout.as_ref().and_then(|layout| proxy::edit(root, &layout.socket, &mut plan.warnings));
+        let edits = [plan.programs(source), plan.units(), configurations, Vec::from_iter(proxy)];
         plan.edits = Edit::needed(edits.into_iter().flatten().collect())?;
         if let Some(layout) = layout {
             if request.args.docker {
@@ -96,6 +98,9 @@ impl Plan {
         if daemon != "d7y-snapshotter" {
             files.extend([SECRET, INDEX_KEY].map(|file| self.root.join(file)));
         }
+        files.extend(
+            Some(self.root.join(PROXY_VARIABLES)).filter(|file| daemon == "d7y-peer" && file.exists()),
+        );
         let mut hasher = blake3::Hasher::new();
         for file in files {
             hasher.update(digest(&file)?.unwrap_or_else(|| blake3::hash(b"")).as_bytes());

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::docker::{self, Docker};
 use super::files::{Content, Edit, Journal, count_overlays, remove_tree, unmount_below};
-use super::paths::{PACKAGED_PROGRAMS, PROGRAM_DIRECTORIES, TMPFILES_PATHS, UNIT_DIRECTORY};
+use super::paths::{PACKAGED_PROGRAMS, PROGRAM_DIRECTORIES, PROXY_VARIABLES, TMPFILES_PATHS, UNIT_DIRECTORY};
 use super::plan::{self, UNITS};
 use super::report::{Outcome, Report, progress};
 use super::request::{LOCALHOST, host};
@@ -292,7 +292,11 @@ impl Host {
             TMPFILES_PATHS.iter().skip(usize::from(self.is_packaged())).map(|path| format!("/{path}"));
         let programs = UNITS[1..].iter().map(|(_, daemon, _)| *daemon).chain(["d7y"]);
         let programs = programs.map(|name| format!("/{}/{name}", PROGRAM_DIRECTORIES[0]));
-        let existing = units.chain(tmpfiles).chain(programs).filter(|path| Path::new(path).exists());
+        let existing = units
+            .chain(tmpfiles)
+            .chain([format!("/{PROXY_VARIABLES}")])
+            .chain(programs)
+            .filter(|path| Path::new(path).exists());
         existing.map(|path| Edit::new(path, Content::Absent)).collect()
     }
 
