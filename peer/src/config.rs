@@ -248,9 +248,9 @@ pub struct FetchConfig {
     pub origin_fallback_after: HumanDuration,
     /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,
-    /// Connections over which a layer above 16 MiB is downloaded, 1 to 16. Raise it if the registry limits the rate of each connection. With
-    /// more than 1, a layer costs one request for each 8 MiB, and 8 MiB of memory for each connection.
-    pub layer_connections: u8,
+    /// Fixed number of connections over which a layer above 16 MiB is downloaded, 1 to 16. With more than 1, a layer costs one request for each
+    /// 8 MiB, and 8 MiB of memory for each connection. Default: the peer begins with one, and adds more while they raise the rate.
+    pub layer_connections: Option<u8>,
 }
 
 /// A larger store costs memory for each of its chunks, on nodes that nobody has given a thought.
@@ -324,7 +324,7 @@ impl Default for FetchConfig {
             background: true,
             origin_fallback_after: HumanDuration::from_secs(10),
             zstd_level: 3,
-            layer_connections: 1,
+            layer_connections: None,
         }
     }
 }
@@ -435,7 +435,7 @@ impl Validate for Config {
         if !(1..=19).contains(&self.fetch.zstd_level) {
             faults.push(Fault::new("fetch.zstdLevel", "must be between 1 and 19"));
         }
-        if !(1..=16).contains(&self.fetch.layer_connections) {
+        if self.fetch.layer_connections.is_some_and(|connections| !(1..=16).contains(&connections)) {
             faults.push(Fault::new("fetch.layerConnections", "must be between 1 and 16"));
         }
         if self.fetch.origin_fallback_after.get() < LEAST_PATIENCE {

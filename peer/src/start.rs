@@ -410,7 +410,7 @@ fn engine_config(config: &Config) -> EngineConfig {
         background: config.fetch.background || seed,
         origin_fallback_after: config.fetch.origin_fallback_after.get(),
         zstd_level: config.fetch.zstd_level,
-        layer_connections: config.fetch.layer_connections.into(),
+        layer_connections: config.fetch.layer_connections.map(usize::from),
         private_content: config.access.private_content,
         proof_lifetime: config.access.proof_lifetime.get(),
     }

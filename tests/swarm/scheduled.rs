@@ -197,14 +197,14 @@ async fn two_nodes_without_a_seed_read_the_origin_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_do_not_trust_each_other_read_the_origin_once_each_and_without_delay() {
-    let (cluster, registry, layer, reference) = Cluster::new().with_layer(30, 50_000).await;
-    let scheduler = Scheduler::start().await;
-    let patient = fallback_after(NEVER);
-    let one = join_with(&cluster, scheduler.address, "one", patient).await;
-    let two = join_with(&cluster, scheduler.address, "two", patient).await;
-    tokio::join!(one.assert_reads(&reference, &layer), two.assert_reads(&reference, &layer));
-    assert_eq!(blob_requests(&registry), 2, "as many as plain pulls");
+async fn nodes_that_do_not_trust_each_other_share_one_blob_unless_it_is_small() {
+    for (files, requests) in [(10, 2), (30, 1)] {
+        let (cluster, registry, layer, reference) = Cluster::new().with_layer(files, 50_000).await;
+        let scheduler = Scheduler::start().await;
+        let nodes = join_nodes(&cluster, scheduler.address, 2, fallback_after(NEVER)).await;
+        join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
+        assert_eq!(blob_requests(&registry), requests, "a blob of {} bytes", reference.size);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,7 +31,7 @@ pub struct ReadTerms {
     pub replies_after_bad: u32,
     /// Peers whose tables are not trusted here have read the origin, so its bytes may come from them.
     pub is_shared: bool,
-    /// This node reads in the place of another peer. Others do not trust its table, so it keeps the origin's bytes for them.
+    /// This node reads for the cluster, as a seed would. Others may not trust its table, so it keeps the origin's bytes for them.
     pub is_inherited: bool,
     /// The core orders another read, or gives the lease back, if this one fails. The origin's client then need not retry.
     pub is_repeated: bool,

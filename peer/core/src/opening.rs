@@ -80,8 +80,6 @@ pub struct Opening {
     spare: Option<Parent>,
     /// The last peer that has handed the lease over: it may have a way to the origin that its heir lacks.
     former: Lease,
-    /// A seed has said that it cannot get the task for now.
-    has_seed_failed: bool,
     unkept: Option<Unkept>,
     /// That came from anybody.
     pieces: u64,
@@ -138,7 +136,6 @@ impl Opening {
             read_pause: RIDE_OUT_FIRST,
             spare: None,
             former: Lease::Nobody,
-            has_seed_failed: false,
             unkept: None,
             pieces: 0,
         }
@@ -224,7 +221,6 @@ impl Opening {
             Refusal::Failed(failure) => {
                 record.denied_at.get_or_insert(now);
                 record.gave_up |= std::mem::take(&mut record.works);
-                self.has_seed_failed |= parent.seed && failure.code == FailureCode::Unavailable;
                 failure
             }
             Refusal::Lied(failure) => {
@@ -279,11 +275,6 @@ impl Opening {
             return Err(failure);
         }
         Ok(self.next_read_pause())
-    }
-
-    /// True when this node would read in the place of a seed that has given up.
-    pub(crate) fn replaces_seed(&self) -> bool {
-        self.role == Role::Node && self.has_seed_failed
     }
 
     pub(crate) fn next_read_pause(&mut self) -> Duration {

@@ -4,6 +4,7 @@
 mod completion;
 mod following;
 mod read_ahead;
+pub mod supplying;
 
 use std::ops::Range;
 use std::time::Duration;

@@ -26,7 +26,7 @@ pub struct EngineConfig {
     pub background: bool,
     pub origin_fallback_after: Duration,
     pub zstd_level: i32,
-    pub layer_connections: usize,
+    pub layer_connections: Option<usize>,
     pub private_content: PrivateContent,
     pub proof_lifetime: Duration,
 }

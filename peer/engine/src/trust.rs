@@ -138,15 +138,25 @@ impl Trust {
         }
     }
 
+    /// True when this peer signs with a key of the cluster, which all members trust.
+    pub fn signs_for_cluster(&self) -> bool {
+        self.identity.index_keys().contains(&self.signer.public_key())
+    }
+
+    /// True when this peer signs with the key that it has made for itself.
+    pub fn has_own_key(&self) -> bool {
+        self.former_key == self.public_key_hex()
+    }
+
     pub fn looks_for_index_at(&self, registry: &str) -> bool {
         self.published.iter().any(|named| registry_host(named).eq_ignore_ascii_case(registry_host(registry)))
     }
 
     /// Opens a published index and signs it as this peer's word: only seeds need to know the publisher's key.
     pub fn adopt(&self, sealed: &[u8]) -> Result<(LayerIndex, Vec<u8>), TrustError> {
-        let (index, own) = (self.believed().open(sealed)?, self.signer.public_key());
+        let index = self.believed().open(sealed)?;
         // A key that a node has made for itself is known to fewer.
-        let is_better = self.identity.index_keys().contains(&own);
+        let is_better = self.signs_for_cluster();
         Ok((index, if is_better { self.signer.sign_again(sealed)? } else { sealed.to_vec() }))
     }
 
@@ -165,8 +175,7 @@ impl Trust {
     /// signed anew. Nothing else is: what it took from others stays their word.
     pub fn vouch(&self, sealed: Bytes) -> Bytes {
         let is_own = signer_of(&sealed).is_some_and(|signer| signer == self.former_key);
-        let is_known = || self.identity.index_keys().contains(&self.signer.public_key());
-        match is_own && self.former_key != self.public_key_hex() && is_known() {
+        match is_own && !self.has_own_key() && self.signs_for_cluster() {
             true => self.signer.sign_again(&sealed).map_or(sealed, Bytes::from),
             false => sealed,
         }

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use d7y_types::LayerRef;
+use d7y_types::{ByteRange, LayerRef};
 use flate2::write::GzDecoder;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use url::Url;
 
+use crate::answer::Verdict;
 use crate::error::{OriginError, ProtocolFault};
 use crate::fetch::{Fetcher, Object, ObjectAsk, Want};
 use crate::route::Route;
+use crate::stats::Host;
 use crate::token::Target;
 use crate::transport::{Body, BodyFault, Reply};
 
@@ -26,9 +30,36 @@ pub struct BlobStream {
     layer: LayerRef,
     route: Route,
     position: u64,
+    /// The offset at which the stream ends.
+    end: u64,
+    storage: Storage,
     /// The number of bytes that may still be read only to be thrown away.
     skippable: u64,
     state: BlobStreamState,
+}
+
+/// The URL on another host to which the registry last redirected. All streams of one download share it.
+#[derive(Clone, Default)]
+pub(crate) struct Storage {
+    url: Arc<Mutex<Option<Url>>>,
+    usage: StorageUse,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum StorageUse {
+    /// The stream asks the registry each time.
+    #[default]
+    Never,
+    /// It asks the registry only when the URL fails, for example because it has expired.
+    First,
+    /// Another peer has lent the URL, so the registry would refuse.
+    Only,
+}
+
+impl Storage {
+    pub fn lent(url: Url) -> Self {
+        Self { url: Arc::new(Mutex::new(Some(url))), usage: StorageUse::Only }
+    }
 }
 
 enum BlobStreamState {
@@ -51,7 +82,8 @@ impl BlobStream {
         fetcher: Arc<Fetcher>,
         layer: LayerRef,
         mut route: Route,
-        offset: u64,
+        Range { start: offset, end }: Range<u64>,
+        storage: Storage,
     ) -> Result<Self, OriginError> {
         route.patience.is_blob_stream = true;
         let size = layer.size;
@@ -60,9 +92,36 @@ impl BlobStream {
             Ordering::Equal => BlobStreamState::Finished,
             Ordering::Greater => return Err(OriginError::BeyondEnd { offset, size }),
         };
-        let mut stream = Self { fetcher, layer, route, position: offset, skippable: size, state };
+        let mut stream =
+            Self { fetcher, layer, route, position: offset, end, storage, skippable: size, state };
         stream.connect().await?;
         Ok(stream)
+    }
+
+    /// A stream for another part of the blob, which connects when it is first read.
+    pub(crate) fn fork(&self, Range { start, end }: Range<u64>) -> Self {
+        let (fetcher, layer, route) = (self.fetcher.clone(), self.layer.clone(), self.route.fork());
+        let mut storage = self.storage.clone();
+        if storage.usage == StorageUse::Never {
+            storage.usage = StorageUse::First;
+        }
+        let (skippable, state) = (layer.size, BlobStreamState::Disconnected);
+        Self { fetcher, layer, route, position: start, end, storage, skippable, state }
+    }
+
+    /// The same for one of many ranges. It soon gives up, and fails if the server ignores ranges: its caller falls back to one stream.
+    pub(crate) fn fork_range(&self, range: Range<u64>) -> Self {
+        Self { route: self.route.fork_here(), skippable: 0, ..self.fork(range) }
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// The host that is sending the bytes.
+    pub(crate) fn host(&self) -> Option<Arc<Host>> {
+        let BlobStreamState::Connected { body, .. } = &self.state else { return None };
+        Some(body.host.clone())
     }
 
     /// The offset of the next bytes in the blob.
@@ -91,7 +150,7 @@ impl BlobStream {
             self.connect().await?;
             match self.read().await {
                 Ok(bytes) => return Ok(bytes),
-                Err(_) if self.position == self.layer.size => return Ok(None),
+                Err(_) if self.position == self.end => return Ok(None),
                 Err(error) => {
                     self.state = BlobStreamState::Disconnected;
                     self.route.after(error)?;
@@ -105,8 +164,28 @@ impl BlobStream {
         while matches!(self.state, BlobStreamState::Disconnected) {
             let (endpoint, patience) = self.route.next().await?;
             let target = Target { endpoint, repository: &self.layer.repository };
-            let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want: Want::From(self.position) };
-            let outcome = self.fetcher.get(target, blob, patience).await;
+            let want = match self.end < self.layer.size {
+                true => Want::Section(ByteRange::new(self.position, self.end - self.position)),
+                false => Want::From(self.position),
+            };
+            let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want };
+            let known = self.storage.url.lock().clone().filter(|_| self.storage.usage != StorageUse::Never);
+            let direct = match known {
+                Some(url) => Some(self.fetcher.get_at(&url, target, blob, patience).await),
+                None => None,
+            };
+            let outcome = match direct {
+                Some(Ok(reply)) => Ok(reply),
+                // The registry would only redirect to the same busy host.
+                Some(Err(error)) if error.verdict() == Some(Verdict::Again) && self.end < self.layer.size => {
+                    Err(error)
+                }
+                Some(Err(error @ OriginError::RateLimited { .. })) => Err(error),
+                Some(Err(error)) if self.storage.usage == StorageUse::Only => return Err(error),
+                _ => self.fetcher.get(target, blob, patience).await.inspect(|reply| {
+                    *self.storage.url.lock() = Some(reply.url.clone()).filter(|url| !endpoint.owns(url));
+                }),
+            };
             match outcome.and_then(|reply| self.begin_body(reply)) {
                 Ok(state) => self.state = state,
                 Err(error) => self.route.after(error)?,
@@ -122,10 +201,14 @@ impl BlobStream {
             host: reply.host.clone(),
             fault: ProtocolFault::IgnoresRange,
         })?;
+        // The server ignores ranges, so this response is the download.
+        if self.position == 0 && reply.status == StatusCode::OK {
+            self.end = end;
+        }
         if start < self.position {
             self.route.patience.bear_drips();
         }
-        Ok(BlobStreamState::Connected { body: reply.body, skip, end, coding })
+        Ok(BlobStreamState::Connected { body: reply.body, skip, end: end.min(self.end), coding })
     }
 
     /// The part of the blob that the body holds. It begins at the position, or at 0 when the range was ignored.
@@ -182,7 +265,7 @@ impl BlobStream {
     async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
         let BlobStreamState::Connected { body, skip, end, coding } = &mut self.state else { return Ok(None) };
         let patience = &mut self.route.patience;
-        let (expected, received) = (self.layer.size, self.position);
+        let (expected, received) = (self.end, self.position);
         let host = body.host.name.clone();
         loop {
             let mut bytes = match body.chunk(patience).await {

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
 
 /// The record of all requests of one read. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -11,6 +14,7 @@ pub struct Contact(Arc<Outcomes>);
 struct Outcomes {
     connected: AtomicBool,
     failed: AtomicBool,
+    first_failure: Notify,
 }
 
 impl Contact {
@@ -19,8 +23,20 @@ impl Contact {
         self.0.failed.load(Ordering::Relaxed) && !self.0.connected.load(Ordering::Relaxed)
     }
 
+    /// Ends if the read has got no connection in this time after its first failure. Only one caller may wait.
+    pub async fn stays_unreachable(&self, time: Duration) {
+        self.0.first_failure.notified().await;
+        tokio::time::sleep(time).await;
+        if !self.is_unreachable() {
+            std::future::pending().await
+        }
+    }
+
     pub(crate) fn note(&self, has_connected: bool) {
         let outcome = if has_connected { &self.0.connected } else { &self.0.failed };
         outcome.store(true, Ordering::Relaxed);
+        if !has_connected {
+            self.0.first_failure.notify_one();
+        }
     }
 }

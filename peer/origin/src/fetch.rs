@@ -15,7 +15,7 @@ use crate::patience::Patience;
 use crate::payload::Payload;
 use crate::refusal::refusal;
 use crate::token::{Target, Tokens};
-use crate::transport::{Ask, Lane, Reply, Transport, host_and_port};
+use crate::transport::{Ask, Lane, Paused, Reply, Transport, host_and_port};
 
 /// containerd follows this many, and stops at the tenth.
 const MAX_REDIRECTS: usize = 9;
@@ -38,6 +38,8 @@ pub(crate) enum Want {
     Head,
     /// Its bytes from this one on.
     From(u64),
+    /// These bytes, as a part of a download of the whole blob.
+    Section(ByteRange),
     /// These bytes of it and no others.
     Part(ByteRange),
 }
@@ -98,6 +100,23 @@ impl Fetcher {
         reply.map_err(|error| self.tokens.explain(target, error))
     }
 
+    /// The same from the URL that the registry has redirected to before. No credential is sent, and no redirect is followed.
+    pub async fn get_at(
+        &self,
+        url: &Url,
+        target: Target<'_>,
+        object: ObjectAsk<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        let mut headers = object.want.headers();
+        headers
+            .extend(referer(&target.endpoint.url(target.repository, object.object)).map(|it| (REFERER, it)));
+        let (client, lane, method) = (&target.endpoint.client, object.lane(), object.want.method());
+        let ask = Ask { if_paused: Paused::Wait, lane, client, method, url, headers, body: Payload::NONE };
+        let reply = self.transport.send(ask, patience).await?;
+        accept(target, reply, Speaker::Storage, object, patience).await
+    }
+
     async fn get_authorized(
         &self,
         target: Target<'_>,
@@ -107,7 +126,7 @@ impl Fetcher {
         // Whole blobs do not wait for each other: a pull-through cache can take long to answer the first one.
         let mut permit = match object.want {
             Want::Part(_) => self.tokens.go_first(target).await,
-            Want::Head | Want::From(_) => None,
+            Want::Head | Want::From(_) | Want::Section(_) => None,
         };
         let known = self.tokens.current(target);
         let (first, speaker) = self.follow(target, object, known.as_ref(), patience).await?;
@@ -293,7 +312,7 @@ impl Fetcher {
 impl ObjectAsk<'_> {
     fn lane(self) -> Lane {
         match (self.object, self.want) {
-            (Object::Blob(_), Want::From(_)) => Lane::Bulk,
+            (Object::Blob(_), Want::From(_) | Want::Section(_)) => Lane::Bulk,
             (Object::Blob(_), Want::Part(_)) => Lane::Parts,
             (Object::Blob(_), Want::Head) => Lane::Quick,
             (Object::Manifest(_) | Object::Passed(_), _) => Lane::Manifests,
@@ -305,7 +324,7 @@ impl Want {
     fn method(self) -> Method {
         match self {
             Self::Head => Method::HEAD,
-            Self::From(_) | Self::Part(_) => Method::GET,
+            Self::From(_) | Self::Section(_) | Self::Part(_) => Method::GET,
         }
     }
 
@@ -314,7 +333,9 @@ impl Want {
         let range = match self {
             Self::Head | Self::From(0) => None,
             Self::From(offset) => Some(format!("bytes={offset}-")),
-            Self::Part(part) => Some(format!("bytes={}-{}", part.offset, part.end().saturating_sub(1))),
+            Self::Section(part) | Self::Part(part) => {
+                Some(format!("bytes={}-{}", part.offset, part.end().saturating_sub(1)))
+            }
         };
         if let Some(range) = range {
             headers.insert(RANGE, HeaderValue::from_str(&range).expect("digits fit in a header"));
@@ -333,7 +354,7 @@ async fn accept(
     let fits = match ask.want {
         Want::Head => reply.status == StatusCode::OK || is_redirect(reply.status),
         Want::From(_) if matches!(ask.object, Object::Manifest(_)) => reply.status == StatusCode::OK,
-        Want::From(_) | Want::Part(_) => matches!(reply.status, StatusCode::OK | StatusCode::PARTIAL_CONTENT),
+        _ => matches!(reply.status, StatusCode::OK | StatusCode::PARTIAL_CONTENT),
     };
     if fits {
         return Ok(reply);

@@ -5,7 +5,7 @@
 //! `fetch` sends the request with the redirects, `challenge` and `token` answer a 401, `credentials` and `helper` find
 //! the password for that, `transport` is HTTP and TLS with limits and counters, `budget` the cluster's limits, `proxy` the way
 //! through a proxy, `refusal` explains an error status,
-//! `blob` resumes what broke off, `answer` is the table of what each answer calls for, `pace` is how fast a
+//! `blob` resumes what broke off, `ranged` adds connections while they help, `answer` is the table of what each answer calls for, `pace` is how fast a
 //! host is, and `patience` says when to stop trying. `grant` is what is
 //! passed on to others instead of a credential. [`image`] lists the layers of an image. `file` reads any other URL,
 //! `hub` finds those of models, `forward` sends what other programs ask, and `passing` and `push` what they ask of registries.
@@ -47,6 +47,7 @@ mod printable;
 mod proxy;
 mod public;
 mod push;
+mod ranged;
 mod refusal;
 mod registry;
 mod route;
@@ -75,13 +76,16 @@ pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
+pub use logged_in::LoggedIn;
 pub use object_listing::{ListedObject, Listing};
 pub use object_stores::{SIGNED_FOR, StoreTransport, other_region};
 pub use origin::Origin;
 pub use pace::READ_DEADLINE;
 pub use passing::PassedOn;
 pub use ping::{Diagnosis, Place, Pong, Way};
+pub use public::has_mirror;
 pub use push::{Publisher, Push, Pushed};
+pub use ranged::RangedBlob;
 pub use registry::is_registry;
 pub use stats::{HostStats, OriginStats};
 pub use tls::CaFileError;

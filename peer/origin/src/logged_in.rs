@@ -8,7 +8,7 @@ const MAX_REPOSITORIES: usize = 4096;
 /// The repositories, of whatever registry, for which credentials or a granted token were used. None is forgotten: what was read with a
 /// token that has ended since is no more public for that.
 #[derive(Debug, Default)]
-pub(crate) struct LoggedIn(Mutex<HashSet<String>>);
+pub struct LoggedIn(Mutex<HashSet<String>>);
 
 impl LoggedIn {
     pub fn note(&self, repository: &str) {

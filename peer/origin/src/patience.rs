@@ -72,6 +72,16 @@ impl Patience {
         }
     }
 
+    /// A full allowance with the same limits, for another part of the same download. Its caller does not retry.
+    pub fn renewed(&self) -> Self {
+        Self { bulk_expense: self.bulk_expense, ..Self::new(self.retry.clone(), self.no_progress) }
+    }
+
+    pub fn with_two_attempts(mut self) -> Self {
+        self.retry.attempts = self.retry.attempts.min(std::num::NonZeroU32::MIN.saturating_add(1));
+        self
+    }
+
     /// The longest that an answer to this read may keep it, and others, away.
     pub fn max_retry_after(&self) -> Duration {
         self.retry.max_retry_after

@@ -15,6 +15,12 @@ use crate::fetch::{Object, ObjectAsk, Want};
 use crate::origin::Origin;
 use crate::token::Target;
 
+/// True when this host's settings name a mirror for the blob's registry.
+pub fn has_mirror(origin: &Origin, blob: &LayerRef) -> bool {
+    let endpoints = origin.registries.endpoints(&blob.registry).unwrap_or_default();
+    endpoints.iter().any(|endpoint| endpoint.mirror_of.is_some())
+}
+
 impl Origin {
     /// True when all that this process has read of the blob's repository so far was given to it as to anybody. Asks nobody.
     pub fn was_anonymous(&self, blob: &LayerRef) -> bool {

@@ -33,7 +33,7 @@ pub(crate) async fn refusal(
     reply: Reply,
     patience: &mut Patience,
 ) -> OriginError {
-    let Reply { host, status, headers, body } = reply;
+    let Reply { host, status, headers, body, .. } = reply;
     let registry = target.endpoint.name.clone();
     let repository = target.repository.to_owned();
     let retry_after = retry_after(&headers);

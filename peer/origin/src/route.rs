@@ -51,6 +51,19 @@ impl Route {
         }
     }
 
+    /// The route for another part of the same download. It begins at the endpoint that this one has reached.
+    pub fn fork(&self) -> Self {
+        let fresh = Self::new(self.endpoints.clone(), self.elsewhere.clone(), self.patience.renewed());
+        Self { at: self.at, round: self.round.clone(), is_elsewhere: self.is_elsewhere, ..fresh }
+    }
+
+    /// The same without any other endpoint, and with two attempts.
+    pub fn fork_here(&self) -> Self {
+        let elsewhere = self.elsewhere.clone().filter(|_| self.is_elsewhere && !self.is_at_mirror());
+        let endpoint = elsewhere.unwrap_or_else(|| self.endpoints[self.at].clone());
+        Self::new(vec![endpoint], None, self.patience.renewed().with_two_attempts())
+    }
+
     /// Without the mirrors: what is asked for is the registry's own.
     pub fn registry_only(mut self) -> Self {
         self.at = self.registry();

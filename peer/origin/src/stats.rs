@@ -1,6 +1,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -63,6 +64,11 @@ impl Host {
     pub fn pause_until(&self, time: Instant) {
         let mut pause = self.pause.lock();
         *pause = (*pause).max(Some(time));
+    }
+
+    /// True when the host asks us to stay away, or has done so within this time.
+    pub fn was_paused(&self, within: Duration) -> bool {
+        self.pause.lock().is_some_and(|until| Instant::now() < until + within)
     }
 
     pub fn paused(&self) -> Option<Instant> {

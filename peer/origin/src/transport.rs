@@ -34,8 +34,8 @@ const IDLE_CONNECTION: Duration = Duration::from_secs(50);
 /// Of one read from a socket, and of an answer's head. Each read has a buffer of its own, and from 128 KiB on the allocator maps it
 /// anew: a page fault for each page of each file.
 const READ_BYTES: usize = 120 << 10;
-/// Enough for the layers of the next image to start on warm connections.
-const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 8;
+/// Enough for the ranges of one blob, or the layers of the next image, to use warm connections.
+const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 16;
 /// After a 429 that does not say for how long.
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
@@ -109,6 +109,7 @@ pub(crate) struct Ask<'a> {
 pub(crate) struct Reply {
     /// The host that answered, with the port where it is not the scheme's own.
     pub host: String,
+    pub url: Url,
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Body,
@@ -146,7 +147,7 @@ impl Transport {
             turn,
             _slot: slot,
         };
-        Ok(Reply { host: name, status: head.status, headers: head.headers, body })
+        Ok(Reply { host: name, url: ask.url.clone(), status: head.status, headers: head.headers, body })
     }
 
     /// Waits for the head of the response for as long as is usual for the host, or, after silence in the same read, longer.

@@ -33,6 +33,16 @@ pub struct StatusView {
     pub zone: Option<String>,
     #[serde(default)]
     pub layers_at_risk: Vec<RiskView>,
+    #[serde(default)]
+    pub unshared: Vec<UnsharedView>,
+}
+
+/// A repository whose layers this node has downloaded itself, because a seed could not get them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct UnsharedView {
+    pub repository: String,
+    /// The seed's message.
+    pub cause: String,
 }
 
 /// A seed that gives indexes signed with a key that this node does not trust: they are of no use here.
@@ -133,7 +143,8 @@ fn status(sources: &Sources) -> StatusView {
         .collect();
     layers.sort_by(|a, b| a.digest.cmp(&b.digest));
     let role = |seed| if seed { Role::Seed } else { Role::Node };
-    let parents = tally.parents().into_iter();
+    let (parents, unshared) =
+        (tally.parents().into_iter(), services.engine.opener.unshared().list().into_iter());
     StatusView {
         peer_id: sources.peer_id.to_string(),
         role: sources.role,
@@ -159,5 +170,6 @@ fn status(sources: &Sources) -> StatusView {
         gossip: sources.gossip.as_ref().map(|view| *view.borrow()),
         zone: sources.configured_zone.clone().or_else(|| services.overview.assigned_zone()),
         layers_at_risk: RiskView::all(&services.engine.completer),
+        unshared: unshared.map(|(repository, cause)| UnsharedView { repository, cause }).collect(),
     }
 }

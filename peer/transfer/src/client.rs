@@ -5,7 +5,7 @@ use bytes::Bytes;
 use d7y_identity::{Component, Identity};
 use d7y_types::{Caller, Lane, PackId};
 use tokio::io::BufReader;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
@@ -19,6 +19,8 @@ use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
 use crate::provider::Opened;
 use crate::request::Open;
 use crate::silence::Watched;
+use crate::supplier::SupplyRequest;
+use crate::supply::Supply;
 use crate::throttle::Throttle;
 use crate::ticket::{AccessKey, Channel};
 use crate::wire::{Address, Greeted, Reader, Writer, certified_name, exporter};
@@ -217,7 +219,9 @@ pub struct OpenStream {
     address: String,
     peer_id: Arc<str>,
     reader: Reader,
-    writer: Writer,
+    writer: Arc<tokio::sync::Mutex<Writer>>,
+    /// The server's last request for the blob. `None` unless the Open supplies it, and the server's certificate is a seed's.
+    supply: Option<watch::Sender<(u32, SupplyRequest)>>,
     answers: OpenAnswers,
     window: Window,
     asks_for_tickets: bool,
@@ -246,10 +250,11 @@ impl OpenStream {
     ) -> Result<Self, ClientError> {
         let text = address.to_string();
         let to = if open.grant.is_some() { Component::Seed } else { Component::Peer };
-        let (Greeted { reader, mut writer, hello, channel }, round_trip) =
+        let (Greeted { reader, mut writer, hello, channel }, Server { round_trip, is_seed }) =
             greet(address, me, to, timeout).await?;
+        let supplies = open.supplies && is_seed;
         let ticket = key.map(|key| key.ticket(open.content.task(), channel)).or(open.ticket);
-        let sent = send(&mut writer, &Open { ticket, ..open.clone() }.encode()).await;
+        let sent = send(&mut writer, &Open { ticket, supplies, ..open.clone() }.encode()).await;
         sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
         let (peer_id, answers) = (hello.name(), OpenAnswers::default());
         let least_bytes = if open.content.is_verbatim() { FILE_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
@@ -259,13 +264,19 @@ impl OpenStream {
             address: text,
             peer_id,
             reader,
-            writer,
+            writer: Arc::new(writer.into()),
+            supply: supplies.then(watch::Sender::default),
             answers,
             window,
             asks_for_tickets,
             silence: Duration::MAX,
             wire_bytes: 0,
         })
+    }
+
+    /// The end at which the server's requests for the blob are answered, if it may make any.
+    pub fn supply(&self) -> Option<Supply> {
+        Some(Supply { requests: self.supply.as_ref()?.subscribe(), writer: self.writer.clone() })
     }
 
     /// True when the server says that it gives nothing private without a ticket.
@@ -300,7 +311,9 @@ impl OpenStream {
             if header.kind == Kind::Index && payload.len() >= PART_BYTES {
                 deadline = Instant::now() + idle;
             }
-            if let Some(opened) = self.answers.answer(header, payload).map_err(wire)? {
+            if let (Kind::SupplyWanted, Some(supply)) = (header.kind, &self.supply) {
+                supply.send_replace((header.stream, SupplyRequest::parse(header, &payload).map_err(wire)?));
+            } else if let Some(opened) = self.answers.answer(header, payload).map_err(wire)? {
                 return Ok(opened);
             }
         }
@@ -316,19 +329,26 @@ impl OpenStream {
             && let Some(bytes) = self.window.take(cost(&header), Instant::now())
         {
             // A server that has closed may have sent its outcome before; if not, the next read fails.
-            let _ = send(&mut self.writer, &Header::new(Kind::Credit, 0, bytes, 0).encode()).await;
+            let _ =
+                send(&mut *self.writer.lock().await, &Header::new(Kind::Credit, 0, bytes, 0).encode()).await;
         }
         Ok((header, payload))
     }
 }
 
-/// With the time that the exchange of hellos took: a round trip.
+/// What the greeting has shown of a server.
+struct Server {
+    /// The time that the exchange of hellos took.
+    round_trip: Duration,
+    is_seed: bool,
+}
+
 async fn greet(
     address: impl Address,
     me: &Identity,
     to: Component,
     timeout: Duration,
-) -> Result<(Greeted, Duration), ClientError> {
+) -> Result<(Greeted, Server), ClientError> {
     let text = address.to_string();
     let greeting = async {
         let dialed = address.dial(me, to).await;
@@ -336,6 +356,7 @@ async fn greet(
         let wire = |error| ClientError::Wire(text.clone(), error);
         let exporter = exporter(&*dialed).map_err(|error| wire(error.into()))?;
         let certified = certified_name(&*dialed);
+        let is_seed = dialed.tls().is_some_and(|tls| tls.has_shown(Component::Seed));
         let capacity = if dialed.tls().is_some() { HEADER_BUFFER_BYTES } else { READ_BUFFER_BYTES };
         let (reader, mut writer) = tokio::io::split(dialed);
         let mut reader = BufReader::with_capacity(capacity, reader);
@@ -344,7 +365,7 @@ async fn greet(
         let hello = read_hello(&mut reader).await.map_err(wire)?;
         hello.check_version().and_then(|()| hello.check_name(certified.as_deref())).map_err(wire)?;
         let channel = exporter.between(me.name(), &hello.name());
-        Ok((Greeted { reader, writer, hello, channel }, began.elapsed()))
+        Ok((Greeted { reader, writer, hello, channel }, Server { round_trip: began.elapsed(), is_seed }))
     };
     let greeted = tokio::time::timeout(timeout, greeting).await;
     greeted.map_err(|_| ClientError::Timeout(text.clone()))?

@@ -59,6 +59,7 @@ pub(crate) enum Kind {
     Cancel = 6,
     Want = 7,
     Credit = 8,
+    Supply = 9,
     Staged = 16,
     Index = 17,
     IndexEnd = 18,
@@ -71,15 +72,27 @@ pub(crate) enum Kind {
     Following = 25,
     Seal = 26,
     Elsewhere = 27,
+    SupplyWanted = 28,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Self> {
         use Kind::*;
-        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want, Credit];
+        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want, Credit, Supply];
         let from_server = [
-            Staged, Index, IndexEnd, Failed, Frame, Missing, Holding, Have, Working, Following, Seal,
+            Staged,
+            Index,
+            IndexEnd,
+            Failed,
+            Frame,
+            Missing,
+            Holding,
+            Have,
+            Working,
+            Following,
+            Seal,
             Elsewhere,
+            SupplyWanted,
         ];
         from_client.into_iter().chain(from_server).find(|kind| *kind as u8 == byte)
     }

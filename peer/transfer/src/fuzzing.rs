@@ -13,6 +13,7 @@ use crate::codec::{Header, MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, read_frame};
 use crate::compression::decode;
 use crate::credit::{Credit, FIRST_CREDIT_BYTES, Window, cost};
 use crate::request::Request;
+use crate::supplier::SupplyRequest;
 
 /// Reads frames as a server does.
 pub fn requests(mut input: &[u8]) {
@@ -44,7 +45,7 @@ pub fn opening(mut input: &[u8]) {
     let (mut opening, now) = (OpenAnswers::default(), Instant::now());
     let mut window = Window::new(FIRST_CREDIT_BYTES, Duration::ZERO, now);
     while let Some((header, payload)) = next(&mut input, MAX_PAYLOAD_BYTES)
-        && opening.answer(header, payload).is_ok()
+        && (SupplyRequest::parse(header, &payload).is_ok() | opening.answer(header, payload).is_ok())
     {
         window.take(cost(&header), now);
     }

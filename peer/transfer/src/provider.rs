@@ -11,6 +11,7 @@ use tokio::sync::mpsc::error::SendError;
 
 use crate::request::Open;
 use crate::serving::Served;
+use crate::supplier::{Requests, Supplier};
 use crate::throttle::Throttles;
 use crate::ticket::{Channel, Ticket};
 
@@ -72,6 +73,7 @@ const QUEUED: usize = 32;
 pub struct Feed {
     pub(crate) pieces: mpsc::Receiver<Opening>,
     pub(crate) status: mpsc::Receiver<Opening>,
+    pub(crate) supply: Option<Requests>,
     /// As [`Provider::upload_rates`].
     pub rates: Throttles,
 }
@@ -81,6 +83,7 @@ pub struct Feed {
 pub struct Feeder {
     pieces: mpsc::Sender<Opening>,
     status: mpsc::Sender<Opening>,
+    supplier: Supplier,
 }
 
 impl Feeder {
@@ -102,6 +105,11 @@ impl Feeder {
         self.pieces.reserve().await.is_ok()
     }
 
+    /// The asker as a source of the blob. Use it only if its Open `supplies`.
+    pub fn supplier(&self) -> Supplier {
+        self.supplier.clone()
+    }
+
     /// Waits until the asker is gone, or has been given the outcome.
     pub async fn closed(&self) {
         self.status.closed().await;
@@ -111,8 +119,10 @@ impl Feeder {
 impl Feed {
     pub fn channel() -> (Feeder, Self) {
         let [pieces, status] = [QUEUED; 2].map(mpsc::channel);
-        let feed = Self { pieces: pieces.1, status: status.1, rates: Throttles::default() };
-        (Feeder { pieces: pieces.0, status: status.0 }, feed)
+        let (supplier, supply) = mpsc::channel(1);
+        let feed =
+            Self { pieces: pieces.1, status: status.1, supply: Some(supply), rates: Throttles::default() };
+        (Feeder { pieces: pieces.0, status: status.0, supplier: Supplier(supplier) }, feed)
     }
 
     /// The next thing that is neither piece nor seal.

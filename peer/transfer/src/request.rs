@@ -24,6 +24,8 @@ pub struct Open {
     pub index_only: bool,
     /// The asker will request the layer's blob too, so a peer that reads the layer from its registry keeps a copy.
     pub keep_blob: bool,
+    /// The asker can supply the layer's blob to a seed that cannot read the registry.
+    pub supplies: bool,
     /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
     pub ticket: Option<Ticket>,
 }
@@ -71,6 +73,8 @@ struct Asked<C> {
     index_only: bool,
     #[serde(default, rename = "keepBlob", skip_serializing_if = "std::ops::Not::not")]
     keep_blob: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    supplies: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ticket: Option<Ticket>,
 }
@@ -87,6 +91,7 @@ impl Open {
             zone: None,
             index_only: false,
             keep_blob: false,
+            supplies: false,
             ticket: None,
         }
     }
@@ -110,6 +115,7 @@ impl Open {
             zone,
             index_only: self.index_only,
             keep_blob: self.keep_blob,
+            supplies: self.supplies,
             ticket: self.ticket,
         };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
@@ -128,6 +134,7 @@ pub(crate) enum Request {
     Cancel { stream: u32, chunks: Vec<u32> },
     Want { stream: u32, lane: Lane, chunks: Vec<u32> },
     Credit { bytes: u32 },
+    Supply,
 }
 
 impl Request {
@@ -136,7 +143,7 @@ impl Request {
         match header.kind {
             Kind::Open => {
                 let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay, zone, index_only, keep_blob, ticket } = asked
+                let Asked { content, grant, relay, zone, index_only, keep_blob, supplies, ticket } = asked
                     .map_err(|_| WireError::Protocol("a request that does not specify a layer or file"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose =
@@ -150,6 +157,7 @@ impl Request {
                     zone: zone.filter(|zone| is_zone_name(zone)),
                     index_only,
                     keep_blob,
+                    supplies,
                     ticket,
                 })))
             }
@@ -169,6 +177,7 @@ impl Request {
             }
             Kind::Want => Ok(Self::Want { stream, lane, chunks: numbers(payload)? }),
             Kind::Cancel => Ok(Self::Cancel { stream, chunks: numbers(payload)? }),
+            Kind::Supply => Ok(Self::Supply),
             Kind::Credit if payload.is_empty() => Ok(Self::Credit { bytes: header.number }),
             Kind::Credit => Err(WireError::Protocol("a flow control frame with a payload")),
             _ => Err(WireError::Protocol("a client sent a server's frame")),

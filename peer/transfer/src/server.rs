@@ -20,6 +20,7 @@ use crate::paced::Paced;
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
+use crate::supply::Pending;
 use crate::table::TableQuota;
 use crate::throttle::Throttle;
 use crate::ticket::{Channel, Ticket};
@@ -312,7 +313,7 @@ impl<P: Provider> Connection<P> {
                     let feed = self.provider.open(*open, asker);
                     return self.open(feed, header.coding, reader).await;
                 }
-                Request::Credit { .. } => {
+                Request::Credit { .. } | Request::Supply => {
                     return Err(WireError::Protocol("a flow control frame before any open request"));
                 }
                 Request::Bind { stream, pack, ticket } => !self.bind(stream, pack, ticket).await?,
@@ -350,8 +351,9 @@ impl<P: Provider> Connection<P> {
     }
 
     /// Opens a task: all that this connection is for from now on.
-    async fn open(mut self, feed: Feed, coding: Coding, reader: &mut Reader) -> Result<(), WireError> {
-        let under_way = self.under_way.take();
+    async fn open(mut self, mut feed: Feed, coding: Coding, reader: &mut Reader) -> Result<(), WireError> {
+        let (under_way, supply) = (self.under_way.take(), Pending::default());
+        let requests = feed.supply.take().expect("a feed is served once");
         let forwarding = async {
             forward(feed, coding, &self.lanes, self.stall).await?;
             if let Some(under_way) = under_way {
@@ -365,6 +367,7 @@ impl<P: Provider> Connection<P> {
                 let (header, payload) = read_frame(reader, MAX_REQUEST_BYTES).await?;
                 match Request::parse(header, &payload)? {
                     Request::Credit { bytes } => self.lanes.credit.grant(bytes),
+                    Request::Supply => supply.receive(header, payload).await,
                     _ => return Err(WireError::Protocol("a further request after an open request")),
                 }
             }
@@ -372,6 +375,7 @@ impl<P: Provider> Connection<P> {
         tokio::select! {
             stalled = forwarding => stalled,
             ended = granting => ended,
+            never = supply.send_requests(requests, &self.lanes) => match never {},
         }
     }
 

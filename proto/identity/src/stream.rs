@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use crate::component::Holder;
+use crate::component::{Component, Holder};
 use crate::socket::Socket;
 use crate::standing::Revocable;
 
@@ -32,8 +32,17 @@ impl Stream {
 
     /// The name in the other side's certificate, where it has one.
     pub fn name(&self) -> Option<String> {
+        self.holder()?.name
+    }
+
+    /// True when the other side's certificate names the component; never in plaintext.
+    pub fn has_shown(&self, component: Component) -> bool {
+        self.holder().is_some_and(|holder| holder.components.contains(&component))
+    }
+
+    fn holder(&self) -> Option<Holder> {
         let Self::Tls(tls) = self else { return None };
-        Holder::of(tls.stream.get_ref().1.peer_certificates()?.first()?).name
+        Some(Holder::of(tls.stream.get_ref().1.peer_certificates()?.first()?))
     }
 
     /// A value that both ends of this connection know and nobody else (RFC 8446, 7.5); none in plaintext.

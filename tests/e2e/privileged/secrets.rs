@@ -29,9 +29,10 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
         let cri = Cri { secret: Some(SECRET), ..Cri::default() };
         let _started = printed(start_with(&cri, &node, &wanted, "app")?, &data.sum())?;
         all_was_prepared_lazily(&node, data.image.layers.len())?;
-        // The registry has no tokens, so that the seed cannot be given one.
-        let received = node.peer.received()?;
+        // The registry has no tokens, so the node supplies the layers to the seed.
+        let (received, supplied) = (node.peer.received()?, cluster.seed.received()?);
         ensure!(received.origin_bytes > 0, "the node's peer received {received:?}");
+        ensure!(supplied.total() > 0 && supplied.origin_bytes == 0, "the seed received {supplied:?}");
         Ok(())
     })
 }

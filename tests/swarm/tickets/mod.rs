@@ -4,6 +4,7 @@ mod bob;
 mod cache;
 mod keys;
 mod outage;
+mod supplied;
 
 use std::path::PathBuf;
 

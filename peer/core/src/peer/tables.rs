@@ -337,9 +337,7 @@ impl Searching<'_> {
     fn order_read(&mut self, id: TaskId, replies: u32, is_shared: bool, reading: Reading) {
         let Some(search) = self.searches.get_mut(&id) else { return };
         let (is_inherited, is_trial) = match reading {
-            Reading::Leased { is_trial, .. } if !is_shared => {
-                (is_trial || search.opening.replaces_seed(), is_trial)
-            }
+            Reading::Leased { is_trial, .. } if !is_shared => (self.role == Role::Node, is_trial),
             _ => (false, false),
         };
         search.stage = Stage::Reading(reading);

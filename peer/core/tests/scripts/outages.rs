@@ -140,7 +140,7 @@ fn a_seed_that_answers_is_waited_for_by_every_image() {
 /// Other peers do not trust a node's table, so they would read the layer again unless the node kept its bytes for them.
 #[test]
 fn a_node_reads_for_all_after_the_seed_has_given_up_on_the_registry() {
-    for (first, whom) in [("seed-0", "all"), ("node-1", "itself")] {
+    for first in ["seed-0", "node-1"] {
         play(&format!(
             "node
             0 ms scheduler names reader {first}
@@ -148,7 +148,7 @@ fn a_node_reads_for_all_after_the_seed_has_given_up_on_the_registry() {
             0 ms me opens
             4500 ms {first} says away
             5000 ms scheduler names reader me
-            by 5200 ms reads the origin with 3 tries for {whom}"
+            by 5200 ms reads the origin with 3 tries for all"
         ));
     }
 }

@@ -222,7 +222,7 @@ fn a_peers_own_disk_is_not_held_against_its_parent() {
 #[test]
 fn the_terms_of_a_read_depend_on_the_role_and_the_content() {
     for (role, after, what, terms) in [
-        ("node", "", "layer", "2 tries for itself once"),
+        ("node", "", "layer", "2 tries for all once"),
         ("node", "", "mirrored-blob", "2 tries"),
         ("node", "", "blob", "3 tries"),
         ("seed", "", "blob", "2 tries for itself and would again"),

@@ -2,28 +2,35 @@
 
 use std::time::Duration;
 
-use d7y_origin::{PullAccess, PullToken};
+use d7y_origin::{PullAccess, PullToken, has_mirror};
 use d7y_peer_core::Parent;
 use d7y_transfer::Grant;
-use d7y_types::{ByteRange, Content};
+use d7y_types::{ByteRange, Content, FailureCode};
 
 use super::Access;
-use crate::content::blob_of;
+use crate::content::{blob_of, can_be_supplied};
 
 impl Access {
     /// A grant for a seed that lacks this node's login: a token that opens the layer's repository and nothing else.
-    /// If this node gets in without a token, the seed is to try again: it was refused once, or as a host.
+    /// If this node gets in without a token, the grant is empty: the seed tries again, and then has this node supply the layer.
     pub(crate) async fn grant_for(&self, parent: &Parent, content: &Content) -> Option<Grant> {
         let blob = blob_of(content).filter(|_| parent.seed && !self.identity.is_open())?;
+        let has_mirror = has_mirror(&self.origin, &blob);
         match self.origin.pull_access_to(&blob).await {
-            Ok(PullAccess::Token(token)) => Grant::new(token.expose(), token.life().as_secs()),
-            Ok(PullAccess::Own) => {
-                let first = ByteRange::new(0, blob.size.min(1));
-                self.origin.read_part(&blob, first).await.ok()?;
-                Grant::new("", 0)
-            }
-            Ok(PullAccess::Password) | Err(_) => None,
+            Ok(PullAccess::Token(token)) => return Grant::new(token.expose(), token.life().as_secs()),
+            Ok(PullAccess::Password) => return Grant::new("", 0).filter(|_| can_be_supplied(content)),
+            Err(_) if !has_mirror => return None,
+            Ok(PullAccess::Own) | Err(_) => {}
         }
+        self.origin.read_part(&blob, ByteRange::new(0, blob.size.min(1))).await.ok()?;
+        Grant::new("", 0)
+    }
+
+    /// True when this node may be able to read a layer for which a seed got this failure.
+    pub(crate) fn may_help(&self, content: &Content, failure: FailureCode) -> bool {
+        let is_mirrored = || blob_of(content).is_some_and(|blob| has_mirror(&self.origin, &blob));
+        failure == FailureCode::Unauthorized
+            || (failure == FailureCode::NotFound && can_be_supplied(content) && is_mirrored())
     }
 
     /// Another peer brings a token for a repository that this seed is to read for it. False when this peer has no use for it.

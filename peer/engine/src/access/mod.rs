@@ -291,9 +291,11 @@ impl Access {
         }
     }
 
-    /// True when this peer has used no login for what it has read under this name.
+    /// True when neither this peer nor a supplier has used a login for what this peer has read under this name.
     pub(crate) fn was_anonymous(&self, name: &Content) -> bool {
-        !is_guarded(name) && blob_of(name).is_none_or(|blob| self.origin.was_anonymous(&blob))
+        let is_own =
+            |blob| self.origin.was_anonymous(&blob) && !self.origin_reads.suppliers.have_supplied(name);
+        !is_guarded(name) && blob_of(name).is_none_or(is_own)
     }
 
     /// True when the origin gives this content without a login.
@@ -314,6 +316,9 @@ impl Access {
             return Some(Visibility::Private);
         }
         let Some(blob) = blob_of(name) else { return Some(Visibility::Public) };
+        if self.origin_reads.suppliers.are_needed(name) {
+            return None;
+        }
         let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
         Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })
     }

@@ -88,7 +88,12 @@ impl Pass {
         if let Provenance::Registry(name) | Provenance::Unknown(name) = &**pieces
             && !check.admitted.as_ref().is_some_and(|admitted| Arc::ptr_eq(admitted, pieces))
         {
-            let access = &check.access;
+            let (access, suppliers) = (&check.access, &check.access.origin_reads.suppliers);
+            // A key that a node has supplied would let that node choose it.
+            if suppliers.are_needed(name) {
+                check.is_left_to_index = true;
+                return Ok(false);
+            }
             if matches!(**pieces, Provenance::Registry(_)) {
                 access.note_opening_url(name);
             }
@@ -101,8 +106,10 @@ impl Pass {
                 admitted = admitting => admitted,
                 _ = progress::outcome(progress.clone()) => return Ok(false),
             };
-            check.is_left_to_index =
-                matches!(admitted, Err(Opening::Failed { code: FailureCode::Unavailable, .. }));
+            check.is_left_to_index = matches!(
+                admitted,
+                Err(Opening::Failed { code, .. }) if code == FailureCode::Unavailable || suppliers.have_supplied(name)
+            );
             if check.is_left_to_index {
                 return Ok(false);
             }

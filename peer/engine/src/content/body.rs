@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, FileStream, OriginError};
+use d7y_origin::{BlobStream, FileStream, OriginError, RangedBlob};
 use d7y_peer_core::policy::is_origin_the_limit;
 use d7y_types::TaskId;
 use futures_util::StreamExt;
@@ -25,8 +25,10 @@ const READ_AHEAD: usize = 16;
 pub enum Stream {
     Blob(Box<BlobStream>),
     File(Box<FileStream>),
-    /// A blob that comes over several connections.
+    /// A blob that may come over several connections.
     Ranges(BoxStream<'static, Result<Bytes, OriginError>>),
+    /// A blob that a node supplies. It is counted and paid for where it is received.
+    Supplied(BoxStream<'static, Result<Bytes, OriginError>>),
     Peers(Parts),
     /// A blob that is on this host already, or whose download is counted elsewhere.
     Local(Parts),
@@ -35,6 +37,12 @@ pub enum Stream {
 impl From<BlobStream> for Stream {
     fn from(blob: BlobStream) -> Self {
         Self::Blob(Box::new(blob))
+    }
+}
+
+impl From<RangedBlob> for Stream {
+    fn from(blob: RangedBlob) -> Self {
+        Self::Ranges(blob.into_stream())
     }
 }
 
@@ -106,6 +114,18 @@ impl Stream {
         Self::Local(Parts { first: None, rest, received: 0, expected, is_alive: Box::new(|| true) })
     }
 
+    pub fn of(bytes: Vec<u8>) -> Self {
+        Self::Ranges(futures_util::stream::iter([Ok(bytes.into())]).boxed())
+    }
+
+    pub async fn into_vec(mut self) -> Result<Vec<u8>, OriginError> {
+        let mut all = Vec::new();
+        while let Some(part) = self.next().await {
+            all.extend_from_slice(&part?);
+        }
+        Ok(all)
+    }
+
     /// The same bytes, which are also sent to `copy` for as long as it takes them.
     pub fn copied_to(self, copy: mpsc::Sender<Bytes>) -> Self {
         let next = |(mut stream, copy): (Self, mpsc::Sender<Bytes>)| async move {
@@ -115,7 +135,8 @@ impl Stream {
             }
             Some((part, (stream, copy)))
         };
-        Self::Ranges(futures_util::stream::unfold((self, copy), next).boxed())
+        let variant = if matches!(self, Self::Supplied(_)) { Self::Supplied } else { Self::Ranges };
+        variant(futures_util::stream::unfold((self, copy), next).boxed())
     }
 
     pub fn parts(self) -> BoxStream<'static, io::Result<Bytes>> {
@@ -127,7 +148,7 @@ impl Stream {
         match self {
             Self::Blob(blob) => blob.next().await,
             Self::File(file) => file.next().await,
-            Self::Ranges(ranges) => ranges.next().await,
+            Self::Ranges(parts) | Self::Supplied(parts) => parts.next().await,
             Self::Peers(parts) | Self::Local(parts) => parts.next().await,
         }
     }
@@ -183,6 +204,14 @@ impl Read for Body {
 }
 
 impl OriginReads {
+    /// Counts bytes from an origin in the metrics, and waits as the rate limits require.
+    pub(super) async fn count_origin_bytes(&self, task: TaskId, bytes: usize) {
+        self.metrics.received(Source::origin, bytes as u64);
+        self.metrics.tally.received(task, Source::origin, bytes as u64);
+        self.rates.back_to_source.pay(bytes).await;
+        self.rates.pay(task, bytes as u64).await;
+    }
+
     /// Pumps the content into `work` on the blocking pool.
     pub(super) async fn pump<T: Send + 'static>(
         &self,
@@ -195,23 +224,20 @@ impl OriginReads {
         let (rest, waits, is_the_limit, failure) = Default::default();
         let body = Body { parts: received, rest, has_ended: false, waits, is_the_limit, failure };
         let work = meter.spawn_blocking(move || work(body));
-        // What comes through peers is counted and paid for where it is received.
-        let from_peers = matches!(stream, Stream::Peers(_));
-        let is_local = matches!(stream, Stream::Local(_));
         loop {
             let part = meter.waiting(stream.next()).await;
-            if let Some(Ok(bytes)) = &part
-                && from_peers
-            {
-                self.metrics.tally.received(task, Source::node, bytes.len() as u64);
-            } else if let Some(Ok(bytes)) = &part
-                && !is_local
-            {
-                meter.received(bytes.len() as u64);
-                self.metrics.received(Source::origin, bytes.len() as u64);
-                self.metrics.tally.received(task, Source::origin, bytes.len() as u64);
-                self.rates.back_to_source.pay(bytes.len()).await;
-                self.rates.pay(task, bytes.len() as u64).await;
+            let bytes = part.as_ref().and_then(|part| Some(part.as_ref().ok()?.len()));
+            match (bytes, &mut stream) {
+                (None, _) | (_, Stream::Local(_)) => {}
+                // What comes through peers is counted and paid for where it is received.
+                (Some(bytes), Stream::Peers(_)) => {
+                    self.metrics.tally.received(task, Source::node, bytes as u64)
+                }
+                (Some(bytes), Stream::Supplied(_)) => meter.received(bytes as u64),
+                (Some(bytes), _) => {
+                    meter.received(bytes as u64);
+                    self.count_origin_bytes(task, bytes).await;
+                }
             }
             let is_last = !matches!(part, Some(Ok(_)));
             // The builder gave up: its error says why.

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Codec, LayerIndex};
-use d7y_origin::{FileAccess, is_resumable};
+use d7y_origin::{FileAccess, RangedBlob, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
@@ -231,7 +231,9 @@ impl OriginReads {
             return Err(failure::not_held());
         }
         let stream = match file.blob() {
-            Some(blob) => self.origin.open_blob(&blob, from).await.map(Stream::from),
+            Some(blob) => {
+                RangedBlob::open(&self.origin, &blob, from, self.layer_connections).await.map(Stream::from)
+            }
             None => self.origin.open_file(file, access, from).map(Stream::from),
         };
         stream.map_err(|error| failure::of_origin(&error))

@@ -7,14 +7,14 @@ use d7y_image::{
     BuildError, BuildOptions, Checkpoint, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
     rebuild_layer,
 };
-use d7y_origin::BlobStream;
+use d7y_origin::{BlobStream, Origin, RangedBlob};
 use d7y_peer_core::policy::REPLIES;
 use d7y_store::{Bitmap, Layer, StoreError};
-use d7y_types::{FailureCode, Format, LayerRef};
+use d7y_types::{ByteRange, FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
 use crate::content::body::{Body, Stream};
-use crate::content::{OriginReads, parallel, stage};
+use crate::content::{OriginReads, stage};
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::pipeline::sinks::{MissingSink, StagingSink};
@@ -230,14 +230,14 @@ impl OriginReads {
         if self.devices { layer.readable() } else { layer.shareable() }
     }
 
-    /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections.
+    /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections, and which a node may supply.
     async fn open_first(&self, layer: &LayerRef, reply: u32) -> Result<Stream, OpenFailure> {
-        let connections = if reply == 1 { self.layer_connections } else { 1 };
-        let ranges = parallel::open(&self.origin, layer, connections).await;
-        let stream = match ranges.map_err(|error| failure::of_origin(&error))? {
-            Some(ranges) => Stream::Ranges(ranges),
-            None => self.open_reply(layer, reply).await?.into(),
+        let own = async |origin: Origin| match reply {
+            1 => RangedBlob::open(&origin, layer, 0, self.layer_connections).await.map(Stream::from),
+            _ => origin.open_blob_at_registry(layer).await.map(Stream::from),
         };
+        let stream = self.or_supplied(layer, ByteRange::new(0, layer.size), own).await;
+        let stream = stream.map_err(|error| failure::of_origin(&error))?;
         Ok(match &self.blob_copy {
             Some(copy) if reply == 1 => stream.copied_to(copy.clone()),
             _ => stream,

@@ -2,7 +2,7 @@
 //!
 //! [`OriginReads`] streams a layer or file into the pipeline and commits its index, or reads the missing pieces of a known one again.
 //! `layer`, `seekable`, `published` and `file` each handle one kind. `names` remembers where a task can be read, and `slots` limits the
-//! reads that run at once.
+//! reads that run at once. `supplied` lets a seed read through one of its `suppliers`.
 
 pub mod answers;
 pub mod body;
@@ -11,12 +11,13 @@ pub mod key;
 mod layer;
 mod local;
 pub mod names;
-mod parallel;
 mod published;
 pub mod ranges;
 mod recent;
 mod seekable;
 pub mod slots;
+mod supplied;
+pub mod suppliers;
 
 pub use body::{IsAlive, Parts};
 pub use local::{is_guarded, is_local, plain_file};
@@ -33,9 +34,11 @@ use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRe
 use tokio::sync::mpsc;
 
 use crate::config::EngineParts;
+use crate::content::body::Stream;
 use crate::content::names::{Asker, Name, Names};
 use crate::content::ranges::Ranges;
 use crate::content::slots::ReadSlots;
+use crate::content::suppliers::Suppliers;
 use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::metrics::Metrics;
@@ -56,10 +59,11 @@ pub struct OriginReads {
     pub workers: Workers,
     pub names: Arc<Names>,
     pub slots: Arc<ReadSlots>,
+    pub suppliers: Arc<Suppliers>,
     /// True when the peers of other machines reach this one.
     is_reachable: bool,
     pub zstd_level: i32,
-    pub layer_connections: usize,
+    pub layer_connections: Option<usize>,
     /// True when this peer's layers are mounted, rather than only passed on.
     pub devices: bool,
     /// Receives a copy of the registry's first response for a layer.
@@ -93,6 +97,7 @@ impl OriginReads {
             workers: Workers::default(),
             names,
             slots: Arc::default(),
+            suppliers: Arc::default(),
             is_reachable: config.reachable,
             zstd_level: config.zstd_level,
             layer_connections: config.layer_connections,
@@ -155,7 +160,9 @@ impl OriginReads {
         for (range, hash) in parts {
             let range =
                 ByteRange::new(range.offset, range.length.min(there.size.saturating_sub(range.offset)));
-            let mut part = self.origin.read_part(there, range).await.map_err(|error| {
+            let own = async |origin: Origin| Ok(Stream::of(origin.read_part(there, range).await?));
+            let read = async { self.or_supplied(there, range, own).await?.into_vec().await };
+            let mut part = Box::pin(read).await.map_err(|error| {
                 let failure = failure::of_origin(&error);
                 match failure.code {
                     FailureCode::Unavailable => failure,
@@ -221,6 +228,11 @@ pub fn blob_of(content: &Content) -> Option<LayerRef> {
 /// True for a layer that is read whole, and that containerd pulls and unpacks itself when d7y fails to open it.
 pub fn containerd_can_pull(content: &Content) -> bool {
     matches!(content, Content::Layer(layer) if layer.format.is_tar() && !layer.format.is_seekable())
+}
+
+/// True for a layer that is indexed from its whole blob, which a node can supply to a seed.
+pub fn can_be_supplied(content: &Content) -> bool {
+    matches!(content, Content::Layer(layer) if !layer.format.is_seekable())
 }
 
 /// True when the content's digest in its index is a diff id that was checked.

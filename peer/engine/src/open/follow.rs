@@ -9,7 +9,7 @@ use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{self, LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
 use d7y_peer_core::{FetchSettings, Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
-use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened};
+use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, Supply};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access::Access;
 use crate::clock;
 use crate::cluster::seeds::SeedBook;
-use crate::content::{RecentTasks, is_guarded};
+use crate::content::{OriginReads, RecentTasks, can_be_supplied, is_guarded};
 use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain, unreachable};
 use crate::fetch::Fetcher;
@@ -57,6 +57,7 @@ pub struct Upstream {
     pub workers: Workers,
     pub fetcher: Fetcher,
     pub access: Arc<Access>,
+    pub origin_reads: OriginReads,
     /// The layers whose blobs will be requested too.
     pub wanted_blobs: Arc<RecentTasks>,
 }
@@ -104,7 +105,8 @@ impl Upstream {
         let relay = self.relay(content, kind);
         // What has come of a file is of use before the rest.
         let index_only = relay.is_none() && !content.is_verbatim();
-        let open = Open { from, grant, relay, index_only, ..self.open_in_zone(content).await };
+        let supplies = parent.seed && can_be_supplied(content);
+        let open = Open { from, grant, relay, index_only, supplies, ..self.open_in_zone(content).await };
         let connected =
             OpenStream::connect_with(&*parent.address, &self.identity, &open, key, PARENT_GREETS).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
@@ -141,7 +143,11 @@ impl Upstream {
                 told: None,
                 silence: Silence::new(parent.seed),
             };
-            let sealed = self.follow(following, &mut stream, &mut staged).await;
+            let supplying = self.supply(stream.supply(), content);
+            let sealed = tokio::select! {
+                sealed = self.follow(following, &mut stream, &mut staged) => sealed,
+                never = supplying => match never {},
+            };
             // The next parent continues the same staging files, so no write may still be running.
             let _ = staged.flush().await;
             enough.cancel();
@@ -154,6 +160,14 @@ impl Upstream {
             self.note_free(&ready, sealed).await;
         }
         Ok(ready)
+    }
+
+    /// Answers a seed's requests for the layer's blob, for as long as it is polled.
+    async fn supply(&self, supply: Option<Supply>, content: &Content) -> std::convert::Infallible {
+        if let Some(supply) = supply {
+            supply.answer(|wanted| self.origin_reads.supply(content, wanted)).await;
+        }
+        std::future::pending().await
     }
 
     async fn open_in_zone(&self, content: &Content) -> Open {

@@ -1,4 +1,4 @@
-//! Layers that this node reads in the place of a seed (`docs/adr/0021`).
+//! Layers that this node reads in the place of a seed, because the seed has failed (`docs/adr/0021`) or the cluster has none.
 //!
 //! Other peers do not trust a node's index, so they need the layer's blob. The node therefore downloads the blob as a file of the cluster
 //! and builds its index from that. The registry sends one copy for all.

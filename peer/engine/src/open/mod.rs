@@ -5,7 +5,7 @@
 //!
 //! A node that does not trust another peer's index builds its own from the layer's blob (`shared_blob`, `inherited`). It reads that blob
 //! as a file of the cluster, which is the one place where this group uses `read`. `blob_copy` keeps the blob for such readers.
-//! `import` and `local_blob` open content from a file on this host.
+//! `import` and `local_blob` open content from a file on this host. `unshared` lists the repositories that a seed has failed to share.
 
 mod blob_copy;
 mod follow;
@@ -15,6 +15,7 @@ mod local_blob;
 mod obtain;
 mod openings;
 mod shared_blob;
+pub mod unshared;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,10 +31,12 @@ use tokio::sync::watch;
 
 use self::follow::Upstream;
 use self::openings::{Join, Openings};
+use self::unshared::Unshared;
 use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::names::{Asker, Names};
+use crate::content::suppliers::Suppliers;
 use crate::content::{IsAlive, OriginReads, RecentTasks, is_guarded, is_local};
 use crate::failure::OpenFailure;
 use crate::fetch::Fetcher;
@@ -60,6 +63,7 @@ pub struct Opener {
     openings: Openings,
     /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
     mirrored_blobs: RecentTasks,
+    unshared: Unshared,
 }
 
 impl Opener {
@@ -83,6 +87,7 @@ impl Opener {
             workers: reads.workers.clone(),
             fetcher: downloader.fetcher().clone(),
             access: access.clone(),
+            origin_reads: reads.clone(),
             wanted_blobs: Arc::default(),
         };
         let this = Arc::new(Self {
@@ -100,6 +105,7 @@ impl Opener {
             upstream,
             openings: Openings::default(),
             mirrored_blobs: RecentTasks::default(),
+            unshared: Unshared::default(),
         });
         this.verify_stored_replicas();
         this
@@ -313,6 +319,14 @@ impl Opener {
         if self.access.take_grant(content, grant) {
             self.openings.forget_denial(content.task());
         }
+    }
+
+    pub fn unshared(&self) -> &Unshared {
+        &self.unshared
+    }
+
+    pub(crate) fn suppliers(&self) -> &Suppliers {
+        &self.origin_reads.suppliers
     }
 
     /// Notes that the client of this blob reads the registry itself if this peer fails.

@@ -36,7 +36,7 @@ impl Opener {
         }
         let mut orders = self.fetcher.open(content.task(), kind, self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
-        let mut asked = content.clone();
+        let (mut asked, mut seed_failure) = (content.clone(), None);
         loop {
             let _inheritance = match order {
                 Order::Read(read) if read.is_inherited => self.inherit(content, read.is_repeated),
@@ -47,8 +47,12 @@ impl Opener {
             }
             let headway = match order {
                 Order::Ask(ref parent) => match self.ask(parent, &asked, reporter, &mut orders).await {
-                    Ok(ready) => return Ok(ready),
+                    Ok(ready) => {
+                        self.unshared.note(content, None);
+                        return Ok(ready);
+                    }
                     Err(refusal) => {
+                        seed_failure = failure_to_read(parent, &refusal).or(seed_failure);
                         if let Some(renewed) = Box::pin(self.renewed_url(&asked, &refusal, reporter)).await? {
                             asked = renewed;
                             continue;
@@ -58,8 +62,11 @@ impl Opener {
                 },
                 Order::Read(read) => tokio::select! {
                     biased;
-                    read = self.read_origin(content, reporter, read) => match read {
-                        Ok(ready) => return Ok(ready),
+                    outcome = self.read_origin(content, reporter, read) => match outcome {
+                        Ok(ready) => {
+                            self.unshared.note(content, seed_failure);
+                            return Ok(ready);
+                        }
                         Err(failure) => Some(Headway::ReadFailed(failure)),
                     },
                     next = next_order(&mut orders, reporter) => {
@@ -182,9 +189,9 @@ impl Opener {
                     let key = reporter.while_working(self.access.key_by(content, *kind)).await;
                     terms.key = Some(key.map_err(Refusal::Failed)?);
                 }
-                Err(NotReceived::Refused(
-                    refusal @ Refusal::Failed(OpenFailure { code: FailureCode::Unauthorized, .. }),
-                )) if terms.grant.is_none() => {
+                Err(NotReceived::Refused(refusal @ Refusal::Failed(OpenFailure { code, .. })))
+                    if terms.grant.is_none() && self.access.may_help(content, code) =>
+                {
                     terms.grant = Some(self.access.grant_for(parent, content).await.ok_or(refusal)?);
                 }
                 Err(NotReceived::Refused(refusal)) => return Err(refusal),
@@ -298,6 +305,13 @@ impl Opener {
         reporter.meter.settle().await;
         reporter.let_go().await;
     }
+}
+
+/// A seed's message that it cannot read the origin.
+fn failure_to_read(parent: &Parent, refusal: &Refusal) -> Option<String> {
+    let Refusal::Failed(OpenFailure { code, message, .. }) = refusal else { return None };
+    let is_of_origin = matches!(code, FailureCode::Unauthorized | FailureCode::Unavailable);
+    (parent.seed && is_of_origin).then(|| message.clone())
 }
 
 /// The next order that is more than a word for those who wait.

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::content::can_be_supplied;
 use crate::content::names::{self, Asker};
 use crate::failure::OpenFailure;
 use crate::open::inherited::Inherited;
@@ -275,7 +276,10 @@ impl Openings {
                 Outcome::Failed(failure) => Some(failure.code),
                 Outcome::Ready(_) => None,
             };
-            progress.outcome.as_ref().and_then(code) == Some(FailureCode::Unauthorized)
+            let code = progress.outcome.as_ref().and_then(code);
+            // The node may have a mirror that has the layer.
+            code == Some(FailureCode::Unauthorized)
+                || (code == Some(FailureCode::NotFound) && can_be_supplied(&opening.content))
         };
         if openings.get(&layer).is_some_and(is_denied) {
             openings.remove(layer);

@@ -20,6 +20,11 @@ impl Opener {
     /// Marks a layer as read in the place of a seed, so that this node downloads its blob for all peers.
     pub(super) fn inherit(&self, content: &Content, is_trial: bool) -> Option<Inheritance<'_>> {
         let Content::Layer(layer) = content else { return None };
+        // Other nodes take the index itself from a node that has the cluster's key. A configured key is probably shared too.
+        let trust = &self.upstream.trust;
+        if trust.signs_for_cluster() || (!is_trial && !trust.has_own_key()) {
+            return None;
+        }
         Some(self.openings.inherited().add(layer.task(), FileRef::of_blob(layer).task(), is_trial))
     }
 

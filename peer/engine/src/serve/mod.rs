@@ -157,12 +157,17 @@ impl Provider for Uploads {
         let (this, (send, mut receive)) = (self.clone(), Feed::channel());
         receive.rates = self.rates.of_upload(open.content.task(), open.content.application());
         background::finish(&self.tasks, "serve an opening", async move {
+            let (task, suppliers) = (open.content.task(), this.opener.suppliers());
+            if open.supplies {
+                suppliers.offer(&open.content, send.supplier(), open.grant.is_some());
+            }
             let last = match this.serve(open, asker, &send).await {
                 Opening::Index(sealed) => this.vouched(sealed).await,
                 last => last,
             };
             // An asker that went away needs no answer.
             let _ = send.send(last).await;
+            suppliers.withdraw(task, &send.supplier());
         });
         receive
     }

@@ -15,6 +15,7 @@ mod logins;
 mod proxies;
 mod public;
 mod published;
+mod ranged;
 mod real;
 mod redirects;
 mod scripted;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
 use d7y_peer::Config;
-use d7y_peer::status::{GossipView, RiskView, StatusView};
+use d7y_peer::status::{GossipView, RiskView, StatusView, UnsharedView};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -41,6 +41,7 @@ pub async fn check(settings: &Settings, identity: &Identity) -> Vec<Check> {
         checks.push(reach("seed", seed, "d7y-peer", (identity, Component::Seed)).await);
     }
     checks.extend(running.as_ref().and_then(images_at_risk));
+    checks.extend(running.iter().flat_map(|peer| &peer.unshared).map(unshared));
     checks.extend(trust::check(settings, identity, running.as_ref()));
     checks
 }
@@ -53,6 +54,20 @@ fn images_at_risk(peer: &StatusView) -> Option<Check> {
         detail,
         Mend::run("d7y status  # lists each image with its cause"),
     ))
+}
+
+fn unshared(UnsharedView { repository, cause }: &UnsharedView) -> Check {
+    // Another host has written the cause.
+    let cause: String = cause.chars().filter(|letter| !letter.is_control()).collect();
+    let detail = format!(
+        "{repository} is not shared, and does not start lazily: this node downloaded it itself after the seed failed with \"{cause}\""
+    );
+    let registry = repository.split('/').next().unwrap_or_default();
+    Check::warning(
+        "images.shared",
+        detail,
+        Mend::run(format!("d7y doctor --registry {registry}  # on the seed")),
+    )
 }
 
 /// Flags and the manager may have told the running peer more than its configuration file does.

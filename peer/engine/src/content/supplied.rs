@@ -1,0 +1,219 @@
+//! Reads a layer's blob through the nodes that wait for it, on a seed that the registry refuses or that cannot reach the registry
+//! (`docs/adr/0050`).
+//!
+//! A node lends the signed URL to which the registry redirects it, or else streams the bytes. If it leaves, the next node continues at
+//! the same offset. The builder verifies the blob as usual.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use d7y_origin::{Contact, Origin, OriginError, RangedBlob};
+use d7y_peer_core::policy::supplying::{MAX_ATTEMPTS, RECONNECT_TIME, SLOW_FAILURE};
+use d7y_transfer::{Supplied, Supplier, SupplyRequest};
+use d7y_types::{ByteRange, Content, FailureCode, LayerRef};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::{TryFutureExt, TryStreamExt};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::OriginReads;
+use super::body::Stream;
+use super::names::Asker;
+use super::suppliers::Obstacle;
+use crate::failure::{self, chain};
+use crate::metrics::Source;
+
+/// The longest wait for a node's next bytes. Its own request to the registry times out after 30 s.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
+/// The time for which a broken download waits for a node to return.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest range that a node reads into memory. A seed asks for samples of 64 KiB, or for the rest of the blob.
+const MAX_PART_BYTES: u64 = 1 << 20;
+
+impl OriginReads {
+    /// Runs `own` at the registry, and gets the `range` of the blob from a node if the registry refuses this peer or cannot be reached.
+    /// If no node can supply it, the error is that of `own`.
+    pub(super) async fn or_supplied<F: Future<Output = Result<Stream, OriginError>>>(
+        &self,
+        layer: &LayerRef,
+        range: ByteRange,
+        own: impl FnOnce(Origin) -> F,
+    ) -> Result<Stream, OriginError> {
+        let supplied = |obstacle| Download::begin(self, layer, range, obstacle);
+        if self.suppliers.are_needed(&layer.into())
+            && let Some(stream) = supplied(Obstacle::Earlier).await
+        {
+            return Ok(stream);
+        }
+        let (contact, began, mut has_asked) = (Contact::default(), Instant::now(), false);
+        let unreachable =
+            || if began.elapsed() < SLOW_FAILURE { Obstacle::Unreachable } else { Obstacle::Silent };
+        // The registry's client retries for longer than a pull waits.
+        let when_unreachable = async {
+            contact.stays_unreachable(RECONNECT_TIME).await;
+            let stream = supplied(unreachable()).await;
+            has_asked = true;
+            stream
+        };
+        let error = tokio::select! {
+            biased;
+            own = own(self.origin.noting(&contact)) => match own {
+                Ok(stream) => return Ok(stream),
+                Err(error) => error,
+            },
+            Some(stream) = when_unreachable => return Ok(stream),
+        };
+        let obstacle = match (&error, failure::of_origin(&error).code) {
+            (OriginError::Tls { .. } | OriginError::Address { .. }, _) => Obstacle::Unreachable,
+            (OriginError::Connect { .. }, _) if !has_asked => unreachable(),
+            (_, FailureCode::Unauthorized | FailureCode::NotFound) => Obstacle::Refused,
+            _ => return Err(error),
+        };
+        supplied(obstacle).await.ok_or(error)
+    }
+}
+
+/// A range of a blob that comes from one node after another.
+struct Download {
+    reads: OriginReads,
+    layer: LayerRef,
+    /// The bytes that have not come yet.
+    rest: ByteRange,
+    obstacle: Obstacle,
+    accepts_url: bool,
+    source: Option<Supplying>,
+}
+
+enum Supplying {
+    Node(Supplier, mpsc::Receiver<Supplied>),
+    Url(BoxStream<'static, Result<Bytes, OriginError>>),
+}
+
+impl Download {
+    /// Returns `None` if no node supplies a first byte.
+    async fn begin(
+        reads: &OriginReads,
+        layer: &LayerRef,
+        rest: ByteRange,
+        obstacle: Obstacle,
+    ) -> Option<Stream> {
+        // For a sample, a URL would cost more requests than the bytes do.
+        let accepts_url = rest.length == layer.size;
+        // The URL is another machine's choice.
+        let reads = reads.named_by(Asker::Peer);
+        let mut this = Self { reads, layer: layer.clone(), rest, obstacle, accepts_url, source: None };
+        let first = this.next(Duration::ZERO).await?;
+        this.reads.suppliers.note_supply(layer, obstacle);
+        this.obstacle = Obstacle::Earlier;
+        let next = async |mut this: Self| {
+            if this.rest.is_empty() {
+                return Ok(None);
+            }
+            let (host, received, expected) = ("a node".into(), this.rest.offset, this.rest.end());
+            let part = this.next(RETURN_TIMEOUT).await;
+            Ok(Some((part.ok_or(OriginError::Truncated { host, received, expected, source: None })?, this)))
+        };
+        Some(Stream::Supplied(stream::iter([Ok(first)]).chain(stream::try_unfold(this, next)).boxed()))
+    }
+
+    /// `wait` is the time for which a missing offer is waited for.
+    async fn next(&mut self, wait: Duration) -> Option<Bytes> {
+        let mut failed = 0;
+        while failed < MAX_ATTEMPTS {
+            let is_new = self.source.is_none();
+            if is_new {
+                let wanted = SupplyRequest { range: self.rest, accepts_url: self.accepts_url };
+                let supplier =
+                    timeout(wait, self.reads.suppliers.wait_for(&self.layer, self.obstacle)).await.ok()?;
+                let answer = supplier.request(wanted).await;
+                self.source = Some(Supplying::Node(supplier, answer));
+            }
+            match self.receive().await {
+                Ok(mut part) => {
+                    part.truncate(usize::try_from(self.rest.length).unwrap_or(usize::MAX));
+                    let length = part.len() as u64;
+                    self.rest = ByteRange::new(self.rest.offset + length, self.rest.length - length);
+                    return Some(part);
+                }
+                Err(error) => {
+                    tracing::info!(layer = %self.layer.digest, error, "a node failed to supply a layer");
+                    match self.source.take() {
+                        Some(Supplying::Node(supplier, _)) => {
+                            self.reads.suppliers.withdraw(self.layer.task(), &supplier)
+                        }
+                        // A URL that has worked has probably expired. One that never did is not for this host.
+                        _ => self.accepts_url &= !is_new,
+                    }
+                    failed += 1;
+                }
+            }
+        }
+        None
+    }
+
+    async fn receive(&mut self) -> Result<Bytes, String> {
+        let Self { reads, layer, rest, accepts_url, source, .. } = self;
+        if let Some(Supplying::Node(_, answer)) = source {
+            let url = match timeout(ANSWER_TIMEOUT, answer.recv()).await {
+                Ok(Some(Supplied::Bytes(part))) if !part.is_empty() => {
+                    reads.metrics.received(Source::node, part.len() as u64);
+                    reads.rates.download.pay(part.len()).await;
+                    return Ok(part);
+                }
+                Ok(Some(Supplied::Url(url))) if *accepts_url => url,
+                Ok(Some(Supplied::Failed(why))) => return Err(why),
+                _ => return Err("it has left, or sends nothing".into()),
+            };
+            let origin = Origin::clone(&reads.origin).hurried();
+            *source = None;
+            let opening = RangedBlob::open_at(&origin, layer, &url, rest.offset, reads.layer_connections);
+            let blob = timeout(SLOW_FAILURE, opening).await.map_err(|_| "the lent URL does not answer")?;
+            *source = Some(Supplying::Url(blob.map_err(|error| chain(&error))?.into_stream()));
+        }
+        let Some(Supplying::Url(parts)) = source else { return Err("no node was asked".into()) };
+        let part = parts.next().await.ok_or("the blob has ended")?.map_err(|error| chain(&error))?;
+        reads.count_origin_bytes(layer.task(), part.len()).await;
+        Ok(part)
+    }
+}
+
+impl OriginReads {
+    /// A node's answer to a seed that wants a range of the blob. The node reads with its own login and registry settings.
+    pub fn supply(
+        &self,
+        content: &Content,
+        SupplyRequest { range, accepts_url }: SupplyRequest,
+    ) -> BoxStream<'static, Supplied> {
+        let (this, Content::Layer(layer)) = (self.clone(), content.clone()) else {
+            return stream::empty().boxed();
+        };
+        let answer = async move {
+            // The seed asks another node if this one fails.
+            let origin = Origin::clone(&this.origin).hurried();
+            if accepts_url && let Some(url) = RangedBlob::location(&origin, &layer).await? {
+                return Ok(stream::iter([Ok(Supplied::Url(url))]).boxed());
+            }
+            let is_download =
+                range.end() >= layer.size && (range.offset == 0 || range.length > MAX_PART_BYTES);
+            let parts = match is_download {
+                true => RangedBlob::open(&this.origin, &layer, range.offset, this.layer_connections)
+                    .await?
+                    .into_stream(),
+                false => {
+                    let part = ByteRange::new(range.offset, range.length.min(MAX_PART_BYTES));
+                    stream::iter([origin.read_part(&layer, part).await.map(Bytes::from)]).boxed()
+                }
+            };
+            let count = move |part: Bytes| {
+                let (this, task) = (this.clone(), layer.task());
+                async move {
+                    this.count_origin_bytes(task, part.len()).await;
+                    Ok(Supplied::Bytes(part))
+                }
+            };
+            Ok(parts.and_then(count).boxed())
+        };
+        let failed = |error: OriginError| Supplied::Failed(chain(&error));
+        answer.try_flatten_stream().map(move |part| part.unwrap_or_else(failed)).boxed()
+    }
+}

@@ -1,0 +1,131 @@
+//! Chooses the number of connections for one blob from its measured rate.
+//!
+//! More connections help where the origin limits each one, or is far away. They do not help where one fills the link, or where the
+//! reader is the limit. So the number grows only while the reader waits and each step raises the rate.
+
+use std::time::Duration;
+
+/// The time over which a rate is measured.
+pub const SAMPLE_TIME: Duration = Duration::from_millis(500);
+/// A range takes one connection about half a sample's time, within these lengths.
+const MIN_RANGE_BYTES: u64 = 2 << 20;
+pub const MAX_RANGE_BYTES: u64 = 8 << 20;
+/// The numbers of connections that are tried in turn. Fifteen fill 10 Gbit/s from an object store.
+const STEPS: [usize; 4] = [1, 4, 8, 16];
+/// A step has to raise the rate by this factor.
+const GAIN: f64 = 1.15;
+/// The time for which a result holds before the trials begin again with one connection. Other downloads may have distorted it. Each
+/// further result holds four times as long.
+const FIRST_REST: Duration = Duration::from_secs(4);
+
+pub struct Sample {
+    pub bytes: u64,
+    pub elapsed: Duration,
+    /// The part of `elapsed` for which the reader waited.
+    pub waited: Duration,
+    /// Enough of the blob is left for a trial.
+    pub may_try: bool,
+    /// The host has recently answered 429.
+    pub is_throttled: bool,
+}
+
+pub struct Width {
+    fixed: Option<usize>,
+    step: usize,
+    phase: Phase,
+    rest: Duration,
+    range_bytes: u64,
+}
+
+enum Phase {
+    Measuring,
+    /// With the rate of the step before, in bytes per second.
+    Trying(f64),
+    /// With the time that is left.
+    Resting(Duration),
+}
+
+impl Width {
+    pub fn new(fixed: Option<usize>) -> Self {
+        Self { fixed, step: 0, phase: Phase::Measuring, rest: FIRST_REST, range_bytes: MAX_RANGE_BYTES }
+    }
+
+    pub fn connections(&self) -> usize {
+        self.fixed.unwrap_or(STEPS[self.step])
+    }
+
+    pub fn is_fixed(&self) -> bool {
+        self.fixed.is_some()
+    }
+
+    pub fn range_bytes(&self) -> u64 {
+        self.range_bytes
+    }
+
+    pub fn note(&mut self, sample: Sample) {
+        let rate = sample.bytes as f64 / sample.elapsed.as_secs_f64();
+        let would_help = sample.may_try && sample.waited * 2 >= sample.elapsed && self.step + 1 < STEPS.len();
+        match self.phase {
+            _ if self.is_fixed() => {}
+            _ if sample.is_throttled => (self.step, self.phase) = (0, Phase::Measuring),
+            Phase::Resting(left) if left > sample.elapsed => {
+                self.phase = Phase::Resting(left - sample.elapsed)
+            }
+            Phase::Resting(_) if sample.may_try => (self.step, self.phase) = (0, Phase::Measuring),
+            Phase::Trying(before) if rate < before * GAIN => self.keep(self.step - 1),
+            Phase::Trying(_) if !would_help => self.keep(self.step),
+            Phase::Measuring | Phase::Trying(_) if would_help => {
+                if self.step == 0 {
+                    let bytes = (rate * SAMPLE_TIME.as_secs_f64() / 2.0) as u64;
+                    self.range_bytes = bytes.clamp(MIN_RANGE_BYTES, MAX_RANGE_BYTES);
+                }
+                (self.step, self.phase) = (self.step + 1, Phase::Trying(rate));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns to one connection after a range has failed. A fixed number is not tried again.
+    pub fn give_up(&mut self) {
+        self.fixed = self.fixed.map(|_| 1);
+        self.keep(0);
+    }
+
+    fn keep(&mut self, step: usize) {
+        // A return to one connection costs time, so it is rarer than another trial of more.
+        let rest = if step == 0 { self.rest } else { self.rest * 4 };
+        (self.step, self.phase, self.rest) = (step, Phase::Resting(rest), self.rest.saturating_mul(4));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The connections after each sample, with the limits in MB/s of one connection, of the link and of the reader.
+    fn widths(each: u64, link: u64, reader: u64, throttled_from: usize) -> Vec<usize> {
+        let mut width = Width::new(None);
+        let after = |number: usize| {
+            let network = link.min(each * width.connections() as u64);
+            let waited = if network < reader { SAMPLE_TIME } else { Duration::ZERO };
+            let (bytes, is_throttled) = (network.min(reader) * 500_000, number >= throttled_from);
+            width.note(Sample { bytes, elapsed: SAMPLE_TIME, waited, may_try: true, is_throttled });
+            width.connections()
+        };
+        (0..5).map(after).collect()
+    }
+
+    #[test]
+    fn connections_are_added_while_they_raise_the_rate() {
+        for (limit, (each, link, reader, throttled_from), expected) in [
+            ("each connection", (90, 3000, 3000, 9), [4, 8, 16, 16, 16]),
+            ("each connection, then the link", (90, 400, 3000, 9), [4, 8, 4, 4, 4]),
+            ("each connection, then the reader", (90, 3000, 140, 9), [4, 4, 4, 4, 4]),
+            ("the link", (90, 12, 140, 9), [4, 1, 1, 1, 1]),
+            ("the reader", (900, 3000, 140, 9), [1, 1, 1, 1, 1]),
+            ("a 429", (90, 3000, 3000, 2), [4, 8, 1, 1, 1]),
+        ] {
+            assert_eq!(widths(each, link, reader, throttled_from), expected, "{limit}");
+        }
+    }
+}

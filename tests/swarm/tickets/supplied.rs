@@ -1,0 +1,147 @@
+//! A seed that cannot read the registry gets the blob from a node that can.
+
+use std::time::Duration;
+
+use d7y_origin::RegistryConfig;
+use d7y_transfer::Opened;
+use futures_util::future::join_all;
+
+use super::*;
+use crate::rig::total;
+
+const BASIC: Access = Access::Basic("robot", "hunter2");
+const FROM_NODE: &str = "d7y_peer_received_bytes_total{source=\"node\"}";
+
+fn downloads(registry: &FakeRegistry) -> Vec<Option<String>> {
+    let seen = registry.seen().into_iter().filter(|seen| seen.method == "GET" && seen.is_blob());
+    let is_download = |range: &Option<String>| range.as_ref().is_none_or(|range| range.ends_with('-'));
+    seen.filter(|seen| seen.authorization.is_some()).map(|seen| seen.range).filter(is_download).collect()
+}
+
+async fn three_nodes(tenants: &Tenants, seed: &Peer, change: impl Fn(&mut Config)) -> Vec<Peer> {
+    join_all(["one", "two", "three"].map(async |name| tenants.alices(name, &[seed], &change).await)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_streams_the_blob_of_a_registry_that_takes_only_passwords() {
+    let (tenants, layer) = (Tenants::at(BASIC).await, TestLayer::random(80, 50_000));
+    let reference = layer.push(&tenants.registry);
+    let seed = tenants.without_login("seed", &[], as_seed).await;
+    let nodes = three_nodes(&tenants, &seed, |_| {}).await;
+    join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
+    assert_eq!(downloads(&tenants.registry), [None]);
+    assert_eq!(total(&nodes, FROM_ORIGIN).await, reference.size as f64);
+    seed.assert_metric(FROM_NODE, reference.size as f64).await;
+
+    assert_gives_bob_nothing(&seed, &reference, &seed.sealed_index(&reference)).await;
+    let bobs = tenants.without_login("bob", &[&seed], |_| {}).await;
+    assert_eq!(refused(bobs.client.open_layer(&reference, SOON).await).0, Reason::Unauthorized);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_lends_the_signed_url_and_streams_if_the_seed_cannot_use_it() {
+    for (at_storage, by_seed) in [(vec![], true), (vec![Turn::Serve, Turn::status(403)], false)] {
+        let (tenants, storage) = (Tenants::at(BASIC).await, FakeRegistry::start().await);
+        let layer = TestLayer::random(80, 50_000);
+        let reference = layer.push(&tenants.registry);
+        storage.add_page("/signed", layer.blob.clone());
+        storage.then(at_storage);
+        tenants.registry.always(Turn::Redirect(format!("http://{}/signed?signature=1", storage.host())));
+        let seed = tenants.without_login("seed", &[], as_seed).await;
+        let nodes = three_nodes(&tenants, &seed, |_| {}).await;
+        for node in &nodes {
+            node.assert_reads(&reference, &layer).await;
+        }
+        let sizes = [seed.metric(FROM_ORIGIN).await, total(&nodes, FROM_ORIGIN).await];
+        assert_eq!(sizes, [by_seed, !by_seed].map(|has_read| f64::from(has_read) * reference.size as f64));
+        assert!(storage.seen().iter().all(|seen| seen.authorization.is_none()), "{:?}", storage.seen());
+        assert_gives_bob_nothing(&seed, &reference, &seed.sealed_index(&reference)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_node_continues_when_the_supplier_dies_and_bob_gets_no_chunk_meanwhile() {
+    let (tenants, layer) = (Tenants::at(BASIC).await, TestLayer::noise(40, 50_000));
+    let reference = layer.push(&tenants.registry);
+    let half = layer.blob.len() / 2;
+    let hold = tenants.registry.withhold(half..half + 1);
+    let seed = tenants.without_login("seed", &[], as_seed).await;
+    let (one, two) = (tenants.node("one", &[&seed]).await, tenants.node("two", &[&seed]).await);
+    let not_yet =
+        async |node: &Peer| node.client.open_layer(&reference, Duration::from_millis(1)).await.is_err();
+    assert!(not_yet(&one).await);
+    seed.wait_for_metric(FROM_NODE, half as f64).await;
+    let open = Open { relay: Some("127.0.0.1:1".into()), ..Open::new(&reference) };
+    let mut bobs = seed.opening("bob", &open).await;
+    assert!(not_yet(&two).await);
+    seed.wait_for_tasks("serve an opening", 3).await;
+    one.crash().await;
+    drop(hold);
+    two.assert_reads(&reference, &layer).await;
+    assert_eq!(downloads(&tenants.registry), [None, Some(format!("bytes={half}-"))]);
+    loop {
+        match bobs.next(SOON).await.unwrap() {
+            Opened::TicketWanted => break,
+            other => assert!(matches!(other, Opened::Working | Opened::Supplied), "{other:?}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_only_the_nodes_know_sends_one_copy() {
+    let (closed, empty) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), FakeRegistry::start().await);
+    let closed = format!("127.0.0.2:{}", closed.local_addr().unwrap().port());
+    for upstream in [closed, empty.host()] {
+        let (tenants, layer) = (Tenants::at(BASIC).await, TestLayer::random(80, 50_000));
+        let reference = LayerRef { registry: upstream.clone(), ..layer.push(&tenants.registry) };
+        let mirrored =
+            RegistryConfig { mirrors: vec![tenants.registry.host()], ..RegistryConfig::new(upstream) };
+        let seed = tenants.without_login("seed", &[], as_seed).await;
+        let nodes =
+            three_nodes(&tenants, &seed, |config| config.origin.registries = vec![mirrored.clone()]).await;
+        join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
+        assert_eq!(downloads(&tenants.registry), [None], "{}", reference.registry);
+        seed.assert_metric(FROM_NODE, reference.size as f64).await;
+    }
+}
+
+/// The seed has the base layer from a public registry, and must check that the private one has it too.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_supplies_the_samples_of_a_layer_that_came_from_another_registry() {
+    let (tenants, public) = (Tenants::at(BASIC).await, FakeRegistry::start().await);
+    let layer = TestLayer::random(80, 50_000);
+    let registry = public.host().replace("127.0.0.1", "localhost");
+    let (base, copy) = (LayerRef { registry, ..layer.push(&public) }, layer.push(&tenants.registry));
+    let seed = tenants.without_login("seed", &[], as_seed).await;
+    seed.client.open_layer(&base, SOON).await.unwrap();
+    let node = tenants.node("one", &[&seed]).await;
+    node.assert_reads(&copy, &layer).await;
+    assert_eq!(downloads(&tenants.registry), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_without_a_seeds_certificate_is_not_offered_the_blob() {
+    let (tenants, layer) = (Tenants::at(BASIC).await, TestLayer::random(4, 50_000));
+    let open = Open { supplies: true, ..Open::new(layer.push(&tenants.registry)) };
+    let (seed, node) = (tenants.seed().await, tenants.node("one", &[]).await);
+    assert!(seed.opening("alice", &open).await.supply().is_some());
+    assert!(node.opening("alice", &open).await.supply().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plaintext_cluster_sends_the_seed_nothing_and_the_node_reports_why() {
+    let (tenants, layer) = (Tenants::at(BASIC).await, TestLayer::random(4, 50_000));
+    let reference = layer.push(&tenants.registry);
+    let plaintext = |config: &mut Config| {
+        (config.cluster.plaintext, config.cluster.secret_file) = (true, "/nonexistent".into())
+    };
+    let seed = tenants.without_login("seed", &[], crate::rig::seed_with(plaintext)).await;
+    let node = tenants.alices("one", &[&seed], plaintext).await;
+    node.assert_reads(&reference, &layer).await;
+    assert_eq!(seed.metric(RECEIVED).await, 0.0);
+    let [unshared] = &node.status().await.unshared[..] else { panic!("one repository is not shared") };
+    assert!(
+        unshared.repository.ends_with(&reference.repository) && unshared.cause.contains("401"),
+        "{unshared:?}"
+    );
+}
