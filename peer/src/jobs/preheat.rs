@@ -16,7 +16,7 @@ use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_peer_core::{Attempts, Lack, Login, Standstill, TaskEvent, is_preheat_over};
 use d7y_proto::scheduler::{LayerProgress, Preheat, PreheatState, PullGrant};
 use d7y_store::{Layer, Shortage, Store, StoreError};
-use d7y_types::{Content, FailureCode, Moment};
+use d7y_types::{Content, FailureCode, Moment, Sha256Digest};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -57,6 +57,7 @@ pub struct Preheater {
 struct Job {
     name: Arc<str>,
     login: Login,
+    tasks: Vec<Sha256Digest>,
     cancelled: CancellationToken,
     /// The time at which it was last ordered.
     ordered: Mutex<Moment>,
@@ -143,8 +144,10 @@ impl Preheater {
         let login = if order.granted { Login::Renewed } else { Login::Own };
         let (ordered, orphaned, told) =
             (Mutex::new(clock::now()), Mutex::new(Moment::START), Mutex::new(told));
-        let job = Arc::new(Job { name, login, cancelled: cancelled.clone(), ordered, orphaned, told });
+        let tasks = layers.iter().map(Content::task).collect();
+        let job = Arc::new(Job { name, login, tasks, cancelled: cancelled.clone(), ordered, orphaned, told });
         jobs.insert(order.job, job.clone());
+        self.protect(&jobs);
         drop(jobs);
         tracing::info!(job = &*job.name, layers = layers.len(), "preheating");
         // Who waits for an index alone has nothing new to tell until then.
@@ -157,9 +160,16 @@ impl Preheater {
                 () = cancelled.cancelled() => {}
                 () = stopping.cancelled() => {}
             }
-            this.jobs.lock().remove(&*job.name);
+            let mut jobs = this.jobs.lock();
+            jobs.remove(&*job.name);
+            this.protect(&jobs);
             Ok::<_, Infallible>(())
         });
+    }
+
+    /// Keeps one layer of a job from evicting the next while the cache has older tasks.
+    fn protect(&self, jobs: &HashMap<String, Arc<Job>>) {
+        self.store.budget().set_preheated(jobs.values().flat_map(|job| job.tasks.iter().copied()));
     }
 
     /// A layer is done when all are: one that is fetched may evict one that was.

@@ -110,6 +110,8 @@ pub(crate) struct OfImages {
     pub keep_free_percent: AtomicU64,
     /// The tasks that other peers still lack.
     pub lacked: Mutex<HashSet<Sha256Digest>>,
+    /// The tasks of the preheats that are in progress.
+    pub preheated: Mutex<HashSet<Sha256Digest>>,
 }
 
 impl OfImages {

@@ -149,15 +149,16 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
 }
 
 #[test]
-fn eviction_takes_the_cache_first_then_what_peers_lack_then_images() {
+fn eviction_takes_the_cache_first_then_what_peers_or_preheats_need_then_images() {
     let (_directory, store) = new_store(1 << 30);
-    let layers = [1, 2, 3].map(|name| commit(&store, &fixture(name), 4));
+    let layers = [1, 2, 3, 4].map(|name| commit(&store, &fixture(name), 4));
     store.budget().set_images([layers[0].digest()]);
     store.budget().set_lacked([layers[1].digest()]);
-    for held in [[true, true, false], [true, false, false], [false; 3]] {
+    store.budget().set_preheated([layers[2].digest()]);
+    for held in [[1, 1, 1, 0], [1, 0, 1, 0], [1, 0, 0, 0], [0; 4]] {
         store.budget().set_limit(store.usage().kept_bytes - 1);
         store.budget().count_beside(0).unwrap();
-        assert_eq!(layers.each_ref().map(|layer| store.holds(layer)), held);
+        assert_eq!(layers.each_ref().map(|layer| u8::from(store.holds(layer))), held);
     }
 }
 

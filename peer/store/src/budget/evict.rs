@@ -212,11 +212,12 @@ impl Budget {
             .cloned()
     }
 
-    /// Lower classes are evicted first: the plain cache, then tasks that other peers still lack, then the layers of this node's images.
+    /// Lower classes are evicted first: the plain cache, then tasks that other peers or a preheat still need, then the layers of this node's images.
     fn eviction_class(&self, task: Sha256Digest) -> u8 {
-        match self.contents.images.has(task) {
+        let images = &self.contents.images;
+        match images.has(task) {
             true => 2,
-            false => self.contents.images.lacked.lock().contains(&task).into(),
+            false => [&images.lacked, &images.preheated].iter().any(|set| set.lock().contains(&task)).into(),
         }
     }
 }

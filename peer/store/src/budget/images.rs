@@ -70,6 +70,11 @@ impl Budget {
         *self.contents.images.lacked.lock() = tasks.into_iter().collect();
     }
 
+    /// The tasks of the preheats in progress, which rank with those that peers lack. Replaces the earlier set.
+    pub fn set_preheated(&self, tasks: impl IntoIterator<Item = Sha256Digest>) {
+        *self.contents.images.preheated.lock() = tasks.into_iter().collect();
+    }
+
     /// The bytes that the layers of images can still get by evicting the cache, and the bound that they would reach. Asks the file system.
     pub fn room_for_images(&self) -> (u64, Shortage) {
         let stays = |layer: &Layer| self.is_needed(layer.digest()) || layer.is_retained();
