@@ -254,6 +254,22 @@ async fn a_dead_scheduler_is_not_noticed_and_a_new_one_learns_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_has_just_started_waits_for_its_first_session() {
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
+    let scheduler = Scheduler::start().await;
+    let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
+    let way = Way::to(scheduler.address, Line::Cut).await;
+    let scheduled = |config: &mut Config| {
+        (config.standalone, config.scheduler.address) = (false, way.address.to_string());
+    };
+    let node = cluster.start_with("node", &[], scheduled).await;
+    assert!(node.client.open_layer(&reference, Duration::from_millis(200)).await.is_err());
+    way.set(Line::Good);
+    node.assert_reads(&reference, &layer).await;
+    assert_eq!(node.metric(FROM_ORIGIN).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_scheduler_sends_nobody_to_the_origin_before_time() {
     let (cluster, _registry, layer, reference) = Cluster::new().with_layer(5, 30_000).await;
     let scheduler = Scheduler::start().await;

@@ -105,9 +105,13 @@ impl Control {
         let is_gossip = gossip.is_some();
         // There is a scheduler, or somebody who knows one.
         let is_scheduled = self.manager.is_some() || is_gossip || !self.scheduler.is_empty();
-        if let Some((gossip, metrics)) = gossip {
-            // Gossip always names a scheduler within seconds. Until then, openings must wait for it and not read the origin.
+        // A client may ask before the first session is up. Its opening must wait for that and not read the origin.
+        // A manager that has yet to name a scheduler is not waited for.
+        let is_awaited = is_gossip || !self.scheduler.is_empty();
+        if is_awaited {
             observed.services.engine.downloader.feed(Event::Session(SessionState::Begun)).await;
+        }
+        if let Some((gossip, metrics)) = gossip {
             gossip.start(tasks, &self.identity, self.known, metrics);
         } else if let Some(Manager { asking, member }) = self.manager {
             supervise(tasks, "discovery", d7y_manager_client::discover(asking, self.known));
@@ -133,6 +137,7 @@ impl Control {
                 announce: self.announce,
                 scheduler: self.scheduler,
                 discovered: self.discovered,
+                is_awaited,
                 is_gossip,
                 ask_manager: self.ask_manager,
                 orders: send_orders,

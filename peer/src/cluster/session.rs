@@ -32,6 +32,8 @@ const REPORT_PAUSE: Duration = Duration::from_millis(500);
 /// that dropped the others would form a second swarm until their next refresh. Gossip's list applies at once, because
 /// peers that start later never dial a replaced scheduler.
 const UNLISTED_GRACE: Duration = Duration::from_secs(90);
+/// The longest wait after the start for DNS to resolve a configured scheduler's name.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Session {
     pub identity: Identity,
@@ -44,7 +46,9 @@ pub struct Session {
     pub scheduler: String,
     /// The manager's answers, if there is a manager.
     pub discovered: watch::Receiver<Discovered>,
-    /// The schedulers come from gossip, and the core has been told that a session has begun.
+    /// The core has been told that a session has begun.
+    pub is_awaited: bool,
+    /// The schedulers come from gossip.
     pub is_gossip: bool,
     /// Has the manager asked again.
     pub ask_manager: Arc<Notify>,
@@ -69,6 +73,7 @@ impl Session {
             announce,
             scheduler,
             discovered,
+            is_awaited,
             is_gossip,
             ask_manager,
             orders,
@@ -78,7 +83,8 @@ impl Session {
             Context { identity, cluster, observed, inspected, announce, ask_manager, orders, roster };
         let (list, listed) = watch::channel(SchedulerList::default());
         tokio::join!(
-            Router::new(&context, is_gossip).run(context.roster.links.subscribe()),
+            Router::new(&context, is_awaited, (!is_gossip).then_some(LOOKUP_TIMEOUT))
+                .run(context.roster.links.subscribe()),
             addresses::follow(&scheduler, discovered, &context.roster.lost, &list),
             keep_links(&context, listed, if is_gossip { Duration::ZERO } else { UNLISTED_GRACE }),
             send_reports(&context),
