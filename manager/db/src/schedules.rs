@@ -39,10 +39,11 @@ impl Database {
         Ok(rows.order_by_asc(Column::Id).all(&self.connection).await?)
     }
 
-    /// Keeps the next time, the last job and the note of `after`, unless somebody else has dealt with the time that was `due`.
+    /// Keeps the next time, the arguments, the last job and the note of `after`, unless somebody else has dealt with the time that was `due`.
     pub async fn advance_schedule(&self, due: Timestamp, after: &Model) -> Result<(), DbError> {
         let update = Entity::update_many()
             .col_expr(Column::NextAt, Expr::value(after.next_at))
+            .col_expr(Column::Args, Expr::value(after.args.as_str()))
             .col_expr(Column::LastJobId, Expr::value(after.last_job_id))
             .col_expr(Column::Note, Expr::value(after.note.as_str()));
         let update = update.filter(Column::Id.eq(after.id)).filter(Column::NextAt.eq(due.0));

@@ -4,7 +4,7 @@
 //! asks what is missing of registry and schedulers, and writes down what it learned. No step remembers anything that is
 //! not in the database or at the scheduler, so that it can be taken by anybody, again, at any time. `resolve` says what
 //! the image's name means, `access` what opens its layers to peers, `place` talks to the schedulers, `request` is what people ask for.
-//! `order` makes a job of that, also for `schedules` and for nodes that `warm_up`.
+//! `order` makes a job of that, also for `schedules`, which may follow `tags`, and for nodes that `warm_up`.
 
 mod access;
 mod carry_on;
@@ -17,6 +17,7 @@ mod request;
 mod resolve;
 mod schedules;
 mod spread;
+pub(crate) mod tags;
 mod warm_up;
 
 pub(crate) use carry_on::{CarryOn, OUT_OF_TIME};
@@ -24,4 +25,5 @@ pub(crate) use order::{DEFAULT_TIMEOUT, Keyring, MAX_TIMEOUT, Terms, Unwished, W
 pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, Scope};
 pub(crate) use resolve::Reader;
 pub(crate) use schedules::{MAX_CRON_BYTES, next_time};
+pub(crate) use tags::fits;
 pub(crate) use warm_up::WarmUps;

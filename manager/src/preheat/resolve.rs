@@ -77,7 +77,7 @@ impl Manager {
     }
 
     /// With the login that the job may use.
-    async fn origin_for(&self, reader: Reader, name: &ImageName) -> Result<Origin, ResolveError> {
+    pub(super) async fn origin_for(&self, reader: Reader, name: &ImageName) -> Result<Origin, ResolveError> {
         let registry = name.registry.to_ascii_lowercase();
         let login = match reader {
             Reader { job, keyring: Keyring::All } => self.db.credential(&self.vault, &registry, job).await,

@@ -7,8 +7,12 @@ use chrono::DateTime;
 use croner::parser::{CronParser, Seconds, Year};
 use d7y_manager_db::entity::{schedule, user};
 use d7y_manager_db::{DbError, JobState, NewJob, Timestamp};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use serde_json::json;
 
-use super::order::{Unwished, Wish};
+use super::order::{Keyring, Unwished, Wish};
+use super::request::PreheatArgs;
+use super::tags::{self, Followed, ScheduleArgs};
 use crate::auth::permission::{Permission, Resource};
 use crate::auth::reach::Reach;
 use crate::auth::rights::{Rights, may_act_unattended};
@@ -20,6 +24,18 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Between two looks for times that a wrong clock has set; also the most by which two right ones differ.
 const RECALL_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const MAX_CRON_BYTES: usize = 128;
+/// The new tags that one run preheats. Further ones wait for the next run.
+const MAX_TAGS_AT_ONCE: usize = 5;
+/// More than one user may have schedules, so that a silent registry costs the others one timeout and not one for each schedule.
+const LISTINGS_AT_ONCE: usize = 128;
+
+/// The outcome of a schedule's run.
+enum Run {
+    Started(i64),
+    /// Another manager is starting the job.
+    Taken,
+    NoNewTag,
+}
 
 /// The first time after `now` that five fields of crontab(5) name, in UTC.
 pub(crate) fn next_time(cron: &str, now: Timestamp) -> Result<Timestamp, String> {
@@ -63,30 +79,73 @@ impl Manager {
 
     /// All times of a schedule that have passed give one job together.
     pub(crate) async fn run_schedules(&self, now: Timestamp) -> Result<(), DbError> {
-        for row in self.db.due_schedules(now).await? {
-            let (last_job_id, note) = match self.job_for(&row).await {
-                Ok(Some(job)) => (Some(job), String::new()),
-                // Another manager is at it; if it is killed now, the next look finds its job.
-                Ok(None) => continue,
-                Err(Unwished::Database(error)) if !matches!(error, DbError::TooMany(_)) => return Err(error),
-                Err(why) => {
-                    tracing::warn!(schedule = row.id, "no job was started: {why}");
-                    (row.last_job_id, why.to_string())
-                }
-            };
-            let (due, next_at) = (row.next_at, next_time(&row.cron, now).map_or(i64::MAX, |next| next.0));
-            let after = schedule::Model { next_at, last_job_id, note, ..row };
-            self.db.advance_schedule(Timestamp(due), &after).await?;
+        let follows_tags = |row: &schedule::Model| {
+            serde_json::from_str(&row.args).is_ok_and(|it: ScheduleArgs| Followed::of(&it.args.url).is_some())
+        };
+        let (following, plain): (Vec<_>, _) =
+            self.db.due_schedules(now).await?.into_iter().partition(follows_tags);
+        for row in plain {
+            self.run_and_advance(row, now).await?;
         }
-        Ok(())
+        let following = stream::iter(following).map(Ok);
+        following.try_for_each_concurrent(LISTINGS_AT_ONCE, |row| self.run_and_advance(row, now)).await
     }
 
-    async fn job_for(&self, row: &schedule::Model) -> Result<Option<i64>, Unwished> {
-        let cause = format!("schedule {} {}", row.id, row.next_at);
-        match self.db.jobs_caused_by(std::slice::from_ref(&cause)).await?.pop() {
-            Some(job) => Ok(Some(job.id)),
-            None => Ok(self.begin_once(cause, self.plan_of(row).await?).await?),
+    async fn run_and_advance(&self, mut row: schedule::Model, now: Timestamp) -> Result<(), DbError> {
+        let (last_job_id, note) = match self.run_schedule(&mut row).await {
+            Ok(Run::Started(job)) => (Some(job), String::new()),
+            Ok(Run::NoNewTag) => (row.last_job_id, String::new()),
+            // Another manager is at it; if it is killed now, the next look finds its job.
+            Ok(Run::Taken) => return Ok(()),
+            Err(Unwished::Database(error)) if !matches!(error, DbError::TooMany(_)) => return Err(error),
+            Err(why) => {
+                tracing::warn!(schedule = row.id, "no job was started: {why}");
+                (row.last_job_id, why.to_string())
+            }
+        };
+        let (due, next_at) = (row.next_at, next_time(&row.cron, now).map_or(i64::MAX, |next| next.0));
+        let after = schedule::Model { next_at, last_job_id, note, ..row };
+        self.db.advance_schedule(Timestamp(due), &after).await
+    }
+
+    async fn run_schedule(&self, row: &mut schedule::Model) -> Result<Run, Unwished> {
+        let ScheduleArgs { args, mut known_tags } =
+            serde_json::from_str(&row.args).map_err(|_| malformed())?;
+        let Some(followed) = Followed::of(&args.url) else {
+            return self.job_for(format!("schedule {} {}", row.id, row.next_at), row, args).await;
+        };
+        let keyring = Keyring::of(&Reach::of(&self.user_of(row).await?));
+        let listed = self.matching_tags(&followed, keyring).await?;
+        let mut run = Run::NoNewTag;
+        // Each tag has a job of its own, which need not wait for the last one.
+        let unblocked = schedule::Model { last_job_id: None, ..row.clone() };
+        let new: Vec<_> = listed.iter().filter(|tag| !known_tags.contains(&tags::hash(tag))).collect();
+        for tag in new.into_iter().take(MAX_TAGS_AT_ONCE) {
+            let args = PreheatArgs { url: followed.with_tag(tag), ..args.clone() };
+            run = self
+                .job_for(format!("schedule {} tag {}", row.id, tags::hash(tag)), &unblocked, args)
+                .await?;
+            known_tags.insert(tags::hash(tag));
         }
+        // A listing may be incomplete, so missing tags are forgotten only for lack of room.
+        if known_tags.len() > tags::MAX_TAGS {
+            known_tags = &known_tags & &listed.iter().map(|tag| tags::hash(tag)).collect();
+        }
+        row.args = json!(ScheduleArgs { args, known_tags }).to_string();
+        Ok(run)
+    }
+
+    async fn job_for(
+        &self,
+        cause: String,
+        row: &schedule::Model,
+        args: PreheatArgs,
+    ) -> Result<Run, Unwished> {
+        let job = match self.db.jobs_caused_by(std::slice::from_ref(&cause)).await?.pop() {
+            Some(job) => Some(job.id),
+            None => self.begin_once(cause, self.plan_of(row, args).await?).await?,
+        };
+        Ok(job.map_or(Run::Taken, Run::Started))
     }
 
     /// True if the REST API would let this user begin a job.
@@ -95,30 +154,32 @@ impl Manager {
         Ok(may_act_unattended(user, self.clock.wall()) && rights.have(Permission::Write(Resource::Jobs)))
     }
 
+    async fn user_of(&self, row: &schedule::Model) -> Result<user::Model, Unwished> {
+        match self.db.user(row.user_id).await? {
+            Some(user) if self.may_preheat(&user).await? => Ok(user),
+            _ => Err(Unwished::Conflict(
+                "the schedule's user is disabled, or no longer has permission to preheat".into(),
+            )),
+        }
+    }
+
     /// With the rights that its user has now.
-    async fn plan_of(&self, row: &schedule::Model) -> Result<NewJob, Unwished> {
-        let conflict = |why: &str| Unwished::Conflict(why.to_owned());
-        let user = match self.db.user(row.user_id).await? {
-            Some(user) if self.may_preheat(&user).await? => user,
-            _ => {
-                return Err(conflict(
-                    "the schedule's user is disabled, or no longer has permission to preheat",
-                ));
-            }
-        };
+    async fn plan_of(&self, row: &schedule::Model, args: PreheatArgs) -> Result<NewJob, Unwished> {
+        let user = self.user_of(row).await?;
         if let Some(last) = row.last_job_id
             && self.db.job(last).await?.is_some_and(|job| job.state == JobState::Pending)
         {
-            return Err(conflict(&format!("job {last} was still running")));
+            return Err(Unwished::Conflict(format!("job {last} was still running")));
         }
-        let (Ok(args), Ok(clusters)) = (serde_json::from_str(&row.args), serde_json::from_str(&row.clusters))
-        else {
-            return Err(conflict("the schedule's database record is malformed; create the schedule again"));
-        };
+        let clusters = serde_json::from_str(&row.clusters).map_err(|_| malformed())?;
         let timeout = Duration::from_secs(row.timeout_seconds.unsigned_abs());
         let wish = Wish { clusters, ..Wish::new(args, format!("schedule {}", row.id), timeout) };
         self.plan(user.id, &Reach::of(&user), wish).await
     }
+}
+
+fn malformed() -> Unwished {
+    Unwished::Conflict("the schedule's database record is malformed; create the schedule again".into())
 }
 
 async fn every<F: Future<Output = Result<(), DbError>>>(pause: Duration, look: impl Fn() -> F) {

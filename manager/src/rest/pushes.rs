@@ -22,7 +22,7 @@ use super::body::Sent;
 use super::error::ApiError;
 use super::openapi::Answered;
 use crate::manager::App;
-use crate::preheat::{DEFAULT_TIMEOUT, PreheatArgs, Unwished, Wish};
+use crate::preheat::{DEFAULT_TIMEOUT, PreheatArgs, Unwished, Wish, fits};
 
 /// The same push within this time, or while its job is pending, is a duplicate.
 const DUPLICATE_FOR: Duration = Duration::from_secs(600);
@@ -229,33 +229,5 @@ impl PushQuery {
     fn url_of(&self, Push { name, digest }: &Push) -> String {
         let registry = self.registry.as_ref().unwrap_or(&name.registry);
         format!("{registry}/{}:{}@{digest}", name.repository, name.version)
-    }
-}
-
-/// `*` is any text.
-fn fits(pattern: &str, text: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let between = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));
-    between
-        .and_then(|text| middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1)))
-        .is_some()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_star_is_any_text() {
-        for (pattern, text, expected) in [
-            ("app", "app", true),
-            ("app", "apps", false),
-            ("*", "", true),
-            ("team/*", "team/a/b", true),
-            ("v*.*-rc*", "v1.2-rc3", true),
-            ("v*.*-rc*", "v1-rc.3", false),
-            ("a*a", "a", false),
-        ] {
-            assert_eq!(super::fits(pattern, text), expected, "{pattern} {text}");
-        }
     }
 }

@@ -16,9 +16,13 @@ use super::jobs::{self, MAX_BIO_CHARS};
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
 use super::versions::{IfMatch, Shown, Tagged};
+use crate::auth::pace::Cost;
 use crate::auth::reach::Reach;
 use crate::manager::App;
-use crate::preheat::{DEFAULT_TIMEOUT, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time};
+use crate::preheat::tags::{self, Followed, ScheduleArgs};
+use crate::preheat::{
+    DEFAULT_TIMEOUT, Keyring, MAX_CRON_BYTES, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Wish, next_time,
+};
 
 /// A recurring preheat. Each run uses the permissions that the schedule's user has at that time.
 #[derive(Serialize, JsonSchema)]
@@ -56,7 +60,7 @@ pub(super) struct NewSchedule {
     /// Minute, hour, day, month and weekday in UTC, such as "0 3 * * *".
     #[schemars(length(min = 1, max = MAX_CRON_BYTES))]
     cron: String,
-    /// The image to preheat. Its tag is resolved again for each run.
+    /// The image to preheat. Its tag is resolved again for each run. If the tag has a `*`, each run preheats the new tags that match.
     #[schemars(length(min = 1))]
     image: String,
     /// Platform of the image, such as linux/arm64. Default: the manager's platform.
@@ -110,8 +114,9 @@ pub(super) async fn create(
     Sent(new): Sent<NewSchedule>,
 ) -> Changed<Tagged<ScheduleView>> {
     let (platform, scope) = (new.platform.unwrap_or_default(), new.scope.unwrap_or_default());
+    let followed = Followed::of(&new.image);
     let args = PreheatArgs {
-        url: new.image,
+        url: followed.as_ref().map_or(new.image, |followed| followed.with_tag("latest")),
         platform,
         scope,
         count: new.count,
@@ -123,11 +128,23 @@ pub(super) async fn create(
     let given = new.timeout_seconds.filter(|seconds| *seconds > 0);
     let timeout = given.map_or(DEFAULT_TIMEOUT, |seconds| std::time::Duration::from_secs(seconds.into()));
     let clusters = app.cluster_ids(&caller.reach, &[], &new.clusters).await?;
+    let mut stored = ScheduleArgs { args: args.clone(), ..ScheduleArgs::default() };
+    if let Some(followed) = &followed {
+        if json!(args).to_string().len() > tags::MAX_ARGS_BYTES {
+            return Err(ApiError::bad(
+                "a schedule with a pattern takes at most 16 KiB of arguments; name fewer peers",
+            ));
+        }
+        app.logins.pace.admit(caller.payer(), Cost::Question)?;
+        let listed = app.matching_tags(followed, Keyring::of(&caller.reach)).await?;
+        stored.known_tags = listed.iter().map(|tag| tags::hash(tag)).collect();
+        stored.args.url = followed.image();
+    }
     let row = schedule::Model {
         user_id: caller.user_id,
         cron: new.cron,
         bio: jobs::bio(new.bio)?,
-        args: json!(args).to_string(),
+        args: json!(stored).to_string(),
         clusters: json!(clusters).to_string(),
         timeout_seconds: timeout.min(MAX_TIMEOUT).as_secs().cast_signed(),
         next_at,

@@ -176,6 +176,44 @@ async fn peers_are_named_and_a_retry_is_for_those_that_lack_something() {
 }
 
 #[tokio::test]
+async fn a_schedule_with_a_pattern_preheats_each_new_tag_once() {
+    use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
+    let (api, root) = site(0).await;
+    let registry = FakeRegistry::start_with(Access::Basic("robot", "secret"), Ending::Orderly).await;
+    let list = |tags: &[&str]| registry.add_page("/v2/app/tags/list", json!({ "tags": tags }).to_string());
+    list(&["latest", "v1"]);
+    let new = json!({ "cron": "* * * * *", "image": format!("{}/app:v*", registry.host()) });
+    let refusal = api.expect(409, "POST schedules", &root, new.clone()).await;
+    assert!(says(&refusal, "wants a login"), "{refusal}");
+    let stored = json!({ "registry": registry.host(), "username": "robot", "password": "secret" });
+    api.expect(200, "POST registry-credentials", &root, stored).await;
+    assert_eq!(api.expect(200, "POST schedules", &root, new.clone()).await["image"], new["image"]);
+
+    let began = Timestamp::now();
+    // The tags of all jobs, and the schedule's note.
+    let after = async |minutes: u64| {
+        api.manager.run_schedules(began.plus(Duration::from_secs(61 * minutes))).await.unwrap();
+        let jobs = api.get("jobs", &root).await;
+        let tag = |job: &Value| job["args"]["url"].as_str().unwrap().rsplit(':').next().unwrap().to_owned();
+        let mut tags: Vec<_> = jobs.as_array().unwrap().iter().map(tag).collect();
+        tags.sort();
+        (tags.join(" "), api.manager.db.schedule(1).await.unwrap().unwrap().note)
+    };
+    assert_eq!(after(1).await, (String::new(), String::new()), "tags from before the schedule");
+    let link = vec![("link", r#"</v2/app/tags/list?last=v2&n=1000>; rel="next""#.to_owned())];
+    registry.then([Turn::Status(200, link, json!({ "tags": ["latest", "v1", "v2"] }).to_string())]);
+    list(&["v3", "v/4", "w5"]);
+    assert_eq!(after(2).await.0, "v2 v3");
+    assert!(registry.seen().last().unwrap().target.ends_with("?last=v2&n=1000"));
+    registry.then([Turn::status(404)]);
+    assert!(after(3).await.1.ends_with("the registry answered 404 Not Found"));
+    list(&[]);
+    assert_eq!(after(4).await.0, "v2 v3");
+    list(&["v1", "v2", "v3", "v4"]);
+    assert_eq!(after(5).await, ("v2 v3 v4".into(), String::new()), "an incomplete list makes no tag new");
+}
+
+#[tokio::test]
 async fn a_schedule_has_one_job_for_a_time_and_none_without_its_users_rights() {
     let (api, root) = site(0).await;
     let (tenant, other) = (api.tenant(&[2]).await, api.tenant(&[3]).await);

@@ -39,7 +39,7 @@ pub struct Args {
     /// Preheat again on the peers that this failed job did not finish or reach
     #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS)]
     retry: Option<i64>,
-    /// Preheat on this cron schedule in UTC, such as '0 3 * * *', instead of now. `d7y schedule` lists and deletes schedules
+    /// Preheat on this cron schedule in UTC, such as '0 3 * * *', instead of now. With a * in the tag, each run preheats the new tags that match. `d7y schedule` lists and deletes schedules
     #[arg(long, value_name = "CRON", conflicts_with = "username")]
     schedule: Option<String>,
     /// Platform of the images, such as linux/arm64. Default: the manager's platform

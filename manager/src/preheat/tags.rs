@@ -1,0 +1,160 @@
+//! Schedules whose image has a `*` in its tag. Each run lists the repository's tags, and preheats those that match and are new.
+//!
+//! The known tags lie in the schedule's row as short hashes. A tag is the cause of its job, so several managers start one job for it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use d7y_manager_db::ANY_JOB;
+use d7y_origin::PassthroughRequest;
+use d7y_origin::image::{ImageName, Version};
+use d7y_types::Sha256Digest;
+use http::{StatusCode, header};
+use serde::{Deserialize, Serialize};
+
+use super::order::{Keyring, Unwished};
+use super::request::PreheatArgs;
+use super::resolve::Reader;
+use crate::channels::chain;
+use crate::manager::Manager;
+
+/// Matching tags of one schedule. Their hashes and the other arguments must fit into a text column of MySQL, which has 64 KiB.
+pub(crate) const MAX_TAGS: usize = 3000;
+pub(crate) const MAX_ARGS_BYTES: usize = 16 << 10;
+/// The pages of one listing, and the tags that are requested for each. Amazon ECR refuses more.
+const MAX_PAGES: usize = 20;
+const PAGE_TAGS: usize = 1000;
+/// For all pages. Schedules that become due meanwhile wait.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The arguments in a schedule's row.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ScheduleArgs {
+    #[serde(flatten)]
+    pub args: PreheatArgs,
+    /// The [`hash`] of each matching tag that needs no job.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub known_tags: BTreeSet<String>,
+}
+
+/// A repository, and a pattern for its tags.
+pub(crate) struct Followed {
+    name: ImageName,
+    pattern: String,
+}
+
+impl Followed {
+    /// `None` unless the image's name is valid apart from a `*` in its tag.
+    pub fn of(image: &str) -> Option<Self> {
+        let (repository, pattern) = image.rsplit_once(':').filter(|(_, tag)| tag.contains('*'))?;
+        let name: ImageName = format!("{repository}:{}", pattern.replace('*', "x")).parse().ok()?;
+        let is_tag = name.version == Version::Tag(pattern.replace('*', "x"));
+        is_tag.then(|| Self { name, pattern: pattern.to_owned() })
+    }
+
+    /// The image with the pattern as its tag.
+    pub fn image(&self) -> String {
+        self.with_tag(&self.pattern)
+    }
+
+    pub fn with_tag(&self, tag: &str) -> String {
+        ImageName { version: Version::Tag(tag.to_owned()), ..self.name.clone() }.to_string()
+    }
+
+    /// Signatures and attestations have tags that begin with `sha256-`.
+    fn matches(&self, tag: &str) -> bool {
+        fits(&self.pattern, tag)
+            && !tag.starts_with("sha256-")
+            && self.with_tag(tag).parse::<ImageName>().is_ok()
+    }
+}
+
+impl Manager {
+    /// The tags that match now.
+    pub(crate) async fn matching_tags(
+        &self,
+        followed: &Followed,
+        keyring: Keyring,
+    ) -> Result<Vec<String>, Unwished> {
+        let listed = tokio::time::timeout(LISTING_TIMEOUT, self.list_tags(followed, keyring)).await;
+        listed.unwrap_or_else(|_| Err(format!("no answer within {LISTING_TIMEOUT:?}"))).map_err(|why| {
+            let ImageName { registry, repository, .. } = &followed.name;
+            Unwished::Conflict(format!("failed to list the tags of {registry}/{repository}: {why}"))
+        })
+    }
+
+    async fn list_tags(&self, followed: &Followed, keyring: Keyring) -> Result<Vec<String>, String> {
+        #[derive(Deserialize)]
+        struct Page {
+            tags: Option<Vec<String>>,
+        }
+        let name = &followed.name;
+        let origin = self.origin_for(Reader { job: ANY_JOB, keyring }, name).await;
+        let origin = origin.map_err(|error| error.sentence())?.hurried();
+        let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
+        for _ in 0..MAX_PAGES {
+            let request =
+                PassthroughRequest { path: "tags/list".into(), query, accept: Vec::new(), head: false };
+            let answer = origin.pass_on(&name.registry, &name.repository, &request).await;
+            let answer = answer.map_err(|error| chain(&error.classified()))?;
+            match answer.status {
+                StatusCode::OK => {}
+                status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                    return Err(format!(
+                        "the registry wants a login ({status}); unless you are a tenant, store a credential for it on the console's Registries page"
+                    ));
+                }
+                status => return Err(format!("the registry answered {status}")),
+            }
+            let page: Page =
+                serde_json::from_slice(&answer.body).map_err(|_| "the answer is no list of tags")?;
+            matching.extend(page.tags.into_iter().flatten().filter(|tag| followed.matches(tag)));
+            if matching.len() > MAX_TAGS {
+                return Err(format!("more than {MAX_TAGS} tags match; use a narrower pattern"));
+            }
+            query = answer.headers.get(header::LINK).and_then(|link| next_query(link.to_str().ok()?));
+            if query.is_none() {
+                return Ok(matching);
+            }
+        }
+        Err(format!("the list has more than {MAX_PAGES} pages"))
+    }
+}
+
+pub(crate) fn hash(tag: &str) -> String {
+    Sha256Digest::of_fields([tag.to_owned()]).to_hex()[..12].to_owned()
+}
+
+/// The query of the next page in a `Link` header. Its host and path are ignored, so the login goes nowhere else.
+fn next_query(link: &str) -> Option<String> {
+    let (target, _) = link.split(',').find(|link| link.contains("next"))?.split_once('>')?;
+    Some(target.split_once('?')?.1.to_owned())
+}
+
+/// `*` is any text.
+pub(crate) fn fits(pattern: &str, text: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));
+    between
+        .and_then(|text| middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1)))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_star_is_any_text() {
+        for (pattern, text, expected) in [
+            ("app", "app", true),
+            ("app", "apps", false),
+            ("*", "", true),
+            ("team/*", "team/a/b", true),
+            ("v*.*-rc*", "v1.2-rc3", true),
+            ("v*.*-rc*", "v1-rc.3", false),
+            ("a*a", "a", false),
+        ] {
+            assert_eq!(super::fits(pattern, text), expected, "{pattern} {text}");
+        }
+    }
+}
