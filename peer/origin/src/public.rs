@@ -17,7 +17,8 @@ use crate::token::Target;
 
 /// True when this host's settings name a mirror for the blob's registry.
 pub fn has_mirror(origin: &Origin, blob: &LayerRef) -> bool {
-    let endpoints = origin.registries.endpoints(&blob.registry).unwrap_or_default();
+    let registries = &origin.registries;
+    let endpoints = registries.endpoints(&blob.registry).unwrap_or_default();
     endpoints.iter().any(|endpoint| endpoint.mirror_of.is_some())
 }
 

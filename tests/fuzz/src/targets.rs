@@ -1,11 +1,10 @@
 //! One function per target: it panics when something that has to hold does not.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use d7y_image::{CHUNK_RECORD_BYTES, Chunk, Codec, LayerIndex, read_bootstrap, write_bootstrap};
-use d7y_types::{Compression, Sha256Digest};
+use d7y_types::Compression;
 use prost::Message;
 use tokio::runtime::{Builder, Runtime};
 
