@@ -184,8 +184,8 @@ impl BackToSource {
     }
 
     /// Tasks that the origin does not have either, and why: their readers have waited for as long as somebody who has them may take
-    /// to come back, and are to be told.
-    pub fn given_up(&mut self, now: Moment) -> Vec<(TaskId, OpenFailure)> {
+    /// to come back, and are to be told. The wait for a task that `goes_on` does not end, so its origin is tried again.
+    pub fn given_up(&mut self, now: Moment, goes_on: impl Fn(TaskId) -> bool) -> Vec<(TaskId, OpenFailure)> {
         let patience = self.policy.patience;
         let given_up = self.cases.iter_mut().filter_map(|(task, case)| {
             let (failure, at) = case.failure.as_ref().filter(|(failure, _)| failure.code.is_definite())?;
@@ -193,7 +193,7 @@ impl BackToSource {
             let stands = *at >= case.unheld_since || now < case.stands_until;
             let is_tried = case.running.is_some() || case.agreed.is_some_and(|agreed| agreed >= *at);
             let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= patience;
-            let is_over = stands && !is_tried && have_waited;
+            let is_over = stands && !is_tried && have_waited && !goes_on(*task);
             is_over.then(|| {
                 // Who comes back waits anew.
                 case.waits = None;

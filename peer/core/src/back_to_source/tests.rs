@@ -111,7 +111,7 @@ fn what_the_origin_does_not_have_is_waited_for_as_long_as_its_holder_may_come_ba
         rig.now = Moment::after_start(Duration::from_secs(began));
         let told = loop {
             rig.cases.somebody_waits(TASK, 3, rig.now, rig.now);
-            if let Some((_, failure)) = rig.cases.given_up(rig.now).pop() {
+            if let Some((_, failure)) = rig.cases.given_up(rig.now, |_| false).pop() {
                 assert_eq!(failure.code, FailureCode::NotFound);
                 break rig.now.since_start().as_secs() - began;
             }
@@ -140,13 +140,13 @@ fn nobody_gives_up_what_another_peer_sees_to() {
     rig.cases.end(TASK, Ok(End::Elsewhere), rig.now);
     rig.now += PATIENCE;
     rig.cases.somebody_waits(TASK, 3, rig.began, rig.now);
-    assert!(rig.cases.given_up(rig.now).is_empty());
+    assert!(rig.cases.given_up(rig.now, |_| false).is_empty());
     while rig.wait(MOST_PAUSE) == Some(Early) {
         rig.cases.end(TASK, Ok(End::Refused), rig.now);
     }
     rig.cases.end(TASK, Err(gone), rig.now);
     rig.cases.somebody_waits(TASK, 3, rig.began, rig.now);
-    assert_eq!(rig.cases.given_up(rig.now).len(), 1, "it did not help either");
+    assert_eq!(rig.cases.given_up(rig.now, |_| false).len(), 1, "it did not help either");
 }
 
 #[test]

@@ -91,12 +91,13 @@ impl Core {
             self.fill(id);
         }
         self.planner.take_forgotten(now).into_iter().for_each(|id| self.cases.remind(id, now));
-        for (id, failure) in self.cases.given_up(now) {
-            // The wait of an incomplete image is older than its readers. They get their own time for a holder to return.
-            let is_owed = self.tasks.get(&id).is_some_and(|task| task.owed.is_some());
-            if !is_owed || oldest.get(&id).is_some_and(|since| now.since(*since) >= self.policy.patience) {
-                self.refuse(id, &failure);
-            }
+        // The wait of an incomplete image never ends, and is older than its readers. They get their own time for a holder to return.
+        let goes_on = |id| {
+            self.tasks.get(&id).is_some_and(|task| task.owed.is_some())
+                && oldest.get(&id).is_none_or(|since| now.since(*since) < self.policy.patience)
+        };
+        for (id, failure) in self.cases.given_up(now, goes_on) {
+            self.refuse(id, &failure);
         }
         self.cases.due(now).into_iter().for_each(|(id, reason)| self.begin_run(id, reason));
     }

@@ -64,3 +64,18 @@ fn owed_layer_that_the_origin_lacks_leaves_a_reader_its_own_wait() {
         at most 4 times reads the origin"
     ));
 }
+
+#[test]
+fn owed_pieces_arrive_when_the_origin_has_them_again() {
+    for refusal in [404, 401] {
+        play(&format!(
+            "{PULLED}
+            0 ms seed-0 has 0 to 0
+            0 ms scheduler names seed-0 lease me
+            0 ms origin answers {refusal}
+            30000 ms origin answers well
+            by 90000 ms has all
+            at most 4 times reads the origin"
+        ));
+    }
+}
