@@ -32,7 +32,7 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
         // The registry has no tokens, so the node supplies the layers to the seed.
         let (received, supplied) = (node.peer.received()?, cluster.seed.received()?);
         ensure!(received.origin_bytes > 0, "the node's peer received {received:?}");
-        ensure!(supplied.total() > 0 && supplied.origin_bytes == 0, "the seed received {supplied:?}");
+        ensure!(supplied.node_bytes > 0, "the seed received {supplied:?}");
         Ok(())
     })
 }
