@@ -39,7 +39,7 @@ impl Database {
         Ok(rows.order_by_asc(Column::Id).all(&self.connection).await?)
     }
 
-    /// Keeps the next time, the arguments, the last job and the note of `after`, unless somebody else has dealt with the time that was `due`.
+    /// Saves the next time, the arguments, the last job and the note of `after`, unless another manager has already advanced the schedule from `due`.
     pub async fn advance_schedule(&self, due: Timestamp, after: &Model) -> Result<(), DbError> {
         let update = Entity::update_many()
             .col_expr(Column::NextAt, Expr::value(after.next_at))
