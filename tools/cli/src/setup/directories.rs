@@ -5,9 +5,10 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use d7y_fuse::mounts;
 use serde::{Deserialize, Serialize};
 
 use super::files::{Content, Edit};
@@ -132,7 +133,7 @@ impl Directories {
         let in_use = (unrecorded[0] == default && !is_copy(&default)).then_some(default.as_path());
         // The user may have named the new store in the file, and its copy may have been interrupted.
         unrecorded.sort_by_key(|path| data == Data::Store && is_copy(path));
-        let directory = |path: &Path| Directory { is_own: path.starts_with(HOME), path: path.to_owned() };
+        let directory = |path: &Path| Directory { is_own: is_below_home(path), path: path.to_owned() };
         let known = in_use.map(directory).into_iter().chain(self.recorded(data).cloned());
         let mut candidates = known.chain(unrecorded.map(directory));
         candidates.find(|directory| moving::has_data(&below(root, &directory.path)))
@@ -142,7 +143,8 @@ impl Directories {
     pub fn set(&mut self, data: Data, root: &Path, path: &Path) {
         let known = self.recorded(data).filter(|known| known.path == path).map(|known| known.is_own);
         let is_missing = || below(root, path).try_exists().is_ok_and(|exists| !exists);
-        let is_own = known.unwrap_or_else(|| path.starts_with(HOME) || is_missing());
+        let is_new = || !climbs(path) && !Path::new(HOME).starts_with(path) && is_missing();
+        let is_own = known.unwrap_or_else(|| is_below_home(path) || is_new());
         let directory = (path != data.default_path()).then(|| Directory { path: path.to_owned(), is_own });
         match data {
             Data::Store => self.store = directory,
@@ -170,6 +172,7 @@ pub fn move_to(data: Data, root: &Path, current: Option<Directory>, wanted: &Pat
     );
     let real = |path: &Path| fs::canonicalize(below(root, path)).ok();
     let current = current.filter(|current| real(&current.path) != real(wanted));
+    ensure!(current.is_none() || !climbs(wanted), "{} must not contain ..", data.key().join("."));
     current.map(|from| Move::new(data, root, &from, wanted)).transpose()
 }
 
@@ -179,4 +182,22 @@ pub fn remove(directory: &Path) -> Result<()> {
     // It fails while the other daemon's directory is there.
     let _ = directory.parent().filter(|parent| parent.ends_with("d7y")).map(fs::remove_dir);
     Ok(())
+}
+
+/// Unmounts all below the directory, so that its removal empties no other file system. A mount on the directory itself stays.
+pub fn unmount_nested(directory: &Path) -> Result<()> {
+    let Ok(real) = fs::canonicalize(directory) else { return Ok(()) };
+    for mount in mounts::mount_points_below(&real)?.into_iter().filter(|mount| mount.path != real) {
+        mounts::unmount_lazy(&mount.path)?;
+    }
+    Ok(())
+}
+
+fn is_below_home(path: &Path) -> bool {
+    !climbs(path) && path.parent().is_some_and(|parent| parent.starts_with(HOME))
+}
+
+/// Such a path can seem missing, or below [`HOME`], and still lead to a directory with other files.
+fn climbs(path: &Path) -> bool {
+    path.components().any(|part| part == Component::ParentDir)
 }

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_fuse::mounts;
 
 use super::directories::{self, Data, Directories, Directory};
-use super::files::{Content, Edit, Journal, count_overlays};
+use super::files::{Content, Edit, Journal, count_overlays, remove_tree};
 use super::paths::{UNIT_DIRECTORY, below};
 use super::report::Report;
 use super::{settings, space};
@@ -24,6 +24,8 @@ use super::{settings, space};
 pub const UNIT: &str = "d7y-move.service";
 /// Marks a copy until its move is finished. It is empty during the copy, and then names the original [`Directory`].
 const MARKER: &str = ".d7y-moving";
+/// Where fsck puts the files that it recovers. Each ext4 file system has this directory at its top.
+const RECOVERED: &str = "lost+found";
 /// A write through a memory mapping may not change a file's times, so files below this size are always copied again.
 const SMALL_BYTES: u64 = 64 << 10;
 /// File times come from a coarser clock than the system's.
@@ -36,6 +38,8 @@ pub struct Move {
     original: Directory,
     from: PathBuf,
     to: PathBuf,
+    /// `to` existed before the move, as a prepared directory, link or mount point does.
+    is_prepared: bool,
 }
 
 impl Move {
@@ -51,7 +55,7 @@ impl Move {
         let marker = fs::read(below(root, current).join(MARKER)).ok()?;
         let mut this = Self::unchecked(root, serde_json::from_slice(&marker).ok()?, current);
         // The original may have been put to another use since.
-        this.original.is_own &= has_data(&this.from) && nested_mount(&this.from).is_none();
+        this.original.is_own &= has_data(&this.from);
         (!overlap(&this.from, &this.to)).then_some(this)
     }
 
@@ -82,7 +86,21 @@ impl Move {
 
     /// Removes an unfinished copy.
     pub fn discard(&self) -> Result<()> {
-        if is_copy(&self.to) { directories::remove(&self.to) } else { Ok(()) }
+        if !is_copy(&self.to) {
+            return Ok(());
+        }
+        directories::unmount_nested(&self.to)?;
+        for entry in fs::read_dir(&self.to)? {
+            let entry = entry?;
+            match entry.file_name() {
+                name if name == MARKER || name == RECOVERED => {}
+                _ if entry.file_type()?.is_dir() => remove_tree(&entry.path())?,
+                _ => fs::remove_file(entry.path())?,
+            }
+        }
+        // The marker goes last, so that a run that is killed here can be repeated.
+        fs::remove_file(self.to.join(MARKER))?;
+        if self.is_prepared { Ok(()) } else { directories::remove(&self.to) }
     }
 
     /// Makes the installed configuration name the original again. A rollback does not, if the user has edited that file.
@@ -103,7 +121,7 @@ impl Move {
     /// Call when the daemon uses the copy. An original that cannot be deleted is only reported.
     pub fn finish(&self, report: &mut Report) {
         let (_, from) = (fs::remove_file(self.to.join(MARKER)), &self.from);
-        if !self.original.is_own {
+        if !self.original.is_own || nested_mount(from).is_some() {
             report.warn(format_args!("{} is no longer used and is kept; delete it manually", from.display()));
         } else if let Err(error) = directories::remove(from) {
             report.warn(format_args!("{error:#}; it is no longer used, so delete it manually"));
@@ -111,7 +129,8 @@ impl Move {
     }
 
     fn unchecked(root: &Path, original: Directory, to: &Path) -> Self {
-        Self { root: root.to_owned(), from: below(root, &original.path), to: below(root, to), original }
+        let (from, to) = (below(root, &original.path), below(root, to));
+        Self { root: root.to_owned(), original, from, is_prepared: to.exists(), to }
     }
 
     fn check(&self, data: Data) -> Result<()> {
@@ -238,16 +257,21 @@ pub fn on_other_device(directory: &Path, device: u64) -> Option<PathBuf> {
 
 /// Whether the directory is missing, empty, or an unfinished copy.
 fn is_free(directory: &Path) -> bool {
+    let is_unused = |entry: fs::DirEntry| {
+        entry.file_name() == RECOVERED
+            && fs::read_dir(entry.path()).is_ok_and(|mut files| files.next().is_none())
+    };
     match fs::read_dir(directory) {
-        Ok(entries) => is_copy(directory) || entries.flatten().all(|entry| entry.file_name() == "lost+found"),
+        Ok(entries) => is_copy(directory) || entries.flatten().all(is_unused),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
 /// Removes from `copy` all that may differ in `original`. `began` is in seconds since 1970.
 fn remove_outdated(original: &Path, copy: &Path, began: i64) -> io::Result<()> {
-    let mut pending = vec![(original.to_owned(), copy.to_owned())];
+    let (top, mut pending) = (copy, vec![(original.to_owned(), copy.to_owned())]);
     while let Some((original, copy)) = pending.pop() {
+        let is_top = copy == top;
         for entry in fs::read_dir(copy)? {
             let entry = entry?;
             let (ours, source) = (entry.metadata()?, original.join(entry.file_name()));
@@ -257,6 +281,7 @@ fn remove_outdated(original: &Path, copy: &Path, began: i64) -> io::Result<()> {
             };
             match theirs {
                 _ if entry.file_name() == MARKER => {}
+                None if is_top && entry.file_name() == RECOVERED => {}
                 Some(theirs) if ours.is_dir() && theirs.is_dir() => pending.push((source, entry.path())),
                 _ if ours.is_dir() => fs::remove_dir_all(entry.path())?,
                 Some(theirs) if is_current(&theirs) && theirs.modified()? == ours.modified()? => {}

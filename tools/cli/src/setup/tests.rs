@@ -3,6 +3,7 @@
 mod directories;
 mod docker;
 mod families;
+mod mounts;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

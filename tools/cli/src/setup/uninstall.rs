@@ -273,7 +273,11 @@ impl Host {
         unmount_below(&self.settings.snapshotter.run_directory.join("m"))?;
         unmount_below(&self.settings.snapshotter.run_directory.join("fuse"))?;
         unmount_below(Path::new("/run/d7y"))?;
-        for directory in self.directories() {
+        let removed = self.directories();
+        for directory in self.data_directories().into_iter().filter(|data| is_in(data, &removed)) {
+            directories::unmount_nested(directory)?;
+        }
+        for directory in removed {
             report.change(format_args!("remove {}", directory.display()));
             directories::remove(&directory)?;
         }
@@ -304,6 +308,13 @@ impl Host {
         own.chain(DIRECTORIES.map(PathBuf::from)).filter(|directory| directory.exists()).collect()
     }
 
+    /// The recorded and the configured ones.
+    fn data_directories(&self) -> BTreeSet<&PathBuf> {
+        let Settings { peer, snapshotter, .. } = &self.settings;
+        let recorded = Data::ALL.into_iter().filter_map(|data| Some(&self.data.recorded(data)?.path));
+        recorded.chain([&peer.store.directory, &snapshotter.root_directory]).collect()
+    }
+
     /// The units and programs that exist and belong to no package.
     fn files(&self) -> Vec<Edit> {
         let root = Path::new("/");
@@ -326,13 +337,9 @@ impl Host {
 
     /// Names what the uninstall never removes.
     fn name_kept(&self, report: &mut Report) {
-        let Settings { peer, snapshotter, .. } = &self.settings;
-        let recorded = Data::ALL.into_iter().filter_map(|data| Some(&self.data.recorded(data)?.path));
-        let data: BTreeSet<_> =
-            recorded.chain([&peer.store.directory, &snapshotter.root_directory]).collect();
         let removed = self.directories();
-        for directory in data {
-            if directory.exists() && !removed.iter().any(|own| directory.starts_with(own)) {
+        for directory in self.data_directories() {
+            if directory.exists() && !is_in(directory, &removed) {
                 report.warn(format_args!(
                     "{} is a custom path that may hold other files, and is kept; delete it manually",
                     directory.display()
@@ -351,12 +358,17 @@ impl Host {
                  where Docker's classic store does not show them; list them with: ctr -n moby images ls",
             );
         }
-        if peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists() {
+        if self.settings.peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists() {
             report
                 .next
                 .push("Next, on the manager's host, free this host's name: d7y cluster revoke NAME".into());
         }
     }
+}
+
+fn is_in(path: &Path, directories: &[PathBuf]) -> bool {
+    let real = |path: &Path| std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    directories.iter().any(|directory| !directory.is_symlink() && real(path).starts_with(real(directory)))
 }
 
 fn summary(names: &[String]) -> String {

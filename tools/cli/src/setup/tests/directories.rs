@@ -14,10 +14,11 @@ use crate::setup::report::Report;
 
 const PEER_DROP_IN: &str = "etc/systemd/system/d7y-peer.service.d/d7y.conf";
 const MOVE_UNIT: &str = "etc/systemd/system/d7y-move.service";
-const WITH_EXTRA: &str = "node --manager m --peer-config ROOT/peer --snapshotter-config ROOT/snapshotter";
+pub(super) const WITH_EXTRA: &str =
+    "node --manager m --peer-config ROOT/peer --snapshotter-config ROOT/snapshotter";
 
 impl Host {
-    fn configure(&self, peer: &str, snapshotter: &str) {
+    pub(super) fn configure(&self, peer: &str, snapshotter: &str) {
         self.write("peer", peer);
         self.write("snapshotter", snapshotter);
     }
@@ -30,7 +31,7 @@ impl Host {
     }
 
     /// A node whose daemons have run in the default directories.
-    fn installed() -> Self {
+    pub(super) fn installed() -> Self {
         let host = Self::new();
         host.configure("{}", "{}");
         host.set_up(WITH_EXTRA, &mut Journal::default());
@@ -97,10 +98,13 @@ fn installed_data_stays_where_it_is() {
 fn unsafe_directories_are_refused() {
     let host = Host::installed();
     host.write("full/file", "");
+    host.write("repaired/lost+found/#12", "a file that fsck has recovered");
     symlink(host.at("var/lib/d7y/snapshotter"), host.at("link")).unwrap();
     for (peer, snapshotter, part) in [
         ("store: {directory: /full}", "{}", "is not empty"),
         ("{}", "rootDirectory: /full", "is not empty"),
+        ("store: {directory: /repaired}", "{}", "is not empty"),
+        ("store: {directory: /missing/../full}", "{}", "must not contain .."),
         ("store: {directory: /var/lib/d7y/peer/new}", "{}", "contains the other"),
         ("store: {directory: /a%b}", "{}", "without quotes"),
         ("store: {directory: /data}", "rootDirectory: /data/s", "separate directories"),
@@ -131,6 +135,82 @@ fn only_a_directory_that_was_missing_is_owned() {
     host.set_up(WITH_EXTRA, &mut Journal::default());
     let record = Directories::load(host.0.path());
     assert_eq!(Data::ALL.map(|data| record.recorded(data).unwrap().is_own), [false, true]);
+}
+
+#[test]
+fn a_path_that_leads_out_of_d7ys_own_is_not_owned() {
+    let host = Host::new();
+    host.write("var/lib/other/format", "");
+    for path in ["/var/lib/d7y/../other", "/missing/../var/lib/other", "/var/lib/d7y"].map(Path::new) {
+        let mut record = Directories::default();
+        record.set(Data::Store, host.0.path(), path);
+        assert!(!record.recorded(Data::Store).unwrap().is_own, "{path:?}");
+    }
+    host.write("var/lib/d7y/format", "");
+    for path in ["/var/lib/d7y/../other", "/var/lib/d7y"].map(Path::new) {
+        let current = Directories::default().current(Data::Store, host.0.path(), Some(path));
+        assert_eq!(current, Some(Directory { path: path.into(), is_own: false }));
+    }
+}
+
+#[test]
+fn a_move_keeps_an_original_that_existed_before_the_setup() {
+    let (host, journal) = (Host::new(), &mut Journal::default());
+    host.write("mnt/shared/theirs", "not d7y's");
+    host.configure("store: {directory: /mnt/shared}", "{}");
+    host.set_up(WITH_EXTRA, journal);
+    host.write("mnt/shared/format", "");
+    host.configure("store: {directory: /data/p}", "{}");
+    let step = host.plan_from(WITH_EXTRA, "staging").unwrap().store_move.unwrap();
+    step.copy(|| Ok(())).unwrap();
+    step.finish(&mut Report::new(false));
+    assert_eq!(host.read("mnt/shared/theirs"), "not d7y's");
+}
+
+#[test]
+fn a_failed_move_empties_a_prepared_directory_and_keeps_it() {
+    let host = Host::installed();
+    fs::create_dir_all(host.at("mnt/disk/lost+found")).unwrap();
+    symlink(host.at("mnt/disk"), host.at("link")).unwrap();
+    for target in ["/mnt/disk", "/link"] {
+        host.configure(&format!("store: {{directory: {target}}}"), "{}");
+        let (before, step) =
+            (host.tree(), host.plan_from(WITH_EXTRA, "staging").unwrap().store_move.unwrap());
+        // The peer may fail to start after a complete copy.
+        step.copy(|| Ok(())).unwrap();
+        step.discard().unwrap();
+        assert_eq!(host.tree(), before, "{target}");
+    }
+}
+
+#[test]
+fn snapshots_stay_if_they_are_in_use_or_their_target_was_filled_before_the_boot() {
+    let host = Host::installed();
+    host.configure("{}", "rootDirectory: /data/s");
+    host.set_up(WITH_EXTRA, &mut Journal::default());
+    let before = host.tree();
+    moving::finish_pending(host.0.path(), &mut Report::new(false), || true).unwrap();
+    assert_eq!(host.tree(), before);
+    host.write("data/s/theirs", "not d7y's");
+    let before = host.tree();
+    let error = moving::finish_pending(host.0.path(), &mut Report::new(false), || false).unwrap_err();
+    assert!(format!("{error:#}").contains("is not empty"), "{error:#}");
+    assert_eq!(host.tree(), before);
+}
+
+#[test]
+fn a_killed_move_keeps_an_original_that_has_another_use_now() {
+    let (host, old) = (Host::installed(), "var/lib/d7y/peer");
+    host.configure("store: {directory: /data/p}", "{}");
+    let killed = host.plan_from(WITH_EXTRA, "staging").unwrap();
+    killed.store_move.as_ref().unwrap().copy(|| Ok(())).unwrap();
+    super::apply(&killed.edits, &mut Journal::default());
+    host.configure("store: {directory: /data/p}", &format!("rootDirectory: /{old}/s"));
+    assert!(host.plan_from(WITH_EXTRA, "staging").unwrap().interrupted_move.is_none());
+    fs::remove_file(host.at(old).join("format")).unwrap();
+    host.write(&format!("{old}/theirs"), "not d7y's");
+    host.plan_from(NODE, "staging").unwrap().interrupted_move.unwrap().finish(&mut Report::new(false));
+    assert_eq!(host.read(&format!("{old}/theirs")), "not d7y's");
 }
 
 #[test]
