@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-const KEY: &str = "imageServiceEndpoint";
+pub const KEY: &str = "imageServiceEndpoint";
 pub const FLAG: &str = "--image-service-endpoint";
 /// AKS has the first, and GKE the second.
 pub const FLAGS_VARIABLES: [&str; 2] = ["KUBELET_FLAGS=", "KUBELET_OPTS="];
@@ -78,8 +78,13 @@ pub fn setting(text: &str, key: &str) -> Option<String> {
     config[key].as_str().filter(|value| !value.is_empty()).map(str::to_owned)
 }
 
+/// The image service of a kubelet's configuration, unless it is containerd's own.
+pub fn other_service(text: &str) -> Option<String> {
+    setting(text, KEY).filter(|other| !other.ends_with("/containerd.sock"))
+}
+
 fn set(text: &str, endpoint: &str) -> Result<String> {
-    if let Some(other) = setting(text, KEY).filter(|other| !other.ends_with("/containerd.sock")) {
+    if let Some(other) = other_service(text) {
         bail!("the kubelet already uses the image service {other}");
     }
     if let Ok(Value::Object(mut config)) = serde_json::from_str(text) {

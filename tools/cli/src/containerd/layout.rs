@@ -96,6 +96,20 @@ impl Layout {
         self.data_directory.clone().unwrap_or_else(|| root.into())
     }
 
+    /// The file in the running kubelet's `--config-dir` that replaces this endpoint. EKS puts a node pool's own settings there.
+    pub fn kubelet_override(&self, root: &Path, endpoint: &str) -> Option<PathBuf> {
+        // A flag has priority over all files.
+        let Some(Kubelet::Config(_)) = self.kubelet else { return None };
+        let host = Host(root);
+        let directory = host.at(flag(&host.process("kubelet")?, "--config-dir")?);
+        let files = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+        let files = files.filter(|file| file.extension().is_some_and(|extension| extension == "conf"));
+        let set = |file: PathBuf| {
+            Some((file.clone(), kubelet::setting(&fs::read_to_string(file).ok()?, kubelet::KEY)?))
+        };
+        files.filter_map(set).max().filter(|(_, last)| last != endpoint).map(|(file, _)| file)
+    }
+
     /// Refuses a host on which d7y's settings cannot be written.
     pub fn require_writable(&self) -> Result<(), Unsupported> {
         let file = self.copy.as_ref().or(self.drop_in.as_ref()).unwrap_or(&self.config);

@@ -61,12 +61,16 @@ fn kubelet(args: &Args, settings: &Settings) -> Option<Check> {
         .ok()
         .or_else(|| (is_expected && !is_forbidden(path)).then(String::new))?;
     let wanted = format!("unix://{}", settings.snapshotter.image_service().display());
-    if containerd::kubelet::names(&config, &wanted) {
+    let overriding = args.layout.as_ref().and_then(|layout| layout.kubelet_override(Path::new("/"), &wanted));
+    if overriding.is_none() && containerd::kubelet::names(&config, &wanted) {
         return Some(Check::ok(KUBELET, "the kubelet passes image pull secrets to d7y"));
     }
     let detail =
         "images that need a pull secret are downloaded in full, because the kubelet does not pass it to d7y";
-    let mend = match is_expected {
+    // Setup does not replace another program's image service.
+    let is_taken = overriding.is_some() || containerd::kubelet::other_service(&config).is_some();
+    let path = overriding.as_ref().unwrap_or(path);
+    let mend = match is_expected && !is_taken {
         true => Mend::run("d7y setup"),
         false => Mend::set(format!("imageServiceEndpoint: {wanted}"), path, "systemctl restart kubelet"),
     };

@@ -267,14 +267,20 @@ impl Switch {
     fn configuration_edits(&self, stage: Stage, warnings: &mut Vec<String>) -> Result<Vec<Edit>> {
         let context = || format!("cannot edit {}", self.layout.config.display());
         let mut edits = self.containerd_edits(stage).with_context(context)?;
-        match self.kubelet_edit(stage) {
-            Ok(edit) => edits.extend(edit),
-            Err(error) if stage == Stage::Selected => warnings.push(format!(
-                "images that need a pull secret will be downloaded in full: {error:#}; \
-                 set the kubelet's imageServiceEndpoint to {}",
-                self.endpoint()
-            )),
-            Err(_) => {}
+        let endpoint = self.endpoint();
+        let obstacle = match self.kubelet_edit(stage) {
+            Ok(edit) => {
+                edits.extend(edit);
+                let file = self.layout.kubelet_override(&self.root, &endpoint);
+                file.map(|file| format!("{} names another image service", file.display()))
+            }
+            Err(error) => Some(format!("{error:#}")),
+        };
+        if let Some(obstacle) = obstacle.filter(|_| stage == Stage::Selected) {
+            warnings.push(format!(
+                "images that need a pull secret will be downloaded in full: {obstacle}; \
+                 set the kubelet's imageServiceEndpoint to {endpoint}"
+            ));
         }
         Ok(edits)
     }

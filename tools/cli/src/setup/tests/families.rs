@@ -144,3 +144,22 @@ fn k0s_has_merged_its_drop_ins_only_when_containerd_listens() {
     assert_eq!(switch.settings().unwrap().snapshotter, "d7y");
     k0s.join().unwrap();
 }
+
+#[test]
+fn a_kubelet_drop_in_with_another_image_service_is_named() {
+    const DROP_INS: &str = "etc/kubernetes/kubelet/config.json.d";
+    let host = Host::new();
+    host.write("proc/8/comm", "kubelet\n");
+    host.write("proc/8/cmdline", &format!("kubelet\0--config=/{KUBELET}\0--config-dir=/{DROP_INS}\0"));
+    for (file, text, is_named) in [
+        ("10-pods.conf", r#"{"maxPods": 30}"#, false),
+        ("20-unread.json", r#"{"imageServiceEndpoint": "unix:///run/soci.sock"}"#, false),
+        ("40-nodeadm.conf", r#"{"imageServiceEndpoint": "unix:///run/soci.sock"}"#, true),
+        ("50-own.conf", "imageServiceEndpoint: unix:///run/d7y/images.sock", false),
+    ] {
+        host.write(&format!("{DROP_INS}/{file}"), text);
+        let warnings = host.plan_from(NODE, "staging").unwrap().warnings;
+        assert_eq!(warnings.len(), usize::from(is_named), "{file}: {warnings:?}");
+        assert!(warnings.iter().all(|warning| warning.contains(file) && warning.contains("pull secret")));
+    }
+}
