@@ -111,6 +111,31 @@ fn two_schedulers_are_spread_and_replaced_one_at_a_time() {
     );
 }
 
+/// A sidecar keeps a hook's Job from finishing, and a strict mesh refuses the nodes' daemons.
+#[test]
+fn pods_stay_out_of_service_meshes_unless_asked() {
+    let Some(program) = crate::tool("helm") else { return };
+    let rendered = helm(&program, "template d7y", EVERYTHING).unwrap();
+    let workloads = ["Deployment", "StatefulSet", "DaemonSet", "Job"].map(|kind| objects(&rendered, kind));
+    for workload in workloads.concat() {
+        for text in [r#""sidecar.istio.io/inject":"false""#, r#""linkerd.io/inject":"disabled""#] {
+            assert!(workload.contains(text), "{} lacks {text}", field(workload, "name"));
+        }
+    }
+    let asked = helm(&program, "template d7y", r"manager.podAnnotations.linkerd\.io/inject=enabled").unwrap();
+    assert_eq!(asked.matches(r#""linkerd.io/inject":"enabled""#).count(), 1);
+}
+
+/// The agent tolerates all taints, and a pod that stays pending would hold up every rollout.
+#[test]
+fn agents_avoid_nodes_that_are_no_machines() {
+    let Some(program) = crate::tool("helm") else { return };
+    let rendered = helm(&program, "template d7y --show-only templates/node.yaml", "").unwrap();
+    for value in ["fargate", "virtual-kubelet"] {
+        assert!(rendered.contains(&format!("operator: NotIn, values: [{value}]")), "{value}");
+    }
+}
+
 #[test]
 fn rendered_uninstall_job_runs_only_as_a_hook() {
     let Some(program) = crate::tool("helm") else { return };

@@ -52,6 +52,16 @@ image: "{{ .Values.image.repository }}:{{ toString $tag | default .Chart.AppVers
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
+{{/*
+Takes a list of dicts, of which the first has priority. Pods stay out of service meshes unless `podAnnotations` say otherwise:
+a mesh's sidecar keeps a Job from finishing, and may refuse the daemons on the nodes, which are not in the mesh.
+*/}}
+{{- define "d7y.podAnnotations" -}}
+{{- $all := dict }}
+{{- range append . (dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled") }}{{ $all = merge $all (. | default dict) }}{{ end -}}
+annotations: {{ toJson $all }}
+{{- end }}
+
 {{/* The fields that every pod has. */}}
 {{- define "d7y.pod" -}}
 enableServiceLinks: false
@@ -159,7 +169,7 @@ and annotations. `kubectl drain` and the cluster autoscaler keep pods that have 
 metadata:
   labels:
     {{- include "d7y.selector" .name | nindent 4 }}
-  annotations: {{ merge (dict "d7y.io/config" (print (include (print "d7y.config." .name) .root) $ca | sha256sum)) $values.podAnnotations (.annotations | default dict) | toJson }}
+  {{ include "d7y.podAnnotations" (list (dict "d7y.io/config" (print (include (print "d7y.config." .name) .root) $ca | sha256sum)) $values.podAnnotations .annotations) }}
 spec:
   serviceAccountName: d7y-{{ .name }}
   automountServiceAccountToken: {{ eq .name "manager" }}

@@ -39,17 +39,22 @@ Helm compares them with the cluster's objects. For rendered manifests, the API s
 {{- if and (not .Values.gossip.enabled) (not .Values.manager.database.existingSecret) (include "d7y.persistent" .) }}
 {{- with lookup "v1" "PersistentVolumeClaim" $namespace "d7y-manager" }}
   {{- $present := .spec.storageClassName | default "" }}
+  {{- /* A provisioner may refuse a claim, for example one below its least size. */}}
+  {{- $advice := "" }}
+  {{- if eq .status.phase "Pending" }}
+    {{- $advice = printf "; the claim has no volume yet, so delete it first: kubectl -n %s delete deployment,pvc d7y-manager" $namespace }}
+  {{- end }}
   {{- if and $class (ne $class $present) }}
-    {{- fail (printf "persistence.storageClass cannot change, because the manager's database is on the claim d7y-manager of the class %q" $present) }}
+    {{- fail (printf "persistence.storageClass cannot change, because the manager's database is on the claim d7y-manager of the class %q%s" $present $advice) }}
   {{- end }}
   {{- $size := .spec.resources.requests.storage }}
   {{- $growth := sub (include "d7y.bytes" $.Values.manager.volumeSize) (include "d7y.bytes" $size) }}
   {{- if lt $growth 0 }}
-    {{- fail (printf "manager.volumeSize cannot be less than the %s of the claim d7y-manager" $size) }}
+    {{- fail (printf "manager.volumeSize cannot be less than the %s of the claim d7y-manager%s" $size $advice) }}
   {{- end }}
   {{- $canGrow := and $present (eq .status.phase "Bound") (lookup "storage.k8s.io/v1" "StorageClass" "" $present).allowVolumeExpansion }}
   {{- if and (gt $growth 0) (not $canGrow) }}
-    {{- fail (printf "manager.volumeSize must stay %s, unless the claim d7y-manager is bound and its StorageClass has allowVolumeExpansion" $size) }}
+    {{- fail (printf "manager.volumeSize must stay %s, unless the claim d7y-manager is bound and its StorageClass has allowVolumeExpansion%s" $size $advice) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -77,6 +77,7 @@ spec:
 metadata:
   labels:
     {{- include "d7y.selector" .name | nindent 4 }}
+  {{ include "d7y.podAnnotations" list }}
 spec:
   restartPolicy: Never
   {{- if .rules }}

@@ -47,7 +47,7 @@ spec:
     metadata:
       labels:
         {{- include "d7y.selector" "node" | nindent 8 }}
-      annotations: {{ merge (dict "d7y.io/config" (include "d7y.config.peer" . | sha256sum)) $node.podAnnotations | toJson }}
+      {{ include "d7y.podAnnotations" (list (dict "d7y.io/config" (include "d7y.config.peer" . | sha256sum)) $node.podAnnotations) }}
     spec:
       serviceAccountName: d7y-node
       hostNetwork: true
@@ -59,6 +59,7 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: type, operator: NotIn, values: [virtual-kubelet]}
                   {{- if not $node.controlPlane }}
                   - {key: node-role.kubernetes.io/control-plane, operator: DoesNotExist}
                   {{- end }}
