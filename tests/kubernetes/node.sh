@@ -18,7 +18,7 @@ boot() {
     [[ $node = n[1-9] ]] || fail "a node's name is one of n1 to n9, not $node"
     [ -e "$LAB/$node/disk" ] || (create_disk "$node" "$family")
     connect "$node"
-    daemon "$node" bash "$SELF" _join_cgroups "$node"
+    daemon "$node" nsenter --net="/run/netns/$node" unshare --mount --uts --ipc --pid --fork bash "$SELF" _join_cgroups "$node"
     await test -e "$LAB/$node/booted"
     # This succeeds if any of the units is active.
     await on "$node" systemctl is-active containerd k3s-agent k0sworker
@@ -170,6 +170,8 @@ END
 --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0"
 }
 
+# Only the node's first process joins its groups. systemd cannot move a process of another PID namespace to a child group,
+# and cgroup v2 gives no controllers to the children of a group that has a process.
 _join_cgroups() {
     local name cluster group file
     while read -r name _ cluster; do
@@ -183,7 +185,7 @@ _join_cgroups() {
         ! has_only_cgroup_v2 || enable_controllers "$cluster"
         echo 0 >"$cluster/$1/cgroup.procs"
     done <"$LAB/cgroups"
-    exec nsenter --net="/run/netns/$1" unshare --mount --uts --ipc --cgroup --pid --fork bash "$SELF" _node "$1"
+    exec unshare --cgroup bash "$SELF" _node "$1"
 }
 
 # The first process of a node, which becomes systemd.
