@@ -1,5 +1,5 @@
 #!/bin/bash
-# A node whose containerd has a data disk. d7y follows it, the chart moves both directories, and the uninstall finds them.
+# A node whose containerd has a data disk. d7y follows it, a move fails, the chart moves both directories, and the uninstall finds them.
 export NODES=n1
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
@@ -25,13 +25,26 @@ await has "\"imageFs\":\{[^}]*\"capacityBytes\":$(($(stat -fc '%b * %S' share)))
     bash -c 'kubectl get --raw /api/v1/nodes/n1/proxy/stats/summary | tr -d " \n"'
 is -z "$(kubectl get events --field-selector reason=D7ySetupWarning -o 'jsonpath={.items[*].message}' | sed -n '/systemctl start/p')"
 
-step "Move the store under a running pod, whose image the registry no longer has"
+step "A move fails under a running pod, whose image the registry no longer has; helm rollback"
 untag app
 running=$(containers app)
+# The peer cannot start after the copy.
+occupy n1 4006
+release upgrade --set "$GOSSIP,node.peer.store.directory=/share/store,node.endpoints.hub=true"
+await_state n1 Failed
+has 'the node is as it was' condition n1 message
+has 'move /share/containerd/d7y/peer to /share/store' kubectl -n d7y logs --tail -1 -l app.kubernetes.io/component=node
+is -e share/containerd/d7y/peer/format -a ! -e share/store
+reads app app
+helm rollback d7y -n d7y --timeout "${TIMEOUT}s" >/dev/null
+await_state n1 Ready
+
+step "Move the store, and choose an existing directory for the snapshots"
+mkdir share/snapshots
 release upgrade --set "$GOSSIP,node.peer.store.directory=/share/store,node.snapshotter.rootDirectory=/share/snapshots"
 await has 'reboot this host to move' kubectl get events --field-selector reason=D7ySetupWarning
 await_state n1 Ready
-is -e share/store/format -a ! -e share/containerd/d7y/peer -a ! -e share/snapshots
+is -e share/store/format -a ! -e share/containerd/d7y/peer -a ! -e share/snapshots/format
 reads app app
 is "$(containers app)" = "$running"
 
@@ -42,9 +55,10 @@ reads app app
 is ! -e share/containerd/d7y
 await cluster on n1 d7y doctor
 
-step "Uninstall"
+step "The uninstall deletes only the directory that setup has made"
+touch share/snapshots/theirs
 kubectl delete deployment app --cascade=foreground >/dev/null
 uninstall
 await is_clean n1
-is ! -e share/store -a ! -e share/snapshots
+is ! -e share/store -a -e share/snapshots/theirs
 step "Done"

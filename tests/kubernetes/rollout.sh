@@ -1,16 +1,10 @@
 #!/bin/bash
-# A failure on one node stops the rollout. Then: a retry, a failed upgrade and its rollback, a new node with the startup taint, and reboots.
+# A failure on one node stops the rollout. Then: a retry, a failed upgrade and its rollback, a new node with the startup taint, an eviction, and reboots.
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
 # shellcheck source=volumes.sh
 source "$HERE/volumes.sh"
 TAINT=startup-taint.cluster-autoscaler.kubernetes.io/d7y
-
-# occupy NODE PORT: makes a daemon's start fail, until the unit `occupy` is stopped.
-occupy() {
-    cluster on "$1" systemd-run --quiet --collect --unit occupy busybox httpd -f -p "$2"
-    await has ":$2 " cluster on "$1" ss -ltn
-}
 
 step "The first node fails, and is left as it was"
 publish
@@ -18,15 +12,26 @@ make_image app
 make_image warm
 occupy n1 4000
 kubectl label node n1 wanted=yes >/dev/null
+# The API server writes the default class into the manager's claim, where a rollback must leave it.
+kubectl apply -f - >/dev/null <<END
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: kubernetes.io/no-provisioner
+END
 release install --set node.parallel=1 --set node.nodeSelector.wanted=yes --set 'warmUp.images={registry.test/warm:1}' \
-    --set persistence.storageClass=local --set manager.volumeSize=1Gi --set seed.volumeSize=1Gi --wait=hookOnly &
+    --set manager.volumeSize=1Gi --set seed.volumeSize=1Gi --wait=hookOnly &
 installing=$!
+await has '^local Pending$' kubectl -n d7y get pvc d7y-manager -o 'jsonpath={.spec.storageClassName} {.status.phase}'
+fails 'has no volume yet, so delete it first' helm template d7y "$CHART" -n d7y --is-upgrade --dry-run=server \
+    --set manager.volumeSize=20Gi,seed.volumeSize=1Gi
 local_volumes n2 1Gi 1Gi
 wait $installing
 await_state n1 Failed
 has 'the node is as it was' condition n1 message
 await has 'Warning +D7yFailed' kubectl describe node n1
 await is_clean n1
+is -z "$(kubectl get nodes -l d7y.io/installed -o name)"
 
 step "The second node does not begin"
 kubectl label node n2 wanted=yes >/dev/null
@@ -69,6 +74,20 @@ await has ' [1-9]$' kubectl get pods -l app=app --field-selector spec.nodeName=n
 reads app app
 cluster registry start
 rolled_out
+
+step "A pod that writes more than its limit of ephemeral storage is evicted"
+kubectl apply -f - >/dev/null <<END
+apiVersion: v1
+kind: Pod
+metadata: {name: writer}
+spec:
+  nodeName: n3
+  terminationGracePeriodSeconds: 0
+  containers:
+    - {name: writer, image: "registry.test/app:1", command: [sh, -c, "cp /data /tmp/copy && sleep inf"], resources: {limits: {ephemeral-storage: 4Mi}}}
+END
+await has '^Evicted$' kubectl get pod writer -o 'jsonpath={.status.reason}'
+kubectl delete pod writer >/dev/null
 
 step "After helm uninstall and a reboot, nothing is left, and the pod starts without d7y"
 uninstall

@@ -71,6 +71,12 @@ uninstall() {
     await has '^No resources found' kubectl -n d7y get pods
 }
 
+# occupy NODE PORT: makes a daemon's start fail, until the unit `occupy` is stopped.
+occupy() {
+    cluster on "$1" systemd-run --quiet --collect --unit occupy busybox httpd -f -p "$2"
+    await has ":$2 " cluster on "$1" ss -ltn
+}
+
 # condition NODE FIELD: prints a field of the agent's condition.
 condition() { kubectl get node "$1" -o "jsonpath={.status.conditions[?(@.type=='D7yReady')].$2}"; }
 
