@@ -4,9 +4,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{
-    cold_start, fast, flood, idle, image, manager, miss, models, scheduler, sick, spread,
-};
+use d7y_bench::bench::{fast, flood, idle, image, manager, miss, models, rollout, scheduler, sick, spread};
 use d7y_bench::rig::interrupt;
 use d7y_bench::rig::places::Places;
 use d7y_bench::{chaos, demo, histories, matrix, upgrade};
@@ -16,7 +14,6 @@ use d7y_bench::{chaos, demo, histories, matrix, upgrade};
 enum Command {
     Demo(demo::Options),
     Chaos(chaos::Options),
-    ColdStart(cold_start::Options),
     Fast(fast::Options),
     Flood(flood::Options),
     Histories(histories::Options),
@@ -26,6 +23,7 @@ enum Command {
     Matrix(matrix::Options),
     Miss(miss::Options),
     Models(models::Options),
+    Rollout(rollout::Options),
     Scheduler(scheduler::Options),
     Sick(sick::Options),
     Soak(chaos::soak::Options),
@@ -46,7 +44,6 @@ fn main() -> ExitCode {
         }),
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
-        Command::ColdStart(options) => cold_start::run(&options),
         Command::Fast(options) => fast::run(&options),
         Command::Flood(options) => flood::run(&options),
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
@@ -56,6 +53,7 @@ fn main() -> ExitCode {
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
+        Command::Rollout(options) => rollout::run(&options).map(drop),
         Command::Scheduler(options) => scheduler::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),

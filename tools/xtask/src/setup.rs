@@ -99,8 +99,9 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         python()?;
     }
     match args.first().map(String::as_str) {
-        Some("fast") => {
-            packages::ensure(&["curl", "isal", "nginx", "openssl", "zstd"])?;
+        Some("fast") => packages::ensure(&["curl", "isal", "nginx", "openssl", "zstd"])?,
+        Some("rollout") => {
+            packages::ensure(&["isal", "nginx", "python3-venv"])?;
             containerd();
         }
         Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,

@@ -8,87 +8,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::rig::command::{command, output};
-
 /// What a round repeats its reads for, so that a timer's grain does not show.
 const ROUND: Duration = Duration::from_millis(400);
 
-/// Files from this size on are large: sequential, random and mapped reads take them.
+/// Files from this size on are large.
 const LARGE: u64 = 1 << 20;
-
-/// Files up to this size are small: opened, read and closed one by one.
-const SMALL: u64 = 16 << 10;
-
-const PAGE: u64 = 4096;
 
 /// Random reads per look at the clock.
 const BATCH: u32 = 1000;
 
-/// Maps each file, touches one byte of each page in one C loop, prints seconds.
-const MAP: &str = "
-import mmap, sys, time
-total = 0.0
-for name in sys.argv[1:]:
-    with open(name, 'rb') as file:
-        start = time.perf_counter()
-        with mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as map:
-            len(map[::4096])
-        total += time.perf_counter() - start
-print(total)
-";
-
-/// A way to read, whose result is a rate: more is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kernel {
-    /// Large files in one go, MB/s.
-    Sequential,
-    /// 4 KiB at random places of large files, thousands per second.
-    Random,
-    /// Every page of large files through a mapping, MB/s.
-    Mapped,
-    /// Open, read, close, thousands of files per second.
-    SmallFiles,
-    /// List and stat everything, thousands of paths per second.
-    Walk,
-}
-
-impl Kernel {
-    pub const ALL: [Self; 5] = [Self::Sequential, Self::Random, Self::Mapped, Self::SmallFiles, Self::Walk];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Sequential => "sequential, MB/s",
-            Self::Random => "random 4 KiB, k/s",
-            Self::Mapped => "mmap, MB/s",
-            Self::SmallFiles => "small files, k/s",
-            Self::Walk => "stat walk, k/s",
-        }
-    }
-
-    /// Reads what the list names below a root.
-    ///
-    /// # Errors
-    /// Something cannot be read.
-    pub fn rate(self, root: &Path, files: &Files) -> Result<f64> {
-        match self {
-            Self::Sequential => repeated(|| Ok(read_files(root, &files.large)? as f64 / 1e6)),
-            Self::Random => random(root, files, Reads { bytes: PAGE, seed: 0 }),
-            Self::Mapped => mapped(root, files),
-            Self::SmallFiles => repeated(|| {
-                read_files(root, &files.small)?;
-                Ok(files.small.len() as f64 / 1e3)
-            }),
-            Self::Walk => repeated(|| Ok(walk(root, &mut |_, _| {})? as f64 / 1e3)),
-        }
-    }
-}
-
-/// Paths of a tree, relative to its root, by size.
+/// The large files of a tree, relative to its root.
 #[derive(Debug, Default)]
 pub struct Files {
     large: Vec<PathBuf>,
-    small: Vec<PathBuf>,
-    large_bytes: u64,
 }
 
 impl Files {
@@ -103,15 +35,11 @@ impl Files {
         walk(root, &mut |path, meta| {
             let relative = path.strip_prefix(root).expect("walked from the root").to_path_buf();
             if meta.is_file() && meta.len() >= LARGE {
-                files.large_bytes += meta.len();
                 files.large.push(relative);
-            } else if meta.is_file() && meta.len() <= SMALL {
-                files.small.push(relative);
             }
         })?;
         // Directory order differs between file systems; what is read must not.
         files.large.sort();
-        files.small.sort();
         Ok(files)
     }
 }
@@ -194,16 +122,6 @@ pub fn random(root: &Path, files: &Files, Reads { bytes, seed }: Reads) -> Resul
     })
 }
 
-/// With the image's own Python: mapping is unsafe in Rust, and reads through the dynamic linker
-/// and Python are what maps in real containers.
-fn mapped(root: &Path, files: &Files) -> Result<f64> {
-    let mut python = command("chroot", [root]);
-    python.args(["python3", "-c", MAP]);
-    python.args(files.large.iter().map(|path| Path::new("/").join(path)));
-    let seconds: f64 = output(&mut python)?.trim().parse().context("the mapping script prints seconds")?;
-    Ok(files.large_bytes as f64 / 1e6 / seconds)
-}
-
 /// Calls for every path below the root on the same file system; returns how many there are.
 fn walk(root: &Path, each: &mut dyn FnMut(&Path, &fs::Metadata)) -> Result<u64> {
     let device = fs::symlink_metadata(root)?.dev();
@@ -236,11 +154,7 @@ mod tests {
         assert_eq!(read_all(dir.path())?, (2 << 20) + 1);
         let files = Files::list(dir.path())?;
         assert_eq!(files.large, [PathBuf::from("large")]);
-        assert_eq!(files.small, [PathBuf::from("d/small")]);
-        assert_eq!(files.large_bytes, 2 << 20);
-        for kernel in [Kernel::Sequential, Kernel::Random, Kernel::SmallFiles, Kernel::Walk] {
-            assert!(kernel.rate(dir.path(), &files)? > 0.0, "{kernel:?}");
-        }
+        assert!(random(dir.path(), &files, Reads { bytes: 4096, seed: 0 })? > 0.0);
         Ok(())
     }
 }

@@ -1,8 +1,7 @@
 //! Measurements that are kept: JSON beside a table, with the conditions they were taken under.
 
-pub mod cold_start;
 pub mod fast;
-mod figures;
+pub mod figures;
 pub mod flood;
 pub mod idle;
 pub mod image;
@@ -10,6 +9,7 @@ mod kernels;
 pub mod manager;
 pub mod miss;
 pub mod models;
+pub mod rollout;
 pub mod scheduler;
 pub mod sick;
 pub mod spread;

@@ -46,9 +46,9 @@ impl Extra {
     }
 }
 
-/// What all nodes share.
-pub struct Cluster {
-    pub registry: Registry,
+/// What all nodes share. `R` is the registry, or `()` if the cluster does not own it.
+pub struct Cluster<R = Registry> {
+    pub registry: R,
     pub manager: Option<Manager>,
     pub scheduler: Service,
     pub seed: Peer,
@@ -62,7 +62,7 @@ impl Cluster {
     /// One of the daemons does not come up.
     pub fn start(lab: &Lab, seed: Link) -> Result<Self> {
         let registry = Registry::start(lab)?;
-        Self::around(lab, registry, None, seed)
+        Self::with(lab, registry, None, seed)
     }
 
     /// As [`Cluster::start`], with the registry at a port of which nobody tells the peers.
@@ -70,7 +70,7 @@ impl Cluster {
     /// # Errors
     /// One of the daemons does not come up.
     pub fn with_registry_at(lab: &Lab, port: u16) -> Result<Self> {
-        Self::around(lab, Registry::start_at(lab, port)?, None, Link(None))
+        Self::with(lab, Registry::start_at(lab, port)?, None, Link(None))
     }
 
     /// With a manager, through which peers find scheduler and seed.
@@ -80,10 +80,22 @@ impl Cluster {
     pub fn managed(lab: &Lab, seed: Link) -> Result<Self> {
         let registry = Registry::start(lab)?;
         let manager = Manager::start(lab, registry.host())?;
-        Self::around(lab, registry, Some(manager), seed)
+        Self::with(lab, registry, Some(manager), seed)
     }
 
-    fn around(lab: &Lab, registry: Registry, manager: Option<Manager>, seed: Link) -> Result<Self> {
+    fn with(lab: &Lab, registry: Registry, manager: Option<Manager>, seed: Link) -> Result<Self> {
+        let host = registry.host().to_owned();
+        Self::around(lab, (registry, host), manager, seed)
+    }
+}
+
+impl<R> Cluster<R> {
+    /// Starts a scheduler and a seed for a running registry, which is given with its host.
+    ///
+    /// # Errors
+    /// One of the daemons does not come up.
+    pub fn around(lab: &Lab, registry: (R, String), manager: Option<Manager>, seed: Link) -> Result<Self> {
+        let (registry, registry_host) = registry;
         let (host, seed) = (lab.host("scheduler", Link(None))?, lab.host(SEED, seed)?);
         let server = SocketAddr::new(host.address.into(), config::SCHEDULER_PORT);
         let found = match &manager {
@@ -93,7 +105,7 @@ impl Cluster {
                 seed: SocketAddr::new(seed.address.into(), config::TRANSFER_PORT),
             },
         };
-        let shared = config::Shared { registry: registry.host().to_owned(), found };
+        let shared = config::Shared { registry: registry_host, found };
         let scheduler = start_scheduler(lab, host, manager.as_ref(), &[])?;
         manager.as_ref().map_or(Ok(()), |manager| manager.wait_for(Member::Scheduler))?;
         let seed = Peer::start(lab, seed, &shared, PeerRole::Seed, &[])?;

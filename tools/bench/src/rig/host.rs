@@ -51,6 +51,10 @@ impl Host {
     pub(super) fn remove(&self) -> Result<()> {
         ip(&format!("link del {}", self.port))?;
         ip(&format!("netns del {}", self.namespace))?;
+        self.remove_files()
+    }
+
+    pub(super) fn remove_files(&self) -> Result<()> {
         super::leftovers::unmount_below(&self.dir);
         std::fs::remove_dir_all(&self.dir).with_context(|| format!("failed to remove {}", self.dir.display()))
     }

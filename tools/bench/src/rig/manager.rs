@@ -141,8 +141,15 @@ impl Manager {
     /// # Errors
     /// d7y is not built.
     pub fn preheat(&self, places: &Places, image: &Reference) -> Result<Command> {
-        let mut d7y = Command::new(places.daemon("d7y")?);
-        d7y.args(["preheat", &image.to_string(), "--scope", "all-peers", "--wait"]);
+        self.d7y(places, &["preheat", &image.to_string(), "--scope", "all-peers", "--wait"])
+    }
+
+    /// A `d7y` command that uses this manager as root.
+    ///
+    /// # Errors
+    /// d7y is not built.
+    pub fn d7y(&self, places: &Places, words: &[&str]) -> Result<Command> {
+        let mut d7y = command(places.daemon("d7y")?, words);
         d7y.args(["--manager", &self.rest.to_string()]).env("D7Y_TOKEN", &self.token);
         d7y.env("D7Y_MANAGER_CA", &self.authority);
         Ok(d7y)

@@ -16,6 +16,7 @@ use super::lab::Lab;
 use super::places::make_dir;
 
 const READY: Duration = Duration::from_secs(30);
+const GRACE: Duration = Duration::from_secs(10);
 
 /// Who makes the root file systems of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +139,28 @@ impl Node {
     pub fn restart(&mut self, lab: &Lab) -> Result<()> {
         self.containerd = launch(lab, &self.host, &self.build, &self.config_file())?;
         self.wait_ready()
+    }
+
+    /// Stops containerd, appends TOML to its configuration, and starts it again.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub fn restart_with(&mut self, lab: &Lab, settings: &str) -> Result<()> {
+        self.containerd.stop(GRACE)?;
+        std::fs::write(self.config_file(), std::fs::read_to_string(self.config_file())? + settings)?;
+        self.restart(lab)
+    }
+
+    /// Stops containerd and the node's other daemons, and deletes its files. Its containers must have ended.
+    /// Its link stays, so that other peers are refused at once instead of waiting for a timeout.
+    ///
+    /// # Errors
+    /// A daemon does not end, or a file cannot be deleted.
+    pub fn discard(&self, others: &[&Daemon]) -> Result<()> {
+        for daemon in [&self.containerd].iter().chain(others) {
+            daemon.stop(GRACE)?;
+        }
+        self.host.remove_files()
     }
 
     /// Changes the programs under containers that run on: the next restart starts them.

@@ -25,7 +25,7 @@ pub struct Places {
 
 impl Places {
     /// Derives all from the running program, which cargo put into `TARGET/PROFILE` or
-    /// `TARGET/PROFILE/deps`. `D7Y_TARGET_DIR` and `D7Y_LAB_DIR` override.
+    /// `TARGET/PROFILE/deps`. `D7Y_TARGET_DIR` and `D7Y_LAB_DIR` override, and `D7Y_BIN_DIR` names other daemons.
     ///
     /// # Errors
     /// The program is in neither.
@@ -40,7 +40,7 @@ impl Places {
             None => binaries.parent().context("a profile's directory has a parent")?.to_path_buf(),
         };
         Ok(Self {
-            binaries: binaries.to_path_buf(),
+            binaries: std::path::absolute(std::env::var_os("D7Y_BIN_DIR").unwrap_or(binaries.into()))?,
             is_release: false,
             tools: target.join("tools"),
             cache: target.join("demo"),

@@ -1,11 +1,11 @@
-//! A large file and a large image on links without a rate limit, beside curl and containerd's overlayfs snapshotter.
+//! A large file and a large layer on links without a rate limit, beside curl and igzip.
 //!
 //! Each round has a new cluster, and measures the baseline and d7y one after the other. [`Recorder`] takes the times.
 
 mod chart;
 mod dragonfly;
 mod file;
-mod image;
+mod index;
 mod recorder;
 
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use super::Results;
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
 
-/// Measure a large file and a large image on unlimited links, beside curl and containerd 2; needs curl, nginx, openssl and igzip
+/// Measure a large file and the indexing of a large layer on unlimited links, beside curl and igzip; needs curl, nginx, openssl and igzip
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Number of rounds; the table has the medians
@@ -37,18 +37,9 @@ pub struct Options {
     /// Directory with Dragonfly's `scheduler`, `dfdaemon` and `dfget`, to measure them on the plaintext networks
     #[arg(long, value_name = "DIRECTORY")]
     dragonfly: Option<PathBuf>,
-    /// Also start this image, which must print a line: an OCI layout DIR:TAG, or a reference that skopeo reads; may be repeated
+    /// Also index this image's largest layer: an OCI layout DIR:TAG, or a reference that skopeo reads; may be repeated
     #[arg(long, value_name = "REF")]
     image: Vec<String>,
-    /// Also read this file on the second node, if the image has it; choose a large one that the start does not use
-    #[arg(long, value_name = "PATH", requires = "image")]
-    read: Option<PathBuf>,
-    /// Rate of every link for the images, in Mbit/s [default: unlimited]
-    #[arg(long, requires = "image")]
-    rate: Option<u32>,
-    /// Round-trip time that is added to the nodes' connections for the images, in milliseconds
-    #[arg(long, value_name = "MS", requires = "image")]
-    round_trip: Option<u64>,
     /// Also write the ratios to this SVG file, after each round
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
@@ -68,7 +59,7 @@ enum Network {
 /// Runs the benchmark.
 ///
 /// # Errors
-/// A download or a start failed, or a file arrived with other bytes.
+/// A download failed, or a file arrived with other bytes.
 pub fn run(options: &Options) -> Result<()> {
     let places = Places::find()?;
     let (results, mut recorder) = (Results::new("fast", &places)?, Recorder::default());
@@ -88,7 +79,7 @@ pub fn run(options: &Options) -> Result<()> {
         }
         for reference in &options.image {
             recorder.group = reference.rsplit('/').next().unwrap_or_default().to_owned();
-            Lab::run(|lab| image::round(lab, reference, options, &mut recorder))?;
+            Lab::run(|lab| index::round(lab, reference, &mut recorder))?;
         }
         results.save(recorder.samples())?;
         if let Some(path) = &options.chart {

@@ -2,6 +2,7 @@
 
 mod app;
 mod build;
+mod cuda;
 mod data;
 mod layer;
 mod layout;
@@ -14,6 +15,7 @@ use anyhow::{Context, Result};
 use d7y_types::{Compression, Format, LayerRef};
 use serde_json::Value;
 
+pub use cuda::cuda_layout;
 pub use data::{Data, Files, noise};
 pub use layer::LayerBlob;
 pub use layout::Layout;

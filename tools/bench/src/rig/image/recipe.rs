@@ -76,24 +76,34 @@ pub const SERVICE: Recipe = Recipe {
     corners: Corners::Present,
 };
 
-/// The image on which the neighbours (overlayfs, erofs, stargz, nydus) have been measured.
-pub const LEARN: Recipe = Recipe {
-    name: "learn",
+/// A Node.js service with many small layers. `v3` rebuilds the highest layer of packages with one more.
+pub const NODE: Recipe = Recipe {
+    name: "node",
     suite: "bookworm",
     packages: &[
-        PYTHON,
-        Packages {
-            // scipy depends on pythran and so on a whole C++ compiler, 500 MB.
-            names: &["libopenblas0-pthread", "python3-numpy", "python3-scipy"],
-            stand_ins: &["python3-pythran"],
-        },
-        Packages { names: &["python3-pandas", "python3-sklearn"], stand_ins: &[] },
+        only(&["nodejs"]),
+        only(&["node-ajv"]),
+        only(&["node-async"]),
+        only(&["node-commander"]),
+        only(&["node-js-yaml"]),
+        only(&["node-marked"]),
+        only(&["node-mustache"]),
+        only(&["node-semver"]),
+        only(&["node-uuid"]),
+        only(&["node-ws"]),
+        only(&["node-moment"]),
     ],
-    files: &[("app/app.py", include_str!("../../../images/learn.py"))],
-    command: &["python3", "/app/app.py"],
-    versions: &[V1],
+    files: &[("app/server.js", include_str!("../../../images/server.js"))],
+    command: &["node", "/app/server.js"],
+    versions: &[
+        Version { packages: EXPRESS, ..V1 },
+        Version { tag: "v2", packages: EXPRESS, ..V1 },
+        Version { tag: "v3", packages: &[only(&["node-axios", "node-express", "node-lodash"])], ..V1 },
+    ],
     corners: Corners::Absent,
 };
+
+const EXPRESS: &[Packages] = &[only(&["node-express", "node-lodash"])];
 
 /// Eight images as people run them, with one base. `/app/start` ends when the application has done its first work.
 pub const REAL: Recipe = Recipe {
@@ -137,7 +147,7 @@ pub const REAL: Recipe = Recipe {
             files: &[(START, "python3 -c 'import flask, pandas, sklearn.linear_model'")],
         },
     ],
-    ..LEARN
+    ..NODE
 };
 
 /// Three of those before their security updates, as far as the last point release has not taken them in.

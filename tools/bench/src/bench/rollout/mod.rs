@@ -1,0 +1,102 @@
+//! Three releases of an image on new and old nodes, beside containerd 2 with its overlayfs snapshotter.
+//!
+//! Each round measures the [`baseline`] and the [`releases`] with d7y, in alternating order and in labs of their own. [`rows`] says what
+//! is compared. A [`Stage`] takes the times, with an [`origin`] as the registry.
+
+mod baseline;
+mod origin;
+mod releases;
+pub(super) mod rows;
+mod stage;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+
+use self::rows::Row;
+use self::stage::{Network, Stage};
+use super::figures::{Figures, Samples};
+use crate::rig::command::{command, run as succeed};
+use crate::rig::host::Link;
+use crate::rig::image::{Image, cuda_layout, obtain, recipe};
+use crate::rig::lab::Lab;
+use crate::rig::places::Places;
+
+/// The row with the size of v1.
+pub(super) const IMAGE: &str = "image";
+
+/// Measure the starts of three releases of an image, beside containerd 2 with igzip; needs nginx
+///
+/// v2 changes the application of v1, and v3 rebuilds a layer of dependencies. A start lasts from the pull to the application's first
+/// output. The daemons have their default settings and use TLS. A round of all rows takes ten minutes and 30 GB of disk with the CUDA image.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// cuda (PyTorch, 3.7 GB), node (Node.js, 14 layers), service (the demo's), or an OCI layout with the tags v1, v2 and v3
+    #[arg(long, value_name = "NAME|DIRECTORY", default_value = "cuda")]
+    image: String,
+    /// Rows to measure, separated by commas [default: all]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    rows: Vec<Row>,
+    /// Number of rounds
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Rate of the seed's and each node's link, in Mbit/s [default: unlimited]
+    #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Round-trip time that is added to the seed's and each node's connections, in milliseconds
+    #[arg(long, value_name = "MS")]
+    round_trip: Option<u64>,
+}
+
+/// Runs the benchmark.
+///
+/// # Errors
+/// A start failed. The earlier ones are kept.
+pub fn run(options: &Options) -> Result<Samples> {
+    succeed(&mut command("igzip", ["--version"])).context("containerd needs igzip, from the package isal")?;
+    let images = images(&options.image)?;
+    let rows = if options.rows.is_empty() { Row::value_variants() } else { &options.rows };
+    let network =
+        Network { link: Link(options.rate), round_trip: options.round_trip.map(Duration::from_millis) };
+    let mut figures = Figures::new("rollout", &Places::find()?)?;
+    let size = [("MB", images[0].blob_bytes() as f64 / 1e6), ("layers", images[0].layers.len() as f64)];
+    figures.add(IMAGE, &size)?;
+    // `None` stands for the baseline.
+    let mut labs: Vec<_> = [None].into_iter().chain(rows::clusters(rows).into_iter().map(Some)).collect();
+    for round in 1..=options.rounds {
+        println!("==> round {round} of {}", options.rounds);
+        for cluster in &labs {
+            Lab::run(|lab| {
+                let stage = Stage::new(lab, &images, network)?;
+                match cluster {
+                    None => baseline::measure(&stage, &images, rows, &mut figures),
+                    Some(rows) => releases::measure(&stage, &images, rows, &mut figures),
+                }
+            })?;
+        }
+        labs.reverse();
+        if rows.contains(&Row::Basic) {
+            Lab::run(|lab| releases::private(lab, network, &mut figures))?;
+        }
+        println!("\n{}", rows::table(figures.samples()));
+    }
+    println!("A ratio is the median of the rounds' own ratios. The targets are for the CUDA image.");
+    Ok(figures.finish())
+}
+
+fn images(name: &str) -> Result<[Image; 3]> {
+    let built = |recipe| Lab::run(|lab| Ok(obtain(lab, recipe)?[0].layout.clone()));
+    let layout = match name {
+        "cuda" => Lab::run(cuda_layout)?,
+        "node" => built(&recipe::NODE)?,
+        "service" => built(&recipe::SERVICE)?,
+        directory => PathBuf::from(directory),
+    };
+    let open = |tag| {
+        Image::open(&layout, tag)
+            .context("--image takes cuda, node, service, or an OCI layout with v1, v2 and v3")
+    };
+    Ok([open("v1")?, open("v2")?, open("v3")?])
+}
