@@ -14,8 +14,12 @@ pub const MAX_RANGE_BYTES: u64 = 8 << 20;
 const STEPS: [usize; 4] = [1, 4, 8, 16];
 /// A step has to raise the rate by this factor.
 const GAIN: f64 = 1.15;
+/// A step is tried if the reader has waited for this part of the time, which leaves room for that gain.
+const WAITED_PART: u32 = 5;
 /// The length of the section that measures one connection. While one connection stays, each section is four times as long as the last.
 const FIRST_SECTION_BYTES: u64 = 32 << 20;
+/// The longest section. No trial begins during one, and other layers may have kept the reader busy before it.
+const MAX_SECTION_BYTES: u64 = 256 << 20;
 /// The time for which more connections stay before the trials begin again with one. Other downloads may have distorted the result.
 /// Each further result holds four times as long.
 const FIRST_REST: Duration = Duration::from_secs(16);
@@ -69,13 +73,14 @@ impl Width {
     /// The length of the next request over one connection.
     pub fn take_section_bytes(&mut self) -> u64 {
         let bytes = if self.is_fixed() { u64::MAX } else { self.section_bytes };
-        self.section_bytes = bytes.saturating_mul(4);
+        self.section_bytes = bytes.saturating_mul(4).min(MAX_SECTION_BYTES);
         bytes
     }
 
     pub fn note(&mut self, sample: Sample) {
         let rate = sample.bytes as f64 / sample.elapsed.as_secs_f64();
-        let would_help = sample.may_try && sample.waited * 2 >= sample.elapsed && self.step + 1 < STEPS.len();
+        let has_waited = sample.waited * WAITED_PART >= sample.elapsed;
+        let would_help = sample.may_try && has_waited && self.step + 1 < STEPS.len();
         match self.phase {
             _ if self.is_fixed() => {}
             _ if sample.is_throttled => self.keep(0),
@@ -122,12 +127,18 @@ mod tests {
         let mut width = Width::new(None);
         let after = |number: usize| {
             let network = link.min(each * width.connections() as u64);
-            let waited = if network < reader { SAMPLE_TIME } else { Duration::ZERO };
+            let waited = SAMPLE_TIME.mul_f64(1.0 - network.min(reader) as f64 / reader as f64);
             let (bytes, is_throttled) = (network.min(reader) * 500_000, number >= throttled_from);
             width.note(Sample { bytes, elapsed: SAMPLE_TIME, waited, may_try: true, is_throttled });
             width.connections()
         };
         (0..5).map(after).collect()
+    }
+
+    #[test]
+    fn sections_grow_up_to_a_limit() {
+        let mut width = Width::new(None);
+        assert_eq!([(); 4].map(|()| width.take_section_bytes() >> 20), [32, 128, 256, 256]);
     }
 
     #[test]
