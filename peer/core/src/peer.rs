@@ -217,7 +217,12 @@ impl Core {
             TaskEvent::Evicted => self.let_go(id),
             TaskEvent::Absent(pieces) => self.absent(id, &pieces),
             TaskEvent::Engaged => self.seek(id),
-            TaskEvent::Wanted(lane, pieces) => self.want(id, lane, pieces),
+            TaskEvent::Wanted(lane, pieces) => {
+                if lane == Lane::Prefetch {
+                    self.planner.expect_start(pieces.len(), now);
+                }
+                self.want(id, lane, pieces)
+            }
             TaskEvent::RestWanted => {
                 self.seek(id);
                 self.planner.want_rest(id, now);

@@ -12,7 +12,9 @@ use crate::link_speed::LinkSpeed;
 use crate::owed::Owed;
 use crate::parent::{Parent, guess};
 use crate::pieces::{PieceState, Pieces};
-use crate::policy::{BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
+use crate::policy::{
+    BEHIND_RELAYS, GROUP_BACKLOG, LONGEST_START, LOOK_PAST, Limits, STALL_LOOKS, WAKE, start_time,
+};
 use crate::tasks::{TaskNumber, Tasks, interleave_demands};
 use crate::turn::Turn;
 use crate::{Bits, plan};
@@ -55,6 +57,8 @@ pub struct Planner {
     /// The number of pieces that were requested so far.
     requests: u64,
     last_urgent: Option<Moment>,
+    /// The expected end of the starts whose traces were replayed. The background lane waits for it.
+    starts_end: Moment,
     last_preheat: Option<Moment>,
     hanging: BTreeSet<ParentId>,
     /// Parents that were late since any of them said a word, and since when.
@@ -85,6 +89,7 @@ impl Planner {
             asked: VecDeque::new(),
             requests: 0,
             last_urgent: None,
+            starts_end: Moment::START,
             last_preheat: None,
             hanging: BTreeSet::new(),
             unanswered: None,
@@ -202,6 +207,11 @@ impl Planner {
         if lane < Lane::Preheat {
             self.last_urgent = Some(now);
         }
+    }
+
+    /// Holds the background lane back for a start that will read this many more pieces.
+    pub fn expect_start(&mut self, pieces: usize, now: Moment) {
+        self.starts_end = (self.starts_end.max(now) + start_time(pieces)).min(now + LONGEST_START);
     }
 
     /// Moves a piece whose readers have given up to the background lane: it is no longer needed, but does no harm.
@@ -335,6 +345,7 @@ impl Planner {
             }
             if readers_served
                 && preheats_served
+                && now >= self.starts_end
                 && self.last_urgent.is_none_or(|at| now.since(at) >= self.limits.quiet)
             {
                 self.plan_lane(Lane::Background, now, &mut requests);

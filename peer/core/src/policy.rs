@@ -5,6 +5,7 @@ mod completion;
 mod following;
 mod read_ahead;
 pub mod supplying;
+mod traces;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use d7y_types::{FailureCode, Lane, OpenFailure};
 pub use self::completion::*;
 pub use self::following::*;
 pub(crate) use self::read_ahead::*;
+pub use self::traces::*;
 
 /// The waits that follow from the one that is configured (`fetch.originFallbackAfter`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -197,8 +199,6 @@ pub(crate) const SCHEDULERS_WORD: Duration = Duration::from_secs(1);
 /// A node that knows no seed waits this long for a scheduler whose session has ended, before it reads alone: all nodes have lost it at once,
 /// and a restart takes less.
 pub(crate) const SCHEDULER_RETURNS: Duration = Duration::from_secs(3);
-/// The time that the start of an image waits for the scheduler to say whether it knows a trace.
-pub const TRACE_LOOK_UP: Duration = Duration::from_millis(300);
 
 /// Seeds that are started together need this long to know each other. Until then a task may belong to whoever has not said its
 /// id: to be asked for it, it has to say so.

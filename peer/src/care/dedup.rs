@@ -1,10 +1,12 @@
-//! Takes the chunks that other layers of this node hold, where nobody waits for them. Layers take turns, and the disk rests for as
-//! long as it has worked.
+//! Takes the chunks that other layers of this node hold, where nobody waits for them. Layers take turns and yield to starts, and
+//! the disk rests for as long as it has worked.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use d7y_peer_core::policy::LONGEST_START;
+use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_store::{Layer, Store, StoreError};
 
 use crate::services::Services;
@@ -13,26 +15,44 @@ use d7y_peer_engine::failure::chain;
 /// Chunks taken in one turn, some 4 MiB.
 const TURN_CHUNKS: usize = 64;
 
+/// A layer whose chunks are being copied.
+struct Copying {
+    layer: Weak<Layer>,
+    /// The next ones are taken from the end.
+    left: Vec<u32>,
+    /// The moment from which it no longer yields to starts.
+    yields_until: Instant,
+}
+
 /// Runs for as long as the peer does.
 pub async fn run(services: Arc<Services>, store: Arc<Store>) {
-    let mut line: VecDeque<(Weak<Layer>, Vec<u32>)> = VecDeque::new();
+    let (dedup, mut line) = (services.engine.downloader.dedup(), VecDeque::<Copying>::new());
     loop {
-        for layer in services.engine.downloader.dedup().take_due().iter().filter_map(Weak::upgrade) {
-            line.retain(|(known, _)| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(&layer)));
-            // Backwards: the next ones are taken from the end.
-            line.push_back((Arc::downgrade(&layer), layer.with_duplicates().into_iter().rev().collect()));
+        for (layer, urgency) in dedup.take_due() {
+            let known =
+                line.iter().position(|known| known.layer.ptr_eq(&layer)).and_then(|at| line.remove(at));
+            let yields_until = match urgency {
+                Urgency::Now => Instant::now(),
+                Urgency::AfterStarts => known.map_or(Instant::now() + LONGEST_START, |it| it.yields_until),
+            };
+            let left = layer.upgrade().map(|layer| layer.with_duplicates()).unwrap_or_default();
+            line.push_back(Copying { layer, left: left.into_iter().rev().collect(), yields_until });
         }
-        let Some((waiting, mut left)) = line.pop_front() else {
-            services.engine.downloader.dedup().more_due().await;
+        let (began, turn_of) = (Instant::now(), |it: &Copying| it.yields_until.min(dedup.starts_end()));
+        let Some(mut next) = line.iter().position(|it| turn_of(it) <= began).and_then(|at| line.remove(at))
+        else {
+            match line.iter().map(turn_of).min() {
+                Some(turn) => drop(tokio::time::timeout_at(turn.into(), dedup.more_due()).await),
+                None => dedup.more_due().await,
+            }
             continue;
         };
-        let Some(layer) = waiting.upgrade().filter(|layer| store.holds(layer)) else { continue };
-        let began = Instant::now();
+        let Some(layer) = next.layer.upgrade().filter(|layer| store.holds(layer)) else { continue };
         // After a failure readers still find the chunks where they are.
-        if take(&store, &layer, left.split_off(left.len().saturating_sub(TURN_CHUNKS))).await {
-            match left.is_empty() {
+        if take(&store, &layer, next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS))).await {
+            match next.left.is_empty() {
                 true => finish(&services, layer).await,
-                false => line.push_back((waiting, left)),
+                false => line.push_back(next),
             }
         }
         tokio::time::sleep(began.elapsed()).await;

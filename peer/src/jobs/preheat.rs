@@ -29,6 +29,7 @@ use crate::services::Services;
 use d7y_peer_engine::Asker;
 use d7y_peer_engine::clock;
 use d7y_peer_engine::failure::{OpenFailure, chain};
+use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_peer_engine::progress::{Open, Outcome, Progress};
 
 /// Jobs at once; the scheduler has as many for the whole cluster.
@@ -305,7 +306,7 @@ impl Preheater {
     async fn complete(&self, layer: &Arc<Layer>, teller: &Teller<'_>) -> Result<u64, Missing> {
         let mut arrivals = self.services.engine.downloader.arrivals(layer.pack());
         self.recover(layer).await;
-        self.services.engine.downloader.dedup().look_and_take(layer).await;
+        self.services.engine.downloader.dedup().look_and_take(layer, Urgency::Now).await;
         self.services.engine.downloader.complete(layer.clone(), self.missing(layer)).await;
         let patience = self.services.origin_fallback_after;
         let full_before = self.services.metrics.store_full.get();

@@ -100,7 +100,10 @@ fn demand_overtakes_prefetch_and_background() {
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![16]), (SEED, Lane::Prefetch, vec![15])]);
     rig.planner.arrived(TASK, first, rig.now);
     assert_eq!(rig.asked(), [], "background waits until it is quiet");
+    rig.planner.expect_start(3000, rig.now);
     rig.now += Limits::default().quiet;
+    assert_eq!(rig.asked(), [], "and for the end of a start that reads only prefetched pieces");
+    rig.now += Limits::default().quiet / 2;
     assert_ne!(rig.asked_in_the_background(), first);
 }
 

@@ -18,6 +18,7 @@ use super::images::Images;
 use crate::clock;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::names::Asker;
+use crate::fetch::dedup::Urgency;
 use crate::fetch::downloader::Downloader;
 use crate::metrics::Metrics;
 use crate::open::Opener;
@@ -185,7 +186,7 @@ impl Completer {
         }
         if state.completion.take_attempt(now) {
             // The core does not fetch chunks that other layers hold, and copying them ends when the disk is full.
-            downloader.dedup().look_and_take(layer).await;
+            downloader.dedup().look_and_take(layer, Urgency::AfterStarts).await;
         }
     }
 

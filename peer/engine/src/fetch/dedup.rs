@@ -10,6 +10,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use d7y_peer_core::policy::{LONGEST_START, start_time};
 use d7y_store::{Layer, Store};
 use tokio::sync::{Mutex, Notify};
 
@@ -23,14 +24,33 @@ pub struct Dedup {
     /// One layer looks at the others at a time.
     looking: Mutex<()>,
     /// Layers whose chunks are to be taken, each once.
-    due: parking_lot::Mutex<Vec<Weak<Layer>>>,
+    due: parking_lot::Mutex<Vec<(Weak<Layer>, Urgency)>>,
     is_due: Notify,
+    /// The expected end of the starts whose traces were replayed.
+    starts_end: parking_lot::Mutex<Instant>,
+}
+
+/// Whether copying a layer's chunks yields to containers that start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    AfterStarts,
+    Now,
 }
 
 impl Dedup {
     pub(super) fn new(store: Arc<Store>, trust: Arc<Trust>, background: bool) -> Self {
         let (looking, due, is_due) = Default::default();
-        Self { store, trust, background, looking, due, is_due }
+        Self { store, trust, background, looking, due, is_due, starts_end: Instant::now().into() }
+    }
+
+    /// Holds back the copies that nobody waits for, for a start that will read this many more chunks.
+    pub(crate) fn expect_start(&self, chunks: usize) {
+        let (mut end, now) = (self.starts_end.lock(), Instant::now());
+        *end = ((*end).max(now) + start_time(chunks)).min(now + LONGEST_START);
+    }
+
+    pub fn starts_end(&self) -> Instant {
+        *self.starts_end.lock()
     }
 
     /// Finds out what other layers hold of this one: once per layer, before anything of it is fetched.
@@ -55,21 +75,21 @@ impl Dedup {
         let us = began.elapsed().as_micros() as u64;
         tracing::debug!(layer = %layer.digest(), found, us, "searched the cached layers for chunks that this layer can reuse");
         if found > 0 && self.background {
-            self.take_soon(layer);
+            self.take_soon(layer, Urgency::AfterStarts);
         }
     }
 
     /// Looks, and takes all that there is, whatever the configuration says of the background: somebody wants the whole
     /// layer here.
-    pub async fn look_and_take(&self, layer: &Arc<Layer>) {
+    pub async fn look_and_take(&self, layer: &Arc<Layer>, urgency: Urgency) {
         self.look(layer).await;
         if !layer.with_duplicates().is_empty() {
-            self.take_soon(layer);
+            self.take_soon(layer, urgency);
         }
     }
 
     /// The layers whose chunks have become due since the last call.
-    pub fn take_due(&self) -> Vec<Weak<Layer>> {
+    pub fn take_due(&self) -> Vec<(Weak<Layer>, Urgency)> {
         std::mem::take(&mut self.due.lock())
     }
 
@@ -78,10 +98,10 @@ impl Dedup {
         self.is_due.notified().await;
     }
 
-    fn take_soon(&self, layer: &Arc<Layer>) {
+    fn take_soon(&self, layer: &Arc<Layer>, urgency: Urgency) {
         let (mut due, layer) = (self.due.lock(), Arc::downgrade(layer));
-        if !due.iter().any(|known| known.ptr_eq(&layer)) {
-            due.push(layer);
+        if !due.iter().any(|(known, then)| known.ptr_eq(&layer) && *then == urgency) {
+            due.push((layer, urgency));
         }
         self.is_due.notify_one();
     }

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_image::LayerIndex;
-use d7y_peer_core::policy::TRACE_LOOK_UP;
+use d7y_peer_core::policy::{TRACE_GATHERS, TRACE_LOOK_UP};
 use d7y_proto::local::RecordTrace;
 use d7y_proto::{layer_from_wire, layer_to_wire};
 use d7y_store::{Layer, Store};
 use d7y_types::{LayerRef, Sha256Digest, TaskId, repository_trace_key};
-use futures_util::future::{BoxFuture, FutureExt, Shared, join};
+use futures_util::future::{BoxFuture, FutureExt, Shared, join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -106,6 +106,11 @@ impl Traces {
         has_trace
     }
 
+    /// The trace that starts of this very image have recorded. A predicted one would hide from the recording which chunks are still read.
+    pub async fn of_image(&self, manifest: Sha256Digest) -> RecordTrace {
+        RecordTrace { runs: runs_of(&self.find(manifest).await), ..RecordTrace::default() }
+    }
+
     /// Adds the reads of a start to the image's trace, and makes that the latest one of its repository.
     pub async fn record(&self, manifest: Sha256Digest, start: &RecordTrace) -> io::Result<()> {
         let known = self.find(manifest).await;
@@ -137,6 +142,8 @@ impl Traces {
     async fn prefetch(&self, opens: &Opens, chunks: &ReadOrder) {
         let named = opens.iter().filter(|(task, _)| chunks.iter().any(|(of, _)| of == *task));
         let opening: FuturesUnordered<_> = named.map(|(_, open)| open.clone()).collect();
+        let all = join_all(opening.iter().cloned());
+        let _ = timeout(TRACE_GATHERS, all).await;
         let mut opened = opening.ready_chunks(opens.len().max(1));
         while let Some(layers) = opened.next().await {
             self.downloader.prefetch(&layers.into_iter().flatten().collect::<Vec<_>>(), chunks);

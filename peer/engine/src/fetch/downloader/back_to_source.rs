@@ -15,6 +15,7 @@ use crate::content::is_local;
 use crate::content::names::Asker;
 use crate::failure::{OpenFailure, chain};
 use crate::fetch::context::stock;
+use crate::fetch::dedup::Urgency;
 use crate::fetch::handle::{Job, Work};
 
 impl Downloader {
@@ -84,7 +85,7 @@ impl Downloader {
             return self.engage(layer).await;
         }
         self.rechecker.start(layer);
-        self.dedup.look_and_take(layer).await;
+        self.dedup.look_and_take(layer, Urgency::Now).await;
         let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
         let missing = (0..bits.len()).filter(|number| !bits.get(*number)).collect();
         self.complete(layer.clone(), missing).await;

@@ -125,6 +125,7 @@ impl Downloader {
         if chunks.is_empty() {
             return;
         }
+        self.dedup.expect_start(chunks.len());
         background::spawn(&self.tasks, "prefetch", async move {
             this.fetcher.prefetch(chunks.clone()).await;
             // The loop leaves out the chunks that another layer has.
