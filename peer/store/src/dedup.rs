@@ -22,17 +22,18 @@ use parking_lot::RwLock;
 
 use crate::error::StoreError;
 use crate::layer::Layer;
+use crate::reference::FrameLocation;
 use crate::store::Store;
 use crate::table::prefix;
 use crate::verify::hash;
 
 /// Another place of the same bytes.
 #[derive(Debug, Clone, Copy)]
-struct Duplicate {
-    number: u32,
+pub(crate) struct Duplicate {
+    pub number: u32,
     /// The number of its source; none once the duplicate is settled.
-    source: Option<u16>,
-    of: u32,
+    pub source: Option<u16>,
+    pub of: u32,
 }
 
 /// The chunks that a layer may take from others. Weak: an evicted layer must not keep its space.
@@ -42,6 +43,8 @@ pub(crate) struct Duplicates(RwLock<Lookup>);
 #[derive(Debug, Default)]
 struct Lookup {
     looked: bool,
+    /// The duplicates have the same frames as their sources, and are uploaded from there until they are settled.
+    is_borrowed: bool,
     sources: Vec<Weak<Layer>>,
     /// Sorted by number.
     duplicates: Vec<Duplicate>,
@@ -51,6 +54,18 @@ struct Lookup {
 impl Duplicates {
     pub fn has(&self, number: u32) -> bool {
         self.0.read().duplicate(number).is_some()
+    }
+
+    /// `duplicates` are sorted by number.
+    pub fn borrow(&self, sources: Vec<Weak<Layer>>, duplicates: Vec<Duplicate>) {
+        let unsettled = duplicates.len();
+        *self.0.write() = Lookup { looked: true, is_borrowed: true, sources, duplicates, unsettled };
+    }
+
+    pub fn borrowed_frame(&self, number: u32) -> Option<FrameLocation> {
+        let is_borrowed = self.0.read().is_borrowed;
+        let (source, of) = self.get(number).filter(|_| is_borrowed)?;
+        source.upgrade()?.frame(of)
     }
 
     fn get(&self, number: u32) -> Option<(Weak<Layer>, u32)> {
@@ -89,6 +104,25 @@ impl Layer {
     /// In place of [`Store::find_duplicates`]: nothing is taken from other layers.
     pub fn forgo_duplicates(&self) {
         *self.duplicates.0.write() = Lookup { looked: true, ..Lookup::default() };
+    }
+
+    /// The number of chunks that are still uploaded from an earlier layer.
+    pub fn borrowed_chunks(&self) -> usize {
+        let found = self.duplicates.0.read();
+        if found.is_borrowed { found.unsettled } else { 0 }
+    }
+
+    /// The bits of the chunks that can be uploaded, from this layer's files or from those of an earlier one.
+    pub fn offered(&self) -> Vec<u8> {
+        // In this order, because a copied chunk gets its bit before it is settled.
+        let borrowed = if self.borrowed_chunks() > 0 { self.with_duplicates() } else { Vec::new() };
+        let mut bits = self.shareable().to_bytes();
+        borrowed.into_iter().for_each(|number| bits[number as usize / 8] |= 1 << (number % 8));
+        bits
+    }
+
+    pub fn offers_all(&self) -> bool {
+        self.borrowed_chunks() + self.shareable().count() as usize >= self.chunk_count() as usize
     }
 
     /// Missing chunks that another layer of this store may hold.
@@ -238,6 +272,8 @@ impl Transfer<'_> {
         let Self { store, source, of, layer, number } = *self;
         source.recheck().chunk(of)?;
         let chunk = &layer.chunk(number)?;
+        // Counts as a use, so that the room for the copy is not taken from its source.
+        store.layer(source.digest());
         let frame = self.frame(chunk)?;
         let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());
         store.budget.make_room_for(chunk.bytes() + frame_bytes as u64, layer.reference(), layer.digest())?;
@@ -245,7 +281,11 @@ impl Transfer<'_> {
         if let Some(frame) = &frame {
             layer.writer().keep_frame(number, &frame.encoded)?;
         }
-        if store.keeps_devices() { self.data(chunk, frame.as_ref()) } else { Ok(frame.is_some()) }
+        if self.fills_device() { self.data(chunk, frame.as_ref()) } else { Ok(frame.is_some()) }
+    }
+
+    fn fills_device(&self) -> bool {
+        self.store.keeps_devices() || self.layer.is_uncompressed()
     }
 
     /// The other layer's frame, when it is what peers would expect of this layer.
@@ -253,7 +293,7 @@ impl Transfer<'_> {
         let Ok(theirs) = self.source.chunk(self.of) else { return Ok(None) };
         let alike = same_frame(&theirs, chunk);
         // Between devices a chunk can share its blocks, and damage must not take it from a mount.
-        let is_on_devices = self.store.keeps_devices() && self.source.is_uncompressed();
+        let is_on_devices = self.fills_device() && self.source.is_uncompressed();
         if !alike || is_on_devices || !self.source.shareable().get(self.of) {
             return Ok(None);
         }

@@ -275,9 +275,10 @@ impl Layer {
 
     /// The place of a frame, if it is here.
     pub fn frame(&self, number: u32) -> Option<FrameLocation> {
-        let frames = self.frames();
+        // In this order, because a copied chunk gets its bit before it is settled.
+        let (borrowed, frames) = (self.duplicates.borrowed_frame(number), self.frames());
         if !frames.bits.get(number) {
-            return None;
+            return borrowed;
         }
         let (in_pack, length) = self.table.frame(number)?;
         let offset = if self.pack.is_some() { in_pack } else { in_pack + self.table.zeros_before(number) };

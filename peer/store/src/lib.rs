@@ -33,6 +33,7 @@
 
 mod access;
 mod bitmap;
+mod borrow;
 mod budget;
 mod catalogue;
 mod chunks;

@@ -11,6 +11,7 @@ use d7y_types::Content;
 use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
+use crate::borrow::Borrower;
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of, clone_range, memory_file, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
@@ -50,7 +51,8 @@ pub struct Staging {
     total_bytes: Arc<AtomicU64>,
     pub(crate) last_use: Mutex<Instant>,
     pub(crate) version: Version,
-    write_behind: WriteBehind,
+    pub(crate) write_behind: WriteBehind,
+    pub(crate) borrower: Mutex<Borrower>,
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +113,7 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
+            borrower: Mutex::default(),
         })
     }
 
@@ -153,6 +156,7 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
+            borrower: Mutex::default(),
         })
     }
 
@@ -197,6 +201,7 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
+            borrower: Mutex::default(),
         };
         staging.count(bytes);
         Ok(Some(staging))
@@ -244,16 +249,16 @@ impl Staging {
         if let Some(pack) = self.pack_for(&chunk) {
             pack.write_all_at(frame, chunk.pack_offset).map_err(path())?;
         }
-        if let Some(device) = self.device_for(&chunk) {
+        let number = self.len();
+        if let Some(device) = self.device_for(&chunk).filter(|_| !self.borrower.lock().has(number)) {
             device.write_all_at(data, chunk.device_range().offset).map_err(path())?;
-            if self.is_uncompressed(&chunk) {
+            if self.is_uncompressed(&chunk) || self.write_behind.uncaches() {
                 self.write_behind.wrote(device, chunk.bytes());
             }
         }
         self.count(self.cost_of(&chunk));
-        let mut pieces = self.pieces.lock();
-        pieces.chunks.push(chunk);
-        Ok(pieces.chunks.len() as u32 - 1)
+        self.pieces.lock().chunks.push(chunk);
+        Ok(number)
     }
 
     /// The first so many pieces are what the origin has.
@@ -307,6 +312,7 @@ impl Staging {
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
+        self.borrower.lock().truncate(count as u32);
         pieces.hashed.reset();
         if let Some(proven) = self.proven.as_ref().filter(|_| pieces.proven > count) {
             let kept = proven.set_len((count * CHUNK_RECORD_BYTES) as u64);
@@ -360,7 +366,7 @@ impl Staging {
         data + if self.pack_for(chunk).is_some() { u64::from(chunk.frame_bytes) } else { 0 }
     }
 
-    fn is_uncompressed(&self, chunk: &Chunk) -> bool {
+    pub(crate) fn is_uncompressed(&self, chunk: &Chunk) -> bool {
         matches!(self.keep, Keep::LargeLayer { .. }) && chunk.codec == Codec::Raw
     }
 
@@ -385,6 +391,9 @@ impl Staging {
     /// A staged piece and its frame, for peers that follow along.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
+        if let Some(borrower) = Some(self.borrower.lock()).filter(|borrower| borrower.has(number)) {
+            return Some((chunk, borrower.frame(number)?));
+        }
         let (file, offset) = match (self.pack_for(&chunk), &self.device) {
             (Some(pack), _) => (pack, chunk.pack_offset),
             (None, Some(device)) => (device, chunk.device_range().offset),
@@ -435,7 +444,7 @@ impl Staging {
         device.set_len(index.device_bytes()).map_err(path())?;
         let confirmed = &index.chunks[..same];
         let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
-            let numbers = (0u32..).zip(confirmed);
+            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| !self.borrower.lock().has(*n));
             let numbers =
                 numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
             Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)

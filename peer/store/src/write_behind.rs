@@ -8,12 +8,13 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use nix::libc;
 use parking_lot::Mutex;
+use rustix::fs::{Advice, fadvise};
 
 const STEP_BYTES: u64 = 32 << 20;
 /// A download pauses when a step takes longer than this, which is below 1 Gbit/s.
@@ -23,6 +24,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 #[derive(Debug, Default)]
 pub(crate) struct WriteBehind {
     pause: Duration,
+    uncaches: AtomicBool,
     written_bytes: AtomicU64,
     thread: Mutex<Option<SyncSender<()>>>,
 }
@@ -31,6 +33,15 @@ impl WriteBehind {
     /// Unlike the default, this starts no writeback while the steps follow each other quickly.
     pub fn in_pauses() -> Self {
         Self { pause: PAUSE, ..Self::default() }
+    }
+
+    /// From now on each step also frees the pages that have reached the disk.
+    pub fn uncache(&self) {
+        self.uncaches.store(true, Ordering::Relaxed);
+    }
+
+    pub fn uncaches(&self) -> bool {
+        self.uncaches.load(Ordering::Relaxed)
     }
 
     /// Notes a write to `file`. Never waits for the disk.
@@ -44,7 +55,12 @@ impl WriteBehind {
         if thread.as_ref().is_none_or(|steps| steps.try_send(()) == Err(TrySendError::Disconnected(()))) {
             let ((send, steps), file, pause) = (sync_channel(1), file.clone(), self.pause);
             // Errors need no handling: the kernel writes the pages later in any case, and `Layer::write_out` reports a failed write.
-            let work = move || start_after_steps(&steps, pause, || drop(start_writeback(&file)));
+            let uncaches = self.uncaches();
+            let start = move || match uncaches {
+                true => drop(fadvise(&*file, 0, None, Advice::DontNeed)),
+                false => drop(start_writeback(&file)),
+            };
+            let work = move || start_after_steps(&steps, pause, start);
             let _ = std::thread::Builder::new().name("write-behind".into()).spawn(work);
             *thread = Some(send);
         }

@@ -83,7 +83,7 @@ pub fn stock(layer: &Layer, role: Role) -> Stock {
 
 /// The cluster's view of a task that is here.
 pub fn inventory_state(layer: &Layer) -> State {
-    match layer.shareable().is_full() {
+    match layer.offers_all() {
         true => State::Complete,
         false => State::Partial,
     }

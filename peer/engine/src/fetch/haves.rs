@@ -24,8 +24,9 @@ impl Haves {
 
     /// Says again what is here of a layer: it may have been evicted and read again since somebody followed it.
     pub fn announce_all(&self, layer: &Layer) {
-        let shareable = layer.shareable();
-        let here = (0..shareable.len()).filter(|number| shareable.get(*number));
+        let offered = layer.offered();
+        let here =
+            (0..layer.chunk_count()).filter(|number| offered[*number as usize / 8] >> (number % 8) & 1 == 1);
         here.for_each(|number| self.announce(layer.pack(), number));
     }
 

@@ -181,7 +181,7 @@ impl Provider for Uploads {
         self.downloader.recheck(&known);
         // Listening first: what arrives in between is said twice rather than never.
         let haves = self.downloader.arrivals(pack);
-        Some(Holding { bits: known.shareable().to_bytes(), haves })
+        Some(Holding { bits: known.offered(), haves })
     }
 
     fn wanted(&self, pack: PackId, lane: Lane, chunks: Vec<u32>) {

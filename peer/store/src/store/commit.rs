@@ -55,6 +55,13 @@ impl Store {
         }
     }
 
+    /// Keeps a large file out of the page cache while it is staged, because nobody will read it soon.
+    pub fn stage_uncached(&self, staging: &Staging) {
+        if staging.reference().bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) {
+            staging.write_behind.uncache();
+        }
+    }
+
     fn stage_on_disk(&self, content: Content) -> Result<Arc<Staging>, StoreError> {
         self.contents.make_directories()?;
         let task = content.task();
@@ -112,6 +119,10 @@ impl Store {
             Err(StoreError::Full(Shortage::Limit)) if !self.budget.is_disk_short(bytes) => {}
             made => made?,
         }
+        if !self.keeps_devices() && staging.is_uncompressed(&chunk) {
+            let number = staging.len();
+            staging.borrower.lock().look_up(self, staging.reference(), number, &chunk);
+        }
         self.contents.noted(staging.push(chunk, frame, data))
     }
 
@@ -164,6 +175,7 @@ impl Store {
         staging.settle(index, sealed, &self.boot)?;
         let target = self.contents.layer_path(index.layer);
         let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
+        staging.borrower.lock().hand_over(&layer);
         layer.version.inherit(&staging.version);
         layer.note_all_written();
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));

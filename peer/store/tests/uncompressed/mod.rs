@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use d7y_store::{Layer, Store};
 
@@ -68,6 +69,72 @@ fn a_new_version_takes_its_chunks_from_the_old_one() {
         assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
         assert!([0, 3, 4].into_iter().all(|number| store.take_duplicate(&layer, number).unwrap()));
         assert!(frames(&layer) == new.frames, "{old:?}, {devices}");
+    }
+}
+
+/// Stages a layer as a builder does.
+fn build(store: &Store, fixture: &Fixture) -> Arc<Layer> {
+    let staging = store.stage(&fixture.reference).unwrap();
+    for (n, chunk) in fixture.index.chunks.iter().enumerate() {
+        store.push_needed(&staging, *chunk, &fixture.frames[n], &fixture.data[n]).unwrap();
+        let place = staging.chunk(n as u32).unwrap().1;
+        let mut frame = vec![0; place.length as usize];
+        place.file.read_exact_at(&mut frame, place.offset).unwrap();
+        assert!(frame == fixture.frames[n], "a follower gets chunk {n}");
+    }
+    store.commit(&staging, &fixture.index, &fixture.sealed).unwrap()
+}
+
+/// Its chunks 0 and 4 are chunks 4 and 0 of [`layer`].
+fn rebuilt(raw: &[usize]) -> Fixture {
+    let data = [3, 0, 0, 9, 1].map(|byte| vec![byte; if byte == 0 { 0 } else { CHUNK_BYTES }]);
+    layer_of(2, data.to_vec(), 3).with_raw(raw)
+}
+
+#[test]
+fn a_seed_uploads_a_rebuilt_layer_from_the_earlier_one_until_it_is_copied() {
+    for raw in [&[0, 3, 4][..], &[0, 4]] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, new) = (open(directory.path(), false, 1), rebuilt(raw));
+        commit(&store, &layer(1, &[0, 3, 4]), 5);
+        let layer = build(&store, &new);
+        assert_eq!((layer.borrowed_chunks(), layer.with_duplicates()), (2, vec![0, 4]));
+        assert_eq!((layer.shareable().to_bytes(), layer.offered()), (vec![0b01110], vec![0b11111]));
+        assert!(layer.offers_all() && frames(&layer) == new.frames);
+        let mut unwritten = vec![1; CHUNK_BYTES];
+        layer.read_device(&mut unwritten, 0).unwrap();
+        assert!(unwritten.iter().all(|byte| *byte == 0));
+
+        assert!([0, 4].into_iter().all(|number| store.take_duplicate(&layer, number).unwrap()));
+        assert!(layer.shareable().is_full() && layer.borrowed_chunks() == 0 && frames(&layer) == new.frames);
+    }
+}
+
+#[test]
+fn borrowed_chunks_are_missing_after_a_restart_or_damage_and_never_wrong() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, new) = (open(directory.path(), false, 1), rebuilt(&[0, 3, 4]));
+    commit(&store, &layer(1, &[0, 3, 4]), 5).device_file().write_all_at(b"damage", 0).unwrap();
+    let layer = build(&store, &new);
+    assert!(!store.take_duplicate(&layer, 4).unwrap());
+    assert!(!layer.offers_all() && layer.frame(4).is_none());
+    drop((layer, store));
+
+    let store = open(directory.path(), false, 1);
+    let layer = store.layer(new.reference.digest).unwrap();
+    assert_eq!(layer.offered(), [0b01110]);
+    store.find_duplicates(&layer).unwrap();
+    assert!(store.take_duplicate(&layer, 0).unwrap());
+}
+
+#[test]
+fn nothing_is_borrowed_on_a_node_or_where_the_copy_could_evict_its_source() {
+    for (devices, limit_bytes) in [(true, 1 << 30), (false, 10 * CHUNK_BYTES as u64)] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(options(directory.path(), limit_bytes, devices)).unwrap();
+        store.set_uncompressed_from(1);
+        commit(&store, &layer(1, &[0, 3, 4]), 5);
+        assert!(build(&store, &rebuilt(&[0, 3, 4])).shareable().is_full(), "{devices}");
     }
 }
 

@@ -26,7 +26,7 @@ use crate::decoding::Decoding;
 use crate::failure::OpenFailure;
 use crate::fetch::FetchLoop;
 use crate::fetch::context::{Engaged, FetchContext, inventory_state};
-use crate::fetch::dedup::Dedup;
+use crate::fetch::dedup::{Dedup, Urgency};
 use crate::fetch::handle::Fetcher;
 use crate::fetch::haves::Haves;
 use crate::fetch::recheck::Rechecker;
@@ -105,6 +105,11 @@ impl Downloader {
         self.rechecker.start(layer);
         if self.config.is_whole(layer) || self.engaged.has(layer) {
             return;
+        }
+        if let borrowed @ 1.. = layer.borrowed_chunks() {
+            // Nodes wait for this layer, and their containers are about to start.
+            self.dedup.expect_start(borrowed);
+            return self.dedup.look_and_take(layer, Urgency::AfterStarts).await;
         }
         self.dedup.look(layer).await;
         // A task with a rate limit is fetched only where it is read.
