@@ -34,3 +34,21 @@ async fn a_preheat_keeps_blobs_once_a_node_has_wanted_one() {
     }
     assert_eq!(layer_requests(&registry, &layers), 2, "each layer once");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blob_that_is_not_what_its_digest_says_is_not_kept() {
+    let (site, registry, ..) = Site::with_image().await;
+    let seed = site.start_with("seed", Role::Seed, |config| config.fetch.background = true).await;
+    let (layer, right) = (TestLayer::random(3, 16 << 10), TestLayer::random(4, 16 << 10).push(&registry));
+    let wrong = layer.push(&registry);
+    layer.change(&registry, &wrong);
+    let (manifest_digest, layers) = (wrong.digest.0.to_vec(), vec![layer_to_wire(&wrong)]);
+    let image = OpenImage { manifest_digest, layers, wants_blobs: true, ..OpenImage::default() };
+    seed.client.open_image(image, PATIENCE).await.unwrap();
+    seed.client.open_layer(&wrong, PATIENCE).await.unwrap_err();
+    pull_with_blob(&seed, &right).await;
+    seed.wait_for_tasks("copy a blob", 0).await;
+    let tasks = seed.client.tasks(PATIENCE).await.unwrap();
+    let is_kept = |layer| tasks.iter().any(|task| task.id == FileRef::of_blob(layer).task().to_string());
+    assert_eq!((is_kept(&right), is_kept(&wrong)), (true, false));
+}

@@ -141,27 +141,6 @@ impl OriginReads {
         unreachable!("the last reply ends it")
     }
 
-    /// Stores a file whose bytes another read downloads. Leaves nothing behind if they end early or have another digest.
-    pub async fn store_copy(
-        &self,
-        file: &FileRef,
-        copy: Stream,
-        reporter: &Reporter,
-    ) -> Result<Arc<Layer>, OpenFailure> {
-        let staging = stage(&self.store, &file.clone().into()).await?;
-        let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
-        let store = move |body| {
-            staging.truncate(0).map_err(kept_not)?;
-            let mut pieces = FileRead::resume(staging.clone())?;
-            reports.staging(&staging);
-            let read = this.read_pieces(&mut pieces, &reference, body, &reports);
-            let wrong = || OpenFailure::new(FailureCode::Unavailable, "the copy does not match its digest");
-            let stored = read.and_then(|()| this.finish(pieces, &reference)?.ok_or_else(wrong));
-            stored.inspect_err(|_| drop(staging.truncate(0)))
-        };
-        self.pump(file.task(), copy, &reporter.meter, store).await
-    }
-
     /// Takes in a file of this machine that is said to be `file`. Blocks; ends early once it is given up, and leaves nothing behind then.
     pub fn import(
         &self,
@@ -240,7 +219,7 @@ impl OriginReads {
     }
 
     /// Takes pieces in until the content ends, or turns out not to continue what was there.
-    fn read_pieces(
+    pub(super) fn read_pieces(
         &self,
         pieces: &mut FileRead,
         file: &FileRef,
@@ -303,9 +282,9 @@ impl OriginReads {
     }
 
     /// Nothing when the content is not what was asked for.
-    fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
+    pub(super) fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
         let FileRead { staging, hash, bytes, .. } = pieces;
-        let digest = hash.finish();
+        let Some(digest) = hash.map(FileDigest::finish).or(file.digest) else { return Ok(None) };
         if file.digest.is_some_and(|wanted| wanted != digest) {
             return Ok(None);
         }
@@ -372,10 +351,10 @@ impl OriginReads {
 }
 
 /// A file that is being read, from its beginning on.
-struct FileRead {
+pub(super) struct FileRead {
     staging: Arc<Staging>,
-    /// Of all content so far.
-    hash: FileDigest,
+    /// Of all content so far. `None` if the caller verifies the content.
+    pub hash: Option<FileDigest>,
     bytes: u64,
     /// The length of those that were there.
     piece_bytes: Option<u64>,
@@ -386,11 +365,12 @@ struct FileRead {
 
 impl FileRead {
     /// Takes over what an earlier read has left and the disk has kept.
-    fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
+    pub fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
         let failed = |error: StoreError| OpenFailure::internal(&error);
         staging.keep_proven().map_err(failed)?;
         let last = last_piece(&staging);
-        let mut this = Self { hash: FileDigest::new(), bytes: 0, piece_bytes: None, overlap: None, staging };
+        let mut this =
+            Self { hash: Some(FileDigest::new()), bytes: 0, piece_bytes: None, overlap: None, staging };
         while let Some((chunk, place)) = this.staging.chunk(this.count()) {
             let mut data = vec![0; chunk.bytes() as usize];
             let is_read =
@@ -406,7 +386,7 @@ impl FileRead {
             }
             this.bytes += data.len() as u64;
             this.piece_bytes = Some(data.len() as u64);
-            this.hash.update(data.into());
+            this.update(data.into());
         }
         this.overlap = last.filter(|last| last.device_range().offset == this.bytes && this.bytes > 0);
         if this.overlap.is_none() {
@@ -424,6 +404,12 @@ impl FileRead {
         self.overlap.is_none()
     }
 
+    fn update(&mut self, piece: Bytes) {
+        if let Some(hash) = &mut self.hash {
+            hash.update(piece);
+        }
+    }
+
     fn count(&self) -> u32 {
         self.piece_bytes.map_or(0, |length| (self.bytes / length) as u32)
     }
@@ -433,7 +419,7 @@ impl FileRead {
         let padded = filled.next_multiple_of(BLOCK_BYTES as usize);
         buffer[filled..padded].fill(0);
         let buffer = buffer.freeze();
-        self.hash.update(buffer.slice(..filled));
+        self.update(buffer.slice(..filled));
         self.bytes += filled as u64;
         buffer.slice(..padded)
     }
@@ -455,7 +441,7 @@ fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<usize> {
     Ok(filled)
 }
 
-fn kept_not(error: StoreError) -> OpenFailure {
+pub(super) fn kept_not(error: StoreError) -> OpenFailure {
     match error {
         StoreError::Full(Shortage::Floor) => OpenFailure::new(FailureCode::Unavailable, error.to_string()),
         StoreError::Full(_) => {

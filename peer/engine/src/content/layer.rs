@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use d7y_image::{
     BuildError, BuildOptions, Checkpoint, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
@@ -42,7 +43,12 @@ impl OriginReads {
             // What the origin itself found to be bad it has asked for again by now.
             let opening = Box::pin(self.open_first(layer, reply));
             let error = match self.read_reply(layer, reporter, opening).await? {
-                Ok(ready) => return Ok(ready),
+                Ok(ready) => {
+                    if let Some(copy) = self.blob_copy.as_ref().filter(|_| reply == 1) {
+                        copy.is_verified.store(true, Ordering::Release);
+                    }
+                    return Ok(ready);
+                }
                 Err(error) => error,
             };
             wrong_digests += u32::from(matches!(error, BuildError::DigestMismatch { .. }));
@@ -242,7 +248,7 @@ impl OriginReads {
         let stream = self.or_supplied(layer, ByteRange::new(0, layer.size), own).await;
         let stream = stream.map_err(|error| failure::of_origin(&error))?;
         Ok(match &self.blob_copy {
-            Some(copy) if reply == 1 => stream.copied_to(copy.clone()),
+            Some(copy) if reply == 1 => stream.copied_to(copy.parts.clone()),
             _ => stream,
         })
     }

@@ -6,6 +6,7 @@
 
 pub mod answers;
 pub mod body;
+mod copy;
 mod file;
 pub mod key;
 mod layer;
@@ -19,6 +20,7 @@ pub mod slots;
 mod supplied;
 pub mod suppliers;
 
+pub use self::copy::BlobCopy;
 pub use body::{IsAlive, Parts};
 pub use local::{is_guarded, is_local, plain_file};
 pub use recent::RecentTasks;
@@ -26,12 +28,10 @@ pub use recent::RecentTasks;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use d7y_image::LayerIndex;
 use d7y_origin::Origin;
 use d7y_store::{Layer, Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
-use tokio::sync::mpsc;
 
 use crate::config::EngineParts;
 use crate::content::body::Stream;
@@ -67,7 +67,7 @@ pub struct OriginReads {
     /// True when this peer's layers are mounted, rather than only passed on.
     pub devices: bool,
     /// Receives a copy of the registry's first response for a layer.
-    pub blob_copy: Option<mpsc::Sender<Bytes>>,
+    pub blob_copy: Option<BlobCopy>,
 }
 
 /// The pieces that are read again first, and the loop that hears of each.

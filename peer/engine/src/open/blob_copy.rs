@@ -4,6 +4,7 @@
 //! file of the cluster. If it fails, the first request for the blob reads the registry.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use d7y_proto::scheduler::inventory::State;
@@ -14,6 +15,7 @@ use tokio::sync::mpsc;
 use super::Opener;
 use super::openings::Join;
 use crate::background;
+use crate::content::BlobCopy;
 use crate::content::body::Stream;
 use crate::content::names::Asker;
 use crate::failure::OpenFailure;
@@ -39,17 +41,23 @@ impl Opener {
     }
 
     /// Returns the channel for a copy of the layer's download, if its blob is wanted.
-    pub(super) fn begin_blob_copy(self: &Arc<Self>, content: &Content) -> Option<mpsc::Sender<Bytes>> {
+    pub(super) fn begin_blob_copy(self: &Arc<Self>, content: &Content) -> Option<BlobCopy> {
         let Content::Layer(layer) = content else { return None };
         if !self.keeps_blob_of(layer) {
             return None;
         }
-        let (copy, parts) = mpsc::channel(WAITING_PARTS);
-        background::spawn(&self.tasks, "copy a blob", self.clone().copy_blob(FileRef::of_blob(layer), parts));
-        Some(copy)
+        let ((parts, received), is_verified) = (mpsc::channel(WAITING_PARTS), Arc::<AtomicBool>::default());
+        let copying = self.clone().copy_blob(FileRef::of_blob(layer), received, is_verified.clone());
+        background::spawn(&self.tasks, "copy a blob", copying);
+        Some(BlobCopy { parts, is_verified })
     }
 
-    async fn copy_blob(self: Arc<Self>, file: FileRef, mut parts: mpsc::Receiver<Bytes>) {
+    async fn copy_blob(
+        self: Arc<Self>,
+        file: FileRef,
+        mut parts: mpsc::Receiver<Bytes>,
+        is_verified: Arc<AtomicBool>,
+    ) {
         // Nothing comes if the registry fails, or has a published index.
         let Some(first) = parts.recv().await else { return };
         let (task, content, size) =
@@ -63,8 +71,8 @@ impl Opener {
         self.cluster.announce(task, State::Ingesting);
         let rest = stream::poll_fn(move |context| parts.poll_recv(context));
         let copy = Stream::local(stream::iter([first]).chain(rest).map(Ok).boxed(), size);
-        let outcome = match reporter.while_working(self.origin_reads.store_copy(&file, copy, &reporter)).await
-        {
+        let storing = self.origin_reads.store_copy(&file, copy, is_verified, &reporter);
+        let outcome = match reporter.while_working(storing).await {
             Ok(ready) => {
                 self.access.classify_read(&ready, &content).await;
                 self.downloader.announce(&ready);
