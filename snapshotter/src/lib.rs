@@ -53,6 +53,7 @@ mod unpack;
 mod upper;
 mod usage;
 mod vm;
+mod warm;
 pub mod why;
 
 pub use config::Config;

@@ -5,9 +5,13 @@ use std::process::ExitCode;
 use d7y_fuse::process::{ReclaimProtection, protect_from_reclaim};
 
 use crate::daemon::DAEMON;
+use crate::layers::page_cache;
 use crate::start::start;
 
 pub fn main(version: &'static str) -> ExitCode {
+    if std::env::args_os().next().is_some_and(|name| name == page_cache::CHILD_NAME) {
+        return page_cache::serve(std::io::stdin().lock()).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let protection = protect_from_reclaim();
     DAEMON.with_version(version).main(|config, tasks| {
         report(&protection);

@@ -1,7 +1,7 @@
 //! Direct mounts ahead of the container that needs them.
 //!
 //! A container that starts while its image is still coming stands on served mounts, for good. The next one is to find
-//! the image's layers mounted directly, and the kernel's caches of them filled: as soon as all of the image is here, the
+//! the image's layers mounted directly: as soon as all of the image is here, the
 //! layers are mounted again, and stay so while the image is in use and for a while after.
 
 use std::collections::HashSet;
@@ -13,7 +13,7 @@ use d7y_chassis::OnEnd;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
-use crate::layers::{Backing, ChainLayer, Mounted};
+use crate::layers::Backing;
 use crate::meta::{Snapshot, as_mounted};
 use crate::snapshotter::Snapshotter;
 
@@ -24,10 +24,6 @@ const LOOK_AT_LEAST: Duration = Duration::from_secs(5);
 const MOUNT_DEADLINE: Duration = Duration::from_secs(30);
 /// A kernel that does not mount the device itself will not do so later either.
 const ATTEMPTS: u32 = 3;
-
-/// The most that is read into the page cache for the next container: more than a start needs, and less than the data of
-/// an image that was read to its end.
-const READ_AHEAD_BYTES: u64 = 256 << 20;
 
 /// The images, by the chain that is their last, whose completion is waited for.
 #[derive(Debug, Default)]
@@ -60,7 +56,11 @@ impl Snapshotter {
             attempts += 1;
             match self.mount_chain(chain, MOUNT_DEADLINE).await {
                 Ok(mounted) if mounted.is_served => {}
-                Ok(mounted) => return self.read_ahead(mounted, layers).await,
+                Ok(_) => {
+                    return tracing::debug!(
+                        "a fully downloaded image is now mounted directly from disk, without FUSE"
+                    );
+                }
                 Err(error) => {
                     let cause = &error as &dyn std::error::Error;
                     tracing::info!(
@@ -69,18 +69,6 @@ impl Snapshotter {
                     );
                 }
             }
-        }
-    }
-
-    /// What the container has read is what the next one will read.
-    async fn read_ahead(self: &Arc<Self>, mounted: Mounted, layers: Vec<ChainLayer>) {
-        let (snapshotter, began) = (Arc::clone(self), Instant::now());
-        let reading = tokio::task::spawn_blocking(move || {
-            let _mounted = mounted;
-            snapshotter.layers.read_ahead(&layers, READ_AHEAD_BYTES)
-        });
-        if let Ok(bytes) = reading.await {
-            tracing::debug!(bytes, took = ?began.elapsed(), "a fully downloaded image is now mounted directly from disk, without FUSE");
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::denied::Denied;
 use crate::differ::{Differ, Unpackings};
 use crate::error::SnapshotError;
 use crate::id_maps::IdMaps;
-use crate::keys::{image_volume, is_unpacking};
+use crate::keys::{image_volume, is_container, is_unpacking};
 use crate::layers::{Backing, ChainLayer, Disks, LayerError, Layers, Mounted, Needs, Pins};
 use crate::left::Left;
 use crate::meta::{
@@ -35,6 +35,7 @@ use crate::starts::Starts;
 use crate::status::chain as chain_of;
 use crate::trace::Recorder;
 use crate::vm::{Guests, Runtimes};
+use crate::warm::Warming;
 
 /// Between looks for layers that have been idle long enough to be unmounted.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
@@ -72,6 +73,7 @@ pub struct Snapshotter {
     pub(crate) spans: Spans,
     pub(crate) starts: Arc<Starts>,
     pub(crate) promotions: Promotions,
+    pub(crate) warming: Warming,
     pub(crate) tasks: Tasks,
     pub(crate) waits: Waits,
     /// What the peer keeps of each layer, as it said last.
@@ -200,6 +202,10 @@ impl Snapshotter {
         let mounts = self.mounts_for_runtime(&chain, stack.await?, is_served).await?;
         if row.kind == Kind::Active {
             self.container_stands(&row.name, &row.parent, is_served);
+            // Only now is the runtime known. A guest has a page cache of its own.
+            if is_container(&row.name) && self.guests.rootfs(row.id).is_none() {
+                self.warm_page_cache(&row.parent, mounted.lowers.clone());
+            }
         }
         Ok(mounts)
     }

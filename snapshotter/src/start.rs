@@ -228,6 +228,7 @@ async fn take_over(
         tasks: tasks.clone(),
         waits: waits(config),
         promotions: Default::default(),
+        warming: Default::default(),
         stored: Default::default(),
         _lock: lock,
         cleaning: Default::default(),

@@ -57,6 +57,7 @@ impl Handler for LocalService {
             Some(request::Kind::PutDescriptor(put)) => self.park(put.name, descriptor),
             Some(request::Kind::TakeDescriptor(take)) => self.unpark(&take.name),
             Some(request::Kind::RecordTrace(trace)) => self.record(trace).await,
+            Some(request::Kind::GetTrace(wanted)) => self.trace(&wanted.manifest_digest).await,
             Some(request::Kind::PinLayers(pin)) => self.pin(&pin.digests),
             Some(request::Kind::GetStatus(_)) => self.status(),
             Some(request::Kind::SetImageLayers(layers)) => images::set_layers(&self.services, layers).await,
@@ -283,6 +284,13 @@ impl LocalService {
         match self.traces.record(image, &trace).await {
             Ok(()) => done(),
             Err(error) => Answer::failure(Reason::Internal, chain(&error)),
+        }
+    }
+
+    async fn trace(&self, manifest: &[u8]) -> Answer {
+        match digest_from_wire(manifest) {
+            Ok(image) => Answer::of(response::Kind::Trace(self.traces.of_image(image).await)),
+            Err(_) => Answer::failure(Reason::Invalid, "the manifest digest is malformed"),
         }
     }
 

@@ -200,6 +200,19 @@ impl LocalClient {
         self.done(request::Kind::RecordTrace(trace), deadline).await
     }
 
+    /// The access trace of an image. It has no runs if none is known.
+    pub async fn trace(
+        &self,
+        manifest: Sha256Digest,
+        deadline: Duration,
+    ) -> Result<local::RecordTrace, ClientError> {
+        let wanted = local::GetTrace { manifest_digest: manifest.0.to_vec() };
+        match self.kind(request::Kind::GetTrace(wanted), deadline).await? {
+            response::Kind::Trace(trace) => Ok(trace),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
     /// Replaces the list of layers that the peer must not evict for us.
     pub async fn pin_layers(
         &self,

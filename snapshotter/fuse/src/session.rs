@@ -30,6 +30,8 @@ const INIT_DEADLINE_MS: u16 = 10_000;
 /// Unexpected failures to take a request, one after another, after which the connection counts as broken. The kernel
 /// fails the request concerned by itself (it says so for ENOMEM and EFAULT), so a few are survivable.
 const TAKE_FAILURES_IN_A_ROW: u32 = 64;
+/// The time for which a thread polls after a request. Requests come in bursts, and waking an idle virtual core takes about as long.
+const POLL_TIME: Duration = Duration::from_micros(100);
 
 const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
 const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
@@ -335,7 +337,7 @@ impl Worker {
             let inbox = ledger.inbox(number);
             inbox.inspect_err(|error| tracing::warn!(%error, "cannot map the file that records pending FUSE requests; a read may hang if this process is killed")).ok()
         });
-        let mut failures = 0;
+        let (mut failures, mut answered) = (0, Instant::now());
         loop {
             if channel.is_leaving() {
                 return SessionEnd::Stopped;
@@ -348,7 +350,10 @@ impl Worker {
                         None => ledger.note(&request[..bytes]),
                     });
                     self.handle(&request[..bytes], noted);
+                    answered = Instant::now();
                 }
+                // The kernel wakes the first thread if it can. The others sleep, so that one is ready if the first loses its core.
+                Taken::Nothing if number == 0 && answered.elapsed() < POLL_TIME => std::thread::yield_now(),
                 Taken::Nothing => self.waiter.wait(),
                 Taken::Ended(end) => return end,
                 Taken::Failed(errno) => {

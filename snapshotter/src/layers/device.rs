@@ -3,7 +3,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use d7y_image::{INDEX_HEADER_BYTES, LayerIndex, MAX_INDEX_BYTES, TrustError, open_unchanged};
@@ -16,7 +16,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::layers::chunks::{ChunkTable, Present};
 use crate::layers::registry::Backing;
-use crate::layers::touched::Touched;
 
 /// What indexes may take together while they are decoded, and while a bootstrap is made of them, which takes about five
 /// times as much. One that is larger waits until it is alone.
@@ -88,6 +87,10 @@ impl Device {
         self.table.overlapping(range)
     }
 
+    pub fn bytes_of(&self, chunks: std::ops::Range<u32>) -> ByteRange {
+        self.table.bytes_of(chunks)
+    }
+
     /// The part of a range that must be fetched before the range can be read; nothing when it can be read now.
     pub fn missing(&self, range: ByteRange) -> io::Result<Option<ByteRange>> {
         let Some(missing) = self.present.missing(self.table.overlapping(range))? else { return Ok(None) };
@@ -141,14 +144,14 @@ pub struct DeviceSlot {
     refuses_direct: AtomicBool,
     /// One opening at a time; the others take what it brought.
     opening: tokio::sync::Mutex<()>,
-    /// What the kernel was given of it.
-    pub touched: Touched,
+    /// The bytes that the kernel has read of it through FUSE.
+    read_bytes: AtomicU64,
 }
 
 impl DeviceSlot {
     pub fn new(layer: LayerRef) -> Self {
-        let (open, refuses_direct, opening, touched) = Default::default();
-        Self { task: layer.task(), layer, open, refuses_direct, opening, touched }
+        let (open, refuses_direct, opening, read_bytes) = Default::default();
+        Self { task: layer.task(), layer, open, refuses_direct, opening, read_bytes }
     }
 
     /// How a new mount of the device may stand, `wanted` being the best that its user can take.
@@ -157,6 +160,14 @@ impl DeviceSlot {
             && !self.refuses_direct.load(Ordering::Relaxed)
             && device.is_complete().unwrap_or(false);
         if direct { Backing::Direct } else { Backing::Served }
+    }
+
+    pub fn note_read(&self, range: ByteRange) {
+        self.read_bytes.fetch_add(range.length, Ordering::Relaxed);
+    }
+
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes.load(Ordering::Relaxed)
     }
 
     /// Further mounts are served ones.

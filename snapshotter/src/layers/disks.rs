@@ -23,7 +23,8 @@ use crate::layers::filesystem::{DISK_FILE, DISKS, LayerFilesystem, TREES};
 use crate::layers::needs::Needs;
 use crate::layers::reads::Source;
 use crate::layers::registry::{MountId, MountRecord, Registry, RegistryError};
-use crate::layers::table::{Layers, switch_flush_off};
+use crate::layers::session::switch_flush_off;
+use crate::layers::table::Layers;
 use crate::metrics::Metrics;
 use crate::place::{Place, is_mount_point, numbers_in, remove_partial_files, write_whole};
 

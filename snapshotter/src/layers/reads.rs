@@ -214,7 +214,7 @@ impl Reader {
         let device = device.filter(|device| matches!(device.missing(range), Ok(None)))?;
         self.touch(source, &device, range);
         self.metrics.read(ReadResult::Hit);
-        source.slot.touched.note(range);
+        source.slot.note_read(range);
         Some(device)
     }
 
@@ -286,7 +286,7 @@ impl Reader {
         match result {
             Ok(readable) => {
                 self.metrics.read(ReadResult::Miss);
-                source.slot.touched.note(range);
+                source.slot.note_read(range);
                 Some(readable)
             }
             Err(_) => {

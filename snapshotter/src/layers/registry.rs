@@ -86,12 +86,14 @@ pub struct MountRecord {
     pub ends_chain: bool,
 }
 
+/// See [`MountRecord::device_reads`].
+pub const UNCACHED_FROM_BYTES: u64 = 256 << 20;
+
 impl MountRecord {
     /// A large served device is read past its page cache, which would be a third copy beside the peer's file and the container's.
     /// Smaller layers are mostly small files, which gain from read-ahead on the device.
     pub fn device_reads(&self) -> DeviceReads {
-        const LARGE_BYTES: u64 = 256 << 20;
-        let is_uncached = self.key.backing == Backing::Served && self.device_bytes >= LARGE_BYTES;
+        let is_uncached = self.key.backing == Backing::Served && self.device_bytes >= UNCACHED_FROM_BYTES;
         if is_uncached { DeviceReads::Direct } else { DeviceReads::Buffered }
     }
 }

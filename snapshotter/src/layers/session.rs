@@ -136,6 +136,13 @@ fn read_no_further_than_asked(mount_point: &Path) {
     }
 }
 
+/// Closes a file of the FUSE mount while it is served. The answer to the first FLUSH, "no such call", ends all
+/// flushing on the connection. Otherwise every close while no snapshotter runs would wait for the next one: that of a
+/// process that is killed unkillably, that of a fork before exec with a lock held that `ps` needs.
+pub(super) fn switch_flush_off(served: &Path) -> io::Result<()> {
+    std::fs::File::open(served).map(drop)
+}
+
 /// The service manager has it at once; only when it has none the peer, which may be starting too, is waited for.
 async fn take(
     inherited: Vec<(String, OwnedFd)>,

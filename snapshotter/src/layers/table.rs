@@ -1,7 +1,6 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,11 +18,12 @@ use crate::layers::device::{Device, DeviceError, DeviceSlot};
 use crate::layers::error::LayerError;
 use crate::layers::filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 use crate::layers::needs::{Needs, needs_mount};
+use crate::layers::page_cache::MountedLayer;
 use crate::layers::pins::Pins;
 use crate::layers::prepared::{Prepared, path_of_descriptor, prepare};
 use crate::layers::reads::Source;
-use crate::layers::registry::{Backing, MountId, MountKey, MountRecord, Registry};
-use crate::layers::session::Driver;
+use crate::layers::registry::{Backing, MountId, MountKey, MountRecord, Registry, UNCACHED_FROM_BYTES};
+use crate::layers::session::{Driver, switch_flush_off};
 use crate::layers::tree::files_at;
 use crate::meta::RemoteLayer;
 use crate::metrics::{Metrics, MountKind};
@@ -519,26 +519,29 @@ impl Layers {
         })
     }
 
-    /// Fills the kernel's caches of a chain's direct mounts with what it has read of its layers through FUSE, up to
-    /// `budget` bytes; returns how much that was. Blocks.
-    pub fn read_ahead(&self, chain: &[ChainLayer], budget: u64) -> u64 {
-        let mut read = 0;
-        for layer in chain {
-            let ChainLayer::Remote(remote) = layer else { continue };
-            let key = (remote.layer.task(), remote.chain_id, Backing::Direct);
-            let entry = self.decided.lock().get(&key).and_then(|key| self.entries.lock().get(key).cloned());
-            let mounted = entry.and_then(|entry| {
-                let state = entry.0.lock();
-                state.as_ref().map(|mounted| (mounted.id, mounted.path.clone()))
-            });
-            let slot = self.slots.lock().get(&remote.layer.task()).cloned();
-            let (Some((id, path)), Some(slot)) = (mounted, slot) else { continue };
-            let bootstrap = fs::read(self.parts.place.bootstrap(id)).ok();
-            if let Some(tree) = bootstrap.and_then(|bytes| read_bootstrap(&bytes).ok()) {
-                read += slot.touched.read_ahead(&path, &tree, budget.saturating_sub(read));
+    /// The mounts among `lowers` that read no more of their device than they are asked for. Others would add to the image's trace. Blocks.
+    pub fn read_exactly(
+        &self,
+        chain: &[ChainLayer],
+        lowers: &[PathBuf],
+    ) -> HashMap<Sha256Digest, MountedLayer> {
+        let mount_of = |remote: &RemoteLayer, backing| {
+            let key = *self.decided.lock().get(&(remote.layer.task(), remote.chain_id, backing))?;
+            let entry = self.entries.lock().get(&key).cloned()?;
+            let (id, path) = entry.0.lock().as_ref().map(|mounted| (mounted.id, mounted.path.clone()))?;
+            let device = self.slots.lock().get(&key.layer)?.ready().filter(|it| it.layout == key.layout)?;
+            let is_buffered = (self.parts.driver, backing) == (Driver::Erofs, Backing::Served)
+                && device.bytes() < UNCACHED_FROM_BYTES;
+            let mounted = MountedLayer { path, bootstrap: self.parts.place.bootstrap(id), device };
+            (!is_buffered && lowers.contains(&mounted.path)).then_some((key.layer, mounted))
+        };
+        let mounts = chain.iter().filter_map(|layer| match layer {
+            ChainLayer::Remote(remote) => {
+                mount_of(remote, Backing::Direct).or_else(|| mount_of(remote, Backing::Served))
             }
-        }
-        read
+            ChainLayer::Directory(_) => None,
+        });
+        mounts.collect()
     }
 
     /// Opens every open device anew: the peer has restarted and may have other files.
@@ -569,7 +572,7 @@ impl Layers {
 
     /// What the kernel asked of the layer through FUSE since the layer is known here, in bytes.
     pub fn read_bytes(&self, layer: Sha256Digest) -> u64 {
-        self.slots.lock().get(&layer).map_or(0, |slot| slot.touched.bytes())
+        self.slots.lock().get(&layer).map_or(0, |slot| slot.read_bytes())
     }
 
     /// The names of the files that lie at offsets of a layer's device, as far as the layer is mounted. Blocks.
@@ -637,13 +640,6 @@ async fn wait_for_index(
     let began = Instant::now();
     slot.wait_for_index(peer, deadline).await?;
     Ok(Step { what: What::Index, layer: Some(slot.task), began, took: began.elapsed() })
-}
-
-/// Closes a file of the FUSE mount while it is served. The answer to the first FLUSH, "no such call", ends all
-/// flushing on the connection. Otherwise every close while no snapshotter runs would wait for the next one: that of a
-/// process that is killed unkillably, that of a fork before exec with a lock held that `ps` needs.
-pub(super) fn switch_flush_off(served: &Path) -> io::Result<()> {
-    fs::File::open(served).map(drop)
 }
 
 fn is_mounted(path: &Path, mounted: &HashSet<PathBuf>) -> bool {

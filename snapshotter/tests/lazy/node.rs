@@ -179,6 +179,12 @@ impl Snapshotter {
         self.memory("RssAnon:")
     }
 
+    /// The bytes that it has written, which include its answers to FUSE reads.
+    pub fn written_bytes(&self) -> usize {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", self.child.id())).unwrap();
+        io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+    }
+
     fn memory(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let value = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();

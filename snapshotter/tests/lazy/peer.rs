@@ -56,6 +56,8 @@ pub struct FakePeer {
     pub evictions: AtomicU64,
     /// Whether the cluster knows how each image is used.
     pub has_trace: AtomicBool,
+    /// The trace that it gives for every image.
+    pub known_trace: Mutex<RecordTrace>,
     /// Devices that are said to lie on another disk than they do.
     pub devices_elsewhere: Mutex<HashMap<Sha256Digest, PathBuf>>,
     descriptors: Mutex<HashMap<String, OwnedFd>>,
@@ -243,6 +245,7 @@ impl Handler for FakePeer {
                 self.traces.lock().push(trace);
                 done()
             }
+            request::Kind::GetTrace(_) => Answer::of(response::Kind::Trace(self.known_trace.lock().clone())),
             request::Kind::PinLayers(pins) => {
                 let layers = pins.digests.iter().map(|raw| digest_from_wire(raw).unwrap());
                 self.pinned.send_replace(layers.collect());

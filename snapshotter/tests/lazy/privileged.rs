@@ -6,6 +6,7 @@ mod forged;
 mod kept;
 mod large;
 mod late;
+mod page_cache;
 mod plain;
 mod removed;
 mod restored;

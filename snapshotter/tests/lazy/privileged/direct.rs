@@ -101,7 +101,6 @@ async fn idle_mounts_give_way_when_the_peer_lacks_room() {
     }
 }
 
-/// The second start of an image finds what the first one had to wait for.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_that_has_come_is_mounted_directly_before_the_next_container_and_stays_mounted() {
     let setting = Setting::new("erofs", &[]).await;
@@ -113,15 +112,10 @@ async fn an_image_that_has_come_is_mounted_directly_before_the_next_container_an
     let (node, log) = (&setting.node, setting.node.path().join("snapshotter.log"));
     // The empty layer had nothing to wait for.
     let both = setting.served() - 1 + setting.direct();
-    let read_ahead = wait_for("the direct mounts", || async {
-        let log = fs::read_to_string(&log).unwrap();
-        let line =
-            log.lines().find(|line| line.contains("a fully downloaded image is now mounted directly"))?;
-        line.split("bytes=").nth(1)?.split_whitespace().next()?.parse::<u64>().ok()
-    })
-    .await;
+    let is_logged =
+        || fs::read_to_string(&log).unwrap().contains("a fully downloaded image is now mounted directly");
+    wait_for("the direct mounts", || async { is_logged().then_some(()) }).await;
     assert_eq!(node.layers_mounted(), both);
-    assert!((200_000..BIG_BYTES as u64).contains(&read_ahead), "read ahead: {read_ahead} bytes");
 
     let socket = node.socket();
     setting.remove("c1").await;

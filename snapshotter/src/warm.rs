@@ -1,0 +1,76 @@
+//! Starts the prefetch into the page cache for a container, with the access trace that the peer has for its image.
+
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_chassis::OnEnd;
+use d7y_types::Sha256Digest;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::layers::{ChainLayer, page_cache};
+use crate::meta::as_mounted;
+use crate::snapshotter::Snapshotter;
+
+/// The deadline of the request for the trace.
+const TRACE_DEADLINE: Duration = Duration::from_secs(1);
+/// Images that are prefetched at once. Each has a process, and the list of its files in memory.
+const MAX_AT_ONCE: usize = 4;
+/// A shorter trace, such as that of a pause container, is not worth a process.
+const MIN_CHUNKS: u64 = 32;
+/// The time after a prefetch in which further containers of the image find its pages without one.
+const STAYS_CACHED: Duration = Duration::from_secs(2);
+
+/// The manifests of the images that are being prefetched.
+#[derive(Debug, Default)]
+pub(crate) struct Warming(Mutex<HashSet<Sha256Digest>>);
+
+impl Snapshotter {
+    /// `lowers` are the mounts on which the container stands.
+    pub(crate) fn warm_page_cache(self: &Arc<Self>, parent: &str, lowers: Vec<PathBuf>) {
+        let Ok(chain) = self.parents(parent) else { return };
+        let Some(manifest) = as_mounted(&chain).into_iter().flatten().next().map(|top| top.manifest) else {
+            return;
+        };
+        let mut warming = self.warming.0.lock();
+        if warming.len() >= MAX_AT_ONCE || !warming.insert(manifest) {
+            return;
+        }
+        let (snapshotter, stopping) = (Arc::clone(self), self.tasks.shutdown().stopping());
+        self.tasks.spawn("page cache", OnEnd::Expected, async move {
+            let layers = snapshotter.chain_layers(&chain);
+            stopping.run_until_cancelled(snapshotter.warm(manifest, layers, lowers)).await;
+            snapshotter.warming.0.lock().remove(&manifest);
+            Ok::<_, Infallible>(())
+        });
+    }
+
+    async fn warm(&self, manifest: Sha256Digest, chain: Vec<ChainLayer>, lowers: Vec<PathBuf>) {
+        // An older peer does not know the request.
+        let Ok(trace) = self.peer.trace(manifest, TRACE_DEADLINE).await else { return };
+        if trace.runs.iter().map(|run| u64::from(run.chunks)).sum::<u64>() < MIN_CHUNKS {
+            return;
+        }
+        let (layers, (done, ended)) = (Arc::clone(&self.layers), oneshot::channel());
+        let work = move || {
+            let mounted = layers.read_exactly(&chain, &lowers);
+            drop(layers);
+            drop(done.send(page_cache::prefetch(&mounted, &trace.runs)))
+        };
+        // Not on the blocking pool, for which a stopping snapshotter would wait while the child waits for its successor.
+        let _ = std::thread::Builder::new().name("page cache".into()).spawn(work);
+        match ended.await {
+            Ok(Ok(bytes)) => {
+                tracing::debug!(%manifest, bytes, "read an image's access trace into the page cache")
+            }
+            Ok(Err(error)) => {
+                tracing::info!(%manifest, %error, "failed to read an image into the page cache")
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(STAYS_CACHED).await;
+    }
+}
