@@ -20,6 +20,12 @@ mod tar;
 mod tree;
 mod trust;
 
+/// Entry points for the fuzz targets.
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing {
+    pub use crate::build::inflate::compare::{inflate, inflate_seeds};
+}
+
 pub use bootstrap::{
     Bootstrap, ImageUuid, ReadError, WriteError, layer_tree, read_bootstrap, write_bootstrap,
     write_bootstrap_as, write_image_head,

@@ -1,10 +1,10 @@
 //! The builder's workers: their number changes nothing, and they hold a bounded number of chunks.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::fixture::{Item, build_with, layer_ref, tar};
-use d7y_image::{BuildOptions, CHUNK_BYTES, Chunk, ChunkSink, build_layer};
+use crate::fixture::{Item, Store, build_with, layer_ref, noise, tar};
+use d7y_image::{BuildOptions, CHUNK_BYTES, Chunk, ChunkSink, LayerIndex, Limits, build_layer};
 use d7y_types::Compression;
 
 /// Files that differ in how long they take to encode, so that workers finish them out of order.
@@ -31,6 +31,65 @@ fn worker_count_does_not_change_index_or_pack() {
     for workers in [0, 2, 8, 40] {
         let other = build(workers);
         assert!(other.index == one.index && other.store.pack == one.store.pack, "{workers} workers");
+    }
+}
+
+/// A tar, and its gzip blob, which is large enough to be inflated in parallel.
+fn gzip_layer() -> (Vec<u8>, Vec<u8>) {
+    let archive = tar(&[Item::file("noise", noise(2 << 20)), Item::file("files", archive())]);
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(4));
+    let blob = gzip.write_all(&archive).and_then(|()| gzip.finish()).expect("memory takes it");
+    (archive, blob)
+}
+
+#[test]
+fn parallel_inflate_builds_the_same_index() {
+    let (archive, blob) = gzip_layer();
+    let spec = layer_ref(&blob, &archive, Compression::Gzip);
+    let build = |workers| {
+        let options =
+            BuildOptions { workers, zstd_level: None, checkpoint_every: 500_000, ..BuildOptions::default() };
+        build_layer(&spec, &*blob, &mut Store::new(), &options).unwrap()
+    };
+    let (serial, parallel) = (build(2), build(16));
+    assert!(build(8) == parallel && parallel.checkpoints.before(u32::MAX).is_some());
+    // The serial decoder's checkpoints depend on the sizes of its reads.
+    assert!(LayerIndex { checkpoints: serial.checkpoints.clone(), ..parallel } == serial);
+}
+
+#[test]
+fn parallel_inflate_fails_with_the_same_errors() {
+    struct Failing;
+    impl Read for Failing {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::ErrorKind::ConnectionReset.into())
+        }
+    }
+    let (archive, blob) = gzip_layer();
+    let check = |named: &[u8], sent: &dyn Fn() -> Box<dyn Read>, limits: &Limits, expected: &str| {
+        let spec = layer_ref(named, &archive, Compression::Gzip);
+        let [serial, parallel] = [2, 16].map(|workers| {
+            let options =
+                BuildOptions { workers, zstd_level: None, limits: limits.clone(), ..BuildOptions::default() };
+            format!("{:?}", build_layer(&spec, sent(), &mut Store::new(), &options).map(drop).unwrap_err())
+        });
+        assert!(serial == parallel && serial.starts_with(expected), "{serial}, in parallel {parallel}");
+    };
+    let source = |bytes: &[u8]| Box::new(io::Cursor::new(bytes.to_vec()));
+    let (cut, longer, mut wrong_crc) = (&blob[..blob.len() - 5000], [&*blob, b"more"].concat(), blob.clone());
+    wrong_crc[blob.len() - 8] ^= 1;
+    let limits = Limits::default();
+    for (bad, expected) in [(cut, "Truncated"), (&longer, "Size"), (&wrong_crc, "DigestMismatch")] {
+        check(&blob, &|| source(bad), &limits, expected);
+        check(bad, &|| source(bad), &limits, "Decompress");
+    }
+    check(&blob, &|| Box::new(source(cut).chain(Failing)), &limits, "Read");
+    for (limits, expected) in [
+        (Limits { uncompressed_bytes: 3 << 20, ..limits }, "Limit(Uncompressed"),
+        (Limits { expansion_ratio: 2, ratio_from_bytes: 0, ..limits }, "Limit(Expansion"),
+        (Limits { chunks: 3, ..limits }, "Limit(Chunks"),
+    ] {
+        check(&blob, &|| source(&blob), &limits, expected);
     }
 }
 

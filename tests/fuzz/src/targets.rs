@@ -25,6 +25,7 @@ pub struct Target {
 #[rustfmt::skip]
 pub const TARGETS: &[Target] = &[
     Target { name: "tar", seeds: seeds::tar, run: tar },
+    Target { name: "inflate", seeds: d7y_image::fuzzing::inflate_seeds, run: d7y_image::fuzzing::inflate },
     Target { name: "bootstrap", seeds: seeds::bootstrap, run: bootstrap },
     Target { name: "index", seeds: seeds::index, run: index },
     Target { name: "rebuild", seeds: seeds::rebuild, run: rebuild },

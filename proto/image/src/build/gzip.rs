@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 use zlib_rs::{Inflate, InflateFlush, Status};
 
 /// As far back as deflate refers.
-const WINDOW_BYTES: usize = 32 << 10;
+pub(super) const WINDOW_BYTES: usize = 32 << 10;
 /// Of the decoder: with a gzip header (16 more than the window's bits), and without any.
 const WITH_HEADER: (bool, u8) = (true, 16 + 15);
 const RAW: (bool, u8) = (false, 15);
@@ -19,7 +19,7 @@ const TRAILER_BYTES: usize = 8;
 const PROBE_BYTES: usize = 1 << 10;
 const PROOF_BYTES: usize = 64;
 /// Inlets of one blob, with 32 KiB of memory each. Of more, every second one goes, and they lie twice as far apart.
-const MOST_INLETS: usize = 64;
+pub(super) const MOST_INLETS: usize = 64;
 
 /// Where reading can begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl<R: BufRead> Read for Gzip<R> {
     }
 }
 
-fn corrupt(error: zlib_rs::InflateError) -> io::Error {
+pub(super) fn corrupt(error: zlib_rs::InflateError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.as_str())
 }
 

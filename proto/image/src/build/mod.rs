@@ -2,6 +2,7 @@
 //!
 //! The caller's thread reads and decompresses. One thread hashes the blob, and one hashes and parses the tar. [`BuildOptions::workers`]
 //! threads hash and compress chunks, and hand them to the sink in device order without waiting for the next read.
+//! With four or more workers, [`inflate`] decompresses a gzip layer on as many further threads.
 
 mod blocks;
 mod device;
@@ -9,6 +10,7 @@ mod digest;
 mod encode;
 mod erofs;
 pub(crate) mod gzip;
+pub(crate) mod inflate;
 mod source;
 
 pub(crate) use source::compression_of;
@@ -65,6 +67,7 @@ pub struct BuildOptions {
     /// Bytes of the tar from one checkpoint to the next.
     pub checkpoint_every: u64,
     /// Threads that hash and compress chunks. The default is one for each core that the process may use, at most 8.
+    /// From 4 on, as many threads also inflate a gzip layer.
     pub workers: usize,
     pub limits: Limits,
 }
@@ -235,7 +238,7 @@ pub fn build_layer(
     check_options(options)?;
     let (read, chunks) = encode::run(sink, options, Before::default(), |encoder| {
         let mut plain = Plain::new(spec, compressed, options).map_err(BuildError::Decompress)?;
-        let parsed = plain.parse_aside(|blocks| {
+        let parsed = plain.parse_aside(options, |blocks| {
             let mut tar = TarReader::new(blocks);
             let read = read_layer(&mut tar, Device::new(encoder, options));
             let failed_at = tar.entry_offset();

@@ -7,9 +7,10 @@ use std::io::{self, BufReader, Chain, Cursor, Read};
 
 use d7y_types::{Compression, LayerRef, Sha256Digest};
 
-use super::blocks::{self, Blocks};
+use super::blocks::{self, Blocks, Hashing};
 use super::digest::Digester;
-use super::gzip::Gzip;
+use super::gzip::{Gzip, Inlet};
+use super::inflate::Parallel;
 use super::{BuildOptions, Limit, Limits, READ_BYTES};
 use crate::checkpoints::Inlets;
 use crate::samples::{Sampler, Samples};
@@ -35,6 +36,13 @@ pub(super) struct Seen {
 pub(super) struct Plain<R> {
     decoder: Decoder<Peeked<R>>,
     sha: Digester,
+    meter: Meter,
+    /// The inlets that the parallel decoder found, if it has read the stream in place of `decoder`.
+    inflated: Option<Vec<Inlet>>,
+}
+
+/// Counts the uncompressed bytes against the limits.
+struct Meter {
     bytes: u64,
     limits: Limits,
     broken_limit: Option<Limit>,
@@ -83,19 +91,36 @@ impl<R: Read> Plain<R> {
         Ok(Self {
             decoder,
             sha: Digester::default(),
-            bytes: 0,
-            limits: options.limits.clone(),
-            broken_limit: None,
+            meter: Meter { bytes: 0, limits: options.limits.clone(), broken_limit: None },
+            inflated: None,
         })
     }
 
-    /// Decodes the stream from its beginning on this thread, while another one hashes it and runs `parse`. The diff id is right only if
-    /// `parse` reads to the end.
+    /// Reads the stream from its beginning on this thread, while another one runs `parse`. The diff id is right only if `parse`
+    /// reads to the end.
     pub(super) fn parse_aside<T: Send>(
         &mut self,
+        options: &BuildOptions,
         parse: impl FnOnce(&mut Blocks) -> T + Send,
     ) -> io::Result<T> {
-        let (parsed, sha) = blocks::parse_aside(|out| self.decode(out), parse)?;
+        let size = self.decoder.blob().size;
+        let (parsed, sha) = if let Decoder::Gzip(gzip) = &mut self.decoder
+            && let Some(parallel) = Parallel::admit(options.workers, size)
+        {
+            let (meter, inflated) = (&mut self.meter, &mut self.inflated);
+            parallel.inflate(gzip.get_mut(), options.checkpoint_every, |stitcher| {
+                let decode = |out: &mut [u8]| {
+                    let bytes = stitcher.read(out)?;
+                    // The serial decoder's count of the blob includes one read ahead too.
+                    meter.count(bytes, size.min(stitcher.taken() + READ_BYTES as u64))
+                };
+                let parsed = blocks::parse_aside(Hashing::OwnThread, decode, parse);
+                *inflated = Some(stitcher.take_inlets());
+                parsed
+            })??
+        } else {
+            blocks::parse_aside(Hashing::WithParser, |out| self.decode(out), parse)?
+        };
         self.sha = sha.into();
         Ok(parsed)
     }
@@ -109,14 +134,14 @@ impl<R: Read> Plain<R> {
 
     pub(super) fn take_failure(&mut self) -> Option<SourceFailure> {
         let failure = self.decoder.blob().failure.take().map(SourceFailure::Read);
-        self.broken_limit.take().map(SourceFailure::Limit).or(failure)
+        self.meter.broken_limit.take().map(SourceFailure::Limit).or(failure)
     }
 
     /// Where the blob can be read from other than its beginning.
     pub(super) fn take_inlets(&mut self) -> Inlets {
         match &mut self.decoder {
             Decoder::None(_) => Inlets::Everywhere,
-            Decoder::Gzip(gzip) => Inlets::At(gzip.take_inlets()),
+            Decoder::Gzip(gzip) => Inlets::At(self.inflated.take().unwrap_or_else(|| gzip.take_inlets())),
             Decoder::Zstd(_) => Inlets::At(Vec::new()),
         }
     }
@@ -136,23 +161,25 @@ impl<R: Read> Plain<R> {
     fn decode(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let bytes = match &mut self.decoder {
             Decoder::None(blob) => blob.read(out),
+            Decoder::Gzip(_) if self.inflated.is_some() => Ok(0),
             Decoder::Gzip(gzip) => gzip.read(out),
             Decoder::Zstd(zstd) => zstd.read(out),
         }?;
-        self.bytes += bytes as u64;
-        self.check_limits()?;
-        Ok(bytes)
+        self.meter.count(bytes, self.decoder.blob().bytes)
     }
+}
 
-    fn check_limits(&mut self) -> io::Result<()> {
-        let blob_bytes = self.decoder.blob().bytes;
+impl Meter {
+    /// Returns `bytes` unless they break a limit. `blob_bytes` is how much of the blob has been read.
+    fn count(&mut self, bytes: usize, blob_bytes: u64) -> io::Result<usize> {
+        self.bytes += bytes as u64;
         let Limits { uncompressed_bytes, expansion_ratio, ratio_from_bytes, .. } = self.limits;
         let broken = if self.bytes > uncompressed_bytes {
             Limit::Uncompressed(uncompressed_bytes)
         } else if self.bytes > ratio_from_bytes && self.bytes / expansion_ratio > blob_bytes {
             Limit::Expansion(expansion_ratio)
         } else {
-            return Ok(());
+            return Ok(bytes);
         };
         self.broken_limit = Some(broken);
         Err(io::Error::other(broken.to_string()))

@@ -1,5 +1,10 @@
 //! How fast a gzip layer becomes an index and frames: `cargo run --release -p d7y-image --example build -- LAYER.tar`. Medians of some
 //! rounds over what, for instance, `tar --create --directory /usr .` writes.
+//!
+//! With `-- --threads BLOB [WORKERS [ROUNDS [AT_ONCE]]]` it prints the CPU time of each thread for a layer's gzip blob. The defaults
+//! are 16 workers, 5 rounds and one build at a time.
+
+mod threads;
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -26,6 +31,18 @@ fn sha256(bytes: &[u8]) -> Result<Sha256Digest, Box<dyn Error>> {
     Ok(Sha256Digest(digest(&SHA256, bytes).as_ref().try_into()?))
 }
 
+fn layer_ref(digest: Sha256Digest, diff_id: Sha256Digest, size: u64) -> LayerRef {
+    LayerRef {
+        registry: "registry.example".into(),
+        repository: "layer".into(),
+        digest,
+        diff_id,
+        size,
+        compression: Compression::Gzip,
+        format: d7y_types::Format::Tar,
+    }
+}
+
 /// What the work gives, and how long it takes in the median.
 fn timed<T>(mut work: impl FnMut() -> Result<T, Box<dyn Error>>) -> Result<(T, Duration), Box<dyn Error>> {
     let mut rounds = Vec::new();
@@ -41,19 +58,16 @@ fn timed<T>(mut work: impl FnMut() -> Result<T, Box<dyn Error>>) -> Result<(T, D
 
 fn main() -> Result<(), Box<dyn Error>> {
     let path = std::env::args().nth(1).ok_or("which tar? cargo run … --example build -- LAYER.tar")?;
+    if path == "--threads" {
+        let blob = std::env::args().nth(2).ok_or("--threads needs the path of a gzip layer")?;
+        let number = |at, default| std::env::args().nth(at).map_or(Ok(default), |text| text.parse());
+        return threads::report(blob.as_ref(), number(3, 16)?, number(4, ROUNDS)?, number(5, 1)?);
+    }
     let tar = std::fs::read(path)?;
     let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::default());
     gzip.write_all(&tar)?;
     let blob = gzip.finish()?;
-    let layer = LayerRef {
-        registry: "registry.example".into(),
-        repository: "layer".into(),
-        digest: sha256(&blob)?,
-        diff_id: sha256(&tar)?,
-        size: blob.len() as u64,
-        compression: Compression::Gzip,
-        format: d7y_types::Format::Tar,
-    };
+    let layer = layer_ref(sha256(&blob)?, sha256(&tar)?, blob.len() as u64);
     let build = || -> Result<(LayerIndex, u64), Box<dyn Error>> {
         let mut pack = Pack(0);
         let index = build_layer(&layer, &blob[..], &mut pack, &BuildOptions::default())?;
