@@ -1,10 +1,10 @@
 //! The CPU time of each thread while a gzip layer is indexed, with the serial and the parallel decoder.
 //!
-//! Chunks are not compressed, as for any large layer, and the sink keeps nothing. Needs Linux.
+//! The blob is read from memory, chunks are not compressed, as for any large layer, and the sink keeps nothing. Needs Linux.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 use std::thread;
@@ -30,10 +30,11 @@ struct Usage {
 
 /// Prints each round and the medians. `at_once` builds of the layer run at the same time.
 pub fn report(path: &Path, workers: usize, rounds: usize, at_once: usize) -> Result<(), Box<dyn Error>> {
-    let (digest, size, _) = hash(File::open(path)?)?;
+    let blob = &*fs::read(path)?;
+    let (digest, size, _) = hash(blob)?;
     let (mut busiest, mut total) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let (diff_id, tar_bytes, sha) = hash(MultiGzDecoder::new(File::open(path)?))?;
+        let (diff_id, tar_bytes, sha) = hash(MultiGzDecoder::new(blob))?;
         println!(
             "{} MB of gzip, {} MB of tar; SHA-256 of the tar alone {sha:.3} s",
             size / 1_000_000,
@@ -41,7 +42,7 @@ pub fn report(path: &Path, workers: usize, rounds: usize, at_once: usize) -> Res
         );
         let layer = layer_ref(digest, diff_id, size);
         let (serial, parallel) =
-            (measure(path, &layer, 2, at_once)?, measure(path, &layer, workers, at_once)?);
+            (measure(blob, &layer, 2, at_once)?, measure(blob, &layer, workers, at_once)?);
         busiest.push(most(parallel.threads.values().flatten()) / sha);
         total.push(parallel.total / serial.total);
     }
@@ -52,10 +53,9 @@ pub fn report(path: &Path, workers: usize, rounds: usize, at_once: usize) -> Res
         println!("{name}: {:.2} (all rounds: {ratios:.2?})", ratios.get(rounds / 2).ok_or("no rounds")?);
     }
     let status = fs::read_to_string("/proc/self/status")?;
-    println!(
-        "peak memory: {}",
-        status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or("").trim()
-    );
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    let peak_kib: u64 = peak.ok_or("no VmHWM in /proc/self/status")?.trim().parse()?;
+    println!("peak memory without the blob: {} MiB", (peak_kib << 10).saturating_sub(size) >> 20);
     Ok(())
 }
 
@@ -71,9 +71,9 @@ fn hash(mut stream: impl Read) -> Result<(Sha256Digest, u64, f64), Box<dyn Error
     Ok((Sha256Digest(sha.finish().as_ref().try_into()?), length, took))
 }
 
-fn measure(path: &Path, layer: &LayerRef, workers: usize, at_once: usize) -> io::Result<Usage> {
+fn measure(blob: &[u8], layer: &LayerRef, workers: usize, at_once: usize) -> io::Result<Usage> {
     let options = BuildOptions { workers, zstd_level: None, ..BuildOptions::default() };
-    let build = || build_layer(layer, File::open(path)?, &mut Pack(0), &options).map_err(io::Error::other);
+    let build = || build_layer(layer, blob, &mut Pack(0), &options).map_err(io::Error::other);
     // This thread only samples, so its own time does not count.
     let others = || seconds(ClockId::ProcessCPUTime) - seconds(ClockId::ThreadCPUTime);
     let (began, mut samples) = (others(), HashMap::new());
