@@ -237,11 +237,14 @@ fn a_bomb_stops_at_its_limit_and_not_after_it() {
     let blob = gzip.finish().unwrap();
     let spec = layer_ref(&blob, b"", Compression::Gzip);
     let limits = Limits { uncompressed_bytes: 1 << 20, ..Limits::default() };
-    let options = BuildOptions { limits, ..BuildOptions::default() };
-    let mut source = Counted(&blob[..], 0);
-    let error = build_layer(&spec, &mut source, &mut Store::new(), &options).err();
-    assert!(matches!(error, Some(BuildError::Limit(_))), "{error:?}");
-    assert!(source.1 < blob.len() as u64 / 4, "{} of {} bytes were read", source.1, blob.len());
+    // Four workers inflate in parallel, and have up to eight pieces of 512 KiB under way.
+    for (workers, most_bytes) in [(2, blob.len() as u64 / 4), (4, 9 * (512 << 10))] {
+        let options = BuildOptions { workers, limits: limits.clone(), ..BuildOptions::default() };
+        let mut source = Counted(&blob[..], 0);
+        let error = build_layer(&spec, &mut source, &mut Store::new(), &options).err();
+        assert!(matches!(error, Some(BuildError::Limit(_))), "{error:?}");
+        assert!(source.1 < most_bytes, "{} of {} bytes were read", source.1, blob.len());
+    }
 }
 
 #[test]
