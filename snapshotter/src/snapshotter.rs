@@ -35,7 +35,6 @@ use crate::starts::Starts;
 use crate::status::chain as chain_of;
 use crate::trace::Recorder;
 use crate::vm::{Guests, Runtimes};
-use crate::warm::Warming;
 
 /// Between looks for layers that have been idle long enough to be unmounted.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
@@ -73,7 +72,8 @@ pub struct Snapshotter {
     pub(crate) spans: Spans,
     pub(crate) starts: Arc<Starts>,
     pub(crate) promotions: Promotions,
-    pub(crate) warming: Warming,
+    /// The manifests of the images that are being read into the page cache.
+    pub(crate) warming: Mutex<HashSet<Sha256Digest>>,
     pub(crate) tasks: Tasks,
     pub(crate) waits: Waits,
     /// What the peer keeps of each layer, as it said last.

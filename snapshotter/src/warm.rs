@@ -1,6 +1,5 @@
 //! Starts the prefetch into the page cache for a container, with the access trace that the peer has for its image.
 
-use std::collections::HashSet;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +7,6 @@ use std::time::Duration;
 
 use d7y_chassis::OnEnd;
 use d7y_types::Sha256Digest;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::layers::{ChainLayer, page_cache};
@@ -24,10 +22,6 @@ const MIN_CHUNKS: u64 = 32;
 /// The time after a prefetch in which further containers of the image find its pages without one.
 const STAYS_CACHED: Duration = Duration::from_secs(2);
 
-/// The manifests of the images that are being prefetched.
-#[derive(Debug, Default)]
-pub(crate) struct Warming(Mutex<HashSet<Sha256Digest>>);
-
 impl Snapshotter {
     /// `lowers` are the mounts on which the container stands.
     pub(crate) fn warm_page_cache(self: &Arc<Self>, parent: &str, lowers: Vec<PathBuf>) {
@@ -35,7 +29,7 @@ impl Snapshotter {
         let Some(manifest) = as_mounted(&chain).into_iter().flatten().next().map(|top| top.manifest) else {
             return;
         };
-        let mut warming = self.warming.0.lock();
+        let mut warming = self.warming.lock();
         if warming.len() >= MAX_AT_ONCE || !warming.insert(manifest) {
             return;
         }
@@ -43,7 +37,7 @@ impl Snapshotter {
         self.tasks.spawn("page cache", OnEnd::Expected, async move {
             let layers = snapshotter.chain_layers(&chain);
             stopping.run_until_cancelled(snapshotter.warm(manifest, layers, lowers)).await;
-            snapshotter.warming.0.lock().remove(&manifest);
+            snapshotter.warming.lock().remove(&manifest);
             Ok::<_, Infallible>(())
         });
     }

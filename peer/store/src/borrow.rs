@@ -5,12 +5,14 @@
 
 use std::sync::{Arc, Weak};
 
-use d7y_image::{Chunk, Codec};
+use d7y_image::{Chunk, Codec, LayerIndex};
 use d7y_types::Content;
 
 use crate::dedup::Duplicate;
+use crate::error::StoreError;
 use crate::layer::Layer;
 use crate::reference::FrameLocation;
+use crate::staging::{Keep, Staging};
 use crate::store::Store;
 use crate::table::prefix;
 
@@ -19,10 +21,10 @@ const MAX_SOURCES: usize = 2;
 /// The store must have room for this many times an earlier layer. Otherwise the copy could evict its own source.
 const ROOM_TIMES: u64 = 3;
 
-#[derive(Debug, Default)]
-pub(crate) struct Borrower {
-    /// `None` before the first chunk.
-    sources: Option<Vec<Source>>,
+/// The borrowed chunks of a layer that this peer builds.
+#[derive(Debug)]
+pub struct Borrower {
+    sources: Vec<Source>,
     /// Sorted by number.
     borrowed: Vec<Duplicate>,
 }
@@ -36,41 +38,40 @@ struct Source {
 }
 
 impl Borrower {
-    /// Notes the next chunk of `content` as borrowed, if an earlier layer of its repository has it.
-    pub fn look_up(&mut self, store: &Store, content: &Content, number: u32, chunk: &Chunk) {
-        let sources = self.sources.get_or_insert_with(|| sources_for(store, content));
-        let found = (0..).zip(sources).find_map(|(source, known)| Some((source, known.find(store, chunk)?)));
-        self.borrowed.extend(found.map(|(source, of)| Duplicate { number, source: Some(source), of }));
+    /// Blocks while it reads the tables of earlier layers. A node borrows nothing, because it mounts its layers.
+    pub fn new(store: &Store, staging: &Staging) -> Self {
+        let borrows = staging.keep == Keep::LargeLayer { is_mounted: false };
+        let sources = if borrows { sources_for(store, staging.reference()) } else { Vec::new() };
+        Self { sources, borrowed: Vec::new() }
     }
 
-    pub fn has(&self, number: u32) -> bool {
-        self.get(number).is_some()
-    }
-
-    /// The place of a borrowed chunk, unless its layer has been evicted.
-    pub fn frame(&self, number: u32) -> Option<FrameLocation> {
-        let Duplicate { source, of, .. } = *self.get(number)?;
-        self.sources.as_ref()?[usize::from(source?)].layer.upgrade()?.frame(of)
-    }
-
-    /// Forgets the chunks from this one on.
-    pub fn truncate(&mut self, count: u32) {
-        self.borrowed.retain(|duplicate| duplicate.number < count);
-    }
-
-    /// Passes the borrowed chunks on to the committed layer.
-    pub fn hand_over(&mut self, layer: &Layer) {
-        for source in self.sources.iter_mut().flatten() {
-            (source.chunks, source.hashes) = Default::default();
-        }
-        if !self.borrowed.is_empty() {
-            let sources = self.sources.iter().flatten().map(|source| source.layer.clone());
-            layer.duplicates.borrow(sources.collect(), self.borrowed.clone());
+    /// Called before the next chunk is pushed, which is then not written if an earlier layer has it.
+    pub fn look_up(&mut self, store: &Store, staging: &Staging, chunk: &Chunk) {
+        let number = staging.len();
+        let found =
+            (0..).zip(&self.sources).find_map(|(source, known)| Some((source, known.find(store, chunk)?)));
+        if let Some((source, (of, place))) = found {
+            staging.borrowed.lock().insert(number, (Arc::downgrade(&place.file), place.offset));
+            self.borrowed.push(Duplicate { number, source: Some(source), of });
         }
     }
 
-    fn get(&self, number: u32) -> Option<&Duplicate> {
-        self.borrowed.get(self.borrowed.binary_search_by_key(&number, |duplicate| duplicate.number).ok()?)
+    /// As [`Store::commit`].
+    pub fn commit(
+        self,
+        store: &Store,
+        staging: &Staging,
+        index: &LayerIndex,
+        sealed: &[u8],
+    ) -> Result<Arc<Layer>, StoreError> {
+        let layer = store.commit(staging, index, sealed)?;
+        // Another peer's index may have come first.
+        if !self.borrowed.is_empty() && layer.has_index(sealed) {
+            let sources = self.sources.into_iter().map(|source| source.layer).collect();
+            let missing = self.borrowed.into_iter().filter(|chunk| !layer.shareable().get(chunk.number));
+            layer.duplicates.borrow(sources, missing.collect());
+        }
+        Ok(layer)
     }
 }
 
@@ -82,8 +83,8 @@ impl Source {
         Some(Self { layer: Arc::downgrade(layer), chunks, hashes })
     }
 
-    fn find(&self, store: &Store, chunk: &Chunk) -> Option<u32> {
-        let layer = self.layer.upgrade().filter(|layer| store.holds(layer))?;
+    fn find(&self, store: &Store, chunk: &Chunk) -> Option<(u32, FrameLocation)> {
+        let layer = self.layer.upgrade().filter(|layer| chunk.codec == Codec::Raw && store.holds(layer))?;
         let first = self.hashes.partition_point(|(other, _)| *other < prefix(chunk));
         let alike = self.hashes[first..].iter().take_while(|(other, _)| *other == prefix(chunk));
         let is_same = |of: &u32| {
@@ -92,7 +93,8 @@ impl Source {
         };
         let of = alike.map(|(_, of)| *of).filter(is_same).find(|of| layer.shareable().get(*of))?;
         // Counts as a use, so that other layers are evicted first.
-        store.layer(layer.digest()).map(|_| of)
+        store.layer(layer.digest())?;
+        Some((of, layer.frame(of)?))
     }
 }
 

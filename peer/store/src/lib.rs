@@ -65,6 +65,7 @@ mod written;
 
 pub use access::Visibility;
 pub use bitmap::Bitmap;
+pub use borrow::Borrower;
 pub use budget::outlook::Tenure;
 pub use budget::pins::PinError;
 pub use budget::{Budget, Usage};

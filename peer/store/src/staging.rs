@@ -1,9 +1,10 @@
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use d7y_image::{CHUNK_RECORD_BYTES, Chunk, Codec, LayerIndex, MAX_CHUNK_BYTES};
@@ -11,7 +12,6 @@ use d7y_types::Content;
 use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
-use crate::borrow::Borrower;
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of, clone_range, memory_file, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
@@ -52,7 +52,8 @@ pub struct Staging {
     pub(crate) last_use: Mutex<Instant>,
     pub(crate) version: Version,
     pub(crate) write_behind: WriteBehind,
-    pub(crate) borrower: Mutex<Borrower>,
+    /// The chunks that are not written, by number, each with its file and offset in an earlier layer.
+    pub(crate) borrowed: Mutex<BTreeMap<u32, (Weak<File>, u64)>>,
 }
 
 #[derive(Debug, Default)]
@@ -113,7 +114,7 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
-            borrower: Mutex::default(),
+            borrowed: Mutex::default(),
         })
     }
 
@@ -156,7 +157,7 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
-            borrower: Mutex::default(),
+            borrowed: Mutex::default(),
         })
     }
 
@@ -201,7 +202,7 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
-            borrower: Mutex::default(),
+            borrowed: Mutex::default(),
         };
         staging.count(bytes);
         Ok(Some(staging))
@@ -250,7 +251,8 @@ impl Staging {
             pack.write_all_at(frame, chunk.pack_offset).map_err(path())?;
         }
         let number = self.len();
-        if let Some(device) = self.device_for(&chunk).filter(|_| !self.borrower.lock().has(number)) {
+        if let Some(device) = self.device_for(&chunk).filter(|_| !self.borrowed.lock().contains_key(&number))
+        {
             device.write_all_at(data, chunk.device_range().offset).map_err(path())?;
             if self.is_uncompressed(&chunk) || self.write_behind.uncaches() {
                 self.write_behind.wrote(device, chunk.bytes());
@@ -312,7 +314,7 @@ impl Staging {
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
-        self.borrower.lock().truncate(count as u32);
+        self.borrowed.lock().split_off(&(count as u32));
         pieces.hashed.reset();
         if let Some(proven) = self.proven.as_ref().filter(|_| pieces.proven > count) {
             let kept = proven.set_len((count * CHUNK_RECORD_BYTES) as u64);
@@ -366,7 +368,7 @@ impl Staging {
         data + if self.pack_for(chunk).is_some() { u64::from(chunk.frame_bytes) } else { 0 }
     }
 
-    pub(crate) fn is_uncompressed(&self, chunk: &Chunk) -> bool {
+    fn is_uncompressed(&self, chunk: &Chunk) -> bool {
         matches!(self.keep, Keep::LargeLayer { .. }) && chunk.codec == Codec::Raw
     }
 
@@ -391,16 +393,15 @@ impl Staging {
     /// A staged piece and its frame, for peers that follow along.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
-        if let Some(borrower) = Some(self.borrower.lock()).filter(|borrower| borrower.has(number)) {
-            return Some((chunk, borrower.frame(number)?));
-        }
+        let borrowed = self.borrowed.lock().get(&number).cloned();
         let (file, offset) = match (self.pack_for(&chunk), &self.device) {
-            (Some(pack), _) => (pack, chunk.pack_offset),
-            (None, Some(device)) => (device, chunk.device_range().offset),
+            _ if let Some((file, offset)) = borrowed => (file.upgrade()?, offset),
+            (Some(pack), _) => (pack.clone(), chunk.pack_offset),
+            (None, Some(device)) => (device.clone(), chunk.device_range().offset),
             (None, None) => return None,
         };
         let (length, is_compressible) = (chunk.frame_bytes, self.is_uncompressed(&chunk));
-        Some((chunk, FrameLocation { file: file.clone(), offset, length, is_compressible }))
+        Some((chunk, FrameLocation { file, offset, length, is_compressible }))
     }
 
     /// The piece that holds this byte of a file, if it is proven.
@@ -444,7 +445,7 @@ impl Staging {
         device.set_len(index.device_bytes()).map_err(path())?;
         let confirmed = &index.chunks[..same];
         let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
-            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| !self.borrower.lock().has(*n));
+            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| !self.borrowed.lock().contains_key(n));
             let numbers =
                 numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
             Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)

@@ -5,10 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use d7y_store::{Layer, Staging};
 use d7y_types::{FailureCode, FileRef};
-use tokio::sync::mpsc;
 
 use super::body::Stream;
 use super::file::{FileRead, kept_not};
@@ -16,14 +14,6 @@ use super::{OriginReads, stage};
 use crate::failure::OpenFailure;
 use crate::pipeline::FileDigest;
 use crate::progress::reporter::Reporter;
-
-/// The builder's end of a copy.
-#[derive(Clone)]
-pub struct BlobCopy {
-    pub parts: mpsc::Sender<Bytes>,
-    /// Set before the channel closes, if a whole blob with the right digest was sent through it.
-    pub is_verified: Arc<AtomicBool>,
-}
 
 impl OriginReads {
     /// Leaves nothing behind if the copy ends early, is too long or has another digest.

@@ -105,24 +105,23 @@ impl OriginReads {
     ) -> Built<Arc<Layer>> {
         let staging = stage(&self.store, &layer.into()).await?;
         reporter.staging(&staging);
-        let mut sink = StagingSink::new(self.store.clone(), staging.clone(), reporter.clone());
         let is_uncompressed = self.store.keeps_uncompressed(layer.size);
         let options = self.options_for(layer, is_uncompressed);
-        let (this, reference) = (self.clone(), layer.clone());
+        let (this, reference, reports) = (self.clone(), layer.clone(), reporter.clone());
         let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
         if !matches!(stream, Stream::Peers(_)) {
             reporter.came(|| Provenance::Registry(layer.into()));
         }
         self.pump(layer.task(), stream, &reporter.meter, move |body| {
+            let mut sink = StagingSink::new(this.store.clone(), staging, reports);
             sink.is_origin_the_limit = is_uncompressed.then(|| body.is_the_limit.clone());
             let index = match this.build(&reference, body, &mut sink, &options)? {
                 Ok(index) => index,
                 Err(error) => return Ok(Err(error)),
             };
             let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
-            let layer = this.store.commit(&staging, &index, &sealed);
-            layer.map(Ok).map_err(|error| OpenFailure::internal(&error))
+            sink.commit(&index, &sealed).map(Ok).map_err(|error| OpenFailure::internal(&error))
         })
         .await
     }

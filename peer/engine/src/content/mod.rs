@@ -20,18 +20,20 @@ pub mod slots;
 mod supplied;
 pub mod suppliers;
 
-pub use self::copy::BlobCopy;
 pub use body::{IsAlive, Parts};
 pub use local::{is_guarded, is_local, plain_file};
 pub use recent::RecentTasks;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
+use bytes::Bytes;
 use d7y_image::LayerIndex;
 use d7y_origin::Origin;
 use d7y_store::{Layer, Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
+use tokio::sync::mpsc;
 
 use crate::config::EngineParts;
 use crate::content::body::Stream;
@@ -74,6 +76,14 @@ pub struct OriginReads {
 struct Missing<'a> {
     first: Range<u32>,
     fetcher: &'a Fetcher,
+}
+
+/// The builder's end of the copy of a layer's blob.
+#[derive(Clone)]
+pub struct BlobCopy {
+    pub parts: mpsc::Sender<Bytes>,
+    /// Set before the channel closes, if a whole blob with the right digest was sent through it.
+    pub is_verified: Arc<AtomicBool>,
 }
 
 impl OriginReads {

@@ -119,10 +119,6 @@ impl Store {
             Err(StoreError::Full(Shortage::Limit)) if !self.budget.is_disk_short(bytes) => {}
             made => made?,
         }
-        if !self.keeps_devices() && staging.is_uncompressed(&chunk) {
-            let number = staging.len();
-            staging.borrower.lock().look_up(self, staging.reference(), number, &chunk);
-        }
         self.contents.noted(staging.push(chunk, frame, data))
     }
 
@@ -175,7 +171,6 @@ impl Store {
         staging.settle(index, sealed, &self.boot)?;
         let target = self.contents.layer_path(index.layer);
         let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
-        staging.borrower.lock().hand_over(&layer);
         layer.version.inherit(&staging.version);
         layer.note_all_written();
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use d7y_store::{Layer, Store};
+use d7y_store::{Borrower, Layer, Store};
 
 use crate::fixture::{CHUNK_BYTES, Fixture, commit, layer_of, options};
 
@@ -75,14 +75,16 @@ fn a_new_version_takes_its_chunks_from_the_old_one() {
 /// Stages a layer as a builder does.
 fn build(store: &Store, fixture: &Fixture) -> Arc<Layer> {
     let staging = store.stage(&fixture.reference).unwrap();
+    let mut borrower = Borrower::new(store, &staging);
     for (n, chunk) in fixture.index.chunks.iter().enumerate() {
+        borrower.look_up(store, &staging, chunk);
         store.push_needed(&staging, *chunk, &fixture.frames[n], &fixture.data[n]).unwrap();
         let place = staging.chunk(n as u32).unwrap().1;
         let mut frame = vec![0; place.length as usize];
         place.file.read_exact_at(&mut frame, place.offset).unwrap();
         assert!(frame == fixture.frames[n], "a follower gets chunk {n}");
     }
-    store.commit(&staging, &fixture.index, &fixture.sealed).unwrap()
+    borrower.commit(store, &staging, &fixture.index, &fixture.sealed).unwrap()
 }
 
 /// Its chunks 0 and 4 are chunks 4 and 0 of [`layer`].
@@ -114,11 +116,12 @@ fn a_seed_uploads_a_rebuilt_layer_from_the_earlier_one_until_it_is_copied() {
 fn borrowed_chunks_are_missing_after_a_restart_or_damage_and_never_wrong() {
     let directory = tempfile::tempdir().unwrap();
     let (store, new) = (open(directory.path(), false, 1), rebuilt(&[0, 3, 4]));
-    commit(&store, &layer(1, &[0, 3, 4]), 5).device_file().write_all_at(b"damage", 0).unwrap();
+    let old = commit(&store, &layer(1, &[0, 3, 4]), 5);
     let layer = build(&store, &new);
+    old.device_file().write_all_at(b"damage", 0).unwrap();
     assert!(!store.take_duplicate(&layer, 4).unwrap());
     assert!(!layer.offers_all() && layer.frame(4).is_none());
-    drop((layer, store));
+    drop((old, layer, store));
 
     let store = open(directory.path(), false, 1);
     let layer = store.layer(new.reference.digest).unwrap();
