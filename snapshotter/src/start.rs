@@ -187,10 +187,9 @@ async fn take_over(
     if !connection.is_live() {
         lost::kill_containers(tasks, config.containerd.socket.clone(), &place, &registry);
     }
-    let id_mapped = id_mapped_mounts(connection.driver, &place).await;
+    let (id_mapped, is_new) = (id_mapped_mounts(connection.driver, &place).await, !connection.is_live());
     say_who_is_lazy(&id_mapped);
     tracing::info!(driver = ?connection.driver, "selected the driver for mounting layers");
-    let is_new = !connection.is_live();
     let parts = LayersParts {
         peer: peer.clone(),
         registry,
