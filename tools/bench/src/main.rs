@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use d7y_bench::bench::{fast, flood, idle, image, manager, miss, models, rollout, scheduler, sick, spread};
+use d7y_bench::bench::{
+    fast, flood, idle, image, manager, miss, models, report, rollout, scheduler, sick, spread,
+};
 use d7y_bench::rig::interrupt;
 use d7y_bench::rig::places::Places;
 use d7y_bench::{chaos, demo, histories, matrix, upgrade};
@@ -23,6 +25,7 @@ enum Command {
     Matrix(matrix::Options),
     Miss(miss::Options),
     Models(models::Options),
+    Report(report::Options),
     Rollout(rollout::Options),
     Scheduler(scheduler::Options),
     Sick(sick::Options),
@@ -44,20 +47,21 @@ fn main() -> ExitCode {
         }),
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
-        Command::Fast(options) => fast::run(&options),
+        Command::Fast(options) => fast::run(&options).map(drop),
         Command::Flood(options) => flood::run(&options),
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
-        Command::Idle(options) => idle::run(&options),
+        Command::Idle(options) => idle::run(&options).map(drop),
         Command::Image(options) => image::run(&options),
         Command::Manager(options) => manager::run(&options),
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
+        Command::Report(options) => report::run(&options),
         Command::Rollout(options) => rollout::run(&options).map(drop),
         Command::Scheduler(options) => scheduler::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),
-        Command::Spread(options) => spread::run(&options),
+        Command::Spread(options) => spread::run(&options).map(drop),
         Command::UpgradeTest(options) => upgrade::run(&options),
     };
     interrupt::wait_if_interrupted();

@@ -100,8 +100,8 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
     }
     match args.first().map(String::as_str) {
         Some("fast") => packages::ensure(&["curl", "isal", "nginx", "openssl", "zstd"])?,
-        Some("rollout") => {
-            packages::ensure(&["isal", "nginx", "python3-venv"])?;
+        Some("report" | "rollout") => {
+            packages::ensure(&["curl", "iptables", "isal", "nginx", "openssl", "python3-venv"])?;
             containerd();
         }
         Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,

@@ -10,6 +10,9 @@ use crate::table::Table;
 /// A column's title with its unit, and one value. NaN stands for a figure that does not apply.
 pub(super) type Figure = (&'static str, f64);
 
+/// The column of a comparison with a baseline.
+pub(super) const RATIO: &str = "ratio";
+
 pub(super) struct Figures {
     results: Results,
     samples: Samples,
@@ -64,6 +67,10 @@ impl Figures {
 }
 
 impl Samples {
+    pub(super) const fn new() -> Self {
+        Self(Vec::new())
+    }
+
     pub(super) fn add(&mut self, row: impl Into<String>, figures: &[Figure]) {
         let figures =
             figures.iter().map(|&(title, value)| (title.into(), value.is_finite().then_some(value)));
@@ -89,7 +96,7 @@ impl Samples {
 }
 
 impl Spread {
-    fn of(values: &[f64]) -> Option<Self> {
+    pub fn of(values: &[f64]) -> Option<Self> {
         let all = || values.iter().copied();
         let (lowest, highest) = (all().reduce(f64::min)?, all().reduce(f64::max)?);
         Some(Self { median: median(all()), lowest, highest, count: values.len() })

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::Figures;
+use super::figures::{Figures, Samples};
 use crate::demo::step;
 use crate::measure::FIRST_OUTPUT;
 use crate::rig::client::{self, Client, Started};
@@ -13,6 +13,7 @@ use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::host::Link;
 use crate::rig::image::{Content, Image, assemble, busybox, obtain, recipe};
 use crate::rig::lab::Lab;
+use crate::rig::places::Places;
 use crate::rig::usage::{self, Memory, memory_of};
 
 /// All of the image's data has to be on the node.
@@ -28,6 +29,9 @@ pub struct Options {
     /// Seconds without work before each look
     #[arg(long, default_value_t = 30)]
     settle: u64,
+    /// Number of rounds, each with a new cluster
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
     /// Small images, each of 2,000 files, that are run one after the other before a last look
     #[arg(long, default_value_t = 0)]
     images: u32,
@@ -40,12 +44,13 @@ pub struct Options {
 ///
 /// # Errors
 /// A daemon does not come up, or the image does not run.
-pub fn run(options: &Options) -> Result<()> {
-    Lab::run(|lab| measure(lab, options))
+pub fn run(options: &Options) -> Result<Samples> {
+    let mut figures = Figures::new("idle", &Places::find()?)?;
+    (0..options.rounds).try_for_each(|_| Lab::run(|lab| measure(lab, options, &mut figures)))?;
+    Ok(figures.finish())
 }
 
-fn measure(lab: &Lab, options: &Options) -> Result<()> {
-    let mut figures = Figures::new("idle", &lab.places)?;
+fn measure(lab: &Lab, options: &Options, figures: &mut Figures) -> Result<()> {
     let image =
         step("the image", || obtain(lab, &recipe::SERVICE))?.into_iter().next().context("no image")?;
     let cluster = Cluster::managed(lab, Link(None))?;
@@ -53,7 +58,7 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let stage = Stage { lab, cluster: &cluster, client: &*client::usual(&lab.places), node: &node };
     let mut look = |when| {
         std::thread::sleep(Duration::from_secs(options.settle));
-        stage.record(when, &mut figures)
+        stage.record(when, figures)
     };
     look("after start")?;
     step("run the image", || {
@@ -68,7 +73,6 @@ fn measure(lab: &Lab, options: &Options) -> Result<()> {
         step("run an image of many files", || stage.run_large(options.files))?;
         look("after many files")?;
     }
-    figures.print();
     Ok(())
 }
 

@@ -9,6 +9,7 @@ mod kernels;
 pub mod manager;
 pub mod miss;
 pub mod models;
+pub mod report;
 pub mod rollout;
 pub mod scheduler;
 pub mod sick;

@@ -2,7 +2,6 @@
 //!
 //! Each round has a new cluster, and measures the baseline and d7y one after the other. [`Recorder`] takes the times.
 
-mod chart;
 mod dragonfly;
 mod file;
 mod index;
@@ -11,11 +10,12 @@ mod recorder;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::ValueEnum;
 
 use self::recorder::Recorder;
 use super::Results;
+use super::figures::Samples;
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
 
@@ -40,9 +40,6 @@ pub struct Options {
     /// Also index this image's largest layer: an OCI layout DIR:TAG, or a reference that skopeo reads; may be repeated
     #[arg(long, value_name = "REF")]
     image: Vec<String>,
-    /// Also write the ratios to this SVG file, after each round
-    #[arg(long, value_name = "FILE")]
-    chart: Option<PathBuf>,
 }
 
 /// The connections between the peers, and the round-trip time that is added for the nodes.
@@ -60,7 +57,7 @@ enum Network {
 ///
 /// # Errors
 /// A download failed, or a file arrived with other bytes.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options) -> Result<Samples> {
     let places = Places::find()?;
     let (results, mut recorder) = (Results::new("fast", &places)?, Recorder::default());
     for _ in 0..options.rounds {
@@ -82,12 +79,8 @@ pub fn run(options: &Options) -> Result<()> {
             Lab::run(|lab| index::round(lab, reference, &mut recorder))?;
         }
         results.save(recorder.samples())?;
-        if let Some(path) = &options.chart {
-            let written = std::fs::write(path, chart::svg(&recorder.bars()));
-            written.with_context(|| format!("cannot write {}", path.display()))?;
-        }
     }
     println!("\n{}", recorder.table());
     println!("Medians of {} rounds. All samples are in {}", options.rounds, results.path().display());
-    Ok(())
+    Ok(recorder.speeds())
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::chart::Bar;
+use crate::bench::figures::{RATIO, Samples};
 use crate::bench::median;
 use crate::rig::daemon::Daemon;
 use crate::rig::usage;
@@ -104,15 +104,19 @@ impl Recorder {
         table
     }
 
-    /// One bar for each step that has a baseline.
-    pub fn bars(&self) -> Vec<Bar> {
-        let bar = |first: &Sample| {
-            let Step { name, baseline, .. } = first.step;
-            let seconds = |step| self.median(first, step, |sample| sample.seconds);
-            let label = format!("{}: {name} / {}", first.group, baseline?);
-            Some(Bar { label, ratio: seconds(name) / seconds(baseline?) })
-        };
-        self.first_samples().filter_map(bar).collect()
+    /// The MB/s of each sample, and its time relative to the last sample of its baseline.
+    pub fn speeds(&self) -> Samples {
+        let (mut speeds, mut last) = (Samples::new(), HashMap::new());
+        for Sample { group, step, seconds, .. } in &self.samples {
+            last.insert((group, step.name), seconds);
+            let baseline = step.baseline.and_then(|name| last.get(&(group, name)));
+            let ratio = baseline.map_or(f64::NAN, |baseline| seconds / *baseline);
+            speeds.add(
+                format!("{group}: {}", step.name),
+                &[("MB/s", step.bytes as f64 / 1e6 / seconds), (RATIO, ratio)],
+            );
+        }
+        speeds
     }
 
     /// The first sample of each step in each group.
@@ -199,7 +203,8 @@ mod tests {
             ["TLS", "get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
         );
         assert_eq!(recorder.table().to_string().lines().count(), 5);
-        let bars: Vec<_> = recorder.bars().into_iter().map(|bar| (bar.label, bar.ratio)).collect();
-        assert_eq!(bars, [("TLS: get / curl".to_owned(), 2.0)]);
+        let median = |row, column| recorder.speeds().spread(row, column).map(|spread| spread.median);
+        assert_eq!([median("TLS: get", "MB/s"), median("TLS: get", RATIO)], [Some(500.0), Some(2.0)]);
+        assert_eq!(median("TLS: curl", RATIO), None);
     }
 }

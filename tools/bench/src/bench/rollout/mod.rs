@@ -24,9 +24,6 @@ use crate::rig::image::{Image, cuda_layout, obtain, recipe};
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
 
-/// The row with the size of v1.
-pub(super) const IMAGE: &str = "image";
-
 /// Measure the starts of three releases of an image, beside containerd 2 with igzip; needs nginx
 ///
 /// v2 changes the application of v1, and v3 rebuilds a layer of dependencies. A start lasts from the pull to the application's first
@@ -62,7 +59,7 @@ pub fn run(options: &Options) -> Result<Samples> {
         Network { link: Link(options.rate), round_trip: options.round_trip.map(Duration::from_millis) };
     let mut figures = Figures::new("rollout", &Places::find()?)?;
     let size = [("MB", images[0].blob_bytes() as f64 / 1e6), ("layers", images[0].layers.len() as f64)];
-    figures.add(IMAGE, &size)?;
+    figures.add(rows::IMAGE, &size)?;
     // `None` stands for the baseline.
     let mut labs: Vec<_> = [None].into_iter().chain(rows::clusters(rows).into_iter().map(Some)).collect();
     for round in 1..=options.rounds {

@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 
 use super::origin::PUBLIC;
-use super::rows::{self, RATIO, Row};
+use super::rows::{self, Row};
 use super::stage::{Network, Stage, Start, TIMEOUT};
-use crate::bench::figures::Figures;
+use crate::bench::figures::{Figures, RATIO};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::command::run;
 use crate::rig::image::{Content, Image, assemble, busybox, noise};

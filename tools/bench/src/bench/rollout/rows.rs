@@ -1,12 +1,12 @@
 //! The rows of `bench rollout`: which starts each compares, and which rows can share a cluster.
 
-use crate::bench::figures::Samples;
+use crate::bench::figures::{RATIO, Samples};
 use crate::table::Table;
 
 /// The column of a start's time.
 pub const SECONDS: &str = "s";
-/// The column of a comparison.
-pub const RATIO: &str = "ratio";
+/// The row with the size of v1.
+pub const IMAGE: &str = "image";
 
 pub const PLAIN: &str = "containerd";
 pub const PLAIN_WARM: &str = "containerd, warm start";
@@ -26,7 +26,7 @@ pub const COPIES: &str = "Basic authentication: copies from the registry";
 pub const SHARE: &str = "Basic authentication: share that a later node needs";
 
 /// Each start of d7y, its baseline, and the target for their ratio on the CUDA image.
-pub const COMPARED: [(&str, &str, Option<f64>); 10] = [
+const COMPARED: [(&str, &str, Option<f64>); 10] = [
     (FIRST, PLAIN, Some(0.55)),
     (REBUILT, PLAIN_REBUILT, Some(0.5)),
     (SLOW, PLAIN_SLOW, Some(0.4)),

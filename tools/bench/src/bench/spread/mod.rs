@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::Results;
+use super::figures::Samples;
 use crate::demo::step;
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
@@ -57,7 +58,7 @@ pub struct Options {
 ///
 /// # Errors
 /// A node does not get the content.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options) -> Result<Samples> {
     let has_seed = !options.shape.gossip;
     let kinds = options.content.iter().filter(|kind| has_seed || **kind != Kind::SeededImage);
     // This lab only holds the content.
@@ -84,7 +85,7 @@ pub fn run(options: &Options) -> Result<()> {
     println!("\n{}", report::table(&runs));
     println!("{nodes} nodes, {mib} MiB, {rate} Mbit/s, {}. {}", shape.congestion, report::LEGEND);
     println!("Kept in {}", results.path().display());
-    Ok(())
+    Ok(report::samples(&runs))
 }
 
 impl Options {

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::content::Kind;
+use crate::bench::figures::{RATIO, Samples};
 use crate::bench::median;
 use crate::table::Table;
 
@@ -66,6 +67,16 @@ impl fmt::Display for Run {
         }
         Ok(())
     }
+}
+
+/// The time relative to the least and the origin's copies, by content. Only the last cluster counts, because a baseline comes first.
+pub fn samples(runs: &[Run]) -> Samples {
+    let mut samples = Samples::new();
+    for run in runs.iter().filter(|run| runs.last().is_some_and(|last| last.cluster == run.cluster)) {
+        let ratio = run.last_seconds() / run.least_seconds;
+        samples.add(run.content.name(), &[(RATIO, ratio), ("copies", run.origin_copies())]);
+    }
+    samples
 }
 
 /// One row for each content and cluster. The first run's cluster is the baseline.
@@ -134,6 +145,7 @@ mod tests {
             run("plain", 13.0, &[0], 0.2),
             run("zones", 15.0, &[0, 100, 100], 0.9),
         ];
+        assert_eq!(samples(&runs).spread("new file", RATIO).map(|it| (it.median, it.count)), Some((1.5, 2)));
         let text = table(&runs).to_string().replace(' ', "");
         let rows: Vec<_> = text.lines().skip(2).collect();
         assert_eq!(rows[0], "|newfile,plain|10.00|12.00|1.20||1.01||20%|");

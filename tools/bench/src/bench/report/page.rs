@@ -1,0 +1,351 @@
+//! The performance page, as a function of the sections' results. Its fixed text is in `page.md`.
+
+use anyhow::{Result, ensure};
+
+use super::chart::{Bar, svg};
+use super::section::{CLUSTERS, LAYOUT, Measured, RATES, Section};
+use crate::bench::figures::{RATIO, Samples, Spread};
+use crate::bench::rollout::rows::{self, SECONDS};
+
+const TEMPLATE: &str = include_str!("page.md");
+const MAX_BYTES: usize = 10_000;
+/// Smaller differences are within the noise of a machine that runs a whole cluster.
+const SLOWER_FROM: f64 = 1.05;
+const MISSING: &str = "Not measured.";
+const STARTS_CHART: &str = "starts.svg";
+const FILES_CHART: &str = "files.svg";
+
+/// Each start of d7y with its baseline, and their names on the page.
+const STARTS: [(&str, &str, &str, &str); 11] = [
+    (rows::FIRST, rows::PLAIN, "first start in the cluster", "pull"),
+    (rows::NEW_NODE, rows::PLAIN, "start on a new node", "pull"),
+    (rows::REBUILT, rows::PLAIN_REBUILT, "first start of v3", "pull of v3"),
+    (rows::SLOW, rows::PLAIN_SLOW, "first start from a slow registry", "pull"),
+    (rows::SLOW, rows::RANGES_SLOW, "first start from a slow registry", "tuned pull"),
+    (rows::WARM, rows::PLAIN_WARM, "first warm start", "warm start"),
+    (rows::FUSE_WARM, rows::PLAIN_WARM, "warm start with FUSE", "warm start"),
+    (rows::NEW_NODE, rows::PLAIN_WARM, "start on a new node", "warm start"),
+    (rows::FUSE, rows::PLAIN_WARM, "start on a new node with FUSE", "warm start"),
+    (rows::NEW_TAG, rows::PLAIN_WARM, "start of v2 on a new node", "warm start"),
+    (rows::FOLLOWED, rows::PLAIN_WARM, "start of a followed v3 on a new node", "warm start"),
+];
+/// So many of the [`STARTS`] compare equal situations. The others compare a node without the image with one that has it.
+const ALIKE: usize = 7;
+
+/// The networks and the steps of `bench fast`, with their names on the page.
+const NETWORKS: [(&str, &str); 2] = [("tls", "Without added delay"), ("tls-2ms", "With a 2 ms round trip")];
+const CLIENTS: [(&str, &str); 7] = [
+    ("curl, HTTPS", "curl"),
+    ("d7y get, no peer has it", "`d7y get`"),
+    ("d7y get, peers have it", "`d7y get`, peers have the file"),
+    ("d7y proxy", "Proxy"),
+    ("d7y mirror", "Mirror"),
+    ("d7y mount", "`d7y mount`"),
+    ("d7y S3 gateway", "S3 gateway"),
+];
+const DAEMONS: [(&str, &str); 5] = [
+    ("node-peer", "Peer"),
+    ("node-snapshotter", "Snapshotter"),
+    ("seed-peer", "Seed"),
+    ("scheduler", "Scheduler"),
+    ("manager", "Manager"),
+];
+
+/// # Errors
+/// The page would be too long.
+pub fn text(measured: &[Measured]) -> Result<String> {
+    let of = |section| samples(measured, section, 0);
+    let (large, small) = (of(Section::LargeImage), of(Section::SmallLayers));
+    let charts = charts(measured);
+    let chart = |name, title| match charts.iter().any(|(drawn, _)| *drawn == name) {
+        true => format!("\n![{title}](../charts/{name})\n"),
+        false => String::new(),
+    };
+    let parts = [
+        ("large-image", starts(large)),
+        ("starts-chart", chart(STARTS_CHART, "The starts of the large image, relative to containerd")),
+        ("round-trip", starts(of(Section::RoundTrip))),
+        ("small-layers", starts(small)),
+        ("private", private(large)),
+        ("slow-links", slow_links(measured)),
+        ("files", files(of(Section::Files))),
+        ("files-chart", chart(FILES_CHART, "The time of a download, relative to curl")),
+        ("many-nodes", many_nodes(measured)),
+        ("memory", memory(of(Section::Memory), large)),
+        ("slower", slower(measured)),
+        ("method", method(measured)),
+    ];
+    let page =
+        parts.iter().fold(TEMPLATE.to_owned(), |page, (name, part)| page.replace(&format!("@{name}@"), part));
+    ensure!(page.len() <= MAX_BYTES, "the page would have {} bytes, more than {MAX_BYTES}", page.len());
+    Ok(page)
+}
+
+/// The name and the SVG of each chart that has results.
+pub fn charts(measured: &[Measured]) -> Vec<(&'static str, String)> {
+    let (large, files) = (samples(measured, Section::LargeImage, 0), samples(measured, Section::Files, 0));
+    let starts = STARTS.iter().filter_map(|(step, baseline, name, beside)| {
+        Some(Bar {
+            label: format!("{} / {beside}", capitalised(name)),
+            ratio: large.ratio(step, baseline, SECONDS)?,
+        })
+    });
+    let files = CLIENTS.iter().filter_map(|(step, name)| {
+        Some(Bar { label: name.replace('`', ""), ratio: files.spread(&format!("tls: {step}"), RATIO)? })
+    });
+    let charts =
+        [(STARTS_CHART, "containerd", starts.collect::<Vec<_>>()), (FILES_CHART, "curl", files.collect())];
+    charts
+        .into_iter()
+        .filter(|(.., bars)| !bars.is_empty())
+        .map(|(name, baseline, bars)| (name, svg(baseline, &bars)))
+        .collect()
+}
+
+/// Those of one command of a section. They are empty if it has not run.
+fn samples(measured: &[Measured], section: Section, command: usize) -> &Samples {
+    static NONE: Samples = Samples::new();
+    let run = measured.iter().find(|it| it.section == section).and_then(|it| it.runs.get(command));
+    run.map_or(&NONE, |run| &run.samples)
+}
+
+fn starts(samples: &Samples) -> String {
+    let rows = STARTS.iter().filter_map(|(step, baseline, name, beside)| {
+        Some(format!("{} | {beside} | {}", capitalised(name), compared(samples, step, baseline)?))
+    });
+    size(samples) + &table("d7y | containerd | d7y, s | containerd, s | Ratio | Lowest | Highest", rows)
+}
+
+fn size(samples: &Samples) -> String {
+    let size = samples.spread(rows::IMAGE, "MB").zip(samples.spread(rows::IMAGE, "layers"));
+    let sentence = |(size, layers): (Spread, Spread)| {
+        format!("The image has {:.0} MB of gzip in {:.0} layers.\n\n", size.median, layers.median)
+    };
+    size.map(sentence).unwrap_or_default()
+}
+
+fn compared(samples: &Samples, step: &str, baseline: &str) -> Option<String> {
+    let seconds = |row| {
+        samples
+            .spread(row, SECONDS)
+            .map(|it| format!("{:.*}", if it.median < 1.0 { 2 } else { 1 }, it.median))
+    };
+    Some(format!(
+        "{} | {} | {}",
+        seconds(step)?,
+        seconds(baseline)?,
+        cells(samples.ratio(step, baseline, SECONDS)?, 2)
+    ))
+}
+
+fn private(samples: &Samples) -> String {
+    let rows = [
+        (rows::COPIES, "Copies that the registry sends"),
+        (rows::SHARE, "Share of the image that the third node needs"),
+    ];
+    let rows = rows
+        .iter()
+        .filter_map(|(row, name)| Some(format!("{name} | {}", cells(samples.spread(row, RATIO)?, 2))));
+    table("Figure | Median | Lowest | Highest", rows)
+}
+
+fn slow_links(measured: &[Measured]) -> String {
+    let rows = RATES.iter().enumerate().flat_map(|(command, rate)| {
+        let samples = samples(measured, Section::SlowLinks, command);
+        STARTS[..2].iter().filter_map(move |(step, baseline, name, _)| {
+            Some(format!("{} | {rate} | {}", capitalised(name), compared(samples, step, baseline)?))
+        })
+    });
+    size(samples(measured, Section::SlowLinks, 0))
+        + &table("d7y | Mbit/s | d7y, s | containerd's pull, s | Ratio | Lowest | Highest", rows)
+}
+
+fn files(samples: &Samples) -> String {
+    let rows = CLIENTS.iter().filter_map(|(step, name)| {
+        let [near, distant] =
+            NETWORKS.map(|(network, _)| samples.spread(&format!("{network}: {step}"), "MB/s"));
+        Some(format!("{name} | {} | {}", cells(near?, 0), cells(distant?, 0)))
+    });
+    table("Client | MB/s | Lowest | Highest | MB/s with a 2 ms round trip | Lowest | Highest", rows)
+}
+
+fn many_nodes(measured: &[Measured]) -> String {
+    let contents =
+        [("new image", "New image"), ("seeded image", "Image on the seed"), ("new file", "New file")];
+    let rows = CLUSTERS.iter().enumerate().flat_map(|(command, (nodes, rate))| {
+        let samples = samples(measured, Section::ManyNodes, command);
+        contents.iter().filter_map(move |(row, name)| {
+            let (ratio, copies) = (samples.spread(row, RATIO)?, samples.spread(row, "copies")?);
+            Some(format!("{name} | {nodes} | {rate} | {} | {:.2}", cells(ratio, 2), copies.highest))
+        })
+    });
+    table("Content | Nodes | Mbit/s | Ratio | Lowest | Highest | Most copies from the origin", rows)
+}
+
+fn memory(idle: &Samples, large: &Samples) -> String {
+    let idle = DAEMONS.map(|(daemon, name)| {
+        (format!("{name}, idle"), idle.spread(&format!("{daemon}, after an image"), "RSS MiB"))
+    });
+    let busy = [
+        (rows::FIRST, "Peak in the large image's first start"),
+        (rows::SLOW, "The same from a slow registry"),
+    ]
+    .map(|(step, name)| (name.to_owned(), large.spread(step, "peak MiB")));
+    let rows =
+        idle.into_iter().chain(busy).filter_map(|(name, mib)| Some(format!("{name} | {}", cells(mib?, 0))));
+    table("Daemon | MiB | Lowest | Highest", rows)
+}
+
+fn slower(measured: &[Measured]) -> String {
+    let of = |section, command| samples(measured, section, command);
+    let mut cases = vec![
+        ("With the large image".to_owned(), of(Section::LargeImage, 0)),
+        ("With a 2 ms round trip".to_owned(), of(Section::RoundTrip, 0)),
+        ("With the Node.js image".to_owned(), of(Section::SmallLayers, 0)),
+    ];
+    cases.extend(
+        RATES.iter().enumerate().map(|(at, rate)| (format!("At {rate} Mbit/s"), of(Section::SlowLinks, at))),
+    );
+    let starts = cases.iter().flat_map(|(case, samples)| {
+        STARTS[..ALIKE].iter().filter_map(move |(step, baseline, name, beside)| {
+            let ratio = samples.ratio(step, baseline, SECONDS).filter(|it| it.median >= SLOWER_FROM)?.median;
+            Some(format!("- {case}, a {name} takes {ratio:.2} times as long as containerd's {beside}."))
+        })
+    });
+    let files = NETWORKS.iter().filter_map(|(network, case)| {
+        let ratio = |(step, _): &(&str, _)| of(Section::Files, 0).spread(&format!("{network}: {step}"), RATIO);
+        let ratios: Vec<_> = CLIENTS.iter().filter_map(ratio).map(|it| it.median).collect();
+        let Spread { lowest, highest, .. } = Spread::of(&ratios).filter(|it| it.highest >= SLOWER_FROM)?;
+        Some(format!("- {case}, a file takes {lowest:.2} to {highest:.2} times as long as with curl, depending on the client."))
+    });
+    let facts: Vec<_> = starts.chain(files).collect();
+    if facts.is_empty() { "None of the measured cases is slower.".into() } else { facts.join("\n") }
+}
+
+fn method(measured: &[Measured]) -> String {
+    let runs = || measured.iter().flat_map(|it| it.runs.iter().map(move |run| (it.section, &run.command)));
+    let mut text = table(
+        "Section | Arguments of `cargo xtask bench`",
+        runs().map(|(section, command)| format!("{} | `{command}`", section.name())),
+    );
+    if runs().any(|(_, command)| command.contains(LAYOUT)) {
+        text += &format!(
+            "\n\n`{LAYOUT}` is a ready OCI layout, in place of the image that `--image cuda` builds."
+        );
+    }
+    text += "\n";
+    for (at, Measured { conditions, .. }) in measured.iter().enumerate() {
+        let is_alike = |other: &&Measured| other.conditions == *conditions;
+        if !measured[..at].iter().any(|other| is_alike(&other)) {
+            let alike: Vec<_> = measured.iter().filter(is_alike).collect();
+            let names: Vec<_> = alike.iter().map(|it| it.section.name()).collect();
+            let names = if alike.len() == measured.len() {
+                "These sections".into()
+            } else {
+                format!("The results of {}", names.join(", "))
+            };
+            let minutes = alike.iter().map(|it| it.seconds).sum::<u64>().div_ceil(60);
+            text += &format!("\n{names} took {minutes} min with {conditions}.");
+        }
+    }
+    text
+}
+
+/// The median, the lowest and the highest value.
+fn cells(Spread { median, lowest, highest, .. }: Spread, decimals: usize) -> String {
+    format!("{median:.decimals$} | {lowest:.decimals$} | {highest:.decimals$}")
+}
+
+/// Cells are separated by ` | `, and are not padded, to keep the page short.
+fn table(titles: &str, rows: impl Iterator<Item = String>) -> String {
+    let rows: Vec<_> = rows.map(|row| format!("| {row} |")).collect();
+    if rows.is_empty() {
+        return MISSING.into();
+    }
+    format!("| {titles} |\n{}|\n{}", "|---".repeat(titles.split(" | ").count()), rows.join("\n"))
+}
+
+fn capitalised(name: &str) -> String {
+    name[..1].to_uppercase() + &name[1..]
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum;
+
+    use super::super::section::{Run, Sizes};
+    use super::*;
+
+    fn section(section: Section, samples: &Samples) -> Measured {
+        let commands = section.commands(LAYOUT, &Sizes { rounds: 3, file_mib: 512, spread_mib: 200 });
+        let runs = commands.into_iter().map(|command| Run { command, samples: samples.clone() }).collect();
+        Measured { section, conditions: "d7y 1.2.3 (abc)".into(), seconds: 90, runs }
+    }
+
+    /// One round of these starts, in which d7y is slower than containerd.
+    fn slow_starts(starts: &[(&str, &str, &str, &str)]) -> Samples {
+        let mut samples = Samples::new();
+        samples.add(rows::IMAGE, &[("MB", 3700.0), ("layers", 5.0)]);
+        for (step, baseline, ..) in starts {
+            samples.add(*step, &[(SECONDS, 120.0), ("peak MiB", 100.0)]);
+            samples.add(*baseline, &[(SECONDS, 100.0)]);
+        }
+        samples
+    }
+
+    #[test]
+    fn page_has_medians_with_their_spread_and_only_fair_comparisons_as_slower() -> Result<()> {
+        let mut samples = Samples::new();
+        for (first, warm) in [(30.0, 6.0), (20.0, 5.5), (40.0, 7.0)] {
+            let steps = [
+                (rows::PLAIN, 50.0),
+                (rows::PLAIN_WARM, 5.0),
+                (rows::FIRST, first),
+                (rows::WARM, warm),
+                (rows::NEW_NODE, 9.0),
+            ];
+            steps.into_iter().for_each(|(step, seconds)| samples.add(step, &[(SECONDS, seconds)]));
+        }
+        let other =
+            Measured { conditions: "another commit".into(), ..section(Section::Files, &Samples::new()) };
+        let measured = [section(Section::LargeImage, &samples), other];
+        let page = text(&measured)?;
+        for part in [
+            "| First start in the cluster | pull | 30.0 | 50.0 | 0.60 | 0.40 | 0.80 |\n",
+            "| Start on a new node | warm start | 9.0 | 5.0 | 1.80 | 1.80 | 1.80 |\n",
+            "\n\n- With the large image, a first warm start takes 1.20 times as long as containerd's warm start.\n\n",
+            "The results of large-image took 2 min with d7y 1.2.3 (abc).\nThe results of files took 2 min with another commit.",
+            MISSING,
+            STARTS_CHART,
+        ] {
+            assert!(page.contains(part), "{part:?} is not in {page}");
+        }
+        assert!(!page.contains('@') && !page.contains(FILES_CHART), "{page}");
+        assert_eq!(charts(&measured).iter().map(|(name, _)| *name).collect::<Vec<_>>(), [STARTS_CHART]);
+        Ok(())
+    }
+
+    #[test]
+    fn page_fits_even_if_d7y_is_always_slower() -> Result<()> {
+        let mut all = slow_starts(&STARTS);
+        let downloads =
+            NETWORKS.iter().flat_map(|(network, _)| CLIENTS.map(|(step, _)| format!("{network}: {step}")));
+        let others = [rows::COPIES, rows::SHARE, "new image", "seeded image", "new file"].map(String::from);
+        for row in
+            downloads.chain(others).chain(DAEMONS.map(|(daemon, _)| format!("{daemon}, after an image")))
+        {
+            all.add(row, &[(RATIO, 2.0), ("MB/s", 1000.0), ("copies", 1.0), ("RSS MiB", 100.0)]);
+        }
+        let measured = Section::value_variants().iter().map(|&name| {
+            let samples = match name {
+                Section::RoundTrip | Section::SlowLinks => slow_starts(&[STARTS[0], STARTS[1], STARTS[7]]),
+                Section::SmallLayers => slow_starts(&[&STARTS[..3], &STARTS[5..10]].concat()),
+                _ => all.clone(),
+            };
+            Measured { conditions: "c".repeat(160), ..section(name, &samples) }
+        });
+        let page = text(&measured.collect::<Vec<_>>())?;
+        assert!(!page.contains(MISSING) && page.contains("These sections took 11 min"), "{page}");
+        Ok(())
+    }
+}
