@@ -18,8 +18,6 @@ const GAIN: f64 = 1.15;
 const WAITED_PART: u32 = 5;
 /// The length of the section that measures one connection. While one connection stays, each section is four times as long as the last.
 const FIRST_SECTION_BYTES: u64 = 32 << 20;
-/// The longest section. No trial begins during one, and other layers may have kept the reader busy before it.
-const MAX_SECTION_BYTES: u64 = 256 << 20;
 /// The time for which more connections stay before the trials begin again with one. Other downloads may have distorted the result.
 /// Each further result holds four times as long.
 const FIRST_REST: Duration = Duration::from_secs(16);
@@ -73,7 +71,7 @@ impl Width {
     /// The length of the next request over one connection.
     pub fn take_section_bytes(&mut self) -> u64 {
         let bytes = if self.is_fixed() { u64::MAX } else { self.section_bytes };
-        self.section_bytes = bytes.saturating_mul(4).min(MAX_SECTION_BYTES);
+        self.section_bytes = bytes.saturating_mul(4);
         bytes
     }
 
@@ -133,12 +131,6 @@ mod tests {
             width.connections()
         };
         (0..5).map(after).collect()
-    }
-
-    #[test]
-    fn sections_grow_up_to_a_limit() {
-        let mut width = Width::new(None);
-        assert_eq!([(); 4].map(|()| width.take_section_bytes() >> 20), [32, 128, 256, 256]);
     }
 
     #[test]
