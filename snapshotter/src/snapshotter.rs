@@ -204,7 +204,7 @@ impl Snapshotter {
             self.container_stands(&row.name, &row.parent, is_served);
             // Only now is the runtime known. A guest has a page cache of its own.
             if is_container(&row.name) && self.guests.rootfs(row.id).is_none() {
-                self.warm_page_cache(&row.parent, mounted.lowers.clone());
+                self.warm_page_cache(Arc::clone(&row), mounted.lowers.clone());
             }
         }
         Ok(mounts)

@@ -10,7 +10,7 @@ use d7y_types::Sha256Digest;
 use tokio::sync::oneshot;
 
 use crate::layers::{ChainLayer, page_cache};
-use crate::meta::as_mounted;
+use crate::meta::{Snapshot, as_mounted};
 use crate::snapshotter::Snapshotter;
 
 /// The deadline of the request for the trace.
@@ -23,9 +23,9 @@ const MIN_CHUNKS: u64 = 32;
 const STAYS_CACHED: Duration = Duration::from_secs(2);
 
 impl Snapshotter {
-    /// `lowers` are the mounts on which the container stands.
-    pub(crate) fn warm_page_cache(self: &Arc<Self>, parent: &str, lowers: Vec<PathBuf>) {
-        let Ok(chain) = self.parents(parent) else { return };
+    /// `lowers` are the mounts on which the container stands. The prefetch ends when its snapshot is removed.
+    pub(crate) fn warm_page_cache(self: &Arc<Self>, container: Arc<Snapshot>, lowers: Vec<PathBuf>) {
+        let Ok(chain) = self.parents(&container.parent) else { return };
         let Some(manifest) = as_mounted(&chain).into_iter().flatten().next().map(|top| top.manifest) else {
             return;
         };
@@ -36,23 +36,31 @@ impl Snapshotter {
         let (snapshotter, stopping) = (Arc::clone(self), self.tasks.shutdown().stopping());
         self.tasks.spawn("page cache", OnEnd::Expected, async move {
             let layers = snapshotter.chain_layers(&chain);
-            stopping.run_until_cancelled(snapshotter.warm(manifest, layers, lowers)).await;
+            stopping.run_until_cancelled(snapshotter.warm(container, manifest, layers, lowers)).await;
             snapshotter.warming.lock().remove(&manifest);
             Ok::<_, Infallible>(())
         });
     }
 
-    async fn warm(&self, manifest: Sha256Digest, chain: Vec<ChainLayer>, lowers: Vec<PathBuf>) {
+    async fn warm(
+        &self,
+        container: Arc<Snapshot>,
+        manifest: Sha256Digest,
+        chain: Vec<ChainLayer>,
+        lowers: Vec<PathBuf>,
+    ) {
         // An older peer does not know the request.
         let Ok(trace) = self.peer.trace(manifest, TRACE_DEADLINE).await else { return };
         if trace.runs.iter().map(|run| u64::from(run.chunks)).sum::<u64>() < MIN_CHUNKS {
             return;
         }
-        let (layers, (done, ended)) = (Arc::clone(&self.layers), oneshot::channel());
+        let (layers, store, (done, ended)) =
+            (Arc::clone(&self.layers), Arc::downgrade(&self.store), oneshot::channel());
         let work = move || {
             let mounted = layers.read_exactly(&chain, &lowers);
             drop(layers);
-            drop(done.send(page_cache::prefetch(&mounted, &trace.runs)))
+            let exists = || store.upgrade().is_some_and(|store| store.get(&container.name).is_ok());
+            drop(done.send(page_cache::prefetch(&mounted, &trace.runs, exists)))
         };
         // Not on the blocking pool, for which a stopping snapshotter would wait while the child waits for its successor.
         let _ = std::thread::Builder::new().name("page cache".into()).spawn(work);

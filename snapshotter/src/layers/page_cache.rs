@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_fuse::mounts::LAZY_READ_AHEAD_KB;
-use d7y_image::{NodeId, NodeKind, Tree, read_bootstrap};
+use d7y_image::{NodeId, NodeKind, read_bootstrap};
 use d7y_proto::local::TraceRun;
 use d7y_types::{ByteRange, Sha256Digest};
+use parking_lot::Mutex;
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::device::Device;
@@ -37,6 +38,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(5);
 const LONGEST: Duration = Duration::from_secs(30);
 /// The most that is read for one start. Any member of the cluster can publish a trace.
 const MAX_BYTES: u64 = 4 << 30;
+/// The memory for the paths of one layer's traced files.
+const MAX_PATH_BYTES: usize = 8 << 20;
 
 /// A layer as a container has it mounted.
 pub struct MountedLayer {
@@ -45,69 +48,93 @@ pub struct MountedLayer {
     pub device: Arc<Device>,
 }
 
-/// The regular files of a layer, sorted by their place on its device.
+pub type Mounts = HashMap<Sha256Digest, MountedLayer>;
+
+/// Regular files of a layer, sorted by their place on its device.
 type Files = Vec<(ByteRange, PathBuf)>;
 
-/// Blocks until the trace is read, and returns its bytes.
-pub fn prefetch(layers: &HashMap<Sha256Digest, MountedLayer>, runs: &[TraceRun]) -> io::Result<u64> {
+/// Blocks until the trace is read or `is_wanted` returns false, and returns the bytes that were read.
+pub fn prefetch(layers: &Mounts, runs: &[TraceRun], is_wanted: impl Fn() -> bool) -> io::Result<u64> {
     let mut command = Command::new("/proc/self/exe");
     let mut child = command.arg0(CHILD_NAME).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let sent = send(layers, runs, BufWriter::new(child.stdin.take().expect("it is piped")));
+    let (deadline, out) =
+        (Instant::now() + LONGEST, BufWriter::new(child.stdin.take().expect("it is piped")));
+    let sent = send(layers, runs, out, || Instant::now() < deadline && is_wanted());
     child.wait()?;
     sent
 }
 
 fn send(
-    layers: &HashMap<Sha256Digest, MountedLayer>,
+    layers: &Mounts,
     runs: &[TraceRun],
     mut out: impl Write,
+    goes_on: impl Fn() -> bool,
 ) -> io::Result<u64> {
-    let (deadline, mut files, mut bytes) = (Instant::now() + LONGEST, HashMap::new(), 0);
-    for run in runs {
-        let Ok(task) = run.layer[..].try_into().map(Sha256Digest) else { continue };
-        let Some(layer) = layers.get(&task) else { continue };
-        let files: &Files = files.entry(task).or_insert_with(|| files_of(layer).unwrap_or_default());
-        let end = run.first_chunk.saturating_add(run.chunks).min(layer.device.chunks());
-        for first in (run.first_chunk..end).step_by(STEP_CHUNKS as usize) {
-            let range = layer.device.bytes_of(first..end.min(first + STEP_CHUNKS));
-            while layer.device.missing(range)?.is_some() && Instant::now() < deadline {
-                out.flush()?;
-                std::thread::sleep(CHECK_EVERY);
-            }
-            if bytes + range.length > MAX_BYTES || Instant::now() >= deadline {
-                return out.flush().map(|()| bytes);
-            }
-            bytes += range.length;
-            for (path, part) in parts_in(files, range) {
-                let numbers = [part.offset, part.length].map(u64::to_ne_bytes);
-                out.write_all(&[numbers.as_flattened(), path.as_os_str().as_bytes(), b"\0"].concat())?;
-            }
+    let (steps, mut files, mut bytes) = (steps_of(layers, runs), HashMap::new(), 0);
+    for &(task, range) in &steps {
+        let layer = &layers[&task];
+        let files: &Files = files.entry(task).or_insert_with(|| {
+            let traced = steps.iter().filter(|(of, _)| *of == task).map(|(_, range)| *range);
+            files_of(layer, traced.collect()).unwrap_or_default()
+        });
+        while layer.device.missing(range)?.is_some() && goes_on() {
+            out.flush()?;
+            std::thread::sleep(CHECK_EVERY);
+        }
+        if !goes_on() {
+            break;
+        }
+        bytes += range.length;
+        for (path, part) in parts_in(files, range) {
+            let numbers = [part.offset, part.length].map(u64::to_ne_bytes);
+            out.write_all(&[numbers.as_flattened(), path.as_os_str().as_bytes(), b"\0"].concat())?;
         }
     }
     out.flush().map(|()| bytes)
 }
 
-fn files_of(layer: &MountedLayer) -> Option<Files> {
-    let tree = read_bootstrap(&std::fs::read(&layer.bootstrap).ok()?).ok()?;
-    Some(files_in(&tree, &layer.path))
+/// The ranges of the mounted layers' devices that the trace names, up to [`MAX_BYTES`].
+fn steps_of(layers: &Mounts, runs: &[TraceRun]) -> Vec<(Sha256Digest, ByteRange)> {
+    let known = runs
+        .iter()
+        .filter_map(|run| Some((run, layers.get_key_value(&Sha256Digest(run.layer[..].try_into().ok()?))?)));
+    let steps = known.flat_map(|(run, (task, MountedLayer { device, .. }))| {
+        let end = run.first_chunk.saturating_add(run.chunks).min(device.chunks());
+        let firsts = (run.first_chunk..end).step_by(STEP_CHUNKS as usize);
+        firsts.map(move |first| (*task, device.bytes_of(first..end.min(first + STEP_CHUNKS))))
+    });
+    let mut bytes = 0;
+    let fits = |(_, range): &(_, ByteRange)| {
+        bytes += range.length;
+        bytes <= MAX_BYTES
+    };
+    steps.take_while(fits).collect()
 }
 
-fn files_in(tree: &Tree, root: &Path) -> Files {
-    let (mut files, mut directories) = (Files::new(), vec![(NodeId::ROOT, root.to_owned())]);
-    while let Some((directory, path)) = directories.pop() {
-        for (name, id) in tree.children(directory).into_iter().flatten() {
-            let path = path.join(OsStr::from_bytes(name));
-            match tree.node(*id).kind {
-                NodeKind::Directory { .. } => directories.push((*id, path)),
-                NodeKind::Regular { device_offset, size: size @ 1.. } => {
-                    files.push((ByteRange::new(device_offset, size), path))
-                }
-                _ => {}
-            }
+/// The files that overlap the `traced` ranges, as far as [`MAX_PATH_BYTES`] allows.
+fn files_of(layer: &MountedLayer, mut traced: Vec<ByteRange>) -> Option<Files> {
+    // One layer's tree is in memory at a time.
+    static DECODING: Mutex<()> = Mutex::new(());
+    let _decoding = DECODING.lock();
+    let tree = read_bootstrap(&std::fs::read(&layer.bootstrap).ok()?).ok()?;
+    traced.sort_unstable_by_key(|range| range.end());
+    let (mut files, mut kept_bytes, mut path) = (Files::new(), 0, Vec::new());
+    let mut left = vec![(0, layer.path.as_os_str().as_bytes(), NodeId::ROOT)];
+    while let Some((parent_bytes, name, id)) = left.pop().filter(|_| kept_bytes < MAX_PATH_BYTES) {
+        path.truncate(parent_bytes);
+        path.extend_from_slice(name);
+        if let NodeKind::Regular { device_offset, size: size @ 1.. } = tree.node(id).kind
+            && let Some(next) = traced.get(traced.partition_point(|range| range.end() <= device_offset))
+            && next.offset < device_offset + size
+        {
+            kept_bytes += path.len() + size_of::<(ByteRange, PathBuf)>();
+            files.push((ByteRange::new(device_offset, size), OsStr::from_bytes(&path).into()));
         }
+        path.push(b'/');
+        left.extend(tree.children(id).into_iter().flatten().map(|(name, id)| (path.len(), &name[..], *id)));
     }
     files.sort_unstable_by_key(|(range, _)| range.offset);
-    files
+    Some(files)
 }
 
 /// The parts of files in a range of the device, each counted from the beginning of its file.
