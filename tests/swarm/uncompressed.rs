@@ -72,7 +72,7 @@ async fn a_lost_chunk_is_made_again_as_it_was_after_the_setting_has_changed() {
 async fn a_rebuilt_layer_is_served_before_the_seed_has_written_it_and_is_completed_without_the_origin() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let (files, reversed): (Vec<u32>, Vec<u32>) = ((0..100).collect(), (0..101).rev().collect());
-    let layers = [TestLayer::release(&files, 1, 60_000), TestLayer::release(&reversed, 2, 60_000)];
+    let layers = [TestLayer::release(&files, 1, 60_000), TestLayer::release(&reversed, 1, 60_000)];
     let [first, second] = layers.each_ref().map(|layer| layer.push(&registry));
     let seed = start(&cluster, "seed", &[], 1).await;
     seed.client.open_layer(&first, SOON).await.unwrap();
@@ -80,5 +80,12 @@ async fn a_rebuilt_layer_is_served_before_the_seed_has_written_it_and_is_complet
     let is_copied = async || std::fs::read(seed.file_of(&second, "device")).unwrap() == layers[1].device;
     until("the seed has copied the chunks", is_copied).await;
     seed.wait_for_metric("d7y_peer_reused_bytes_total", 100.0 * 60_000.0).await;
+
+    // As after a restart before the copy: only the new file, in the first chunk, is written.
+    let bits = seed.file_of(&second, "device.bits");
+    seed.stop().await;
+    std::fs::write(bits, [[1].as_slice(), &[0; 12]].concat().repeat(2)).unwrap();
+    let seed = start(&cluster, "seed", &[], 1).await;
+    start(&cluster, "node", &[&seed], 1).await.assert_reads(&second, &layers[1]).await;
     assert_eq!(blob_requests(&registry), 2);
 }

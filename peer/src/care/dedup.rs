@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use d7y_peer_core::policy::LONGEST_START;
 use d7y_peer_engine::fetch::dedup::Urgency;
@@ -14,6 +14,8 @@ use d7y_peer_engine::failure::chain;
 
 /// Chunks taken in one turn, some 4 MiB.
 const TURN_CHUNKS: usize = 64;
+/// The pause after a seed had no room for a borrowed chunk.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A layer whose chunks are being copied.
 struct Copying {
@@ -54,6 +56,11 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
                 true => finish(&services, layer).await,
                 false => line.push_back(next),
             }
+        } else if layer.borrowed_chunks() > 0 {
+            // No other peer has these chunks.
+            tokio::time::sleep(RETRY_PAUSE).await;
+            dedup.look_and_take(&layer, Urgency::Now).await;
+            continue;
         }
         tokio::time::sleep(began.elapsed()).await;
     }

@@ -115,7 +115,7 @@ impl Observed {
             name: name.chars().take(MAX_NAME_CHARS).collect(),
             bytes: task.content_bytes(),
             pieces: task.chunk_count(),
-            pieces_present: present.count(),
+            pieces_present: task.summary().pieces_present,
             strip: strip(present.len(), |piece| present.get(piece)),
             traffic: received.map(|of| Traffic {
                 origin_bytes: of.origin_bytes,

@@ -62,6 +62,16 @@ impl Duplicates {
         *self.0.write() = Lookup { looked: true, is_borrowed: true, sources, duplicates, unsettled };
     }
 
+    /// The borrowed chunks whose sources can upload them now.
+    fn offered(&self) -> Vec<u32> {
+        let found = self.0.read();
+        let sources: Vec<_> = found.sources.iter().filter(|_| found.is_borrowed).map(Weak::upgrade).collect();
+        let offered = found.duplicates.iter().filter_map(|&Duplicate { number, source, of }| {
+            sources.get(usize::from(source?))?.as_ref()?.shareable().get(of).then_some(number)
+        });
+        offered.collect()
+    }
+
     pub fn borrowed_frame(&self, number: u32) -> Option<FrameLocation> {
         let is_borrowed = self.0.read().is_borrowed;
         let (source, of) = self.get(number).filter(|_| is_borrowed)?;
@@ -115,7 +125,7 @@ impl Layer {
     /// The bits of the chunks that can be uploaded, from this layer's files or from those of an earlier one.
     pub fn offered(&self) -> Vec<u8> {
         // In this order, because a copied chunk gets its bit before it is settled.
-        let borrowed = if self.borrowed_chunks() > 0 { self.with_duplicates() } else { Vec::new() };
+        let borrowed = self.duplicates.offered();
         let mut bits = self.shareable().to_bytes();
         borrowed.into_iter().for_each(|number| bits[number as usize / 8] |= 1 << (number % 8));
         bits
@@ -142,7 +152,9 @@ impl Store {
     /// chunk's hash is enough to be given its bytes.
     pub fn find_duplicates(&self, layer: &Layer) -> Result<usize, StoreError> {
         let wanted = Wanted::of(layer, self.keeps_devices())?;
-        let mut found = Lookup { looked: true, ..Lookup::default() };
+        // A seed takes only equal frames.
+        let is_borrowed = !self.keeps_devices() && layer.is_uncompressed();
+        let mut found = Lookup { looked: true, is_borrowed, ..Lookup::default() };
         if !wanted.hashes.is_empty() && !layer.is_small() {
             let others =
                 self.layers().into_iter().filter(|other| !other.is_small() && may_take(layer, other));
@@ -175,7 +187,10 @@ impl Store {
             Some(source) => Transfer { store: self, source: &source, of, layer, number }.run(),
             None => Ok(false),
         };
-        layer.duplicates.settle(number);
+        // Without room for its copy, a borrowed chunk is still uploaded from its source.
+        if layer.borrowed_chunks() == 0 || !matches!(taken, Err(StoreError::Full(_))) {
+            layer.duplicates.settle(number);
+        }
         if let Ok(true) = taken {
             let bytes = u64::from(layer.chunk(number)?.frame_bytes);
             layer.reused_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -276,7 +291,11 @@ impl Transfer<'_> {
         store.layer(source.digest());
         let frame = self.frame(chunk)?;
         let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());
-        store.budget.make_room_for(chunk.bytes() + frame_bytes as u64, layer.reference(), layer.digest())?;
+        let bytes = chunk.bytes() + frame_bytes as u64;
+        match layer.borrowed_chunks() {
+            0 => store.budget.make_room_for(bytes, layer.reference(), layer.digest())?,
+            _ => store.budget.make_needed_room(bytes, layer.digest())?,
+        }
 
         if let Some(frame) = &frame {
             layer.writer().keep_frame(number, &frame.encoded)?;

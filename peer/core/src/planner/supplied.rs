@@ -116,6 +116,7 @@ impl Planner {
             let most = match lane {
                 Lane::Demand => usize::MAX,
                 Lane::Prefetch if reads[Lane::Demand as usize] == 0 => BULK_READS,
+                Lane::Background if now < self.starts_end => 0,
                 _ if is_quiet => BULK_READS,
                 _ => 0,
             };

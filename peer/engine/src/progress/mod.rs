@@ -101,7 +101,7 @@ impl Progress {
     /// The bytes of the staged chunks as they are stored. Chunks are staged in the order of the pack.
     pub fn staged_bytes(&self) -> u64 {
         let last = self.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
-        last.map_or(0, |(_, frame)| frame.offset + u64::from(frame.length))
+        last.map_or(0, |(chunk, _)| chunk.pack_offset + u64::from(chunk.frame_bytes))
     }
 
     /// True when this peer itself is reading the layer from its origin.

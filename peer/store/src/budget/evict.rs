@@ -75,6 +75,14 @@ impl Budget {
         self.evict_until(Some(user), || self.shortage(bytes, user))
     }
 
+    /// The same for a chunk that no other peer has. The limit gives way when all else is in use, and the floor does not apply.
+    pub(crate) fn make_needed_room(&self, bytes: u64, user: Sha256Digest) -> Result<(), StoreError> {
+        match self.make_room(bytes, user) {
+            Err(StoreError::Full(Shortage::Limit)) if !self.is_disk_short(bytes) => Ok(()),
+            made => made,
+        }
+    }
+
     /// Evicts until so many bytes more are within the limit.
     pub(crate) fn keep_to_limit(&self, bytes: u64, user: Option<Sha256Digest>) -> Result<(), StoreError> {
         self.evict_until(user, || self.exceeds_limit(bytes).then_some(Shortage::Limit))

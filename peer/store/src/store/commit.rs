@@ -12,7 +12,6 @@ use crate::disk;
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::layer::Layer;
-use crate::room::Shortage;
 use crate::segment::{Record, SMALL_FILE_BYTES};
 use crate::staging::{Keep, Staging};
 
@@ -114,11 +113,7 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        let bytes = staging.cost_of(&chunk);
-        match self.budget.make_room(bytes, staging.reference().task()) {
-            Err(StoreError::Full(Shortage::Limit)) if !self.budget.is_disk_short(bytes) => {}
-            made => made?,
-        }
+        self.budget.make_needed_room(staging.cost_of(&chunk), staging.reference().task())?;
         self.contents.noted(staging.push(chunk, frame, data))
     }
 

@@ -107,6 +107,8 @@ fn a_seed_uploads_a_rebuilt_layer_from_the_earlier_one_until_it_is_copied() {
         layer.read_device(&mut unwritten, 0).unwrap();
         assert!(unwritten.iter().all(|byte| *byte == 0));
 
+        // The floor refuses all cache, but not a chunk that was announced.
+        store.budget().keep_free(100);
         assert!([0, 4].into_iter().all(|number| store.take_duplicate(&layer, number).unwrap()));
         assert!(layer.shareable().is_full() && layer.borrowed_chunks() == 0 && frames(&layer) == new.frames);
     }
@@ -127,6 +129,7 @@ fn borrowed_chunks_are_missing_after_a_restart_or_damage_and_never_wrong() {
     let layer = store.layer(new.reference.digest).unwrap();
     assert_eq!(layer.offered(), [0b01110]);
     store.find_duplicates(&layer).unwrap();
+    assert_eq!(layer.offered()[0] & 1, 1, "it is offered again before it is copied");
     assert!(store.take_duplicate(&layer, 0).unwrap());
 }
 

@@ -106,7 +106,9 @@ impl Downloader {
         if self.config.is_whole(layer) || self.engaged.has(layer) {
             return;
         }
-        if let borrowed @ 1.. = layer.borrowed_chunks() {
+        if let borrowed @ 1.. = layer.borrowed_chunks()
+            && layer.offers_all()
+        {
             // Nodes wait for this layer, and their containers are about to start.
             self.dedup.expect_start(borrowed);
             return self.dedup.look_and_take(layer, Urgency::AfterStarts).await;
