@@ -3,7 +3,7 @@
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
 use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
-use d7y_types::LayerRef;
+use d7y_types::{LayerRef, Sha256Digest};
 
 use crate::SOON;
 use crate::daemon::Scheduler;
@@ -104,6 +104,8 @@ async fn a_new_release_prefetches_what_the_last_one_read_in_the_same_layers_and_
         assert_eq!(prefetched(node, &base, &layers[0], 2).await, [4, 5]);
         assert_eq!(prefetched(node, &second, &layers[2], 70).await, (31..101).collect::<Vec<_>>());
     }
+    let for_page_cache = new.client.trace(Sha256Digest([2; 32]), SOON).await.unwrap().runs;
+    assert_eq!(for_page_cache, [TraceRun { layer: base.digest.0.to_vec(), first_chunk: 4, chunks: 2 }]);
     assert!(!new.file_of(&first, "index").exists(), "the previous release is not stored");
 
     // A debug shell does not replace what is known, and the third release no longer needs the first one's index.

@@ -68,6 +68,8 @@ struct Image {
     layers: Vec<LayerRef>,
     /// The chunks that the previous release's trace has named in these layers.
     predicted: RecordTrace,
+    /// The part of them in layers that the previous release has too.
+    unchanged: RecordTrace,
     /// The repository's latest trace is this image's.
     is_latest: bool,
 }
@@ -106,9 +108,14 @@ impl Traces {
         has_trace
     }
 
-    /// The trace that starts of this very image have recorded. A predicted one would hide from the recording which chunks are still read.
+    /// The image's own trace, and the prediction for its unchanged layers. The snapshotter reads these chunks, so they are recorded as
+    /// read. A rebuilt layer is therefore left out, and its trace can shrink.
     pub async fn of_image(&self, manifest: Sha256Digest) -> RecordTrace {
-        RecordTrace { runs: runs_of(&self.find(manifest).await), ..RecordTrace::default() }
+        let unchanged = self.change(manifest, |image| chunks_of(&image.unchanged)).unwrap_or_default();
+        RecordTrace {
+            runs: runs_of(&joined(&self.find(manifest).await, &unchanged)),
+            ..RecordTrace::default()
+        }
     }
 
     /// Adds the reads of a start to the image's trace, and makes that the latest one of its repository.
@@ -169,7 +176,10 @@ impl Traces {
         }
         let unchanged: ReadOrder =
             chunks.iter().copied().filter(|(task, _)| opens.contains_key(task)).collect();
-        self.change(manifest, |image| image.predicted.runs = runs_of(&unchanged));
+        self.change(manifest, |image| {
+            image.unchanged.runs = runs_of(&unchanged);
+            image.predicted = image.unchanged.clone();
+        });
         let replaced =
             before.iter().filter(|layer| !opens.contains_key(&layer.task())).take(MAX_REPLACED_LAYERS);
         let new = opens.iter().filter(|(task, _)| before.iter().all(|layer| layer.task() != **task));
