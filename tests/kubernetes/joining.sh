@@ -60,7 +60,8 @@ refused 'not bound to a pod on the Node n2' n2 d7y-node --audience d7y "${of_n1[
 step "A deleted Node is revoked, and a new machine joins under its name"
 kubectl -n d7y patch deployment d7y-manager -p '{"spec": {"template": {"spec": {"nodeName": "n1"}}}}' >/dev/null
 rolled_out
-await has '^n2 +node +valid' hosts
+# The new manager has an empty database, and each agent registers again in its own time.
+for node in n1 n2; do await has "^$node +node +valid" hosts; done
 cluster off n2
 kubectl delete node n2 >/dev/null
 await has '^n2 +node +revoked' hosts
