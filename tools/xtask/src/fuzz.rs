@@ -8,8 +8,9 @@ use anyhow::{Context, Result, bail};
 use crate::{packages, run};
 
 /// As `tests/fuzz` names them.
-const TARGETS: [&str; 30] = [
+const TARGETS: [&str; 31] = [
     "tar",
+    "inflate",
     "bootstrap",
     "index",
     "rebuild",
