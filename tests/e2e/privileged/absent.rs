@@ -47,7 +47,8 @@ fn any_part_may_be_absent_at_first() -> Result<()> {
         let mut site = Site { cluster, node };
         let mut dice = dice()?;
         // Each part is the last one once; how the others die and come back is drawn.
-        for (absent, series) in (0..PARTS.len()).zip(1..) {
+        // Without `--full`, the node's own three are left to `cleanup`, which starts them in every order.
+        for (absent, series) in (0..d7y_skip::size(4, PARTS.len())).zip(1..) {
             let (mut deaths, mut order) = (PARTS, PARTS);
             order.swap(absent, PARTS.len() - 1);
             dice.shuffle(&mut deaths);

@@ -12,16 +12,16 @@ fn the_erofs_driver_matches_overlayfs() -> Result<()> {
 
 #[test]
 fn the_fuse_driver_matches_overlayfs() -> Result<()> {
-    check("--driver fuse", [("1", 394), ("2", 81)])
+    check("--driver fuse", [("2", 81), ("1", 394)])
 }
 
-/// Plays one history for each pair of containerd's major version and a seed.
+/// Plays one history for each pair of containerd's major version and a seed. The second one needs `--full`.
 fn check(driver: &str, histories: [(&str, u64); 2]) -> Result<()> {
     in_lab(|lab| {
         if lab.places.nerdctl().is_none() || lab.places.containerd_2().is_none() {
             return skipped("nerdctl and containerd 2.x, which need Go");
         }
-        histories.into_iter().try_for_each(|(containerd, seed)| {
+        histories.into_iter().take(d7y_skip::size(1, 2)).try_for_each(|(containerd, seed)| {
             let options = format!("{driver} --containerd {containerd} --seed {seed} --steps 25 --shrink 120");
             run(lab.places.clone(), &Options::of(&options)?)
         })

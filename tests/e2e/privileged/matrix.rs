@@ -1,4 +1,7 @@
 //! A short run of `cargo xtask matrix`.
+//!
+//! Each format needs a cluster of its own. Without `--full`, some formats are left to the tests that compare a fixed tree:
+//! those of `formats` and `erofs`, and those of `d7y-image`.
 
 use anyhow::{Result, ensure};
 use d7y_bench::matrix::{ImageFormat, Options, play};
@@ -26,11 +29,13 @@ fn check(formats: &[ImageFormat], reads: &[ImageFormat]) -> Result<()> {
 #[test]
 fn formats_that_are_read_whole_show_the_trees_of_their_oracles() -> Result<()> {
     use ImageFormat::{Erofs, EstargzExternal, Gzip, Tar, Zstd};
-    check(&[Gzip, Zstd, Tar, EstargzExternal, Erofs], &[Gzip])
+    let formats = [Gzip, Zstd, EstargzExternal, Tar, Erofs];
+    check(&formats[..d7y_skip::size(3, formats.len())], &[Gzip])
 }
 
 #[test]
 fn formats_that_are_read_on_demand_show_the_trees_of_their_oracles() -> Result<()> {
     use ImageFormat::{Chunked, EstargzShared, NydusZstd, Podman, Published};
-    check(&[NydusZstd, EstargzShared, Chunked, Podman, Published], &[])
+    let formats = [NydusZstd, EstargzShared, Chunked, Podman, Published];
+    check(&formats[..d7y_skip::size(2, formats.len())], &[])
 }

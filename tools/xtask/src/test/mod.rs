@@ -26,7 +26,10 @@ use crate::{console, deny, packages, run, setup, tidy};
 
 /// The suites that start daemons. They spend most of their time waiting, so they are built first and run while the
 /// other tests compile.
-const SLOW_SUITES: [&str; 6] = ["e2e", "obstacles", "swarm", "lazy", "it", "cli"];
+const SLOW_SUITES: [&str; 7] = ["e2e", "obstacles", "swarm", "lazy", "it", "cli", CLUSTER_SUITE];
+/// Its one long test must start before the unit tests, or the run ends by waiting for it. It starts after the other slow
+/// suites, because its nodes take a large share of the processors.
+const CLUSTER_SUITE: &str = "kubernetes";
 /// The package whose tests start the programs of other packages.
 const END_TO_END: &str = "d7y-tests";
 
@@ -71,7 +74,8 @@ fn everything(plan: &Plan, tally: &mut Tally) -> Result<()> {
     first.args(SLOW_SUITES.iter().flat_map(|suite| ["--test", suite]));
     let slow = with_tools(plan, tally, || compile::run(first, |_| ()));
     let pool = Pool::start(plan);
-    if let Some(slow) = tally.check("build the programs and the end-to-end tests", || slow) {
+    if let Some(mut slow) = tally.check("build the programs and the end-to-end tests", || slow) {
+        slow.sort_by_key(|unit| unit.target() == CLUSTER_SUITE);
         slow.iter().for_each(|unit| pool.add(unit));
         let rest = run::aside(&build(["--workspace", "--lib", "--bins", "--tests", "--examples"]));
         let all = tally.check("build the other tests", || compile::run(rest, |unit| pool.add(unit)));
