@@ -45,8 +45,8 @@ pub fn selinux(mode: &str) -> Option<Check> {
     (mode.trim() == "1").then(|| {
         Check::warning(
             "kernel.selinux",
-            "SELinux is enforcing; d7y has no SELinux policy and is not tested with one, so containers may be denied their files",
-            Mend::run("ausearch -m avc -ts recent  # lists denials; if they name d7y's mounts, use d7y as a registry mirror"),
+            "SELinux is enforcing and d7y has no SELinux policy; a policy that confines containerd, such as Debian's, denies it d7y's socket and layers",
+            Mend::run("ausearch -m avc -ts recent  # lists denials; if they name d7y's files, make containerd's domain permissive or use d7y as a registry mirror"),
         )
     })
 }

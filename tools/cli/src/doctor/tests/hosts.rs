@@ -37,7 +37,7 @@ pub const ROWS: &[Row] = &[
         bad: &[(
             "kernel.selinux",
             Warning,
-            "ausearch -m avc -ts recent  # lists denials; if they name d7y's mounts, use d7y as a registry mirror",
+            "ausearch -m avc -ts recent  # lists denials; if they name d7y's files, make containerd's domain permissive or use d7y as a registry mirror",
         )],
     },
     Row { what: "SELinux is permissive", broken: |node, _| node.machine.selinux = Some("0"), bad: &[] },
