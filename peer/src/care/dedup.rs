@@ -22,7 +22,8 @@ struct Copying {
     layer: Weak<Layer>,
     /// The next ones are taken from the end.
     left: Vec<u32>,
-    /// The moment from which it no longer yields to starts.
+    urgency: Urgency,
+    /// The moment from which it no longer yields to starts. Each turn without a start postpones it.
     yields_until: Instant,
 }
 
@@ -33,12 +34,13 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         for (layer, urgency) in dedup.take_due() {
             let known =
                 line.iter().position(|known| known.layer.ptr_eq(&layer)).and_then(|at| line.remove(at));
+            let urgency = known.as_ref().map_or(urgency, |it| it.urgency.max(urgency));
             let yields_until = match urgency {
                 Urgency::Now => Instant::now(),
                 Urgency::AfterStarts => known.map_or(Instant::now() + LONGEST_START, |it| it.yields_until),
             };
             let left = layer.upgrade().map(|layer| layer.with_duplicates()).unwrap_or_default();
-            line.push_back(Copying { layer, left: left.into_iter().rev().collect(), yields_until });
+            line.push_back(Copying { layer, left: left.into_iter().rev().collect(), urgency, yields_until });
         }
         let (began, turn_of) = (Instant::now(), |it: &Copying| it.yields_until.min(dedup.starts_end()));
         let Some(mut next) = line.iter().position(|it| turn_of(it) <= began).and_then(|at| line.remove(at))
@@ -50,6 +52,9 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             continue;
         };
         let Some(layer) = next.layer.upgrade().filter(|layer| store.holds(layer)) else { continue };
+        if next.urgency == Urgency::AfterStarts && dedup.starts_end() <= began {
+            next.yields_until = began + LONGEST_START;
+        }
         // After a failure readers still find the chunks where they are.
         if take(&store, &layer, next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS))).await {
             match next.left.is_empty() {

@@ -305,8 +305,11 @@ impl Preheater {
     /// Wants what is missing, and waits for it.
     async fn complete(&self, layer: &Arc<Layer>, teller: &Teller<'_>) -> Result<u64, Missing> {
         let mut arrivals = self.services.engine.downloader.arrivals(layer.pack());
-        self.recover(layer).await;
-        self.services.engine.downloader.dedup().look_and_take(layer, Urgency::Now).await;
+        // A seed uploads borrowed chunks already, and their copy would slow the starts that follow the preheat.
+        if layer.borrowed_chunks() == 0 || !self.missing(layer).is_empty() {
+            self.recover(layer).await;
+            self.services.engine.downloader.dedup().look_and_take(layer, Urgency::Now).await;
+        }
         self.services.engine.downloader.complete(layer.clone(), self.missing(layer)).await;
         let patience = self.services.origin_fallback_after;
         let full_before = self.services.metrics.store_full.get();
@@ -383,7 +386,7 @@ impl Preheater {
     /// Seeds pass frames on; nodes mount what is unpacked.
     fn has(&self, layer: &Layer, number: u32) -> bool {
         match self.role {
-            Role::Seed => layer.shareable().get(number),
+            Role::Seed => layer.frame(number).is_some() || layer.shareable().get(number),
             Role::Node => layer.readable().get(number),
         }
     }

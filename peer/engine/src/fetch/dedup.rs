@@ -31,7 +31,7 @@ pub struct Dedup {
 }
 
 /// Whether copying a layer's chunks yields to containers that start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
     AfterStarts,
     Now,
