@@ -1,5 +1,6 @@
 //! Access traces, of one image and from one release to the next.
 
+use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
 use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
@@ -114,4 +115,45 @@ async fn a_new_release_prefetches_what_the_last_one_read_in_the_same_layers_and_
     announce(&later, 3, &[&base, &second]).await;
     assert_eq!(prefetched(&later, &base, &layers[0], 3).await, [4, 5, 8]);
     assert_eq!(prefetched(&later, &second, &layers[2], 70).await.len(), 70);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_nodes_get_the_predicted_chunks_of_a_rebuilt_layer_before_its_index() {
+    let (cluster, registry, scheduler) =
+        (Cluster::new(), FakeRegistry::start().await, Scheduler::start().await);
+    let join = async |name, role| {
+        join_with(&cluster, scheduler.address, name, |config| {
+            (config.role, config.fetch.background) = (role, true);
+            config.store.uncompressed_from = ByteSize::bytes(1);
+        })
+        .await
+    };
+    let (seed, old) = (join("seed", Role::Seed).await, join("old", Role::Node).await);
+    let (files, shifted): (Vec<u32>, Vec<u32>) = ((2..300).collect(), (0..300).collect());
+    let layers = [&files, &shifted].map(|files| TestLayer::release(files, 1, FILE_BYTES));
+    let [first, second] = layers.each_ref().map(|layer| layer.push(&registry));
+    announce(&old, 1, &[&first]).await;
+    old.client.open_layer(&first, SOON).await.unwrap();
+    record(&old, 1, &[(&first, 10, 3), (&first, 100, 1)]).await;
+
+    let nodes = [join("one", Role::Node).await, join("two", Role::Node).await];
+    let end = registry.withhold(layers[1].blob.len() - 100..layers[1].blob.len());
+    let length = FILE_BYTES.next_multiple_of(4096);
+    for node in &nodes {
+        announce(node, 2, &[&second]).await;
+        let staging = node.file_of(&second, "").ancestors().nth(2).unwrap().join("staging");
+        let has_predicted = |device: Vec<u8>| {
+            let places = [12, 13, 14, 102].map(|file| file * length..(file + 1) * length);
+            places.into_iter().all(|place| device.get(place.clone()) == layers[1].device.get(place))
+        };
+        let devices = || {
+            staging.read_dir().into_iter().flatten().flat_map(|it| std::fs::read(it?.path().join("device")))
+        };
+        until("the predicted chunks are staged", async || devices().any(has_predicted)).await;
+    }
+    assert!(!seed.file_of(&second, "index").exists());
+    drop(end);
+    for node in &nodes {
+        node.assert_reads(&second, &layers[1]).await;
+    }
 }

@@ -12,7 +12,7 @@ use crate::dedup::Duplicate;
 use crate::error::StoreError;
 use crate::layer::Layer;
 use crate::reference::FrameLocation;
-use crate::staging::{Keep, Staging};
+use crate::staging::{Keep, Staging, Unwritten};
 use crate::store::Store;
 use crate::table::prefix;
 
@@ -51,7 +51,10 @@ impl Borrower {
         let found =
             (0..).zip(&self.sources).find_map(|(source, known)| Some((source, known.find(store, chunk)?)));
         if let Some((source, (of, place))) = found {
-            staging.borrowed.lock().insert(number, (Arc::downgrade(&place.file), place.offset));
+            staging
+                .unwritten
+                .lock()
+                .insert(number, Unwritten::Borrowed(Arc::downgrade(&place.file), place.offset));
             self.borrowed.push(Duplicate { number, source: Some(source), of });
         }
     }

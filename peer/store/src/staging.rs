@@ -52,8 +52,16 @@ pub struct Staging {
     pub(crate) last_use: Mutex<Instant>,
     pub(crate) version: Version,
     pub(crate) write_behind: WriteBehind,
-    /// The chunks that are not written, by number, each with its file and offset in an earlier layer.
-    pub(crate) borrowed: Mutex<BTreeMap<u32, (Weak<File>, u64)>>,
+    /// The chunks that are not written, by number.
+    pub(crate) unwritten: Mutex<BTreeMap<u32, Unwritten>>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Unwritten {
+    /// An earlier layer has the chunk, in this file and at this offset.
+    Borrowed(Weak<File>, u64),
+    /// The sender has left the chunk out.
+    Skipped,
 }
 
 #[derive(Debug, Default)]
@@ -99,11 +107,23 @@ impl Staging {
         reference: Content,
         total_bytes: Arc<AtomicU64>,
     ) -> Result<Self, StoreError> {
-        Ok(Self {
-            device: Some(Arc::new(memory_file().map_err(StoreError::io(&directory))?)),
+        let device = Arc::new(memory_file().map_err(StoreError::io(&directory))?);
+        let mut staging = Self::without_files(directory, reference, Keep::Memory, total_bytes);
+        staging.device = Some(device);
+        Ok(staging)
+    }
+
+    fn without_files(
+        directory: PathBuf,
+        reference: Content,
+        keep: Keep,
+        total_bytes: Arc<AtomicU64>,
+    ) -> Self {
+        Self {
             reference,
             directory,
-            keep: Keep::Memory,
+            keep,
+            device: None,
             pack: None,
             pieces: Mutex::default(),
             proven: None,
@@ -114,8 +134,8 @@ impl Staging {
             appending: Mutex::default(),
             version: Version::default(),
             write_behind: WriteBehind::default(),
-            borrowed: Mutex::default(),
-        })
+            unwritten: Mutex::default(),
+        }
     }
 
     fn create_in(
@@ -140,25 +160,9 @@ impl Staging {
             }
             Keep::Frames | Keep::FramesAndDevice | Keep::LargeLayer { .. } | Keep::Memory => None,
         };
-        let (pieces, bytes, last_use) = (Mutex::default(), AtomicU64::new(0), Mutex::new(Instant::now()));
-        let is_sound = Mutex::new(true);
-        Ok(Self {
-            reference,
-            directory,
-            keep,
-            device,
-            pack,
-            pieces,
-            proven,
-            is_sound,
-            bytes,
-            total_bytes,
-            last_use,
-            appending: Mutex::default(),
-            version: Version::default(),
-            write_behind: WriteBehind::default(),
-            borrowed: Mutex::default(),
-        })
+        let mut staging = Self::without_files(directory, reference, keep, total_bytes);
+        (staging.device, staging.pack, staging.proven) = (device, pack, proven);
+        Ok(staging)
     }
 
     /// The part that an earlier process has left of a file; nothing where it is no file, or cannot be gone on with.
@@ -187,23 +191,9 @@ impl Staging {
         device.set_len(chunks.last().map_or(0, |last| last.device_range().end()))?;
         let bytes = chunks.iter().map(|chunk| u64::from(chunk.frame_bytes)).sum();
         let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks, ..Pieces::default() });
-        let staging = Self {
-            reference,
-            directory: directory.to_owned(),
-            keep: Keep::Device,
-            device: Some(Arc::new(device)),
-            pack: None,
-            pieces,
-            proven: Some(proven),
-            is_sound: Mutex::new(false),
-            bytes: AtomicU64::new(0),
-            total_bytes,
-            last_use: Mutex::new(Instant::now()),
-            appending: Mutex::default(),
-            version: Version::default(),
-            write_behind: WriteBehind::default(),
-            borrowed: Mutex::default(),
-        };
+        let mut staging = Self::without_files(directory.to_owned(), reference, Keep::Device, total_bytes);
+        (staging.device, staging.proven) = (Some(Arc::new(device)), Some(proven));
+        (staging.pieces, staging.is_sound) = (pieces, Mutex::new(false));
         staging.count(bytes);
         Ok(Some(staging))
     }
@@ -236,6 +226,29 @@ impl Staging {
     }
 
     pub(crate) fn push(&self, chunk: Chunk, frame: &[u8], data: &[u8]) -> Result<u32, StoreError> {
+        self.append(chunk, |number| {
+            if let Some(pack) = self.pack_for(&chunk) {
+                pack.write_all_at(frame, chunk.pack_offset)?;
+            }
+            let is_borrowed = self.unwritten.lock().contains_key(&number);
+            if let Some(device) = self.device_for(&chunk).filter(|_| !is_borrowed) {
+                device.write_all_at(data, chunk.device_range().offset)?;
+                if self.is_uncompressed(&chunk) || self.write_behind.uncaches() {
+                    self.write_behind.wrote(device, chunk.bytes());
+                }
+            }
+            Ok(())
+        })
+    }
+
+    pub(crate) fn skip(&self, chunk: Chunk) -> Result<u32, StoreError> {
+        self.append(chunk, |number| {
+            self.unwritten.lock().insert(number, Unwritten::Skipped);
+            Ok(())
+        })
+    }
+
+    fn append(&self, chunk: Chunk, write: impl FnOnce(u32) -> io::Result<()>) -> Result<u32, StoreError> {
         // Whoever has said that it is small gets no more memory than that.
         if self.keep == Keep::Memory && chunk.device_range().end() > SMALL_FILE_BYTES {
             return Err(StoreError::Full(Shortage::Limit));
@@ -246,18 +259,8 @@ impl Staging {
             let problem = "a piece does not continue the pieces that were downloaded before it";
             return Err(StoreError::Damaged { path: self.directory.clone(), problem });
         }
-        let path = || StoreError::io(&self.directory);
-        if let Some(pack) = self.pack_for(&chunk) {
-            pack.write_all_at(frame, chunk.pack_offset).map_err(path())?;
-        }
         let number = self.len();
-        if let Some(device) = self.device_for(&chunk).filter(|_| !self.borrowed.lock().contains_key(&number))
-        {
-            device.write_all_at(data, chunk.device_range().offset).map_err(path())?;
-            if self.is_uncompressed(&chunk) || self.write_behind.uncaches() {
-                self.write_behind.wrote(device, chunk.bytes());
-            }
-        }
+        write(number).map_err(StoreError::io(&self.directory))?;
         self.count(self.cost_of(&chunk));
         self.pieces.lock().chunks.push(chunk);
         Ok(number)
@@ -314,7 +317,7 @@ impl Staging {
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
-        self.borrowed.lock().split_off(&(count as u32));
+        self.unwritten.lock().split_off(&(count as u32));
         pieces.hashed.reset();
         if let Some(proven) = self.proven.as_ref().filter(|_| pieces.proven > count) {
             let kept = proven.set_len((count * CHUNK_RECORD_BYTES) as u64);
@@ -390,17 +393,18 @@ impl Staging {
         self.len() == 0
     }
 
-    /// A staged piece and its frame, for peers that follow along.
+    /// A staged piece and its frame, for peers that follow along. The frame of a skipped chunk is empty.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
-        let borrowed = self.borrowed.lock().get(&number).cloned();
+        let unwritten = self.unwritten.lock().get(&number).cloned();
         let (file, offset) = match (self.pack_for(&chunk), &self.device) {
-            _ if let Some((file, offset)) = borrowed => (file.upgrade()?, offset),
+            _ if let Some(Unwritten::Borrowed(file, offset)) = &unwritten => (file.upgrade()?, *offset),
             (Some(pack), _) => (pack.clone(), chunk.pack_offset),
             (None, Some(device)) => (device.clone(), chunk.device_range().offset),
             (None, None) => return None,
         };
-        let (length, is_compressible) = (chunk.frame_bytes, self.is_uncompressed(&chunk));
+        let length = if matches!(unwritten, Some(Unwritten::Skipped)) { 0 } else { chunk.frame_bytes };
+        let is_compressible = length > 0 && self.is_uncompressed(&chunk);
         Some((chunk, FrameLocation { file, offset, length, is_compressible }))
     }
 
@@ -445,7 +449,7 @@ impl Staging {
         device.set_len(index.device_bytes()).map_err(path())?;
         let confirmed = &index.chunks[..same];
         let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
-            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| !self.borrowed.lock().contains_key(n));
+            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| !self.unwritten.lock().contains_key(n));
             let numbers =
                 numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
             Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)

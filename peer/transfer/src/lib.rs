@@ -19,7 +19,7 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `takesGaps: true` that a Staged may lack its frame, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
@@ -27,7 +27,7 @@
 //! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
 //! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
 //! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range; 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
-//! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read |
+//! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read. A chunk that the server skips has only its record |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
 //! | 19 Failed | server | UTF-8 sentence of at most 4 KiB; `number` is a [`FailureCode`]; with `stream` 1 the task is private, and the Open had no ticket for it |

@@ -22,6 +22,8 @@ pub struct Open {
     pub zone: Option<String>,
     /// The asker is to be sent no pieces ahead of the index.
     pub index_only: bool,
+    /// The asker accepts a layer's chunk as a record without a frame, so it can be sent some chunks ahead of the index and not others.
+    pub takes_gaps: bool,
     /// The asker will request the layer's blob too, so a peer that reads the layer from its registry keeps a copy.
     pub keep_blob: bool,
     /// The asker can supply the layer's blob to a seed that cannot read the registry.
@@ -71,6 +73,8 @@ struct Asked<C> {
     zone: Option<String>,
     #[serde(default, rename = "indexOnly", skip_serializing_if = "std::ops::Not::not")]
     index_only: bool,
+    #[serde(default, rename = "takesGaps", skip_serializing_if = "std::ops::Not::not")]
+    takes_gaps: bool,
     #[serde(default, rename = "keepBlob", skip_serializing_if = "std::ops::Not::not")]
     keep_blob: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -90,6 +94,7 @@ impl Open {
             relay: None,
             zone: None,
             index_only: false,
+            takes_gaps: false,
             keep_blob: false,
             supplies: false,
             ticket: None,
@@ -114,6 +119,7 @@ impl Open {
             relay,
             zone,
             index_only: self.index_only,
+            takes_gaps: self.takes_gaps,
             keep_blob: self.keep_blob,
             supplies: self.supplies,
             ticket: self.ticket,
@@ -142,23 +148,23 @@ impl Request {
         let Header { stream, lane, .. } = header;
         match header.kind {
             Kind::Open => {
-                let asked = serde_json::from_slice(payload);
-                let Asked { content, grant, relay, zone, index_only, keep_blob, supplies, ticket } = asked
+                let asked: Asked<Content> = serde_json::from_slice(payload)
                     .map_err(|_| WireError::Protocol("a request that does not specify a layer or file"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose =
                     purpose.ok_or(WireError::Protocol("an open request with an unknown purpose"))?;
                 Ok(Self::Open(Box::new(Open {
-                    content,
+                    content: asked.content,
                     purpose,
                     from: stream,
-                    grant,
-                    relay,
-                    zone: zone.filter(|zone| is_zone_name(zone)),
-                    index_only,
-                    keep_blob,
-                    supplies,
-                    ticket,
+                    grant: asked.grant,
+                    relay: asked.relay,
+                    zone: asked.zone.filter(|zone| is_zone_name(zone)),
+                    index_only: asked.index_only,
+                    takes_gaps: asked.takes_gaps,
+                    keep_blob: asked.keep_blob,
+                    supplies: asked.supplies,
+                    ticket: asked.ticket,
                 })))
             }
             Kind::Bind => {

@@ -172,7 +172,8 @@ impl Upstream {
 
     async fn open_in_zone(&self, content: &Content) -> Open {
         let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
-        Open { zone, keep_blob: self.wanted_blobs.has(content.task()), ..Open::new(content) }
+        let (keep_blob, takes_gaps) = (self.wanted_blobs.has(content.task()), !content.is_verbatim());
+        Open { zone, keep_blob, takes_gaps, ..Open::new(content) }
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.

@@ -164,6 +164,12 @@ impl Staged {
         }
         (self.next, self.previous) = (number + 1, Some(chunk));
         let writer = self.writer.clone();
+        if frame.is_empty() && chunk.frame_bytes > 0 && !self.staging.reference().is_verbatim() {
+            // The record of a skipped chunk shows no progress: any peer can make one up.
+            let skip = move || writer.append(|store| store.skip(&writer.staging, chunk));
+            self.steps.submit(0, move || move || skip().map(|()| Some(Sign::Working)));
+            return Ok(());
+        }
         let bytes = frame.len() + chunk.bytes().min(MAX_CHUNK_BYTES) as usize;
         self.steps.submit(bytes, move || {
             let data = verify(&chunk, &frame);
@@ -201,22 +207,26 @@ impl Writer {
             self.metrics.rejected(self.source);
             return Err(lie("a parent peer sent a chunk that does not match its digest"));
         };
-        if !self.is_full.load(Ordering::Relaxed) {
-            match self.store.push(&self.staging, chunk, frame, data) {
-                Ok(last) => self.reporter.staged(last + 1),
-                Err(StoreError::Full(_)) => {
-                    self.is_full.store(true, Ordering::Relaxed);
-                    self.reporter.lacks_room();
-                }
-                Err(error @ StoreError::Io { .. }) => {
-                    return Err(Refusal::Unkept(OpenFailure::internal(&error)));
-                }
-                Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
-            }
-        }
+        self.append(|store| store.push(&self.staging, chunk, frame, data))?;
         self.metrics.received_chunk(self.source, wire_bytes);
         self.metrics.tally.received(self.staging.reference().task(), self.source, wire_bytes);
         Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
+    }
+
+    fn append(&self, push: impl FnOnce(&Store) -> Result<u32, StoreError>) -> Result<(), Refusal> {
+        if self.is_full.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match push(&self.store) {
+            Ok(last) => self.reporter.staged(last + 1),
+            Err(StoreError::Full(_)) => {
+                self.is_full.store(true, Ordering::Relaxed);
+                self.reporter.lacks_room();
+            }
+            Err(error @ StoreError::Io { .. }) => return Err(Refusal::Unkept(OpenFailure::internal(&error))),
+            Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
+        }
+        Ok(())
     }
 }
 

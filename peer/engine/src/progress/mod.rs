@@ -6,7 +6,7 @@
 pub(crate) mod meter;
 pub(crate) mod reporter;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,9 +14,9 @@ use d7y_image::Seal;
 use d7y_peer_core::Relay;
 pub use d7y_peer_core::policy::WORKING_EVERY;
 use d7y_store::{Layer, Staging};
-use d7y_types::{Content, FailureCode};
+use d7y_types::{ChunkHash, Content, FailureCode};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 
 use crate::failure::OpenFailure;
 
@@ -39,8 +39,10 @@ pub struct Progress {
     /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub(crate) staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
-    /// True while no staged chunk is to be sent: the build is limited by CPU, and its followers start sooner if it ends sooner.
+    /// True while only predicted chunks are to be sent: the build is limited by CPU, and its followers start sooner if it ends sooner.
     pub withholds_chunks: bool,
+    /// The hashes of the chunks that containers will probably read. The first follower that needs them looks them up.
+    pub predicted: Arc<OnceCell<HashSet<ChunkHash>>>,
     /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
     pub provenance: Option<Arc<Provenance>>,
     /// The place of the one follower that is sent the chunks of a layer as they are staged.

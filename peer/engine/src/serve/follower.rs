@@ -13,6 +13,7 @@ use crate::access::pass::Pass;
 use crate::failure::{OpenFailure, failed, stopping, unavailable};
 use crate::pipeline::staged::may_be_staged;
 use crate::progress::{Outcome, Progress, Taken, WORKING_EVERY};
+use crate::traces::Predictor;
 
 /// A peer that follows an opening here.
 pub struct Follower<'a> {
@@ -32,6 +33,9 @@ pub struct Follower<'a> {
     place: LinePlace,
     /// It wants no chunks from here, or was told who gives them to it.
     is_provided: bool,
+    /// It accepts a record without its frame.
+    takes_gaps: bool,
+    predictor: Option<&'a Predictor>,
     /// Signs of life that it has seen.
     signs: u64,
     /// The [`Progress::headway`] that it knows of.
@@ -62,12 +66,19 @@ impl<'a> Follower<'a> {
             relay: open.relay.clone(),
             place: LinePlace::Open,
             is_provided: open.index_only,
+            takes_gaps: open.takes_gaps,
+            predictor: None,
             signs: 0,
             known: 0,
             supplied: false,
             chain: Arc::default(),
             closing,
         }
+    }
+
+    /// Lets it be sent the predicted chunks while the others are withheld.
+    pub fn predicting(self, predictor: &'a Predictor) -> Self {
+        Self { predictor: Some(predictor), ..self }
     }
 
     /// Passes staged chunks and signs of life on as they are made, until the index is known.
@@ -108,6 +119,7 @@ impl<'a> Follower<'a> {
                 Ok(may_have) => may_have,
                 Err(refusal) => return refusal,
             };
+            self.predict(&now).await;
             // A piece that waited for credit here would keep signs of life and the index waiting, too.
             let has_room = self.send.has_room();
             let passed_on = match (has_room && may_have).then(|| self.next_staged(&now)).flatten() {
@@ -138,6 +150,16 @@ impl<'a> Follower<'a> {
         index_of(layer).await
     }
 
+    async fn predict(&self, now: &Progress) {
+        if now.withholds_chunks
+            && self.takes_gaps
+            && !self.is_provided
+            && let (Some(predictor), Some(staging)) = (self.predictor, &now.staging)
+        {
+            now.predicted.get_or_init(|| predictor.hashes(staging.reference())).await;
+        }
+    }
+
     fn next_staged(&mut self, now: &Progress) -> Option<Opening> {
         if let Some((&pieces, &seal)) = now.seals.lock().range(..=self.sent).next_back()
             && pieces > self.sealed
@@ -145,7 +167,9 @@ impl<'a> Follower<'a> {
             self.sealed = pieces;
             return Some(Opening::Seal { pieces, seal });
         }
-        let is_due = self.sent < now.staged_chunks && !self.is_provided && !now.withholds_chunks;
+        let predicted = now.predicted.get().filter(|hashes| self.takes_gaps && !hashes.is_empty());
+        let is_withheld = now.withholds_chunks && predicted.is_none();
+        let is_due = self.sent < now.staged_chunks && !self.is_provided && !is_withheld;
         let staging = now.staging.as_ref().filter(|_| is_due)?;
         // What has come of a file is of use before the rest.
         if !staging.reference().is_verbatim() && self.ahead.is_none() {
@@ -163,8 +187,18 @@ impl<'a> Follower<'a> {
         let number = self.sent;
         let (chunk, location) =
             staging.chunk(number).filter(|(chunk, _)| may_be_staged(staging.reference(), chunk))?;
+        let mut frame = region(location);
+        if let Some(predicted) = predicted.filter(|_| now.withholds_chunks) {
+            // The builder has no CPU time to spare for compression.
+            frame.is_compressible = false;
+            frame.length = if predicted.contains(&chunk.hash) { frame.length } else { 0 };
+        }
+        // A relay may have gaps itself.
+        if frame.length < chunk.frame_bytes && !self.takes_gaps {
+            return None;
+        }
         self.sent += 1;
-        Some(Opening::Staged { number, record: chunk.encode(), frame: region(location) })
+        Some(Opening::Staged { number, record: chunk.encode(), frame })
     }
 
     /// False when the asker is gone.

@@ -36,6 +36,7 @@ use crate::metrics::Metrics;
 use crate::open::Opener;
 use crate::progress::{self, Outcome, Progress};
 use crate::rates::Rates;
+use crate::traces::Predictor;
 use crate::trust::Trust;
 
 /// Another peer's read that is answered this late is logged at INFO.
@@ -54,6 +55,7 @@ pub struct Uploads {
     access: Arc<Access>,
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
+    predictor: Predictor,
     /// Tasks for which a background task is already doing what another peer has requested: an origin read, or engaging the layer.
     promised: Arc<Mutex<HashSet<TaskId>>>,
 }
@@ -65,11 +67,12 @@ impl Uploads {
         spans: Spans,
         opener: &Arc<Opener>,
     ) -> Arc<Self> {
-        let EngineParts { config, identity, trust, metrics, rates, tasks, .. } = parts.clone();
+        let EngineParts { config, identity, trust, metrics, rates, tasks, cluster, .. } = parts.clone();
         let (access, downloader) = opener.parts();
         let (peer_id, store, opener, promised) =
             (identity.name().clone(), store.clone(), opener.clone(), Arc::default());
         Arc::new(Self {
+            predictor: Predictor::new(store.clone(), cluster),
             config,
             peer_id,
             store,
@@ -113,7 +116,7 @@ impl Uploads {
             (Ok(progress::Open::Following(progress)), Purpose::Index) => {
                 match line::join(self.downloader.fetcher(), &open, &progress, send).await {
                     LinePlace::Elsewhere(relay) => Opening::Elsewhere(relay.to_string()),
-                    place => follower.follow(place, progress).await,
+                    place => follower.predicting(&self.predictor).follow(place, progress).await,
                 }
             }
             (Ok(progress::Open::Following(progress)), Purpose::BackToSource) => {
@@ -173,7 +176,12 @@ impl Provider for Uploads {
     }
 
     fn frame(&self, pack: PackId, number: u32) -> Option<Region> {
-        self.known(pack)?.frame(number).map(region)
+        let known = self.known(pack)?;
+        if known.borrowed_chunks() > 0 {
+            // The copy of these chunks would take the disk from the node that reads them.
+            self.downloader.dedup().expect_start(1);
+        }
+        known.frame(number).map(region)
     }
 
     fn holding(&self, pack: PackId) -> Option<Holding> {

@@ -3,9 +3,11 @@
 //!
 //! [`Traces`] keeps one for each image, to which later starts add, and the latest one of each repository. A new release replays its
 //! repository's trace: directly in unchanged layers, and by file path in changed ones (`paths`). Each layer is replayed as soon as
-//! it has its index. The `shelf` holds traces on disk, and the schedulers hold them for the cluster.
+//! it has its index. The `shelf` holds traces on disk, and the schedulers hold them for the cluster. Before a layer has its index,
+//! a seed finds the traced chunks in it by their hashes (`predicted`).
 
 mod paths;
+mod predicted;
 mod runs;
 mod shelf;
 
@@ -30,6 +32,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use self::paths::FilePart;
+pub(crate) use self::predicted::Predictor;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
 use self::runs::{ReadOrder, joined, runs_of};
 use self::shelf::Shelf;

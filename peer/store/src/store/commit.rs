@@ -104,7 +104,14 @@ impl Store {
         self.contents.noted(staging.push(chunk, frame, data))
     }
 
-    /// The same of a layer that nobody else has and somebody waits for: a container would not start. When all else is in use the limit
+    /// Adds the next chunk of a layer without its data, which is missing after the commit. Its space is counted already.
+    pub fn skip(&self, staging: &Staging, chunk: Chunk) -> Result<u32, StoreError> {
+        let reference = staging.reference();
+        self.budget.make_room_for(staging.cost_of(&chunk), reference, reference.task())?;
+        self.contents.noted(staging.skip(chunk))
+    }
+
+    /// As [`Self::push`] for a layer that nobody else has and somebody waits for: a container would not start. When all else is in use the limit
     /// gives way, as long as the disk has room.
     pub fn push_needed(
         &self,

@@ -2,6 +2,7 @@ use d7y_transfer::Feed;
 use d7y_types::{FailureCode, Sha256Digest};
 
 use super::*;
+use crate::testing::{CHUNK_BYTES, TestStore};
 
 fn layer() -> d7y_types::LayerRef {
     d7y_types::LayerRef {
@@ -80,4 +81,41 @@ async fn nobody_follows_a_peer_that_follows_it() {
     assert!(matches!(outcome, Some(Opening::Failed { code: FailureCode::Unavailable, .. })), "{outcome:?}");
     let (_, outcome) = followed(progress, "three").await;
     assert!(outcome.is_none(), "{outcome:?}");
+}
+
+#[test]
+fn only_predicted_chunks_are_sent_while_the_others_are_withheld() {
+    const WHOLE: u32 = CHUNK_BYTES as u32;
+    let store = TestStore::new();
+    let chunks = store.commit(7).chunks().unwrap();
+    for (withholds_chunks, predicted, has_gap, takes_gaps, expected) in [
+        (true, &[1][..], false, true, &[0, WHOLE][..]),
+        (true, &[1], false, false, &[]),
+        (true, &[], false, true, &[]),
+        (false, &[1], false, true, &[WHOLE, WHOLE]),
+        // A relay that was not sent the first chunk.
+        (false, &[], true, true, &[0, WHOLE]),
+        (false, &[], true, false, &[]),
+    ] {
+        let staging = store.store.stage(layer()).unwrap();
+        let push = |number: u32| {
+            store.store.push(&staging, chunks[number as usize], &store.data(number), &store.data(number))
+        };
+        if has_gap { store.store.skip(&staging, chunks[0]) } else { push(0) }.unwrap();
+        push(1).unwrap();
+        let now =
+            Progress { staging: Some(staging), staged_chunks: 2, withholds_chunks, ..Progress::default() };
+        now.predicted.set(predicted.iter().map(|number: &usize| chunks[*number].hash).collect()).unwrap();
+        let ((send, _feed), open) = (Feed::channel(), Open { takes_gaps, ..Open::new(layer()) });
+        let mut follower = Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new());
+        let lengths = std::iter::from_fn(|| match follower.next_staged(&now)? {
+            Opening::Staged { frame, .. } => Some(frame.length),
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(
+            lengths.collect::<Vec<_>>(),
+            expected,
+            "{withholds_chunks} {predicted:?} {has_gap} {takes_gaps}"
+        );
+    }
 }
