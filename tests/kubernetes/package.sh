@@ -1,22 +1,34 @@
 #!/bin/bash
 # Installs the .deb on a clean systemd host, runs `d7y setup` and a lazy container with nerdctl, and removes everything again.
+# FORMAT=rpm tests the .rpm instead. With OLD_BIN, it starts with those programs and upgrades under a running container.
 export KUBERNETES=no NODES=n1
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
 trap - EXIT
 NERDCTL=$BIN/../tools/nerdctl
+FORMAT=${FORMAT:-deb}
 
 host() { cluster on n1 "$@"; }
 
+# install_package PROGRAMS
+install_package() {
+    # The SBOM comes from `cargo tree`.
+    PATH=$PATH:$CARGO_HOME/bin CARGO_NET_OFFLINE=true "${XTASK:-$BIN/xtask}" dist --programs "$1" --only "$FORMAT" --quick --output packages >/dev/null
+    mv packages/*."$FORMAT" "share/d7y.$FORMAT"
+    # rpm's database does not know Debian's glibc, and both sets of programs are packed under one version.
+    local command=(rpm --upgrade --nodeps --force)
+    [ "$FORMAT" = rpm ] || command=(dpkg --force-unsafe-io -i)
+    host "${command[@]}" "/share/d7y.$FORMAT" &>log/install || { tail log/install >&2 && false; }
+}
+
+remove_package() { if [ "$FORMAT" = rpm ]; then host rpm --erase d7y; else host dpkg -r d7y; fi; }
+
 step "Install the package"
-# The SBOM comes from `cargo tree`.
-PATH=$PATH:$CARGO_HOME/bin CARGO_NET_OFFLINE=true "${XTASK:-$BIN/xtask}" dist --programs "$BIN" --only deb --quick --output packages >/dev/null
-mv packages/*.deb share/d7y.deb
 cp "$NERDCTL" share/nerdctl
 # The host's /usr is this machine's, so this machine's list of packages describes it.
 cp /var/lib/dpkg/status share/status
 host bash -c 'mkdir -p /var/lib/dpkg/{info,updates} && cp /share/status /var/lib/dpkg/'
-host dpkg --force-unsafe-io -i /share/d7y.deb &>log/dpkg || { tail log/dpkg >&2 && false; }
+install_package "${OLD_BIN:-$BIN}"
 is -z "$(host systemctl list-units --no-legend 'd7y*')"
 before=$(host cat /etc/containerd/config.toml)
 
@@ -30,14 +42,28 @@ run=(host /share/nerdctl --snapshotter d7y run --rm --net none --cgroup-manager 
 has "^$(sha256sum <images/app/data | cut -c-64) " "${run[@]}" sha256sum /data
 has 'lowerdir=/run/d7y/' "${run[@]}" grep ' / overlay ' /proc/mounts
 
+if [ -n "${OLD_BIN:-}" ]; then
+    step "An upgrade restarts the daemons, and a container keeps reading"
+    make_image kept
+    host /share/nerdctl --snapshotter d7y run -d --name kept --net none --cgroup-manager cgroupfs registry.test/kept:1 sleep inf &>log/kept
+    install_package "$BIN"
+    has 'This host is ready' cat log/install
+    for daemon in d7y-{manager,scheduler,peer,snapshotter}; do
+        # The link of a program that was replaced ends in "(deleted)".
+        is "$(host readlink "/proc/$(host systemctl show -P MainPID "$daemon")/exe")" = "/usr/bin/$daemon"
+    done
+    has "^$(sha256sum <images/kept/data | cut -c-64) " host /share/nerdctl exec kept sha256sum /data
+    host /share/nerdctl rm -f kept >/dev/null
+fi
+
 step "The package cannot be removed while the host uses it"
-fails "run 'd7y uninstall'" host dpkg -r d7y
+fails "run 'd7y uninstall'" remove_package
 
 step "d7y uninstall, and remove the package"
 host d7y uninstall >log/uninstall
 await is_clean n1
 is "$(host cat /etc/containerd/config.toml)" = "$before"
-host dpkg -r d7y &>>log/dpkg
+remove_package &>log/remove
 host test ! -e /usr/bin/d7y
 has '^plain$' host /share/nerdctl run --rm --net none --cgroup-manager cgroupfs registry.test/app:1 echo plain
 step "Done"
