@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::HumanDuration;
+use d7y_chassis::config::ByteSize;
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
@@ -232,6 +233,26 @@ async fn a_preheated_image_needs_nobody_any_more() {
     assert_read([&one, &two], &layers).await;
     let failed = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
     assert!(failed["note"].as_str().unwrap().contains("cannot be reached"), "{}", failed["note"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preheat_of_a_rebuilt_layer_ends_and_a_pinned_one_has_copied_its_chunks() {
+    let (site, registry) = (Site::new().await, FakeRegistry::start().await);
+    let uncompressed = |config: &mut Config| config.store.uncompressed_from = ByteSize::bytes(1);
+    let seed = site.start_with("seed", Role::Seed, uncompressed).await;
+    seed.wait_for_scheduler().await;
+    let node = site.join("one", Role::Node).await;
+    for (files, more) in [(100, json!({})), (101, json!({})), (102, json!({ "pin_until": "48h" }))] {
+        let layer = TestLayer::release(&Vec::from_iter(0..files), 1, 60_000);
+        let reference = layer.push(&registry);
+        registry.add_image(&reference.repository, "new", std::slice::from_ref(&reference));
+        let name = format!("{}/{}:new", reference.registry, reference.repository);
+        site.assert_ends(site.preheat_with(&name, "single-seed", more.clone()).await, "SUCCESS").await;
+        let is_copied = std::fs::read(seed.file_of(&reference, "device")).unwrap() == layer.device;
+        assert!(is_copied || more == json!({}));
+        node.assert_reads(&reference, &layer).await;
+        assert_eq!(layer_requests(&registry, &[(reference, layer)]), 1);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use d7y_types::{LayerRef, Sha256Digest};
 use crate::SOON;
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, Peer, until};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, total, until};
 use crate::scheduled::{join, join_with};
 use crate::tickets::Tenants;
 
@@ -129,18 +129,23 @@ async fn waiting_nodes_get_the_predicted_chunks_of_a_rebuilt_layer_before_its_in
         .await
     };
     let (seed, old) = (join("seed", Role::Seed).await, join("old", Role::Node).await);
-    let (files, shifted): (Vec<u32>, Vec<u32>) = ((2..300).collect(), (0..300).collect());
+    let (files, shifted): (Vec<u32>, Vec<u32>) = ((2..150).collect(), (0..150).collect());
     let layers = [&files, &shifted].map(|files| TestLayer::release(files, 1, FILE_BYTES));
     let [first, second] = layers.each_ref().map(|layer| layer.push(&registry));
     announce(&old, 1, &[&first]).await;
     old.client.open_layer(&first, SOON).await.unwrap();
     record(&old, 1, &[(&first, 10, 3), (&first, 100, 1)]).await;
 
-    let nodes = [join("one", Role::Node).await, join("two", Role::Node).await];
+    let mut nodes = Vec::new();
+    for name in ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"] {
+        nodes.push(join(name, Role::Node).await);
+    }
     let end = registry.withhold(layers[1].blob.len() - 100..layers[1].blob.len());
     let length = FILE_BYTES.next_multiple_of(4096);
     for node in &nodes {
         announce(node, 2, &[&second]).await;
+    }
+    for node in &nodes {
         let staging = node.file_of(&second, "").ancestors().nth(2).unwrap().join("staging");
         let has_predicted = |device: Vec<u8>| {
             let places = [12, 13, 14, 102].map(|file| file * length..(file + 1) * length);
@@ -156,4 +161,6 @@ async fn waiting_nodes_get_the_predicted_chunks_of_a_rebuilt_layer_before_its_in
     for node in &nodes {
         node.assert_reads(&second, &layers[1]).await;
     }
+    let one_copy = layers.iter().map(|layer| layer.blob.len() as f64).sum::<f64>();
+    assert_eq!(total(nodes.iter().chain([&seed, &old]), FROM_ORIGIN).await, one_copy);
 }

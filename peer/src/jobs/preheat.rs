@@ -306,7 +306,8 @@ impl Preheater {
     async fn complete(&self, layer: &Arc<Layer>, teller: &Teller<'_>) -> Result<u64, Missing> {
         let mut arrivals = self.services.engine.downloader.arrivals(layer.pack());
         // A seed uploads borrowed chunks already, and their copy would slow the starts that follow the preheat.
-        if layer.borrowed_chunks() == 0 || !self.missing(layer).is_empty() {
+        // A pin protects only the layer's own chunks.
+        if teller.job.pin_until > 0 || layer.borrowed_chunks() == 0 || !self.missing(layer).is_empty() {
             self.recover(layer).await;
             self.services.engine.downloader.dedup().look_and_take(layer, Urgency::Now).await;
         }

@@ -6,6 +6,9 @@ use std::time::Duration;
 pub const TRACE_LOOK_UP: Duration = Duration::from_millis(300);
 /// The replay waits this long for the indexes of all layers. Otherwise a small layer that is read last would be fetched first.
 pub const TRACE_GATHERS: Duration = Duration::from_millis(250);
+/// A seed sends predicted chunks once it has withheld the others for this long. Each build withholds them until it knows whether the
+/// origin is slow, and gaps from that time would stop older relays.
+pub const PREDICT_AFTER: Duration = Duration::from_secs(1);
 /// A start is taken to last this long for each traced chunk. PyTorch reads 12,000 chunks in 8 s, and TensorFlow 5,900 in 5 s.
 const START_PER_CHUNK: Duration = Duration::from_millis(1);
 /// Work that no reader waits for yields to starts for at most this long.

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use d7y_peer_core::policy::PREDICT_AFTER;
 use d7y_store::{FrameLocation, Layer, Staging};
 use d7y_transfer::{Feeder, Open, Opening, Region};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::line::LinePlace;
@@ -36,6 +38,7 @@ pub struct Follower<'a> {
     /// It accepts a record without its frame.
     takes_gaps: bool,
     predictor: Option<&'a Predictor>,
+    withheld_since: Option<Instant>,
     /// Signs of life that it has seen.
     signs: u64,
     /// The [`Progress::headway`] that it knows of.
@@ -68,6 +71,7 @@ impl<'a> Follower<'a> {
             is_provided: open.index_only,
             takes_gaps: open.takes_gaps,
             predictor: None,
+            withheld_since: None,
             signs: 0,
             known: 0,
             supplied: false,
@@ -150,8 +154,9 @@ impl<'a> Follower<'a> {
         index_of(layer).await
     }
 
-    async fn predict(&self, now: &Progress) {
-        if now.withholds_chunks
+    async fn predict(&mut self, now: &Progress) {
+        self.withheld_since = now.withholds_chunks.then(|| self.withheld_since.unwrap_or_else(Instant::now));
+        if self.withheld_since.is_some_and(|since| since.elapsed() >= PREDICT_AFTER)
             && self.takes_gaps
             && !self.is_provided
             && let (Some(predictor), Some(staging)) = (self.predictor, &now.staging)

@@ -48,3 +48,18 @@ async fn one_request_fetches_the_rest_if_ranges_fail() {
     let rest = Some(format!("bytes={}-", 32 << 20));
     assert_eq!(ranges.iter().filter(|range| **range == rest).count(), 1, "{ranges:?}");
 }
+
+#[tokio::test]
+async fn a_429_ends_the_ranges_of_the_next_download_too() {
+    let (registry, blob) = (FakeRegistry::start().await, content(1 << 20).repeat(SIZE >> 20));
+    let (layer, origin) = (registry.add_blob("app", blob.clone()), Origin::new(config()).unwrap());
+    registry.then([Turn::Serve, Turn::Status(429, vec![("retry-after", "1".into())], String::new())]);
+    let mut requests = Vec::new();
+    for _ in 0..2 {
+        let parts = RangedBlob::open(&origin, &layer, 0, None).await.unwrap().into_stream();
+        assert!(parts.try_collect::<Vec<_>>().await.unwrap().concat() == blob, "other bytes");
+        requests.push(registry.seen().len());
+    }
+    // One connection requests the first section and then the rest.
+    assert!(requests[1] - requests[0] <= 2, "{:?}", registry.seen());
+}
