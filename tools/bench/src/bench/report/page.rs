@@ -251,9 +251,12 @@ fn method(measured: &[Measured]) -> String {
     text
 }
 
-/// The median, the lowest and the highest value.
-fn cells(Spread { median, lowest, highest, .. }: Spread, decimals: usize) -> String {
-    format!("{median:.decimals$} | {lowest:.decimals$} | {highest:.decimals$}")
+/// The median, the lowest and the highest value. A single round has no spread.
+fn cells(Spread { median, lowest, highest, count }: Spread, decimals: usize) -> String {
+    match count {
+        1 => format!("{median:.decimals$} | - | -"),
+        _ => format!("{median:.decimals$} | {lowest:.decimals$} | {highest:.decimals$}"),
+    }
 }
 
 /// Cells are separated by ` | `, and are not padded, to keep the page short.

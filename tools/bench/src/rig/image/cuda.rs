@@ -64,7 +64,7 @@ fn build(scratch: &Path, service: &Image, mut layout: Layout) -> Result<()> {
         run(command("find", [&dependencies]).args(touch))?;
         pack(&dependencies, &layout, Compression::new(4))
     };
-    let old = install(&["torch", "transformers"], EPOCH - 86_400)?;
+    let old = install(&["torch==2.16.0", "transformers==5.27.1"], EPOCH - 86_400)?;
     let mut download = command(PYTHON, ["-B", "-c", DOWNLOAD_MODEL]);
     run(download.arg(model.join("model")).env("PYTHONPATH", &site))?;
     let rebuilt = install(&["--no-deps", "attrs"], EPOCH)?;
