@@ -28,13 +28,13 @@ app=$(containers app)
 step "A value that cannot change is refused before anything changes"
 before=$(generations)
 for change in seed.volumeSize=500Gi persistence.storageClass=other persistence.enabled=false manager.volumeSize=500Mi manager.volumeSize=5Gi mode=mirror; do
-    fails "${change%=*}" release upgrade --reuse-values --set "image.tag=0.1.0,$change"
+    fails "${change%=*}" release upgrade --reuse-values --set "image.tag=$IMAGE_TAG,$change"
 done
 fails 'run helm uninstall instead' release upgrade --reuse-values --set uninstall=true
 is "$(generations)" = "$before"
 
 step "helm upgrade --reuse-values, which lacks the values that were added since"
-release upgrade --reuse-values --set image.tag=0.1.0
+release upgrade --reuse-values --set "image.tag=$IMAGE_TAG"
 rolled_out
 await_swarm n1 n2
 reads app app

@@ -67,7 +67,7 @@ kubectl create namespace app >/dev/null
 kubectl -n d7y get secret d7y -o 'jsonpath={.data.root-password}' | base64 -d | in_manager d7y login --password-stdin --scope all 2>/dev/null
 token=$(in_manager d7y token create preheat --scopes jobs --expired-at "$(date -u -d '+30 days' +%FT%TZ)" -o json | grep -oP '"token": *"\K[^"]+')
 kubectl -n app create secret generic d7y-preheat --from-literal "token=$token" --from-literal "ca.crt=$(in_manager d7y cluster authority)" >/dev/null
-app() { helm upgrade --install app "$EXAMPLES/preheat-hook" -n app --timeout "${TIMEOUT}s" --set "d7yImage=registry.test/d7y:0.1.0,image=registry.test/$1:1" >/dev/null; }
+app() { helm upgrade --install app "$EXAMPLES/preheat-hook" -n app --timeout "${TIMEOUT}s" --set "d7yImage=registry.test/d7y:$IMAGE_TAG,image=registry.test/$1:1" >/dev/null; }
 app first
 fails app-preheat app missing
 has missing kubectl -n app logs job/app-preheat

@@ -7,6 +7,7 @@ HERE=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 # No step asserts a time. This deadline, in seconds, only ends a scenario that is stuck.
 export TIMEOUT=${TIMEOUT:-600}
 CHART=$LAB/d7y.tgz
+IMAGE_TAG=$(sed -n 's/^appVersion: //p' "$HERE/../../deploy/helm/Chart.yaml")
 DATA_BYTES=$((8 << 20))
 cd "$LAB"
 trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO (from ${BASH_LINENO[*]}): $BASH_COMMAND" >&2' ERR
@@ -42,7 +43,7 @@ await() {
 }
 
 # Pushes d7y's image, and packages the chart with that image as its default, as the guide describes.
-publish() { publish_from "$HERE/../.." "$BIN" 0.1.0; }
+publish() { publish_from "$HERE/../.." "$BIN" "$IMAGE_TAG"; }
 
 # publish_from CHECKOUT PROGRAMS TAG
 publish_from() {
