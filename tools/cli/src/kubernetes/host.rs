@@ -17,12 +17,12 @@ const NAMESPACES: [&str; 5] = ["cgroup", "ipc", "uts", "net", "mnt"];
 /// The chart sets this in the agent's pod.
 const IN_AGENT_POD: &str = "D7Y_AGENT_POD";
 /// Commands that describe a node. In the pod they would see the pod's files, and report faults that the node does not have.
-const ABOUT_THE_NODE: [&str; 3] = ["doctor", "status", "why"];
+const ABOUT_THE_NODE: [&[&str]; 5] =
+    [&["doctor"], &["status"], &["why"], &["image", "status"], &["image", "fetch"]];
 
 /// In the agent's pod, replaces this process with the host's `d7y` if the command is about the node.
 pub fn forward(words: &[OsString]) -> Result<()> {
-    let is_about_the_node = words.get(1).is_some_and(|word| ABOUT_THE_NODE.iter().any(|name| word == name));
-    if is_about_the_node && std::env::var_os(IN_AGENT_POD).is_some() {
+    if is_about_the_node(words) && std::env::var_os(IN_AGENT_POD).is_some() {
         let error = exec(&[&["d7y".into()], &words[1..]].concat());
         return Err(error.context(
             "cannot run this on the node; if d7y is not installed there, `kubectl describe node` says why",
@@ -45,6 +45,10 @@ pub fn exec(words: &[OsString]) -> anyhow::Error {
     anyhow!(error).context(format!("cannot run {} on the host", program.display()))
 }
 
+fn is_about_the_node(words: &[OsString]) -> bool {
+    ABOUT_THE_NODE.iter().any(|command| words.get(1..=command.len()).is_some_and(|given| given == *command))
+}
+
 fn enter_host() -> Result<()> {
     for name in NAMESPACES {
         let path = format!("/proc/1/ns/{name}");
@@ -52,4 +56,27 @@ fn enter_host() -> Result<()> {
         rustix::thread::move_into_link_name_space(namespace.as_fd(), None).context(path)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_about_the_node_leave_the_pod() {
+        for (line, leaves) in [
+            ("d7y why pod", true),
+            ("d7y image status app", true),
+            ("d7y image fetch app", true),
+            ("d7y image inspect app.tar", false),
+            ("d7y image", false),
+            ("d7y", false),
+        ] {
+            assert_eq!(
+                is_about_the_node(&Vec::from_iter(line.split(' ').map(OsString::from))),
+                leaves,
+                "{line}"
+            );
+        }
+    }
 }
