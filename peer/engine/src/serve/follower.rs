@@ -35,7 +35,7 @@ pub struct Follower<'a> {
     place: LinePlace,
     /// It wants no chunks from here, or was told who gives them to it.
     is_provided: bool,
-    /// It accepts a record without its frame.
+    /// The requesting peer accepts a record without its frame.
     takes_gaps: bool,
     predictor: Option<&'a Predictor>,
     withheld_since: Option<Instant>,
@@ -80,7 +80,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Lets it be sent the predicted chunks while the others are withheld.
+    /// Sends the requesting peer the predicted chunks while the other chunks are withheld.
     pub fn predicting(self, predictor: &'a Predictor) -> Self {
         Self { predictor: Some(predictor), ..self }
     }

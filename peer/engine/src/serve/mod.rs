@@ -178,7 +178,7 @@ impl Provider for Uploads {
     fn frame(&self, pack: PackId, number: u32) -> Option<Region> {
         let known = self.known(pack)?;
         if known.borrowed_chunks() > 0 {
-            // The copy of these chunks would take the disk from the node that reads them.
+            // Copying the borrowed chunks now would compete with this upload for the disk.
             self.downloader.dedup().expect_start(1);
         }
         known.frame(number).map(region)

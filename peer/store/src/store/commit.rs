@@ -111,8 +111,8 @@ impl Store {
         self.contents.noted(staging.skip(chunk))
     }
 
-    /// As [`Self::push`] for a layer that nobody else has and somebody waits for: a container would not start. When all else is in use the limit
-    /// gives way, as long as the disk has room.
+    /// As [`Self::push`], for a layer that a container waits for and that no other peer has. If nothing can be evicted, the store
+    /// exceeds its limit for as long as the disk has free space.
     pub fn push_needed(
         &self,
         staging: &Staging,
