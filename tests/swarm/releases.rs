@@ -36,6 +36,13 @@ async fn record(node: &Peer, manifest: u8, runs: &[(&LayerRef, u32, u32)]) {
     announce(node, 0, &[]).await;
 }
 
+fn numbers_in(runs: &[TraceRun], layer: &LayerRef) -> Vec<u32> {
+    let runs = runs.iter().filter(|run| run.layer == layer.digest.0);
+    let mut numbers: Vec<_> = runs.flat_map(|run| run.first_chunk..run.first_chunk + run.chunks).collect();
+    numbers.sort_unstable();
+    numbers
+}
+
 /// Waits until the node has prefetched, and returns the numbers of the layer's files that are on its device.
 async fn prefetched(node: &Peer, reference: &LayerRef, layer: &TestLayer, count: usize) -> Vec<usize> {
     let present = async || {
@@ -105,8 +112,16 @@ async fn a_new_release_prefetches_what_the_last_one_read_in_the_same_layers_and_
         assert_eq!(prefetched(node, &base, &layers[0], 2).await, [4, 5]);
         assert_eq!(prefetched(node, &second, &layers[2], 70).await, (31..101).collect::<Vec<_>>());
     }
-    let for_page_cache = new.client.trace(Sha256Digest([2; 32]), SOON).await.unwrap().runs;
-    assert_eq!(for_page_cache, [TraceRun { layer: base.digest.0.to_vec(), first_chunk: 4, chunks: 2 }]);
+    // Each release leaves other chunks of a rebuilt layer to the container, so that the trace can shrink.
+    announce(&new, 5, &[&base, &second]).await;
+    for (manifest, omitted) in [(2, 32..48), (5, 80..96)] {
+        let expected: Vec<_> = (31..101).filter(|number| !omitted.contains(number)).collect();
+        until("the page cache gets the prediction", async || {
+            let runs = new.client.trace(Sha256Digest([manifest; 32]), SOON).await.unwrap().runs;
+            numbers_in(&runs, &base) == [4, 5] && numbers_in(&runs, &second) == expected
+        })
+        .await;
+    }
     assert!(!new.file_of(&first, "index").exists(), "the previous release is not stored");
 
     // A debug shell does not replace what is known, and the third release no longer needs the first one's index.

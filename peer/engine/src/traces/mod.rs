@@ -19,22 +19,23 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_image::LayerIndex;
-use d7y_peer_core::policy::{TRACE_GATHERS, TRACE_LOOK_UP};
+use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP};
 use d7y_proto::local::RecordTrace;
 use d7y_proto::{layer_from_wire, layer_to_wire};
 use d7y_store::{Layer, Store};
 use d7y_types::{LayerRef, Sha256Digest, TaskId, repository_trace_key};
-use futures_util::future::{BoxFuture, FutureExt, Shared, join, join_all};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture, Shared, join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use self::paths::FilePart;
 pub(crate) use self::predicted::Predictor;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
-use self::runs::{ReadOrder, joined, runs_of};
+use self::runs::{ReadOrder, joined, runs_of, thinned};
 use self::shelf::Shelf;
 use crate::background;
 use crate::cluster::Cluster;
@@ -71,8 +72,10 @@ struct Image {
     layers: Vec<LayerRef>,
     /// The chunks that the previous release's trace has named in these layers.
     predicted: RecordTrace,
-    /// The part of them in layers that the previous release has too.
-    unchanged: RecordTrace,
+    /// The part of them that is read into the page cache.
+    cached: RecordTrace,
+    /// Cancelled when both are complete.
+    prediction_end: CancellationToken,
     /// The repository's latest trace is this image's.
     is_latest: bool,
 }
@@ -100,25 +103,26 @@ impl Traces {
         opens: Vec<(TaskId, Open)>,
     ) -> bool {
         let (this, own) = (self.clone(), self.find(manifest).await);
-        self.images.lock().put(manifest, Image { layers: layers.clone(), ..Image::default() });
+        let image = Image { layers: layers.clone(), ..Image::default() };
+        let predicting = image.prediction_end.clone().drop_guard();
+        self.images.lock().put(manifest, image);
         let opens: Opens =
             opens.into_iter().map(|(task, open)| (task, open.ready().boxed().shared())).collect();
         let has_trace = !own.is_empty();
         background::spawn(&self.tasks, "replay a trace", async move {
-            let both = join(this.prefetch(&opens, &own), this.predict(manifest, &layers, &opens, &own));
-            let _ = timeout(REPLAY_TIMEOUT, both).await;
+            let predict = this.predict(manifest, &layers, &opens, &own).map(|()| drop(predicting));
+            let _ = timeout(REPLAY_TIMEOUT, join(this.prefetch(&opens, &own), predict)).await;
         });
         has_trace
     }
 
-    /// The image's own trace, and the prediction for its unchanged layers. The snapshotter reads these chunks, so they are recorded as
-    /// read. A rebuilt layer is therefore left out, and its trace can shrink.
+    /// The chunks that the snapshotter reads into the page cache: the image's own trace and most of the prediction.
     pub async fn of_image(&self, manifest: Sha256Digest) -> RecordTrace {
-        let unchanged = self.change(manifest, |image| chunks_of(&image.unchanged)).unwrap_or_default();
-        RecordTrace {
-            runs: runs_of(&joined(&self.find(manifest).await, &unchanged)),
-            ..RecordTrace::default()
-        }
+        let end = self.change(manifest, |image| image.prediction_end.clone());
+        let predicted = OptionFuture::from(end.map(|end| timeout(PREDICTION_ENDS, end.cancelled_owned())));
+        let (own, _) = join(self.find(manifest), predicted).await;
+        let cached = self.change(manifest, |image| chunks_of(&image.cached)).unwrap_or_default();
+        RecordTrace { runs: runs_of(&joined(&own, &cached)), ..RecordTrace::default() }
     }
 
     /// Adds the reads of a start to the image's trace, and makes that the latest one of its repository.
@@ -180,8 +184,8 @@ impl Traces {
         let unchanged: ReadOrder =
             chunks.iter().copied().filter(|(task, _)| opens.contains_key(task)).collect();
         self.change(manifest, |image| {
-            image.unchanged.runs = runs_of(&unchanged);
-            image.predicted = image.unchanged.clone();
+            image.cached.runs = runs_of(&unchanged);
+            image.predicted = image.cached.clone();
         });
         let replaced =
             before.iter().filter(|layer| !opens.contains_key(&layer.task())).take(MAX_REPLACED_LAYERS);
@@ -217,7 +221,10 @@ impl Traces {
             let found = self.with_index(sealed, move |index| paths::chunks_of(index, &files)).await;
             let found: ReadOrder =
                 found.into_iter().flatten().map(|number| (layer.digest(), number)).collect();
-            self.change(manifest, |image| image.predicted.runs.extend(runs_of(&found)));
+            self.change(manifest, |image| {
+                image.predicted.runs.extend(runs_of(&found));
+                image.cached.runs.extend(runs_of(&thinned(&found, manifest)));
+            });
             self.downloader.prefetch(&[layer], &found);
         }
     }

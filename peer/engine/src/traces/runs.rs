@@ -8,6 +8,10 @@ use d7y_types::{Sha256Digest, TaskId};
 /// Chunks prefetched for one image at most: about 4 GiB of device.
 pub const MAX_TRACE_CHUNKS: usize = 65_536;
 
+/// [`thinned`] leaves out one in this many blocks of this many chunks.
+const THINNED_BLOCKS: u32 = 8;
+const BLOCK_CHUNKS: u32 = 16;
+
 /// Chunks in the order of their first reads.
 pub type ReadOrder = Vec<(TaskId, u32)>;
 
@@ -30,4 +34,11 @@ pub fn runs_of(chunks: &[(TaskId, u32)]) -> Vec<TraceRun> {
 pub fn joined(first: &[(TaskId, u32)], then: &[(TaskId, u32)]) -> ReadOrder {
     let mut seen = HashSet::new();
     first.iter().chain(then).copied().filter(|chunk| seen.insert(*chunk)).take(MAX_TRACE_CHUNKS).collect()
+}
+
+/// Leaves out an eighth of the chunks, chosen by the image's digest. Reads into the page cache are recorded like the container's, so a
+/// chunk that no release needs any more leaves the trace only when it is left out here.
+pub fn thinned(chunks: &[(TaskId, u32)], manifest: Sha256Digest) -> ReadOrder {
+    let omitted = u32::from(manifest.0[0]) % THINNED_BLOCKS;
+    chunks.iter().copied().filter(|(_, number)| number / BLOCK_CHUNKS % THINNED_BLOCKS != omitted).collect()
 }
