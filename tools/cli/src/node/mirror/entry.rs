@@ -75,6 +75,8 @@ impl Entry {
             config.as_ref().map(|config| &config.config_path[..]).filter(|path| !path.is_empty());
         let directories = configured.unwrap_or_else(|| certs::assumed(&self.writable));
         let place = certs::place(directories, AT).context("no directory to write to")?;
+        let earlier = directories.iter().map(PathBuf::as_path).take_while(|directory| *directory != place);
+        earlier.chain([place]).try_for_each(ensure_visible)?;
         if !self.writable.iter().any(|directory| directory == place) {
             let wanted = std::env::join_paths(directories)?;
             bail!(
@@ -143,6 +145,20 @@ impl Config {
     }
 }
 
+/// A link that leads out of the pod's mounts looks like a missing file here, but containerd reads the settings behind it.
+fn ensure_visible(directory: &Path) -> Result<()> {
+    for link in certs::file(directory).ancestors().take(2).filter(|path| !path.exists()) {
+        if let Ok(target) = std::fs::read_link(link) {
+            bail!(
+                "{} is a symbolic link to {}, which the pod cannot see; replace the link with a copy of its target",
+                link.display(),
+                target.display()
+            );
+        }
+    }
+    Ok(())
+}
+
 /// The files that match a pattern in the last part of a path, sorted by name.
 fn matching(pattern: &Path) -> Option<Vec<PathBuf>> {
     let name = globset::Glob::new(pattern.file_name()?.to_str()?).ok()?.compile_matcher();
@@ -181,13 +197,13 @@ fn share(file: &Path, content: &[u8]) -> Result<()> {
     written.with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// An empty text removes the file. A link stays a link.
+/// An empty text removes the file. A link stays a link, and keeps its target.
 fn write(file: &Path, text: &str) -> Result<()> {
     if read(file)?.unwrap_or_default() == text {
         return Ok(());
     }
     let target = std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    let written = match text.is_empty() {
+    let written = match text.is_empty() && !file.is_symlink() {
         true => std::fs::remove_file(&target).map_err(Into::into),
         false => replace(&target, text),
     };
@@ -208,11 +224,16 @@ mod tests {
     /// Names and contents.
     type Files<'a> = [(&'a str, &'a str)];
 
-    /// A node with these files, in which `@` is the node's directory. The pod may write to `a` and `b`.
+    /// A node with these files, in which `@` is the node's directory and `-> ` begins a link. The pod may write to `a` and `b`.
     fn node(files: &Files<'_>) -> (tempfile::TempDir, Entry) {
         let root = tempfile::tempdir().unwrap();
         for (name, text) in files {
-            replace(&root.path().join(name), &text.replace('@', root.path().to_str().unwrap())).unwrap();
+            let (file, text) = (root.path().join(name), text.replace('@', root.path().to_str().unwrap()));
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            match text.strip_prefix("-> ") {
+                Some(target) => std::os::unix::fs::symlink(target, file).unwrap(),
+                None => replace(&file, &text).unwrap(),
+            }
         }
         let entry = Entry::new(vec![root.path().join("a"), root.path().join("b")], root.path().join("peer"));
         (root, entry.unwrap())
@@ -227,7 +248,7 @@ mod tests {
         let (one, both, unseen) = (config("@/a"), config("@/a:@/b"), config("@/a:@/c"));
         let (own, left) =
             ("server = 'https://s'\n", certs::with("", Path::new("/nonexistent/x"), AT).unwrap());
-        let table: [(&Files<'_>, Result<&str, &str>); 11] = [
+        let table: [(&Files<'_>, Result<&str, &str>); 18] = [
             (&[], Ok("a")),
             (&[("b/r.example/ca.crt", "")], Ok("b")),
             (&[("config.toml", &one), ("b/r.example/ca.crt", "")], Ok("a")),
@@ -239,6 +260,13 @@ mod tests {
             (&[("a/_default/hosts.toml", "server = \n")], Err("not valid TOML")),
             (&[("a/_default/hosts.toml", "ca = '/nonexistent/ca.crt'\n")], Err("cannot read the CA")),
             (&[("a/_default/node.cert", ""), ("a/_default/node.key", "")], Err("client certificate")),
+            (&[("a/_default/hosts.toml", "-> @/unseen")], Err("symbolic link")),
+            (&[("a/_default", "-> @/unseen")], Err("symbolic link")),
+            (&[("config.toml", &both), ("a/_default/hosts.toml", "-> @/unseen")], Err("symbolic link")),
+            (&[("config.toml", &both), ("a/_default", "-> @/unseen")], Err("symbolic link")),
+            (&[("a/_default/hosts.toml", own), ("b/_default", "-> @/unseen")], Ok("a")),
+            (&[("a/_default/hosts.toml", "-> ../own"), ("a/own", own)], Ok("a")),
+            (&[("a/_default/hosts.toml", "-> ../own"), ("a/own", "")], Ok("a")),
         ];
         for (files, expected) in table {
             let (root, entry) = node(files);
@@ -253,6 +281,10 @@ mod tests {
             entry.remove().unwrap();
             assert_eq!(listed(), "", "{files:?}");
             assert!(!root.path().join("b/_default").exists());
+            for (name, text) in files.iter().filter(|(_, text)| *text != left) {
+                let kind = root.path().join(name).symlink_metadata().map(|file| file.is_symlink());
+                assert_eq!(kind.ok(), Some(text.starts_with("-> ")), "{files:?}: {name}");
+            }
         }
     }
 
