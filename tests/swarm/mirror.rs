@@ -1,5 +1,6 @@
 //! Whole blobs for programs that ask a registry.
 
+use d7y_chassis::HumanDuration;
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use d7y_peer::{Config, Role};
@@ -168,6 +169,43 @@ async fn a_blob_is_given_by_the_name_of_a_registry_that_has_it() {
     let known = later.ask("GET", &by(&bobs), &[]).await;
     assert!(known.status() == 200 && known.body == content, "{}", known.head);
     assert_eq!(later.metric(FROM_ORIGIN).await, 0.0);
+}
+
+/// A registry that responds, behind a slow link and then behind a firewall that drops its blobs.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_containerd_is_sent_away_and_only_from_a_stalled_blob() {
+    let registry = FakeRegistry::start().await;
+    // Each is one piece, so a client gets nothing until the peer has all of it.
+    let contents = [50_000, 50_001].map(content);
+    let blobs = contents.clone().map(|content| registry.add_blob("team/app", content));
+    registry.add_image("team/app", "1", &blobs);
+    let cluster = Cluster::new();
+    let node = cluster
+        .start_with("node", &[], |config| {
+            mirrored(&registry)(config);
+            config.mirror.offline.after = HumanDuration::from_secs(3);
+        })
+        .await;
+    node.ask("GET", "/v2/team/app/manifests/1", &["Accept: application/json"]).await;
+    let [slow, stalled] = blobs.each_ref().map(|blob| format!("{}?ns={}", path(blob), registry.host()));
+
+    registry.always(Turn::Drip(1000));
+    let answer = node.ask("GET", &slow, &[]).await;
+    assert!(answer.status() == 200 && answer.body == contents[0], "{}", answer.head);
+
+    let (hold, plain) = (registry.withhold(0..contents[1].len()), path(&blobs[1]));
+    let (docker, containerd) = tokio::join!(node.ask("GET", &plain, &[]), async {
+        // By the second refusal, the other client has waited for longer than the limit.
+        let answers = [node.ask("GET", &stalled, &[]).await, node.ask("GET", &stalled, &[]).await];
+        drop(hold);
+        answers
+    });
+    for answer in containerd {
+        let text = String::from_utf8_lossy(&answer.body);
+        assert!(answer.status() == 502 && text.contains("no data arrives"), "{} {text}", answer.head);
+    }
+    assert!(docker.status() == 200 && docker.body == contents[1], "{}", docker.head);
+    assert_eq!(node.ask("GET", &stalled, &[]).await.status(), 200);
 }
 
 /// The mirror's clients then pull from the registry, so a read by their node would add one copy each.

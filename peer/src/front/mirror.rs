@@ -5,10 +5,11 @@
 //! login or none: a client gets what the registry gives it, and nothing by what this peer is logged in with. While the registry is away,
 //! the clients that it had admitted are given the manifests that it gave last. Clients go to the registry themselves when this fails.
 
+use std::io;
 use std::sync::Arc;
 
 use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
-use d7y_types::{FailureCode, LayerRef, Sha256Digest};
+use d7y_types::{FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
     ACCEPT, AGE, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER, WARNING,
@@ -27,6 +28,7 @@ use crate::front::web::{self, WebAnswer, value, whole};
 use crate::services::Services;
 use d7y_peer_engine::access::blocklist::BLOCKED;
 use d7y_peer_engine::failure::of_origin;
+use d7y_peer_engine::metrics::{BySource, Source};
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 /// The headers of a registry's answer that are passed on to the client as they are.
@@ -47,6 +49,8 @@ pub struct Mirror {
     admissions: Admissions,
     manifests: Manifests,
     silence: SilentRegistries,
+    /// A registry may respond while the storage to which it redirects does not.
+    blob_silence: SilentRegistries,
 }
 
 /// The outcome of a question to a registry.
@@ -75,6 +79,7 @@ impl Mirror {
             admissions: Admissions::new(),
             manifests: Manifests::new(),
             silence: SilentRegistries::new(),
+            blob_silence: SilentRegistries::new(),
         }
     }
 
@@ -339,13 +344,44 @@ impl Mirror {
             compression: d7y_types::Compression::None,
             format: d7y_types::Format::Tar,
         };
-        let failed = |error: std::io::Error| refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string());
-        let parts = self.services.engine.files.mirrored(&blob, range).await.map_err(failed)?;
-        let parts =
-            parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a blob to a client of the registry mirror"));
         // Who is told that there is nothing asks the registry itself; a body that breaks off is asked for here again.
-        let body = web::begun(parts.boxed()).await.map_err(failed)?;
+        let beginning = Box::pin(async {
+            let parts = self.services.engine.files.mirrored(&blob, range).await?;
+            let parts =
+                parts.inspect_err(move |error| tracing::warn!(%digest, %error, "failed to send a blob to a client of the registry mirror"));
+            web::begun(parts.boxed()).await
+        });
+        let body = match is_from_containerd(request) {
+            true => self.unless_stalled(&blob, beginning).await,
+            false => beginning.await,
+        };
+        let body = body.map_err(|error| refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &error.to_string()))?;
         Ok(head.map(|_| body))
+    }
+
+    /// Ends the wait for a blob's first bytes once this peer receives nothing at all, because a blob may wait behind others.
+    /// A registry with a budget is waited for: the seed may be the one that is held back, and containerd would bypass the budget.
+    async fn unless_stalled<T>(
+        &self,
+        blob: &LayerRef,
+        beginning: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let received = || {
+            let counters = &self.services.metrics.received_bytes;
+            [Source::origin, Source::seed, Source::node]
+                .map(|source| counters.get_or_create(&BySource { source }).get())
+        };
+        let (mut before, budgets) = (received(), self.origin.budgets());
+        let is_queued = || {
+            let now = received();
+            std::mem::replace(&mut before, now) != now || budgets.covers(FileRef::of_blob(blob).host())
+        };
+        let limit = self.config.offline.after.into();
+        self.blob_silence.wait(&blob.registry, limit, is_queued, beginning).await.unwrap_or_else(|| {
+            let problem = "no data arrives from the registry's storage or from other peers";
+            tracing::warn!(blob = %blob.digest, registry = %blob.registry, "{problem}; containerd pulls the blob itself");
+            Err(io::Error::new(io::ErrorKind::TimedOut, problem))
+        })
     }
 }
 

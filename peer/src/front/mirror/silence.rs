@@ -23,12 +23,12 @@ impl SilentRegistries {
         Self(Mutex::new(LruCache::new(MAX_REGISTRIES)))
     }
 
-    /// Returns `None` if `request` takes longer than `limit`. Time in which it `is_queued` for the cluster's budget does not count.
+    /// Returns `None` if `request` takes longer than `limit`. The limit starts again if it `is_queued`, as for the cluster's budget.
     pub async fn wait<T>(
         &self,
         registry: &str,
         limit: Duration,
-        is_queued: impl Fn() -> bool,
+        mut is_queued: impl FnMut() -> bool,
         request: impl Future<Output = T>,
     ) -> Option<T> {
         let was_silent = self.0.lock().get(registry).is_some_and(|at| at.elapsed() < SILENCE_STANDS);

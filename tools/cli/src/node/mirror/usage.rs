@@ -14,7 +14,10 @@ const IMAGE_LIST_DELAY: Duration = Duration::from_mins(1);
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Requests {
     pub all: u64,
+    /// Includes manifests, which the peer may serve although it gets no blob.
     pub served: u64,
+    pub received_bytes: u64,
+    pub failed_downloads: u64,
 }
 
 /// What has happened since the mirror was listed.
@@ -22,14 +25,21 @@ pub struct Requests {
 pub struct Usage {
     earlier_images: Option<BTreeSet<String>>,
     has_served: bool,
+    has_received: bool,
 }
 
 impl Requests {
     pub fn parse(metrics: &str) -> Option<Self> {
         let counter = |name| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let sum = |start| {
+            let lines = metrics.lines().filter(|line| line.starts_with(start));
+            lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+        };
         Some(Self {
             all: counter("d7y_peer_mirror_requests_total ")?,
             served: counter("d7y_peer_mirror_served_requests_total ")?,
+            received_bytes: sum("d7y_peer_received_bytes_total{"),
+            failed_downloads: sum("d7y_peer_layers_opened_total{outcome=\"failed\"}"),
         })
     }
 }
@@ -44,8 +54,14 @@ impl Usage {
         age: Duration,
     ) -> Option<String> {
         self.has_served |= requests.served > 0;
+        self.has_received |= requests.received_bytes > 0;
         if self.has_served {
-            return None;
+            // Manifests alone are no fault: containerd requests no blob for a new tag of an image that it has.
+            return (!self.has_received && requests.failed_downloads > 0).then(|| {
+                "The mirror serves manifests, but has failed to download any blob. Check that the peers can reach the \
+                 storage to which the registry redirects; they may lack a proxy or a CA."
+                    .to_owned()
+            });
         }
         let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default();
         misconfiguration(runtime, findings).or_else(|| {
@@ -141,6 +157,23 @@ mod tests {
     }
 
     #[test]
+    fn manifests_without_blobs_are_reported_only_after_a_failed_download() {
+        let (mut usage, node) = (Usage::default(), node("containerd://2.2.0", &[]));
+        // The last row follows a restart of the peer.
+        for (bytes, failed, is_reported) in [(0, 0, false), (0, 1, true), (9, 1, false), (0, 1, false)] {
+            let metrics = format!(
+                "d7y_peer_mirror_requests_total 4\nd7y_peer_mirror_served_requests_total 2\n\
+                 d7y_peer_received_bytes_total{{source=\"origin\"}} 0\n\
+                 d7y_peer_received_bytes_total{{source=\"seed\"}} {bytes}\n\
+                 d7y_peer_layers_opened_total{{outcome=\"failed\"}} {failed}\n"
+            );
+            let requests = Requests::parse(&metrics).unwrap();
+            let problem = usage.problem(&node, &Findings::default(), requests, Duration::ZERO);
+            assert_eq!(problem.is_some_and(|text| text.contains("any blob")), is_reported, "{metrics}");
+        }
+    }
+
+    #[test]
     fn images_that_pass_the_mirror_by_are_reported_until_it_serves_one() {
         let (mut usage, mut images) = (Usage::default(), Vec::new());
         let findings = Findings { config: None, bypassing: vec!["own.example:5000".into()] };
@@ -155,7 +188,8 @@ mod tests {
         ] {
             images.push(image);
             let (node, age) = (node("containerd://2.2.0", &images), Duration::from_secs(second));
-            let problem = usage.problem(&node, &findings, Requests { all, served }, age);
+            let problem =
+                usage.problem(&node, &findings, Requests { all, served, ..Requests::default() }, age);
             assert_eq!(problem.is_some(), expected.is_some(), "{image}: {problem:?}");
             assert!(problem.unwrap_or_default().contains(expected.unwrap_or_default()), "{image}");
         }
