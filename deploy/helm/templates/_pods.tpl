@@ -166,6 +166,17 @@ and annotations. `kubectl drain` and the cluster autoscaler keep pods that have 
 {{- define "d7y.daemon" -}}
 {{- $values := get .root.Values .name -}}
 {{- $ca := ternary "" (.root.Values.registryCA | default "") (eq .name "scheduler") -}}
+{{- $mounts := concat (.mounts | default list) ($values.extraVolumeMounts | default list) }}
+{{- $volumes := $values.extraVolumes | default list }}
+{{- /* Every daemon of 1ee44634 could write to these directories, so settings may name them. */}}
+{{- range $name, $path := dict "d7y-lib" "/var/lib/d7y" "d7y-run" "/run/d7y" }}
+  {{- $isNeeded := list $values.config $values.extraEnv | toJson | regexMatch (print $path `[/"]`) }}
+  {{- range $mounts }}{{ if eq (clean .mountPath) $path }}{{ $isNeeded = false }}{{ end }}{{ end }}
+  {{- if $isNeeded }}
+    {{- $mounts = append $mounts (dict "name" $name "mountPath" $path) }}
+    {{- $volumes = append $volumes (dict "name" $name "emptyDir" dict) }}
+  {{- end }}
+{{- end -}}
 metadata:
   labels:
     {{- include "d7y.selector" .name | nindent 4 }}
@@ -233,7 +244,7 @@ spec:
       {{- include "d7y.restrictedContainer" . | nindent 6 }}
       volumeMounts:
         - {name: config, mountPath: /etc/d7y, readOnly: true}
-        {{- range concat (.mounts | default list) $values.extraVolumeMounts }}
+        {{- range $mounts }}
         - {{ toJson . }}
         {{- end }}
   volumes:
@@ -256,7 +267,7 @@ spec:
     {{- with .data }}
     - {{ merge (dict "name" "data") . | toJson }}
     {{- end }}
-    {{- range $values.extraVolumes }}
+    {{- range $volumes }}
     - {{ toJson . }}
     {{- end }}
 {{- end }}
