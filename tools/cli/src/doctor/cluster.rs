@@ -9,7 +9,7 @@ use super::check::{Check, Mend};
 use super::network::PATIENCE;
 use super::settings::{Settings, is_forbidden};
 
-const NAME: &str = "cluster.secret";
+pub const NAME: &str = "cluster.secret";
 
 /// What the other daemons are asked with, as the peer would.
 pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {

@@ -37,11 +37,13 @@ use settings::Settings;
 
 use crate::containerd::{Layout, Record, UserNamespaces};
 use crate::output::{Form, Output};
+use crate::setup::uninstall;
 
 /// The snapshotter's configuration file.
 pub const DEFAULT_SNAPSHOTTER: &str = "/etc/d7y/snapshotter.yaml";
 
-const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
+/// The peer's configuration file.
+pub const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
 /// The name of the check that warns of images whose download is stuck.
 pub const IMAGES_AT_RISK: &str = "images.complete";
 /// The names of the checks that depend on other hosts' daemons.
@@ -78,6 +80,9 @@ pub struct Args {
     /// Known if containerd's paths are not given.
     #[arg(skip)]
     layout: Option<Layout>,
+    /// Whether an uninstall waits for the last container.
+    #[arg(skip)]
+    is_uninstalling: bool,
 }
 
 impl Args {
@@ -116,14 +121,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let has_default_paths = args.containerd == Path::new(crate::containerd::DEFAULT_PROGRAM)
         && args.containerd_config == Path::new(crate::containerd::DEFAULT_CONFIG);
     let layout = has_default_paths.then(|| Record::layout_in_use(Path::new("/"))).flatten();
-    let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout));
+    let mut args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout));
+    args.is_uninstalling = has_default_paths && uninstall::is_pending();
     let mut checks = runtime.block_on(examine(&args, &ThisMachine));
-    if has_default_paths && crate::setup::uninstall::is_pending() {
-        // That containerd and the kubelet no longer use d7y is no fault, and `d7y setup` would cancel the uninstall.
-        checks.retain(|check| !(is_about_containerd(check) && check.mend == Some(Mend::run("d7y setup"))));
-        let detail = "d7y is being uninstalled: new pods no longer use it, and it is removed when its last container is gone";
-        checks.push(Check::warning("uninstall", detail, Mend::run("journalctl -u d7y-uninstall")));
-    }
     if has_default_paths && crate::setup::state::State::load().is_from_chart {
         advise_kubectl(&mut checks);
     }
@@ -145,6 +145,7 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
         registry: Vec::new(),
         no_sandbox: true,
         layout: None,
+        is_uninstalling: false,
     };
     let args = layout.map_or_else(|| args.clone(), |layout| args.clone().on(layout.clone()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -162,7 +163,8 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
 
 /// The chart runs the manager, the schedulers and the seeds as pods, which have no units to start.
 fn advise_kubectl(checks: &mut [Check]) {
-    for check in checks.iter_mut().filter(|check| OF_THE_CLUSTER.contains(&check.name)) {
+    let names_a_pod = |name| OF_THE_CLUSTER.contains(&name) || name == cluster::NAME;
+    for check in checks.iter_mut().filter(|check| names_a_pod(check.name)) {
         if matches!(check.mend, Some(Mend::RunOn { .. })) {
             check.mend = Some(Mend::run("kubectl get pods -A -o wide -l app.kubernetes.io/name=d7y"));
         }
@@ -207,16 +209,33 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
     }
     checks.extend(storage::check(&settings, machine));
     checks.extend(daemons::check(&settings).await);
-    let (identity, secret) = cluster::check(&settings, machine.now()).await;
-    let is_shut_out = [Some(cluster::join_again(&settings)), Some(Mend::sudo())].contains(&secret.mend);
-    checks.push(secret);
-    // The others would cut it off, and be blamed for that.
-    if !is_shut_out {
-        checks.extend(network::check(&settings, &identity, machine).await);
+    if args.is_uninstalling {
+        // That containerd and the kubelet no longer use d7y is no fault, and `d7y setup` would cancel the uninstall.
+        checks.retain(|check| !(is_about_containerd(check) && check.mend == Some(Mend::run("d7y setup"))));
+        // The cluster's other daemons may be uninstalled already. That matters only if an image is still incomplete.
+        checks.extend(network::check_images(&settings).await);
+        checks.push(Check::warning(
+            "uninstall",
+            uninstall::PENDING,
+            Mend::run("journalctl -u d7y-uninstall"),
+        ));
+    } else {
+        checks.extend(examine_cluster(&settings, machine).await);
     }
     checks.extend(registries::check(&settings, &args.registry, machine.now()).await);
     if let Err(error) = note::leave(&d7y_peer::doctor_file(&settings.peer), &checks, machine.now()) {
         eprintln!("d7y: failed to save the check results that the manager's web console shows: {error}");
+    }
+    checks
+}
+
+async fn examine_cluster(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
+    let (identity, secret) = cluster::check(settings, machine.now()).await;
+    let is_shut_out = [Some(cluster::join_again(settings)), Some(Mend::sudo())].contains(&secret.mend);
+    let mut checks = vec![secret];
+    // The others would cut it off, and be blamed for that.
+    if !is_shut_out {
+        checks.extend(network::check(settings, &identity, machine).await);
     }
     checks
 }

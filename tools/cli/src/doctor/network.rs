@@ -54,6 +54,11 @@ pub async fn check(settings: &Settings, identity: &Identity, machine: &impl Mach
     checks
 }
 
+/// Only the check for images at risk, which contacts no other host.
+pub async fn check_images(settings: &Settings) -> Option<Check> {
+    images_at_risk(&running_peer(&settings.peer).await?)
+}
+
 /// Containers of such an image get I/O errors when they read data that no peer or registry supplies.
 fn images_at_risk(peer: &StatusView) -> Option<Check> {
     let detail = RiskView::summary(&peer.layers_at_risk)?;

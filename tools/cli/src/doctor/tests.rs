@@ -41,6 +41,7 @@ struct Node {
     banner: Option<&'static str>,
     containerd_config: String,
     sockets: BTreeMap<&'static str, UnixListener>,
+    is_uninstalling: bool,
 }
 
 impl Node {
@@ -73,7 +74,16 @@ impl Node {
         let sockets = sockets.map(|name| (name, UnixListener::bind(at(name)).unwrap())).into();
         let containerd_config = stanza(2, &at("snapshotter.sock"), &at("root"));
         let (machine, banner) = (FakeMachine::well(), Some("v2.2.0"));
-        Self { directory, machine, peer, snapshotter, banner, containerd_config, sockets }
+        Self {
+            directory,
+            machine,
+            peer,
+            snapshotter,
+            banner,
+            containerd_config,
+            sockets,
+            is_uninstalling: false,
+        }
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -107,6 +117,7 @@ impl Node {
             registry: Vec::new(),
             no_sandbox: false,
             layout: None,
+            is_uninstalling: self.is_uninstalling,
         };
         Report::new(examine(&args, &self.machine).await)
     }

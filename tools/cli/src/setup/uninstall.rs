@@ -21,6 +21,9 @@ use crate::containerd::{Layout, Record, Stage, kubelet_reference};
 use crate::doctor::settings::Settings;
 use crate::output::Output;
 
+/// What `d7y status` and `d7y doctor` say while [`is_pending`] is true.
+pub const PENDING: &str =
+    "d7y is being uninstalled: new pods no longer use it, and it is removed when its last container is gone";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How many pods and containers a message names.
 const MAX_NAMED: usize = 10;

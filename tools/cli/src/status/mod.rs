@@ -6,7 +6,7 @@ pub mod table;
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +18,7 @@ use d7y_snapshotter::left::LeftView;
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::doctor::DEFAULT_PEER;
 use crate::doctor::settings::Settings;
 use crate::http;
 use crate::image_name::Known;
@@ -54,7 +55,7 @@ struct CommonArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
     /// The peer's configuration file, from which its metrics address is read
-    #[arg(long, value_name = "PATH", default_value = "/etc/d7y/peer.yaml")]
+    #[arg(long, value_name = "PATH", default_value = DEFAULT_PEER)]
     peer: PathBuf,
     /// The snapshotter's configuration file
     #[arg(long, value_name = "PATH", default_value = "/etc/d7y/snapshotter.yaml")]
@@ -69,6 +70,8 @@ struct Places {
     /// False on a host that only downloads files or serves the mirror, where the snapshotter's silence is no fault.
     expects_snapshotter: bool,
     containerd: Option<PathBuf>,
+    /// Whether these are the daemons that `d7y setup` installs and `d7y uninstall` removes.
+    are_installed: bool,
 }
 
 pub fn node(args: &NodeArgs) -> Result<ExitCode> {
@@ -176,6 +179,7 @@ impl CommonArgs {
             peer: http::reachable(peer),
             snapshotter: snapshotter.map(http::reachable),
             containerd: settings.snapshotter.containerd.socket,
+            are_installed: self.peer == Path::new(DEFAULT_PEER),
         })
     }
 }

@@ -11,6 +11,7 @@ use super::image::{Status, share};
 use super::table::{Table, amount, counted, percent, short};
 use crate::image_name::Known;
 use crate::names::Names;
+use crate::setup::uninstall;
 
 /// An incomplete layer that received something within this time is being downloaded.
 const UNDER_WAY_MS: u64 = 5_000;
@@ -26,6 +27,8 @@ pub struct Node {
     pub events: Vec<DaemonEvent>,
     /// Why something is missing.
     pub faults: Vec<String>,
+    /// An uninstall waits for the last container, so the manager, the schedulers and the seeds may be gone.
+    pub uninstall_pending: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -61,7 +64,8 @@ impl Node {
             }
             _ => None,
         };
-        Self { peer, images, events, faults }
+        let uninstall_pending = places.are_installed && uninstall::is_pending();
+        Self { peer, images, events, faults, uninstall_pending }
     }
 
     pub fn is_whole(&self) -> bool {
@@ -70,8 +74,16 @@ impl Node {
 
     pub fn text(&self) -> String {
         let mut text = String::new();
+        if self.uninstall_pending {
+            text.push_str(&format!(
+                "{}; journalctl -u d7y-uninstall names the containers\n",
+                uninstall::PENDING
+            ));
+        }
         if let Some(peer) = &self.peer {
-            text.push_str(&head(peer));
+            let place =
+                if self.uninstall_pending { "uninstall pending".into() } else { place_in_cluster(peer) };
+            text.push_str(&head(peer, &place));
         }
         self.faults.iter().for_each(|fault| text.push_str(&format!("not reachable: {fault}\n")));
         match &self.images {
@@ -89,18 +101,26 @@ impl Node {
         if self.events.is_empty() {
             return "\nno warnings or errors\n".to_owned();
         }
-        let skipped = self.events.len().saturating_sub(SHOWN_EVENTS);
+        // The peer warns of each daemon that the uninstall has removed. The image table shows if that puts an image at risk.
+        let is_expected = |DaemonEvent { daemon, event }: &&DaemonEvent| {
+            self.uninstall_pending && *daemon == "peer" && event.level == "WARN"
+        };
+        let events: Vec<_> = self.events.iter().filter(|event| !is_expected(event)).collect();
+        if events.is_empty() {
+            return "\nno errors (journalctl -u d7y-peer has the peer's warnings)\n".to_owned();
+        }
+        let skipped = events.len().saturating_sub(SHOWN_EVENTS);
         let line = |DaemonEvent { daemon, event }: &DaemonEvent| {
             let at = UNIX_EPOCH + Duration::from_millis(event.unix_ms);
             let ago = SystemTime::now().duration_since(at).unwrap_or_default().as_secs();
             format!("  {ago:>6} s ago  {daemon:<11}  {:<5}  {}\n", event.level, event.message)
         };
-        let lines: String = self.events.iter().skip(skipped).map(line).collect();
+        let lines: String = events.into_iter().skip(skipped).map(line).collect();
         format!("\nlast warnings and errors (journalctl -u d7y-peer -u d7y-snapshotter has all):\n{lines}")
     }
 }
 
-fn head(peer: &StatusView) -> String {
+fn head(peer: &StatusView, place: &str) -> String {
     let seeds = peer.parents.iter().filter(|parent| parent.role == Role::Seed).count();
     let nodes = peer.parents.len() - seeds;
     // A peer connects to others only when it downloads, so having no connection is normal.
@@ -111,9 +131,8 @@ fn head(peer: &StatusView) -> String {
     let store = &peer.store;
     let used = store.kept_bytes as f64 / store.limit_bytes.max(1) as f64;
     format!(
-        "{}  {}{connections}\ncache  {} of {} ({}) in {}, {} evicted\n",
+        "{}  {place}{connections}\ncache  {} of {} ({}) in {}, {} evicted\n",
         peer.peer_id,
-        place_in_cluster(peer),
         amount(store.kept_bytes),
         amount(store.limit_bytes),
         percent(used),
@@ -169,4 +188,29 @@ fn downloads(peer: &StatusView) -> String {
         table.row([short(&layer.digest), percent(share(layer)), amount(layer.device_bytes)]);
     }
     format!("\n{}", table.text())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pending_uninstall_replaces_the_warnings_about_the_cluster() {
+        let text = |uninstall_pending| {
+            let events = [
+                ("peer", "WARN", "the manager does not answer"),
+                ("peer", "ERROR", "the store is full"),
+                ("snapshotter", "WARN", "a read failed"),
+            ];
+            let events = events.map(|(daemon, level, message)| DaemonEvent {
+                daemon,
+                event: RecentEvent { unix_ms: 0, level: level.into(), message: message.into() },
+            });
+            Node { peer: None, images: None, events: events.into(), faults: Vec::new(), uninstall_pending }
+                .text()
+        };
+        let parts = ["being uninstalled", "the manager", "the store is full", "a read failed"];
+        assert_eq!(parts.map(|part| text(false).contains(part)), [false, true, true, true]);
+        assert_eq!(parts.map(|part| text(true).contains(part)), [true, false, true, true]);
+    }
 }

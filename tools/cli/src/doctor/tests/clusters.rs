@@ -47,6 +47,16 @@ pub const ROWS: &[Row] = &[
         ],
     },
     Row {
+        what: "an uninstall is pending, and the rest of the cluster is gone",
+        broken: |node, _| {
+            node.is_uninstalling = true;
+            node.peer["manager"]["address"] = json!(NOBODY);
+            node.peer["scheduler"] = json!({"address": NOBODY});
+            node.peer["seeds"] = json!([NOBODY]);
+        },
+        bad: &[("uninstall", Warning, "journalctl -u d7y-uninstall")],
+    },
+    Row {
         what: "a cluster that the manager does not know",
         broken: |node, site| {
             node.peer["manager"]["cluster"] = json!("moon");

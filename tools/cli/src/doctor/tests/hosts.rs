@@ -80,8 +80,12 @@ fn unshared_repositories_keep_their_port() {
 fn daemons_in_pods_are_not_started_with_systemctl() {
     let mut checks = [
         Check::warning("manager", "", Mend::run_on("10.96.0.7:65003", "systemctl start d7y-manager")),
+        Check::warning("cluster.secret", "", Mend::run_on("10.96.0.7:65003", "systemctl start d7y-manager")),
         Check::failed("peer.socket", "", Mend::run("systemctl start d7y-peer")),
     ];
     advise_kubectl(&mut checks);
-    assert_eq!(checks.map(|check| check.mend.unwrap().to_string().starts_with("kubectl")), [true, false]);
+    assert_eq!(
+        checks.map(|check| check.mend.unwrap().to_string().starts_with("kubectl")),
+        [true, true, false]
+    );
 }
