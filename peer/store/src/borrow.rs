@@ -105,9 +105,8 @@ impl Source {
 fn sources_for(store: &Store, content: &Content) -> Vec<Source> {
     let mut layers = store.layers();
     layers.retain(|layer| {
-        let other = layer.reference();
         layer.is_uncompressed()
-            && (other.host(), other.repository()) == (content.host(), content.repository())
+            && layer.is_from_repository_of(content)
             && store.budget().could_keep(layer.device_bytes().saturating_mul(ROOM_TIMES))
     });
     layers.sort_by_key(|layer| layer.reference().bytes().unwrap_or(0).abs_diff(content.bytes().unwrap_or(0)));

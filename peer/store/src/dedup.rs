@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use d7y_image::{Chunk, Codec};
+use d7y_types::Content;
 use parking_lot::RwLock;
 
 use crate::error::StoreError;
@@ -106,6 +107,12 @@ impl Lookup {
 }
 
 impl Layer {
+    /// True when this layer came from the same registry and repository as `content`. The registry's port counts.
+    pub fn is_from_repository_of(&self, content: &Content) -> bool {
+        let own = self.reference();
+        (own.host(), own.repository()) == (content.host(), content.repository())
+    }
+
     /// True when [`Store::find_duplicates`] has been here.
     pub fn has_looked_for_duplicates(&self) -> bool {
         self.duplicates.0.read().looked
@@ -254,8 +261,8 @@ impl Wanted {
 
 /// The digests of a seekable layer are what its author says: who knows that of another repository's file is not to have the file.
 fn may_take(layer: &Layer, from: &Layer) -> bool {
-    let [own, other] = [layer, from].map(|of| (of.reference().host(), of.reference().repository()));
-    layer.digest() != from.digest() && (!layer.reference().is_seekable() || own == other)
+    let content = layer.reference();
+    layer.digest() != from.digest() && (!content.is_seekable() || from.is_from_repository_of(content))
 }
 
 fn place(prefix: u32, words: usize) -> (usize, u64) {

@@ -41,8 +41,7 @@ fn hashes_in(store: &Store, content: &Content, traced: ReadOrder) -> HashSet<Chu
     let table_of = |task| {
         let earlier = store.layer(task)?;
         // Any member can publish a trace, and must not learn by it what another repository's layers hold.
-        let [own, other] = [content, earlier.reference()].map(|of| (of.host(), of.repository()));
-        (own == other).then(|| earlier.chunks().ok())?
+        earlier.is_from_repository_of(content).then(|| earlier.chunks().ok())?
     };
     let mut tables = HashMap::new();
     let hashes = traced.into_iter().filter_map(|(task, number)| {
