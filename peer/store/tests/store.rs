@@ -3,6 +3,7 @@
 
 mod fixture;
 mod model;
+mod skipped;
 
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
