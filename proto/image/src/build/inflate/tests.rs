@@ -217,6 +217,42 @@ fn builds_share_one_budget_and_need_no_page_to_finish() {
     assert!(first.has_room());
 }
 
+/// The pages of guesses have their bound in the test above.
+#[test]
+fn input_is_read_ahead_by_one_piece_per_worker_and_five_more() {
+    /// Reports how many bytes each read takes.
+    struct Reporting<'a>(&'a [u8], Sender<usize>);
+    impl Read for Reporting<'_> {
+        fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+            self.0.read(out).inspect(|bytes| _ = self.1.send(*bytes))
+        }
+    }
+    let (text, sizes) = (Random(0).text(2 << 20), Sizes { piece: 4096, page: BLOCK_BYTES });
+    let blob = member(&text, 4, 4096);
+    for workers in [4, 16] {
+        let (pool, (reports, reads)) = (Pool::new(), channel());
+        let parallel = Parallel { share: pool.join(64).unwrap(), workers, sizes };
+        let consume = move |stitcher: &mut Stitcher<'_, '_>| {
+            let (mut block, mut read, mut made, mut most_ahead) = (vec![0; BLOCK_BYTES], 0, 0, 0);
+            // The stitcher begins when the queue is full, as behind a slow disk.
+            while read < (workers + 3) * sizes.piece {
+                read += reads.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+            }
+            while let bytes @ 1.. = stitcher.read(&mut block).unwrap() {
+                (read, made) = (read + reads.try_iter().sum::<usize>(), made + bytes);
+                most_ahead = most_ahead.max(read - stitcher.taken() as usize);
+            }
+            (made, most_ahead)
+        };
+        let mut input = BufReader::with_capacity(sizes.piece, Reporting(&blob, reports));
+        let (made, most_ahead) = parallel.inflate(&mut input, u64::MAX, consume).unwrap();
+        // The queue has two more than there are workers. The stitcher, the open piece and `input` hold one each.
+        let bound = (workers + 5) * sizes.piece + OVERLAP_BYTES;
+        assert!(made == text.len() && blob.len() > 4 * bound);
+        assert!(most_ahead <= bound, "{workers} workers: {most_ahead} bytes");
+    }
+}
+
 #[test]
 fn few_workers_and_small_blobs_use_the_serial_decoder() {
     assert!(Parallel::admit(3, 1 << 30).is_none() && Parallel::admit(16, 1 << 20).is_none());
