@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    fast, flood, idle, image, manager, miss, models, report, rollout, scheduler, sick, spread,
+    fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick, spread,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::rig::places::Places;
@@ -21,6 +21,7 @@ enum Command {
     Histories(histories::Options),
     Idle(idle::Options),
     Image(image::Options),
+    Indexing(indexing::Options),
     Manager(manager::Options),
     Matrix(matrix::Options),
     Miss(miss::Options),
@@ -52,6 +53,7 @@ fn main() -> ExitCode {
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
         Command::Idle(options) => idle::run(&options).map(drop),
         Command::Image(options) => image::run(&options),
+        Command::Indexing(options) => indexing::run(&options).map(drop),
         Command::Manager(options) => manager::run(&options),
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),

@@ -5,6 +5,7 @@ pub mod figures;
 pub mod flood;
 pub mod idle;
 pub mod image;
+pub mod indexing;
 mod kernels;
 pub mod manager;
 pub mod miss;

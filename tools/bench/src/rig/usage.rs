@@ -30,6 +30,23 @@ pub fn of<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> Usage {
     sum
 }
 
+/// Lowers the peak memory of this process to its current memory.
+///
+/// # Errors
+/// There is no /proc.
+pub fn reset_own_peak() -> Result<()> {
+    // proc_pid_clear_refs(5)
+    fs::write("/proc/self/clear_refs", "5").context("failed to write /proc/self/clear_refs")
+}
+
+/// The peak memory of this process since its start or [`reset_own_peak`].
+///
+/// # Errors
+/// There is no /proc.
+pub fn own_peak_bytes() -> Result<u64> {
+    Ok(peak_bytes(&fs::read_to_string("/proc/self/status").context("failed to read /proc/self/status")?))
+}
+
 /// The time of all processors of the machine since it was started.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticks {

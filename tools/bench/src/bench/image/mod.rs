@@ -13,6 +13,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use clap::builder::PossibleValuesParser;
 
+pub(super) use self::building::Discard;
 use super::figures::Figure;
 use super::{Figures, median, seconds};
 use crate::demo::step;

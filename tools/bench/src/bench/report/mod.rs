@@ -14,7 +14,7 @@ use clap::{Parser, ValueEnum};
 
 use self::section::{LAYOUT, Measured, Run, Section, Sizes};
 use super::figures::Samples;
-use super::{fast, idle, rollout, spread};
+use super::{fast, idle, indexing, rollout, spread};
 use crate::rig::command::{command, output};
 use crate::rig::interrupt;
 use crate::rig::places::{Places, make_dir};
@@ -48,6 +48,7 @@ pub struct Options {
 enum Bench {
     Fast(fast::Options),
     Idle(idle::Options),
+    Indexing(indexing::Options),
     Rollout(rollout::Options),
     Spread(spread::Options),
 }
@@ -101,6 +102,7 @@ fn bench<'a>(words: impl Iterator<Item = &'a str>) -> Result<Samples> {
     match Bench::try_parse_from(words)? {
         Bench::Fast(options) => fast::run(&options),
         Bench::Idle(options) => idle::run(&options),
+        Bench::Indexing(options) => indexing::run(&options),
         Bench::Rollout(options) => rollout::run(&options),
         Bench::Spread(options) => spread::run(&options),
     }

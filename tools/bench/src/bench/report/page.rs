@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use super::chart::{Bar, svg};
 use super::section::{CLUSTERS, LAYOUT, Measured, RATES, Section};
 use crate::bench::figures::{RATIO, Samples, Spread};
+use crate::bench::indexing::{ALL, BUSIEST, HASH, PARALLEL, PEAK, SERIAL};
 use crate::bench::rollout::rows::{self, SECONDS};
 
 const TEMPLATE: &str = include_str!("page.md");
@@ -67,6 +68,7 @@ pub fn text(measured: &[Measured]) -> Result<String> {
         ("round-trip", starts(of(Section::RoundTrip))),
         ("small-layers", starts(small)),
         ("private", private(large)),
+        ("indexing", indexing(of(Section::Indexing))),
         ("slow-links", slow_links(measured)),
         ("files", files(of(Section::Files))),
         ("files-chart", chart(FILES_CHART, "The time of a download, relative to curl")),
@@ -146,6 +148,22 @@ fn private(samples: &Samples) -> String {
     let rows = rows
         .iter()
         .filter_map(|(row, name)| Some(format!("{name} | {}", cells(samples.spread(row, RATIO)?, 2))));
+    table("Figure | Median | Lowest | Highest", rows)
+}
+
+fn indexing(samples: &Samples) -> String {
+    let (serial, parallel) = (SERIAL.0, PARALLEL.0);
+    let ratios = [
+        (format!("Busiest thread with {parallel} / {HASH}"), samples.ratio(parallel, HASH, BUSIEST), 2),
+        (format!("All threads with {parallel} / with {serial}"), samples.ratio(parallel, serial, ALL), 2),
+    ];
+    let seconds = [serial, parallel]
+        .map(|row| (format!("Busiest thread with {row}, s"), samples.spread(row, BUSIEST), 1));
+    let target = 128 + 32 * PARALLEL.1;
+    let peak = (format!("Peak MiB with {parallel} (target {target})"), samples.spread(parallel, PEAK), 0);
+    let rows = ratios.into_iter().chain(seconds).chain([peak]);
+    let rows =
+        rows.filter_map(|(name, spread, decimals)| Some(format!("{name} | {}", cells(spread?, decimals))));
     table("Figure | Median | Lowest | Highest", rows)
 }
 
@@ -328,6 +346,31 @@ mod tests {
         Ok(())
     }
 
+    /// Three rounds on a machine whose speed drifts.
+    fn indexing_rounds() -> Samples {
+        let mut samples = Samples::new();
+        for (hash, busiest, all) in [(4.0, 4.4, 24.0), (5.0, 5.0, 35.0), (8.0, 9.6, 52.0)] {
+            samples.add(SERIAL.0, &[(ALL, 5.0 * hash), (BUSIEST, 3.0 * hash)]);
+            samples.add(HASH, &[(ALL, hash), (BUSIEST, hash)]);
+            samples.add(PARALLEL.0, &[(ALL, all), (BUSIEST, busiest), (PEAK, 200.0)]);
+        }
+        samples
+    }
+
+    #[test]
+    fn indexing_has_the_ratios_of_each_round_and_the_memory_target() -> Result<()> {
+        let page = text(&[section(Section::Indexing, &indexing_rounds())])?;
+        for row in [
+            "| Busiest thread with 16 workers / SHA-256 of the tar alone | 1.10 | 1.00 | 1.20 |",
+            "| All threads with 16 workers / with 2 workers | 1.30 | 1.20 | 1.40 |",
+            "| Busiest thread with 2 workers, s | 15.0 | 12.0 | 24.0 |",
+            "| Peak MiB with 16 workers (target 640) | 200 | 200 | 200 |",
+        ] {
+            assert!(page.contains(row), "{row:?} is not in {page}");
+        }
+        Ok(())
+    }
+
     #[test]
     fn page_fits_even_if_d7y_is_always_slower() -> Result<()> {
         let mut all = slow_starts(&STARTS);
@@ -343,12 +386,13 @@ mod tests {
             let samples = match name {
                 Section::RoundTrip | Section::SlowLinks => slow_starts(&[STARTS[0], STARTS[1], STARTS[7]]),
                 Section::SmallLayers => slow_starts(&[&STARTS[..3], &STARTS[5..10]].concat()),
+                Section::Indexing => indexing_rounds(),
                 _ => all.clone(),
             };
             Measured { conditions: "c".repeat(160), ..section(name, &samples) }
         });
         let page = text(&measured.collect::<Vec<_>>())?;
-        assert!(!page.contains(MISSING) && page.contains("These sections took 11 min"), "{page}");
+        assert!(!page.contains(MISSING) && page.contains("These sections took 12 min"), "{page}");
         Ok(())
     }
 }

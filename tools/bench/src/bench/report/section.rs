@@ -18,6 +18,9 @@ pub const CLUSTERS: [(u32, u32); 2] = [(8, 100), (16, 50)];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Section {
+    // It runs first, because memory that other sections leave in this process would count in its peak.
+    /// The CPU time and memory for indexing the CUDA image's largest layer
+    Indexing,
     /// All rollouts of the CUDA image
     LargeImage,
     /// Starts of the CUDA image with a 2 ms round trip
@@ -78,6 +81,7 @@ impl Section {
         let spread =
             |(nodes, rate)| format!("spread --nodes {nodes} --rate {rate} --mib {}", spread_mib * 8 / nodes);
         let commands = match self {
+            Self::Indexing => vec![format!("indexing --image {cuda}")],
             Self::LargeImage => vec![format!("rollout --image {cuda}")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
             Self::SmallLayers => {

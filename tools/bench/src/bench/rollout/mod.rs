@@ -83,7 +83,7 @@ pub fn run(options: &Options) -> Result<Samples> {
     Ok(figures.finish())
 }
 
-fn images(name: &str) -> Result<[Image; 3]> {
+pub(super) fn images(name: &str) -> Result<[Image; 3]> {
     let built = |recipe| Lab::run(|lab| Ok(obtain(lab, recipe)?[0].layout.clone()));
     let layout = match name {
         "cuda" => Lab::run(cuda_layout)?,
