@@ -187,13 +187,10 @@ impl Upstream {
 
     /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked.
     fn relay(&self, content: &Content, kind: Kind) -> Option<String> {
-        let is_of_image = |known: &Content| {
-            !known.is_verbatim()
-                && (known.host(), known.repository()) == (content.host(), content.repository())
-        };
         let may_have_most = || {
             let layers = self.store.layers();
-            let of_image = layers.iter().map(|known| known.reference()).filter(|known| is_of_image(known));
+            let known = layers.iter().filter(|known| known.is_from_repository_of(content));
+            let of_image = known.map(|known| known.reference()).filter(|known| !known.is_verbatim());
             policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
         };
         let is_rate_limited = self.rates.portion(content.task()).is_some();
