@@ -67,9 +67,10 @@ uninstall
 for node in n1 n2; do is -z "$(condition $node status)"; done
 reads app app
 reads old old
-# The manager is gone, so other checks fail.
-await has '^warning +uninstall' bash -c 'cluster on n1 d7y doctor >log/doctor; cat log/doctor'
-is "$(grep -c -- '-> d7y setup$' log/doctor || true)" = 0
+# The manager, the scheduler and the seed are gone, which is no fault now.
+await has '^warning +uninstall' bash -c 'cluster on n1 d7y doctor >log/doctor && cat log/doctor'
+has '^n1 +uninstall pending' bash -c 'cluster on n1 d7y status >log/status && cat log/status'
+is -z "$(grep -hE -- 'manager|scheduler|kubectl|-> d7y setup$' log/{doctor,status} || true)"
 is "$(containers old) $(containers first) $(containers app)" = "$old $first $app"
 
 step "Start the same image without d7y, and delete the pods that use d7y"
