@@ -45,6 +45,8 @@ struct Fallback {
 
 enum Why {
     Itself(String),
+    /// The image was imported or built on the node, so nothing is downloaded.
+    Local,
     /// A layer below it was.
     Below,
 }
@@ -58,6 +60,7 @@ impl Fallback {
             outcome: format!("{:?}", self.outcome),
             why: match &self.why {
                 Why::Itself(why) => why.clone(),
+                Why::Local => "the image was imported or built on this node".to_owned(),
                 Why::Below => "a layer below this one is not lazy".to_owned(),
             },
         }
@@ -74,6 +77,8 @@ impl From<SnapshotError> for NotLazy {
         Self::Error(error)
     }
 }
+
+const LOCAL: NotLazy = NotLazy::Fallback(Fallback { outcome: PrepareOutcome::UnknownImage, why: Why::Local });
 
 fn fallback(outcome: PrepareOutcome, why: impl Into<String>) -> NotLazy {
     NotLazy::Fallback(Fallback { outcome, why: Why::Itself(why.into()) })
@@ -102,6 +107,9 @@ impl Snapshotter {
                 self.metrics.prepared(outcome);
                 let (chain_id, reason) = (hints.chain_id, outcome);
                 match why {
+                    Why::Local => {
+                        tracing::info!(%chain_id, "containerd unpacks this layer of an imported or built image")
+                    }
                     Why::Itself(why) => tracing::warn!(
                         %chain_id,
                         ?reason,
@@ -208,11 +216,19 @@ impl Snapshotter {
             Ok(Err(error @ Unresolved::Content(_))) => {
                 Err(fallback(PrepareOutcome::ContentStore, chain(&error)))
             }
+            Ok(Err(Unresolved::NoSource)) => Err(LOCAL),
             Ok(Err(error)) => Err(fallback(PrepareOutcome::UnknownImage, chain(&error))),
             Err(_) => {
                 Err(fallback(PrepareOutcome::ContentStore, "containerd's content store does not answer"))
             }
         }
+    }
+
+    /// containerd also asks for remote snapshots when a container starts from a preloaded image, which no registry may have.
+    async fn is_local(&self, key: &str, image: &Image) -> bool {
+        let (Some(resolver), Some(namespace)) = (&self.resolver, namespace_of(key)) else { return false };
+        let asked = tokio::time::timeout(RESOLVE_DEADLINE, resolver.is_local(namespace, image));
+        matches!(asked.await, Ok(Ok(true)))
     }
 
     /// The layer, if the peer can supply it. One that is still being read counts as supplied, one that nobody has shown to
@@ -229,6 +245,9 @@ impl Snapshotter {
             let why = image.unreadable.as_ref().map(ToString::to_string);
             return Err(fallback(PrepareOutcome::MediaType, why.unwrap_or_default()));
         };
+        if self.is_local(key, image).await {
+            return Err(LOCAL);
+        }
         let mut layers: Vec<_> = image.layers.iter().flatten().cloned().collect();
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
         if layers.iter().any(|layer| layer.format == Format::NydusBlob) {

@@ -61,6 +61,8 @@ starts_lazily() {
     local before
     before=$(containers "plain-$1")
     is_ready "$1"
+    # No registry has the pause image of EKS.
+    is -z "$(cluster on "$1" journalctl -u d7y-peer -u d7y-snapshotter | grep -E 'localhost:5000|containerd downloads' || true)"
     start_pod first "$1"
     has 'lowerdir=/run/d7y/' layers "first-$1"
     is "$(writable_disk first "$1")" -eq "$(writable_disk plain "$1")"

@@ -41,6 +41,8 @@ pub struct Image {
     pub unreadable: Option<MediaTypeError>,
     /// Where the layers are to be had: where the user asked for the image first. Never empty.
     pub sources: Vec<Source>,
+    /// containerd has noted a registry at the manifest. Otherwise the source comes from the image's name alone.
+    pub is_pulled: bool,
     /// One for each layer.
     pub chain_ids: Vec<Sha256Digest>,
 }
@@ -162,6 +164,21 @@ impl Resolver {
             }
         }
         unusable.map_or(Ok(None), Err)
+    }
+
+    /// True for an image that was not pulled, if the content store has each layer in a format that containerd can unpack.
+    pub async fn is_local(&self, namespace: &str, image: &Image) -> Result<bool, ContentError> {
+        if image.is_pulled {
+            return Ok(false);
+        }
+        // Other images are least likely to share the top layer.
+        for layer in image.layers.iter().rev() {
+            let Some(layer) = layer.as_ref().filter(|layer| layer.format.unpacks()) else { return Ok(false) };
+            if self.content.info(namespace, layer.digest).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The claimants of each chain id.
@@ -305,14 +322,22 @@ impl Resolver {
         }
         let noted = noted_sources(blob);
         let reference = hints.reference.as_deref().filter(|reference| is_believed(reference, &noted));
-        let sources = sources(reference, noted);
+        let (is_pulled, sources) = (!noted.is_empty(), sources(reference, noted));
         let source = sources.first().ok_or(Unresolved::NoSource)?;
         let layers = layers(manifest, &config.diff_ids, source, self.soci);
         let Source { registry, repository } = source;
         let reference =
             reference.map_or_else(|| format!("{registry}/{repository}@{}", blob.digest), str::to_owned);
         let unreadable = manifest.layers.iter().find_map(|layer| layer.format.clone().err());
-        Ok(Some(Image { manifest: blob.digest, reference, layers, unreadable, sources, chain_ids }))
+        Ok(Some(Image {
+            manifest: blob.digest,
+            reference,
+            layers,
+            unreadable,
+            sources,
+            is_pulled,
+            chain_ids,
+        }))
     }
 
     async fn document(

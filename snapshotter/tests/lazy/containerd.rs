@@ -79,7 +79,7 @@ impl Containerd {
         let mut labels: HashMap<String, String> =
             labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
         labels.insert("containerd.io/gc.root".into(), "test".into());
-        labels.insert(format!("containerd.io/distribution.source.{REGISTRY}"), REPOSITORY.into());
+        labels.entry(format!("containerd.io/distribution.source.{REGISTRY}")).or_insert(REPOSITORY.into());
         let write = WriteContentRequest {
             action: WriteAction::Commit.into(),
             r#ref: digest.to_string(),

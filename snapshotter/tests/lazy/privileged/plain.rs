@@ -50,6 +50,28 @@ async fn an_image_of_too_many_layers_is_left_to_containerd_with_one_line() {
     );
 }
 
+/// The pause image of EKS is such an image. containerd passes its name only with some settings.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preloaded_image_is_unpacked_without_a_registry_or_a_warning() {
+    let setting = Setting::new("auto", &[]).await;
+    let containerd = &setting.containerd;
+    let source = format!("containerd.io/distribution.source.{}", crate::image::REGISTRY);
+    for (seed, name) in [(10, Some("localhost/kubernetes/pause:latest")), (11, None)] {
+        let entries = [file("pause", noise(seed * 2, 100))];
+        let layer = build(&entries);
+        let (manifest, config) = documents(&[&layer]);
+        containerd.add_blob(crate::image::tar(&entries), &[]).await;
+        containerd.add_blob(&config, &[]).await;
+        containerd.add_blob(&manifest, &[(&source, "")]).await;
+        let mut labels = vec![("containerd.io/snapshot.ref", layer.layer.diff_id.to_string())];
+        labels.extend(name.map(|name| ("containerd.io/snapshot/cri.image-ref", name.to_owned())));
+        containerd.prepare(&format!("extract-{seed}"), "", &labels).await.expect("it is not lazy");
+    }
+    assert_eq!(*setting.peer.announced.lock(), BTreeSet::new());
+    let log = fs::read_to_string(setting.node.path().join("snapshotter.log")).unwrap();
+    assert!(!log.contains("containerd downloads"), "{log}");
+}
+
 /// containerd notes at a manifest every registry that it was pulled from.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_registry_refuses_another_one_gives() {
