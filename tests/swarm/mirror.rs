@@ -183,13 +183,13 @@ async fn only_containerd_is_sent_away_and_only_from_a_stalled_blob() {
     let node = cluster
         .start_with("node", &[], |config| {
             mirrored(&registry)(config);
-            config.mirror.offline.after = HumanDuration::from_secs(3);
+            config.mirror.offline.after = HumanDuration::from_secs(2);
         })
         .await;
     node.ask("GET", "/v2/team/app/manifests/1", &["Accept: application/json"]).await;
     let [slow, stalled] = blobs.each_ref().map(|blob| format!("{}?ns={}", path(blob), registry.host()));
 
-    registry.always(Turn::Drip(1000));
+    registry.always(Turn::Drip(700));
     let answer = node.ask("GET", &slow, &[]).await;
     assert!(answer.status() == 200 && answer.body == contents[0], "{}", answer.head);
 

@@ -112,7 +112,7 @@ async fn a_new_release_prefetches_what_the_last_one_read_in_the_same_layers_and_
         assert_eq!(prefetched(node, &base, &layers[0], 2).await, [4, 5]);
         assert_eq!(prefetched(node, &second, &layers[2], 70).await, (31..101).collect::<Vec<_>>());
     }
-    // Each release leaves other chunks of a rebuilt layer to the container, so that the trace can shrink.
+    // Its digest decides which chunks of a rebuilt layer a release leaves to the container, so that the trace can shrink.
     announce(&new, 5, &[&base, &second]).await;
     for (manifest, omitted) in [(2, 32..48), (5, 80..96)] {
         let expected: Vec<_> = (31..101).filter(|number| !omitted.contains(number)).collect();

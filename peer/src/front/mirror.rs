@@ -30,6 +30,8 @@ use d7y_peer_engine::access::blocklist::BLOCKED;
 use d7y_peer_engine::failure::of_origin;
 use d7y_peer_engine::metrics::{BySource, Source};
 
+/// containerd waits this many times longer for a blob than for a manifest, because a busy seed may have queued it.
+const BLOB_WAIT_FACTOR: u32 = 3;
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 /// The headers of a registry's answer that are passed on to the client as they are.
 const PASSED: [HeaderName; 7] = [
@@ -376,7 +378,7 @@ impl Mirror {
             let now = received();
             std::mem::replace(&mut before, now) != now || budgets.covers(FileRef::of_blob(blob).host())
         };
-        let limit = self.config.offline.after.into();
+        let limit = self.config.offline.after.get().saturating_mul(BLOB_WAIT_FACTOR);
         self.blob_silence.wait(&blob.registry, limit, is_queued, beginning).await.unwrap_or_else(|| {
             let problem = "no data arrives from the registry's storage or from other peers";
             tracing::warn!(blob = %blob.digest, registry = %blob.registry, "{problem}; containerd pulls the blob itself");
