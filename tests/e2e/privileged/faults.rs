@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use d7y_bench::rig::client::{Client, Ctr, Started, usual};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
+use d7y_bench::rig::command::output;
 use d7y_bench::rig::counter::Answer;
 use d7y_bench::rig::daemon::Daemon;
 use d7y_bench::rig::group::{Group, Share};
 use d7y_bench::rig::host::Link;
 use d7y_bench::rig::http;
-use d7y_bench::rig::image::Files;
+use d7y_bench::rig::image::{Content, Files};
 use d7y_bench::rig::jobs::Jobs;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::manager::Member;
@@ -21,7 +22,7 @@ use d7y_bench::rig::service::Service;
 use d7y_bench::rig::weather::Weather;
 use nix::sys::signal::Signal;
 
-use crate::images::Data;
+use crate::images::{Data, over_busybox};
 use crate::reads::Readers;
 use crate::stage::{
     SOON, UNLIMITED, in_lab, layer_bytes, node, printed, prints, push, serving_data, skipped, start,
@@ -153,6 +154,39 @@ fn a_tag_that_moves_during_a_pull_changes_nothing_of_it() -> Result<()> {
         first.end();
         client.pull(&node.node, &wanted)?;
         printed(start_with(&*client, &node, &wanted, "second")?, &new.sum()).map(drop)
+    })
+}
+
+/// containerd 1.6.20 deletes the shared layer during the pull and fails it. The kubelet's next attempt must work.
+#[test]
+fn a_release_is_pulled_while_the_previous_one_is_removed() -> Result<()> {
+    in_lab(|lab| {
+        let release = |tag, layer| over_busybox(lab, tag, Content::Files { layer, count: 1 });
+        let (old, new) = (release("old", 1)?, release("new", 2)?);
+        ensure!(old.layers[0] == new.layers[0], "the releases share no layer");
+        let cluster = Cluster::start(lab, UNLIMITED)?;
+        let (node, wanted) = (node(&cluster, lab, "node", &[], &[])?, push(&cluster, &new)?);
+        Ctr.pull(&node.node, &push(&cluster, &old)?)?;
+        let ctr = |words: &[&str]| output(&mut node.node.of_pods().ctr(words));
+        let snapshots = || ctr(&["snapshots", "--snapshotter=d7y", "ls"]);
+        let (names, before) = (ctr(&["images", "ls", "-q"])?, snapshots()?);
+        let ((ask, asked), (go_on, removed)) = (channel(), channel::<()>());
+        let (upper, removed) = (new.layers[1].0.clone(), Mutex::new(removed));
+        cluster.registry.counter.set_rule(Some(Arc::new(move |request| {
+            if request.blob.as_ref() == Some(&upper) && ask.send(()).is_ok() {
+                let _ = removed.lock().map(|removed| removed.recv_timeout(SOON));
+            }
+            Answer::Pass
+        })));
+        std::thread::scope(|scope| {
+            let pulling = scope.spawn(|| Ctr.pull(&node.node, &wanted));
+            asked.recv_timeout(SOON).context("the new layer is not requested")?;
+            ctr(&["images", "rm"].into_iter().chain(names.lines()).collect::<Vec<_>>())?;
+            wait_until("containerd collects the old release", || Ok(snapshots()? != before))?;
+            drop(go_on);
+            pulling.join().expect("a client does not panic")
+        })?;
+        start(&node, &wanted, "new").map(drop)
     })
 }
 

@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 
 use super::{Client, Started, Wanted, block_on, connect, lines_of};
 use crate::rig::daemon::LOOK_AGAIN;
-use crate::rig::node::{Node, Snapshotter};
+use crate::rig::node::{Containerd, Node, Snapshotter};
 
 pub use crate::rig::config::PAUSE;
 pub use d7y_proto::cri::Image as CriImage;
@@ -106,6 +106,13 @@ impl Client for Cri {
     }
 }
 
+/// Before 1.6.37 and 1.7.23, a pull takes no lease on the snapshots that it reuses. If a removed image or a failed pull left
+/// them, the garbage collector can delete them during the pull, with any snapshotter. The kubelet then pulls again.
+fn lost_its_parent(status: &tonic::Status) -> bool {
+    let parent = status.message().split_once("parent snapshot sha256:");
+    parent.is_some_and(|(_, rest)| rest.ends_with(" does not exist: not found"))
+}
+
 /// What the kubelet's image collector asks.
 impl Cri {
     /// # Errors
@@ -181,11 +188,12 @@ impl Cri {
         {
             return Ok(());
         }
-        images
-            .pull_image(PullImageRequest { image: Some(spec(image)), auth })
-            .await
-            .context("PullImage")
-            .map(drop)
+        let request = PullImageRequest { image: Some(spec(image)), auth };
+        let mut pulled = images.pull_image(request.clone()).await;
+        if node.build == Containerd::Packaged && pulled.as_ref().is_err_and(lost_its_parent) {
+            pulled = images.pull_image(request).await;
+        }
+        pulled.context("PullImage").map(drop)
     }
 
     /// As of a pod with `hostNetwork: true`: no CNI plugin is needed.
