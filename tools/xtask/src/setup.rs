@@ -103,6 +103,9 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         Some("report" | "rollout") => {
             packages::ensure(&["curl", "iptables", "isal", "nginx", "openssl", "python3-venv"])?;
             containerd();
+            if args.iter().any(|arg| arg == "report" || arg == "--nydus") {
+                nydus_as_baseline();
+            }
         }
         Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,
         Some("manager") => databases(),
@@ -265,25 +268,32 @@ fn databases() {
     }
 }
 
-/// Builds Nydus's own builder and daemon from their crate, unoptimised and with the machine's OpenSSL: in less than half the time.
+/// Builds Nydus's own builder and daemon from their crate, unoptimised: in less than half the time.
 fn nydus() {
-    if !run::tools_dir().join("bin/nydusd").exists() {
+    install_nydus(&run::tools_dir(), &["--debug"]);
+}
+
+/// Builds an optimised Nydus and its snapshotter, for the benchmarks.
+fn nydus_as_baseline() {
+    install_nydus(&run::tools_dir().join("nydus"), &[]);
+    GoTool {
+        name: "nydus-snapshotter",
+        // Only its makefile sets the version.
+        version: "unknown",
+        module: "github.com/containerd/nydus-snapshotter",
+        packages: &["cmd/containerd-nydus-grpc"],
+        linked: Linked::Nothing,
+        without: "Nydus cannot be measured",
+    }
+    .ensure(Priority::Normal);
+}
+
+/// Uses the machine's OpenSSL.
+fn install_nydus(root: &Path, flags: &[&str]) {
+    if !root.join("bin/nydusd").exists() {
         let mut install = run::cargo();
-        install
-            .args([
-                "install",
-                "--quiet",
-                "--locked",
-                "--debug",
-                NYDUS,
-                "--bin",
-                "nydus-image",
-                "--bin",
-                "nydusd",
-            ])
-            .arg("--root")
-            .arg(run::tools_dir());
-        install.envs([
+        install.args(["install", "--quiet", "--locked", NYDUS, "--bin", "nydus-image", "--bin", "nydusd"]);
+        install.args(flags).arg("--root").arg(root).envs([
             ("OPENSSL_NO_VENDOR", "1"),
             ("CARGO_PROFILE_DEV_DEBUG", "0"),
             ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false"),

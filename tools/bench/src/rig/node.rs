@@ -23,6 +23,7 @@ const GRACE: Duration = Duration::from_secs(10);
 pub enum Snapshotter {
     Overlayfs,
     D7y,
+    Nydus,
 }
 
 impl Snapshotter {
@@ -31,6 +32,7 @@ impl Snapshotter {
         match self {
             Self::Overlayfs => "overlayfs",
             Self::D7y => "d7y",
+            Self::Nydus => "nydus",
         }
     }
 }
@@ -149,6 +151,19 @@ impl Node {
         self.containerd.stop(GRACE)?;
         std::fs::write(self.config_file(), std::fs::read_to_string(self.config_file())? + settings)?;
         self.restart(lab)
+    }
+
+    /// Restarts a plain containerd 2 with another project's remote snapshotter for its CRI plugin.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub fn switch_to(&mut self, lab: &Lab, snapshotter: Snapshotter, socket: &Path) -> Result<()> {
+        let (name, images) = (snapshotter.name(), "[plugins.\"io.containerd.cri.v1.images\"]\n");
+        let chosen = format!("{images}snapshotter = {name:?}\ndisable_snapshot_annotations = false\n");
+        let text = std::fs::read_to_string(self.config_file())?;
+        std::fs::write(self.config_file(), text.replace(images, &chosen))?;
+        self.cri_snapshotter = Some(snapshotter);
+        self.restart_with(lab, &format!("[proxy_plugins.{name}]\ntype = 'snapshot'\naddress = {socket:?}\n"))
     }
 
     /// Stops containerd and the node's other daemons, and deletes its files. Its containers must have ended.

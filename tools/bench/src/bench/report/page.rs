@@ -70,6 +70,7 @@ pub fn text(measured: &[Measured]) -> Result<String> {
         ("private", private(large)),
         ("indexing", indexing(of(Section::Indexing))),
         ("slow-links", slow_links(measured)),
+        ("nydus", nydus(measured)),
         ("files", files(of(Section::Files))),
         ("files-chart", chart(FILES_CHART, "The time of a download, relative to curl")),
         ("many-nodes", many_nodes(measured)),
@@ -178,6 +179,22 @@ fn slow_links(measured: &[Measured]) -> String {
         + &table("d7y | Mbit/s | d7y, s | containerd's pull, s | Ratio | Lowest | Highest", rows)
 }
 
+/// The cases that Nydus runs, with their names on the page.
+fn with_nydus(measured: &[Measured]) -> impl Iterator<Item = (String, &Samples)> {
+    let slow = |(at, rate)| (format!("Python, {rate} Mbit/s"), samples(measured, Section::SlowLinks, at));
+    let node = ("Node.js".to_owned(), samples(measured, Section::SmallLayers, 0));
+    [node].into_iter().chain(RATES.into_iter().enumerate().map(slow))
+}
+
+fn nydus(measured: &[Measured]) -> String {
+    let rows = with_nydus(measured).flat_map(|(case, samples)| {
+        [(rows::FIRST, "First start"), (rows::NEW_NODE, "New node")].into_iter().filter_map(
+            move |(step, name)| Some(format!("{case} | {name} | {}", compared(samples, step, rows::NYDUS)?)),
+        )
+    });
+    table("Image | d7y | d7y, s | Nydus, s | Ratio | Lowest | Highest", rows)
+}
+
 fn files(samples: &Samples) -> String {
     let rows = CLIENTS.iter().filter_map(|(step, name)| {
         let [near, distant] =
@@ -224,11 +241,13 @@ fn slower(measured: &[Measured]) -> String {
     cases.extend(
         RATES.iter().enumerate().map(|(at, rate)| (format!("At {rate} Mbit/s"), of(Section::SlowLinks, at))),
     );
-    let starts = cases.iter().flat_map(|(case, samples)| {
-        STARTS[..ALIKE].iter().filter_map(move |(step, baseline, name, beside)| {
+    let starts = cases.iter().filter_map(|(case, samples)| {
+        let slower = STARTS[..ALIKE].iter().filter_map(|(step, baseline, name, beside)| {
             let ratio = samples.ratio(step, baseline, SECONDS).filter(|it| it.median >= SLOWER_FROM)?.median;
-            Some(format!("- {case}, a {name} takes {ratio:.2} times as long as containerd's {beside}."))
-        })
+            Some(format!("a {name} ({ratio:.2} times a {beside})"))
+        });
+        let slower: Vec<_> = slower.collect();
+        (!slower.is_empty()).then(|| format!("- {case}: {}.", slower.join(", ")))
     });
     let files = NETWORKS.iter().filter_map(|(network, case)| {
         let ratio = |(step, _): &(&str, _)| of(Section::Files, 0).spread(&format!("{network}: {step}"), RATIO);
@@ -236,7 +255,12 @@ fn slower(measured: &[Measured]) -> String {
         let Spread { lowest, highest, .. } = Spread::of(&ratios).filter(|it| it.highest >= SLOWER_FROM)?;
         Some(format!("- {case}, a file takes {lowest:.2} to {highest:.2} times as long as with curl, depending on the client."))
     });
-    let facts: Vec<_> = starts.chain(files).collect();
+    let nydus = STARTS[..2].iter().filter_map(|(step, _, name, _)| {
+        let ratios = with_nydus(measured).filter_map(|(_, it)| it.ratio(step, rows::NYDUS, SECONDS));
+        let most = ratios.map(|it| it.median).reduce(f64::max).filter(|most| *most >= SLOWER_FROM)?;
+        Some(format!("- A {name} takes up to {most:.2} times as long as with Nydus's converted image."))
+    });
+    let facts: Vec<_> = starts.chain(nydus).chain(files).collect();
     if facts.is_empty() { "None of the measured cases is slower.".into() } else { facts.join("\n") }
 }
 
@@ -307,6 +331,7 @@ mod tests {
     fn slow_starts(starts: &[(&str, &str, &str, &str)]) -> Samples {
         let mut samples = Samples::new();
         samples.add(rows::IMAGE, &[("MB", 3700.0), ("layers", 5.0)]);
+        samples.add(rows::NYDUS, &[(SECONDS, 60.0)]);
         for (step, baseline, ..) in starts {
             samples.add(*step, &[(SECONDS, 120.0), ("peak MiB", 100.0)]);
             samples.add(*baseline, &[(SECONDS, 100.0)]);
@@ -334,7 +359,7 @@ mod tests {
         for part in [
             "| First start in the cluster | pull | 30.0 | 50.0 | 0.60 | 0.40 | 0.80 |\n",
             "| Start on a new node | warm start | 9.0 | 5.0 | 1.80 | 1.80 | 1.80 |\n",
-            "\n\n- With the large image, a first warm start takes 1.20 times as long as containerd's warm start.\n\n",
+            "\n\n- With the large image: a first warm start (1.20 times a warm start).\n\n",
             "The results of large-image took 2 min with d7y 1.2.3 (abc).\nThe results of files took 2 min with another commit.",
             MISSING,
             STARTS_CHART,
@@ -393,6 +418,8 @@ mod tests {
         });
         let page = text(&measured.collect::<Vec<_>>())?;
         assert!(!page.contains(MISSING) && page.contains("These sections took 12 min"), "{page}");
+        assert!(page.contains("| Python, 500 Mbit/s | New node | 120.0 | 60.0 | 2.00 | - | - |"), "{page}");
+        assert!(page.contains("- A first start in the cluster takes up to 2.00 times as long"), "{page}");
         Ok(())
     }
 }

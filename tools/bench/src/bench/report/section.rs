@@ -77,7 +77,7 @@ impl Section {
     /// The arguments of `cargo xtask bench`. `cuda` names the large image.
     pub fn commands(self, cuda: &str, sizes: &Sizes) -> Vec<String> {
         let Sizes { rounds, file_mib, spread_mib } = sizes;
-        let slow = |rate| format!("rollout --image service --rows first,new-node --rate {rate}");
+        let slow = |rate| format!("rollout --image service --rows first,new-node --rate {rate} --nydus");
         let spread =
             |(nodes, rate)| format!("spread --nodes {nodes} --rate {rate} --mib {}", spread_mib * 8 / nodes);
         let commands = match self {
@@ -85,7 +85,7 @@ impl Section {
             Self::LargeImage => vec![format!("rollout --image {cuda}")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
             Self::SmallLayers => {
-                vec!["rollout --image node --rows first,warm,new-node,fuse,new-tag,rebuilt".into()]
+                vec!["rollout --image node --rows first,warm,new-node,fuse,new-tag,rebuilt --nydus".into()]
             }
             Self::SlowLinks => RATES.map(slow).into(),
             Self::Files => vec![format!("fast --mib {file_mib} --networks tls,tls-2ms")],

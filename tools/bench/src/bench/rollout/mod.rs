@@ -1,15 +1,17 @@
 //! Three releases of an image on new and old nodes, beside containerd 2 with its overlayfs snapshotter.
 //!
-//! Each round measures the [`baseline`] and the [`releases`] with d7y, in alternating order and in labs of their own. [`rows`] says what
-//! is compared. A [`Stage`] takes the times, with an [`origin`] as the registry.
+//! Each round measures the [`baseline`], [`nydus`] and the [`releases`] with d7y, in alternating order and in labs of their own. [`rows`]
+//! says what is compared. A [`Stage`] takes the times, with an [`origin`] as the registry.
 
 mod baseline;
+mod nydus;
 mod origin;
 mod releases;
 pub(super) mod rows;
 mod stage;
 
 use std::path::PathBuf;
+use std::slice::from_ref;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -45,6 +47,16 @@ pub struct Options {
     /// Round-trip time that is added to the seed's and each node's connections, in milliseconds
     #[arg(long, value_name = "MS")]
     round_trip: Option<u64>,
+    /// Also convert v1 to Nydus's format, and start it with Nydus
+    #[arg(long)]
+    nydus: bool,
+}
+
+/// What one lab of a round measures.
+enum Part {
+    Nydus(Image),
+    Baseline,
+    Releases(Vec<Row>),
 }
 
 /// Runs the benchmark.
@@ -60,16 +72,20 @@ pub fn run(options: &Options) -> Result<Samples> {
     let mut figures = Figures::new("rollout", &Places::find()?)?;
     let size = [("MB", images[0].blob_bytes() as f64 / 1e6), ("layers", images[0].layers.len() as f64)];
     figures.add(rows::IMAGE, &size)?;
-    // `None` stands for the baseline.
-    let mut labs: Vec<_> = [None].into_iter().chain(rows::clusters(rows).into_iter().map(Some)).collect();
+    let layout = tempfile::tempdir()?;
+    let converted = options.nydus.then(|| Lab::run(|lab| nydus::convert(lab, &images[0], layout.path())));
+    let mut labs: Vec<_> = converted.transpose()?.map(Part::Nydus).into_iter().collect();
+    labs.push(Part::Baseline);
+    labs.extend(rows::clusters(rows).into_iter().map(Part::Releases));
     for round in 1..=options.rounds {
         println!("==> round {round} of {}", options.rounds);
-        for cluster in &labs {
+        for part in &labs {
             Lab::run(|lab| {
-                let stage = Stage::new(lab, &images, network)?;
-                match cluster {
-                    None => baseline::measure(&stage, &images, rows, &mut figures),
-                    Some(rows) => releases::measure(&stage, &images, rows, &mut figures),
+                let stage = |images| Stage::new(lab, images, network);
+                match part {
+                    Part::Nydus(image) => nydus::measure(&stage(from_ref(image))?, image, &mut figures),
+                    Part::Baseline => baseline::measure(&stage(&images)?, &images, rows, &mut figures),
+                    Part::Releases(rows) => releases::measure(&stage(&images)?, &images, rows, &mut figures),
                 }
             })?;
         }

@@ -13,6 +13,7 @@ pub const PLAIN_WARM: &str = "containerd, warm start";
 pub const PLAIN_REBUILT: &str = "containerd, rebuilt dependencies";
 pub const PLAIN_SLOW: &str = "containerd, 90 MB/s per connection";
 pub const RANGES_SLOW: &str = "containerd with parallel ranges, 90 MB/s per connection";
+pub const NYDUS: &str = "Nydus";
 pub const FIRST: &str = "first start in the cluster";
 pub const WARM: &str = "first warm start";
 pub const NEW_NODE: &str = "new node";
@@ -26,7 +27,7 @@ pub const COPIES: &str = "Basic authentication: copies from the registry";
 pub const SHARE: &str = "Basic authentication: share that a later node needs";
 
 /// Each start of d7y, its baseline, and the target for their ratio on the CUDA image.
-const COMPARED: [(&str, &str, Option<f64>); 10] = [
+const COMPARED: [(&str, &str, Option<f64>); 12] = [
     (FIRST, PLAIN, Some(0.55)),
     (REBUILT, PLAIN_REBUILT, Some(0.5)),
     (SLOW, PLAIN_SLOW, Some(0.4)),
@@ -37,6 +38,8 @@ const COMPARED: [(&str, &str, Option<f64>); 10] = [
     (WARM, PLAIN_WARM, None),
     (FUSE, PLAIN_WARM, Some(1.6)),
     (FUSE_WARM, PLAIN_WARM, Some(1.1)),
+    (FIRST, NYDUS, None),
+    (NEW_NODE, NYDUS, None),
 ];
 
 /// In the order in which a cluster measures them.

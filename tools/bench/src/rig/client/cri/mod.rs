@@ -180,7 +180,7 @@ impl Cri {
         });
         let mut images = match image.snapshotter {
             Snapshotter::D7y => self.image_service(node).await?,
-            Snapshotter::Overlayfs => Runtime::connect(node.socket()).await?.images,
+            Snapshotter::Overlayfs | Snapshotter::Nydus => Runtime::connect(node.socket()).await?.images,
         };
         let status = ImageRequest { image: Some(spec(image)) };
         if self.if_not_present
