@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use d7y_types::{Expense, FileRef};
 use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, TE, USER_AGENT};
@@ -22,6 +23,7 @@ use crate::error::{OriginError, Wait};
 use crate::file::{DirectFile, FileAccess, SignedUrl};
 use crate::origin::{Origin, own_variable};
 use crate::proxy::{Proxies, ProxyConnector};
+use crate::stranded::unless_stranded;
 use crate::tls::Trust;
 use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 
@@ -29,6 +31,8 @@ use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 const BUFFER_BYTES: usize = 128 << 10;
 /// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
 const MAX_RESENDS: usize = 8;
+/// How long a request that can be sent again waits on a closed connection.
+const RESEND_AFTER: Duration = Duration::from_secs(1);
 /// More than the endpoints accept downloads, so that no direct read waits for a connection.
 const DIRECT_CONNECTIONS: NonZeroU32 = NonZeroU32::new(1 << 16).expect("not zero");
 
@@ -103,11 +107,15 @@ impl Clients {
 
     /// Sends a request without a body, and again where its connection ends before the answer. The client would do so itself, but its
     /// own connection has not ended (RFC 9113, section 8.7; RFC 9110, section 9.2.2).
-    async fn insist(&self, head: Parts) -> Result<Response<Incoming>, legacy::Error> {
-        let send = || self.negotiating.request(Request::from_parts(head.clone(), StreamedBody::default()));
+    async fn insist(&self, head: Parts) -> Option<Result<Response<Incoming>, legacy::Error>> {
+        let send = || {
+            let request = Request::from_parts(head.clone(), StreamedBody::default());
+            unless_stranded(request, RESEND_AFTER, |request| self.negotiating.request(request))
+        };
         for _ in 0..MAX_RESENDS {
             match send().await {
-                Err(error) if !error.is_connect() => {}
+                Some(Err(error)) if !error.is_connect() => {}
+                None => {}
                 ended => return ended,
             }
         }
@@ -132,13 +140,15 @@ impl Forwarder {
         }
         let clients = self.with_own_ca.get(&host).unwrap_or(&self.default);
         let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
-        let sent = match std::mem::replace(request.version_mut(), Version::HTTP_11) {
-            Version::HTTP_2 if is_repeatable => clients.insist(request.into_parts().0).await,
-            Version::HTTP_2 if request.headers().contains_key(TE) => {
-                clients.negotiating.request(request).await
-            }
-            _ => clients.http1.request(request).await,
+        let is_http2 = std::mem::replace(request.version_mut(), Version::HTTP_11) == Version::HTTP_2;
+        let sent = if is_http2 && is_repeatable {
+            clients.insist(request.into_parts().0).await
+        } else {
+            let wants_trailers = is_http2 && request.headers().contains_key(TE);
+            let client = if wants_trailers { &clients.negotiating } else { &clients.http1 };
+            unless_stranded(request, self.config.timeouts.response, |request| client.request(request)).await
         };
+        let Some(sent) = sent else { return Err(OriginError::Timeout { host, wait: Wait::Response }) };
         sent.map_err(|error| unreachable_host(&host, error))
     }
 

@@ -52,6 +52,7 @@ mod refusal;
 mod registry;
 mod route;
 mod stats;
+mod stranded;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod tls;

@@ -19,6 +19,7 @@ use tower::Service;
 use url::Url;
 
 use crate::addresses::{Connector, Reach, leads_to};
+use crate::stranded::Lifetime;
 
 /// A proxy's answer to CONNECT has some hundred bytes.
 const MAX_HEAD_BYTES: usize = 8 << 10;
@@ -219,9 +220,14 @@ pub(crate) struct ProxyConnector {
 pub(crate) struct OutboundConnection {
     io: TokioIo<TcpStream>,
     absolute_form: bool,
+    lifetime: Lifetime,
 }
 
 impl OutboundConnection {
+    fn new(io: TokioIo<TcpStream>) -> Self {
+        Self { io, absolute_form: false, lifetime: Lifetime::default() }
+    }
+
     pub fn into_tcp(self) -> TcpStream {
         self.io.into_inner()
     }
@@ -242,9 +248,7 @@ impl Service<Uri> for ProxyConnector {
         let proxy = self.proxies.to(&scheme, &host, target.port_u16()).cloned();
         let Some(proxy) = proxy else {
             let connected = self.tcp.call(target);
-            return Box::pin(
-                async move { Ok(OutboundConnection { io: connected.await?, absolute_form: false }) },
-            );
+            return Box::pin(async move { Ok(OutboundConnection::new(connected.await?)) });
         };
         // What a name means the proxy decides; the proxy itself is the operator's choice.
         if let Err(refused) = self.tcp.check(&target) {
@@ -259,10 +263,12 @@ impl Service<Uri> for ProxyConnector {
                 Ok(io) => io,
                 Err(error) => return Err(failed(io::Error::other(error)).into()),
             };
-            let Some(tunnel) = tunnel else { return Ok(OutboundConnection { io, absolute_form: true }) };
+            let Some(tunnel) = tunnel else {
+                return Ok(OutboundConnection { absolute_form: true, ..OutboundConnection::new(io) });
+            };
             let mut tcp = io.into_inner();
             open_tunnel(&mut tcp, &proxy.connect(&tunnel)).await.map_err(failed)?;
-            Ok(OutboundConnection { io: TokioIo::new(tcp), absolute_form: false })
+            Ok(OutboundConnection::new(TokioIo::new(tcp)))
         })
     }
 }
@@ -297,7 +303,7 @@ async fn open_tunnel(tcp: &mut TcpStream, request: &[u8]) -> io::Result<()> {
 
 impl Connection for OutboundConnection {
     fn connected(&self) -> Connected {
-        self.io.connected().proxy(self.absolute_form)
+        self.lifetime.attach(self.io.connected().proxy(self.absolute_form))
     }
 }
 
