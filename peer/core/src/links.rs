@@ -169,7 +169,12 @@ impl Links {
 
     /// True when a peer will not be dialled for longer than a restart takes, so that its pieces cannot be counted on.
     pub fn is_left_alone(&self, address: &str, now: Moment) -> bool {
-        self.left_alone.get(address).is_some_and(|until| *until > now + REDIAL)
+        self.is_left_beyond(address, now + REDIAL)
+    }
+
+    /// True when a peer will not be dialled again by this time.
+    pub fn is_left_beyond(&self, address: &str, time: Moment) -> bool {
+        self.left_alone.get(address).is_some_and(|until| *until > time)
     }
 }
 

@@ -410,7 +410,10 @@ impl Core {
     /// True when a reader waits for a piece that is not taken from this peer any more, whatever it mends; or has waited for all of the patience
     /// behind one that has failed it and still says that it has all: that one has found nothing to mend.
     fn is_asked_in_vain(&self, id: TaskId, peer: &Parent) -> bool {
-        let Some(link) = self.link_to(peer) else { return false };
+        let Some(link) = self.link_to(peer) else {
+            // A parent that was dropped for a long time can agree, but no piece is requested from it.
+            return self.links.is_left_beyond(&peer.address, self.now + self.policy.patience);
+        };
         let has_waited = self.runs.get(&id).is_some_and(|run| run.reason == Reason::Readers);
         if has_waited && self.directory.is_held_by_somebody(id) && self.planner.has_broken_promise(id, link) {
             return true;

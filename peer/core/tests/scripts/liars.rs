@@ -110,3 +110,20 @@ fn the_only_holder_is_not_waited_for_when_it_finds_nothing_to_mend() {
         by 12000 ms reads the origin"
     ));
 }
+
+/// This peer takes no piece from a parent that it has dropped for ten minutes, so that parent's agreement is of no use.
+#[test]
+fn a_dropped_liar_is_not_waited_for_although_it_agrees_to_help() {
+    for liar in ["seed-0", "node-1"] {
+        let dropped = format!(
+            "node\n0 ms scheduler names {liar} node-2\n0 ms node-2 has 0 to 0\n0 ms {liar} lies\n0 ms me wants all
+            by 4000 ms drops {liar}\n4000 ms {liar} recovers"
+        );
+        play(&format!(
+            "{dropped}\n4000 ms node-2 says nothing\n4000 ms me reads 3\nby 8000 ms reads the origin"
+        ));
+        play(&format!(
+            "{dropped}\n4000 ms node-2 rots at 3\n4000 ms node-2 has 0 to 16\n4000 ms me reads 3\nby 6000 ms asks node-2 to read 3"
+        ));
+    }
+}
