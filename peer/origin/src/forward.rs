@@ -2,6 +2,7 @@
 //! peer is added. They take none of the connection slots that layers wait for.
 
 use std::collections::HashMap;
+use std::io;
 use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,7 +32,7 @@ use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
 const BUFFER_BYTES: usize = 128 << 10;
 /// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
 const MAX_RESENDS: usize = 8;
-/// How long a request that can be sent again waits on a closed connection.
+/// A request that can be sent again waits at least this long on a closed connection.
 const RESEND_AFTER: Duration = Duration::from_secs(1);
 /// More than the endpoints accept downloads, so that no direct read waits for a connection.
 const DIRECT_CONNECTIONS: NonZeroU32 = NonZeroU32::new(1 << 16).expect("not zero");
@@ -148,7 +149,13 @@ impl Forwarder {
             let client = if wants_trailers { &clients.negotiating } else { &clients.http1 };
             unless_stranded(request, self.config.timeouts.response, |request| client.request(request)).await
         };
-        let Some(sent) = sent else { return Err(OriginError::Timeout { host, wait: Wait::Response }) };
+        let Some(sent) = sent else {
+            let closed = io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "the connection closed before the request was sent",
+            );
+            return Err(OriginError::Connect { host, source: Arc::new(closed) });
+        };
         sent.map_err(|error| unreachable_host(&host, error))
     }
 

@@ -31,6 +31,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// `fetch.originFallbackAfter`, so the sum must be less.
 const PING_AFTER: Duration = Duration::from_secs(3);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// For the start of a response. hyper never answers a request that it loses while the connection closes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_FIRST: Duration = Duration::from_millis(200);
 const RECONNECT_MOST: Duration = Duration::from_secs(5);
 const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(5);
@@ -131,6 +133,7 @@ impl<'a> SchedulerLink<'a> {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", self.address))
             .map_err(|error| SessionError::Lost(chain(&error)))?
             .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(RESPONSE_TIMEOUT)
             .http2_keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(PING_TIMEOUT);
         let channel = d7y_identity::channel(&endpoint, identity, Component::Scheduler).await;

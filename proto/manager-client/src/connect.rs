@@ -5,6 +5,8 @@ use d7y_identity::{Component, Identity, channel};
 use tonic::transport::{Channel, Endpoint};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// For the start of a response. hyper never answers a request that it loses while the connection closes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Between two attempts to reach a manager.
 pub(crate) fn backoff() -> Backoff {
@@ -16,6 +18,7 @@ pub async fn connect(manager: &str, identity: &Identity) -> Result<Channel, Stri
     let endpoint = Endpoint::from_shared(format!("http://{manager}"))
         .map_err(|error| chain(&error))?
         .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(RESPONSE_TIMEOUT)
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(5));
     channel(&endpoint, identity, Component::Manager).await.map_err(|error| {
