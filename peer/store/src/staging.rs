@@ -397,11 +397,11 @@ impl Staging {
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
         let unwritten = self.unwritten.lock().get(&number).cloned();
-        let (file, offset) = match (self.pack_for(&chunk), &self.device) {
-            _ if let Some(Unwritten::Borrowed(file, offset)) = &unwritten => (file.upgrade()?, *offset),
-            (Some(pack), _) => (pack.clone(), chunk.pack_offset),
-            (None, Some(device)) => (device.clone(), chunk.device_range().offset),
-            (None, None) => return None,
+        let (file, offset) = match (&unwritten, self.pack_for(&chunk), &self.device) {
+            (Some(Unwritten::Borrowed(file, offset)), ..) => (file.upgrade()?, *offset),
+            (_, Some(pack), _) => (pack.clone(), chunk.pack_offset),
+            (_, None, Some(device)) => (device.clone(), chunk.device_range().offset),
+            (_, None, None) => return None,
         };
         let length = if matches!(unwritten, Some(Unwritten::Skipped)) { 0 } else { chunk.frame_bytes };
         let is_compressible = length > 0 && self.is_uncompressed(&chunk);
