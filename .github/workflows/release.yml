@@ -27,9 +27,8 @@ jobs:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - name: Build
-        env:
-          D7Y_COMMIT: ${{ github.sha }}
         run: |
+          export D7Y_COMMIT="${GITHUB_SHA::7}"
           apt-get update
           apt-get install -y protobuf-compiler
           rustup target add aarch64-unknown-linux-gnu
