@@ -6,7 +6,10 @@ source "$(dirname "$0")/steps.sh"
 GOSSIP=gossip.enabled=true,gossip.layerTrust=members
 
 step "Install beside containerd's data"
-# /share is another file system than the node's disk, and outlives a reboot.
+# /share becomes the data disk. On this machine's own disk, the kubelet would evict pods if less than 15 % of that were free.
+mkfs.ext4 -q -m 0 data-disk 5G >/dev/null
+mount -o loop data-disk share
+cluster reboot n1
 cluster on n1 bash -ec 'systemctl stop kubelet containerd
     mv /var/lib/containerd /share/containerd
     ln -s /share/containerd /var/lib/containerd

@@ -7,8 +7,10 @@ fn run(script: &str, settings: &[(&str, &str)]) {
         return;
     }
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/kubernetes");
+    // The script starts its own cluster, because it may first choose the nodes or the IP families.
     let status = Command::new("bash")
-        .args([&format!("{directory}/cluster.sh"), "run", "bash", &format!("{directory}/{script}")])
+        .arg(format!("{directory}/{script}"))
+        .env_remove("LAB")
         .env("BIN", &d7y_tests::built().binaries)
         .envs(settings.iter().copied())
         .stdin(Stdio::null())
@@ -73,17 +75,17 @@ mod nightly {
 
     #[test]
     fn data_follows_containerds_disk_and_moves() {
-        run("moving.sh", &[("NODES", "n1")]);
+        run("moving.sh", &[]);
     }
 
     #[test]
     fn image_at_risk_is_reported_as_an_event() {
-        run("at-risk.sh", &[("NODES", "n1")]);
+        run("at-risk.sh", &[]);
     }
 
     #[test]
     fn seed_indexes_the_images_of_pods_that_wait_for_a_node() {
-        run("pending-pods.sh", &[("NODES", "n1")]);
+        run("pending-pods.sh", &[]);
     }
 
     #[test]
@@ -99,11 +101,11 @@ mod nightly {
 
     #[test]
     fn setup_switches_docker_and_uninstall_restores_it() {
-        run("docker.sh", &[("NODES", "n1"), ("KUBERNETES", "no")]);
+        run("docker.sh", &[]);
     }
 
     #[test]
     fn deb_installs_runs_a_lazy_container_and_uninstalls() {
-        run("package.sh", &[("NODES", "n1"), ("KUBERNETES", "no")]);
+        run("package.sh", &[]);
     }
 }
