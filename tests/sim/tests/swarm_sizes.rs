@@ -39,9 +39,8 @@ fn nodes_trade_what_the_seed_sends_once() {
 
 #[test]
 fn a_thousand_nodes_take_little_longer_than_eight() {
-    let (nodes, most) = d7y_skip::size((250, 1.15), (1000, 1.2));
-    let settings = settings(nodes);
-    check(&settings, &run(&settings), most);
+    let settings = settings(d7y_skip::size(250, 1000));
+    check(&settings, &run(&settings), 1.15);
 }
 
 /// Then nothing counts but that it sends everything once.
