@@ -20,6 +20,8 @@ const COMPLETE_NODE_LINKS: usize = 8;
 /// Openers that fetch from a seed what no other one has, and pass it on. When all did, the seed would send each of them
 /// everything. An opener's parents say by their order whether it is one; peers know the number too.
 pub const RELAYS: usize = MAX_PARENTS - 1;
+/// The partial nodes that can follow the relays directly. With more, pieces need further hops, and the order of the links matters.
+pub(crate) const MANY_NODES: usize = RELAYS * RELAYS;
 /// Followers of a partial node from which on others of its kind are preferred: evenly spread they have one less than it has
 /// parents, and who has none sends nothing.
 const FOLLOWERS: u32 = MAX_PARENTS as u32 - 1;
@@ -67,8 +69,8 @@ pub(crate) struct Choice<'a> {
     pub pinned: &'a [Slot],
     pub peers: &'a Peers,
     pub asker: Slot,
-    /// Which of the relays the asker is.
-    pub relay: Option<usize>,
+    /// The relays of the task, or of the asker's zone.
+    pub relays: &'a [Slot],
     /// The number of links, at most [`MAX_PARENTS`].
     pub most: usize,
     /// From [`draw_seed`].
@@ -84,7 +86,8 @@ impl Choice<'_> {
     /// The asker's links from now on, kept ones first.
     pub fn links(mut self, before: &[Link]) -> Vec<Link> {
         let current = before.iter().filter_map(|link| self.link(link.slot));
-        let current = current.filter(|link| !self.has_followers(link, FOLLOWERS + 1));
+        let current =
+            current.filter(|link| !self.has_followers(link, FOLLOWERS + 1) && !self.is_kept_apart(link.slot));
         let mut links: Vec<_> = self.pinned.iter().filter_map(|slot| self.link(*slot)).collect();
         links.extend(current.filter(|link| !self.pinned.contains(&link.slot)));
         links.truncate(self.most);
@@ -121,7 +124,8 @@ impl Choice<'_> {
     fn place_seeds(&self, links: &mut Vec<Link>) {
         let (seeds, nodes): (Vec<Link>, _) = links.iter().partition(|link| link.class.is_seed());
         *links = nodes;
-        let place = self.relay.unwrap_or(links.len()).min(links.len());
+        let relay = self.relays.iter().position(|relay| *relay == self.asker);
+        let place = relay.unwrap_or(links.len()).min(links.len());
         links.splice(place..place, seeds);
     }
 
@@ -201,7 +205,13 @@ impl Choice<'_> {
     }
 
     fn is_new(&self, links: &[Link], slot: Slot) -> bool {
-        slot != self.asker && links.iter().all(|link| link.slot != slot)
+        slot != self.asker && links.iter().all(|link| link.slot != slot) && !self.is_kept_apart(slot)
+    }
+
+    /// True when the asker and this holder are both relays among many nodes. Links between them would take half of the relays' uploads.
+    fn is_kept_apart(&self, slot: Slot) -> bool {
+        self.holders.of(Class::PartialNode).len() > MANY_NODES
+            && [self.asker, slot].iter().all(|slot| self.relays.contains(slot))
     }
 
     /// `members` is not empty.

@@ -81,6 +81,29 @@ fn each_node_has_about_as_many_followers_as_parents() {
 }
 
 #[test]
+fn relays_among_many_nodes_do_not_follow_each_other() {
+    let mut crowd = Cluster::new(300);
+    crowd.ticks(2);
+    let relays: Vec<_> = (0..RELAYS).map(|number| id(&format!("node-{number}"))).collect();
+    for relay in &relays {
+        let (_, told) = crowd.told.iter().rfind(|(to, _)| to == relay).unwrap();
+        assert_eq!(told.parents.len(), MAX_PARENTS);
+        assert!(told.parents.iter().all(|parent| !relays.contains(&parent.id)), "{:?}", told.parents);
+    }
+}
+
+#[test]
+fn early_nodes_follow_later_ones_before_the_next_tick() {
+    let crowd = Cluster::new(300);
+    let number = |name: &str| name.strip_prefix("node-").map(|number| number.parse::<usize>().unwrap());
+    let follows_later = |to: &str, parents: &[Arc<PeerInfo>]| {
+        number(to) > Some(MAX_PARENTS) && parents.iter().any(|parent| number(parent.id.as_str()) > number(to))
+    };
+    let count = crowd.told.iter().filter(|(to, told)| follows_later(to.as_str(), &told.parents)).count();
+    assert!(count > 50, "{count}");
+}
+
+#[test]
 fn the_first_that_have_all_are_not_overrun() {
     for complete in [2, 5, 40] {
         let mut crowd = Cluster::new(2000);

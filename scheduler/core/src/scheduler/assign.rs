@@ -1,9 +1,9 @@
 //! An opener's assignment: its parents in its own zone and in others, and the holder of the origin lease.
 
-use d7y_types::Sha256Digest;
+use d7y_types::{Sha256Digest, rendezvous};
 
 use super::Scheduler;
-use crate::choice::{self, Choice, Link, MAX_PARENTS, Reach};
+use crate::choice::{self, Choice, Link, MANY_NODES, MAX_PARENTS, Reach};
 use crate::event::{Action, Assignment, Lease, Zoning};
 use crate::holders::{Class, Holders};
 use crate::peers::{Peers, Slot};
@@ -38,7 +38,7 @@ impl Scheduler {
             pinned: &[],
             peers: &self.peers,
             asker: slot,
-            relay: task.relays.iter().position(|relay| *relay == slot),
+            relays: &task.relays,
             most: MAX_PARENTS,
             draws: choice::draw_seed(asker.name_hash, &id).wrapping_add(opener.rounds),
         };
@@ -75,6 +75,12 @@ impl Scheduler {
             told.extend(others.iter().filter(|other| **other != slot));
             let importers = task.zoned.iter().flat_map(|zoned| zoned.importers());
             told.extend(importers.filter(|importer| !others.contains(importer)));
+        } else if others.len() > MANY_NODES {
+            // One earlier node gets the chance to follow recent ones. Otherwise each node that comes within one tick could only follow
+            // those just before it, and pieces would need one hop for every eleven nodes.
+            let earlier = others[(rendezvous::mix(slot.number()) % others.len() as u64) as usize];
+            let relays = local.map_or(&task.relays, |local| &local.relays);
+            told.extend((earlier != slot && !relays.contains(&earlier)).then_some(earlier));
         }
         told.retain(|slot| task.openers.contains_key(slot));
         told.into_iter().filter_map(|slot| self.decide(slot, id)).collect()
@@ -111,7 +117,7 @@ fn links_by_zone(task: &Task, flat: Choice<'_>, before: &[Link]) -> Option<(Vec<
         suspects: &Holders::default(),
         rack: location.rack.and_then(|rack| local.racks.get(&rack)),
         pinned: &importers,
-        relay: local.relays.iter().position(|relay| *relay == flat.asker),
+        relays: &local.relays,
         most: MAX_PARENTS - far.len(),
         ..flat
     };
