@@ -39,8 +39,8 @@ has '^ExecStart=/usr/bin/d7y-peer' host cat /etc/systemd/system/d7y-peer.service
 step "nerdctl --snapshotter d7y run"
 make_image app
 run=(host /share/nerdctl --snapshotter d7y run --rm --net none --cgroup-manager cgroupfs registry.test/app:1)
-has "^$(sha256sum <images/app/data | cut -c-64) " "${run[@]}" sha256sum /data
-has 'lowerdir=/run/d7y/' "${run[@]}" grep ' / overlay ' /proc/mounts
+reads_data app "${run[@]}"
+"${run[@]}" grep -q ' / overlay .*lowerdir=/run/d7y/' /proc/mounts
 
 if [ -n "${OLD_BIN:-}" ]; then
     step "An upgrade restarts the daemons, and a container keeps reading"
@@ -52,7 +52,7 @@ if [ -n "${OLD_BIN:-}" ]; then
         # The link of a program that was replaced ends in "(deleted)".
         is "$(host readlink "/proc/$(host systemctl show -P MainPID "$daemon")/exe")" = "/usr/bin/$daemon"
     done
-    has "^$(sha256sum <images/kept/data | cut -c-64) " host /share/nerdctl exec kept sha256sum /data
+    reads_data kept host /share/nerdctl exec kept
     host /share/nerdctl rm -f kept >/dev/null
 fi
 
@@ -65,5 +65,5 @@ await is_clean n1
 is "$(host cat /etc/containerd/config.toml)" = "$before"
 remove_package &>log/remove
 host test ! -e /usr/bin/d7y
-has '^plain$' host /share/nerdctl run --rm --net none --cgroup-manager cgroupfs registry.test/app:1 echo plain
+reads_data app host /share/nerdctl run --rm --net none --cgroup-manager cgroupfs registry.test/app:1
 step "Done"

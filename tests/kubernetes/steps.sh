@@ -111,6 +111,10 @@ make_image() {
     cluster push "$1:1" "images/$1"
 }
 
+# reads_data IMAGE COMMAND...: the container in which COMMAND runs its further arguments reads the image's /data correctly.
+# The exit status carries the result, because nerdctl can lose the last output of a process that exits.
+reads_data() { "${@:2}" sh -c "sha256sum /data | grep '^$(sha256sum <"images/$1/data" | cut -c-64) '"; }
+
 # untag NAME: deletes the repository from the registry.
 untag() { rm -r "registry/docker/registry/v2/repositories/$1"; }
 

@@ -24,9 +24,10 @@ readme() {
     'd7y cluster join-token'*) create_token ;;
     './d7y setup node '*) set_up "$NODE" ;;
     'nerdctl '*)
-        push_image app:1 '["cat","/proc/mounts"]'
+        # The exit status carries the result, because nerdctl can lose the last output of a container that exits.
+        push_image app:1 '["grep"," / overlay .*lowerdir=/run/d7y/","/proc/mounts"]'
         await_node
-        enter "$NODE" ' / overlay .*lowerdir=/run/d7y/'
+        enter "$NODE"
         served_once app
         ;;
     *) unknown ;;
@@ -63,8 +64,7 @@ first-cluster() {
         push_image app:1.2 '[]'
         enter "$FIRST" ' 2/2 '
         before=$(cluster served app)
-        has "^$(sha256sum <images/app:1.2/data | cut -c-64) " \
-            cluster on "$NODE" nerdctl --snapshotter d7y run --rm registry.test/app:1.2 sha256sum /data
+        reads_data app:1.2 cluster on "$NODE" nerdctl --snapshotter d7y run --rm registry.test/app:1.2
         # The registry has sent the image's configuration since the preheat, but not its layer.
         is "$(($(cluster served app) - before))" -lt "$((DATA_BYTES / 100))"
         ;;
