@@ -145,8 +145,7 @@ fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
         ensure!(Cri::default().images(&node.node)?.is_empty(), "containerd no longer forgets images");
         node.snapshotter.restart(lab)?;
         // containerd reconnects after a pause, and until then the check fails for that reason.
-        let list = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "d7y", "ls"];
-        wait_until("containerd has reconnected", || Ok(run(&mut node.node.ctr(&list)).is_ok()))?;
+        node.await_containerd(SOON)?;
         ensure!(Found::by(lab, &cluster, &node)?.state("containerd.images")? == "failed");
         repair(lab, &node)?;
         ensure!(Cri::default().images(&node.node)?.len() == 2, "the images are still forgotten");
@@ -175,8 +174,7 @@ fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Resu
         node.peer.service.restart_with(lab, &[])?;
         node.snapshotter.restart(lab)?;
         wait_until("the container has ended", || Ok(mounts_below(&running.rootfs).is_empty()))?;
-        let list = ["--namespace", "k8s.io", "snapshots", "--snapshotter", "d7y", "ls"];
-        wait_until("containerd has reconnected", || Ok(run(&mut node.node.ctr(&list)).is_ok()))?;
+        node.await_containerd(SOON)?;
         printed(start_with(&cri, &node, &wanted, "second")?, &data.sum()).map(drop)
     })
 }

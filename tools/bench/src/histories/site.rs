@@ -11,7 +11,7 @@ use http::{HeaderValue, StatusCode};
 use super::model::{Faults, Model};
 use super::step::{Health, Name, Process};
 use super::stock::{Stock, TAG};
-use crate::rig::client::{CRI_NAMESPACE, PAUSE};
+use crate::rig::client::PAUSE;
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::command::run;
 use crate::rig::counter::{Answer, Asked};
@@ -116,11 +116,7 @@ impl<'a> Site<'a> {
                 self.lazy.peer.service.daemon.wait_ready(RECONNECT, || self.lazy.peer.holds_descriptor())?;
                 again(&mut self.lazy.snapshotter)?;
                 // On a real node, systemd's socket makes containerd wait instead.
-                let list = ["--namespace", CRI_NAMESPACE, "snapshots", "--snapshotter", "d7y", "ls"];
-                self.lazy
-                    .snapshotter
-                    .daemon
-                    .wait_ready(RECONNECT, || run(&mut self.lazy.node.ctr(&list)).is_ok())
+                self.lazy.await_containerd(RECONNECT)
             }
         }
     }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use d7y_peer_client::LocalClient;
 use d7y_types::LayerRef;
 
-use super::client::block_on;
+use super::client::{CRI_NAMESPACE, block_on};
 use super::config::{self, Found, PeerRole};
 use super::host::{Host, Link};
 use super::image::Image;
@@ -173,6 +173,17 @@ pub struct D7yNode {
 pub const MIRROR: &str = "mirror.listen=127.0.0.1:4001";
 
 impl D7yNode {
+    /// Waits until containerd reaches the snapshotter. After a restart it reconnects with a pause, and fails its calls until then.
+    /// The CRI plugin's namespace must have snapshots, because containerd lists an empty one without a call.
+    ///
+    /// # Errors
+    /// The deadline passes, or the snapshotter ends.
+    pub fn await_containerd(&self, deadline: Duration) -> Result<()> {
+        let list = ["--namespace", CRI_NAMESPACE, "snapshots", "--snapshotter", "d7y", "ls"];
+        let is_reached = || self.node.ctr(&list).output().is_ok_and(|output| output.status.success());
+        self.snapshotter.daemon.wait_ready(deadline, is_reached).context("containerd did not reconnect")
+    }
+
     pub(super) fn start(lab: &Lab, host: Host, shared: &config::Shared, extra: &Extra) -> Result<Self> {
         let peer = Peer::start(lab, host.clone(), shared, PeerRole::Node, &extra.peer)?;
         let dir = config::Snapshotter { dir: &host.dir, address: host.address };

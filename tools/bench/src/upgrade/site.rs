@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::order::Member;
-use crate::rig::client::CRI_NAMESPACE;
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::host::Link;
 use crate::rig::lab::Lab;
@@ -63,11 +62,7 @@ impl Site {
         wait_for(&self.cluster.scheduler, "d7y_scheduler_peers", PEERS)?;
         self.nodes.iter().try_for_each(|node| {
             wait_for(&node.peer.service, "d7y_peer_parked_descriptors", 1)?;
-            // containerd reconnects to a restarted snapshotter after a pause, and fails its calls until then.
-            // It calls the snapshotter only if the namespace has snapshots.
-            let list = ["--namespace", CRI_NAMESPACE, "snapshots", "--snapshotter", "d7y", "ls"];
-            let is_reached = || node.node.ctr(&list).output().is_ok_and(|output| output.status.success());
-            node.snapshotter.daemon.wait_ready(DEADLINE, is_reached).context("containerd did not reconnect")
+            node.await_containerd(DEADLINE)
         })
     }
 
