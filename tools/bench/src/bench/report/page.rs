@@ -250,10 +250,13 @@ fn slower(measured: &[Measured]) -> String {
         (!slower.is_empty()).then(|| format!("- {case}: {}.", slower.join(", ")))
     });
     let files = NETWORKS.iter().filter_map(|(network, case)| {
-        let ratio = |(step, _): &(&str, _)| of(Section::Files, 0).spread(&format!("{network}: {step}"), RATIO);
-        let ratios: Vec<_> = CLIENTS.iter().filter_map(ratio).map(|it| it.median).collect();
-        let Spread { lowest, highest, .. } = Spread::of(&ratios).filter(|it| it.highest >= SLOWER_FROM)?;
-        Some(format!("- {case}, a file takes {lowest:.2} to {highest:.2} times as long as with curl, depending on the client."))
+        let ratio =
+            |(step, _): &(&str, _)| of(Section::Files, 0).spread(&format!("{network}: {step}"), RATIO);
+        let ratios = CLIENTS.iter().filter_map(ratio).map(|it| it.median);
+        let most = ratios.reduce(f64::max).filter(|most| *most >= SLOWER_FROM)?;
+        Some(format!(
+            "- {case}, a file takes up to {most:.2} times as long as with curl, depending on the client."
+        ))
     });
     let nydus = STARTS[..2].iter().filter_map(|(step, _, name, _)| {
         let ratios = with_nydus(measured).filter_map(|(_, it)| it.ratio(step, rows::NYDUS, SECONDS));
