@@ -176,6 +176,13 @@ impl Choice<'_> {
             let takes_any = class == Class::PartialNode && attempt >= want * DRAWS_PER_LINK / 2;
             links.extend(best.filter(|link| takes_any || !self.has_followers(link, FOLLOWERS)));
         }
+        // With a free place, a relay could not tell from its parents that it is one.
+        while class == Class::PartialNode
+            && links.len() < end
+            && let Some(slot) = members.iter().find(|slot| self.is_new(links, **slot))
+        {
+            links.push(Link::near(*slot, class));
+        }
     }
 
     /// Adds nodes of the asker's rack until it has [`RACK_LINKS`] of them. They take the places of partial nodes in other racks,

@@ -67,9 +67,10 @@ fn few_are_relays_and_the_place_of_the_seed_says_which() {
 
 #[test]
 fn who_has_just_come_by_the_table_hears_of_others_before_the_next_tick() {
-    let crowd = Cluster::new(100);
-    let few = crowd.parents().filter(|parents| parents.len() < MAX_PARENTS).count();
-    assert_eq!(few, 0);
+    for nodes in (14..40).chain([100, 122, 300]) {
+        let few = Cluster::new(nodes).parents().filter(|parents| parents.len() < MAX_PARENTS).count();
+        assert_eq!(few, 0, "of {nodes} nodes");
+    }
 }
 
 #[test]
@@ -89,7 +90,11 @@ fn relays_among_many_nodes_do_not_follow_each_other() {
         let (_, told) = crowd.told.iter().rfind(|(to, _)| to == relay).unwrap();
         assert_eq!(told.parents.len(), MAX_PARENTS);
         assert!(told.parents.iter().all(|parent| !relays.contains(&parent.id)), "{:?}", told.parents);
+        assert!(crowd.followers(relay.as_str()) >= RELAYS - 1, "{relay}");
     }
+    let mut turns: Vec<_> = crowd.turns().into_iter().filter(|turn| *turn < RELAYS).collect();
+    turns.sort_unstable();
+    assert_eq!(turns, Vec::from_iter(0..RELAYS));
 }
 
 #[test]
