@@ -244,7 +244,7 @@ fn slower(measured: &[Measured]) -> String {
     let starts = cases.iter().filter_map(|(case, samples)| {
         let slower = STARTS[..ALIKE].iter().filter_map(|(step, baseline, name, beside)| {
             let ratio = samples.ratio(step, baseline, SECONDS).filter(|it| it.median >= SLOWER_FROM)?.median;
-            Some(format!("a {name} ({ratio:.2} times containerd's {beside})"))
+            Some(format!("a {name} ({ratio:.2} times a {beside})"))
         });
         let slower: Vec<_> = slower.collect();
         (!slower.is_empty()).then(|| format!("- {case}: {}.", slower.join(", ")))
@@ -362,7 +362,7 @@ mod tests {
         for part in [
             "| First start in the cluster | pull | 30.0 | 50.0 | 0.60 | 0.40 | 0.80 |\n",
             "| Start on a new node | warm start | 9.0 | 5.0 | 1.80 | 1.80 | 1.80 |\n",
-            "\n\n- With the large image: a first warm start (1.20 times containerd's warm start).\n\n",
+            "\n\n- With the large image: a first warm start (1.20 times a warm start).\n\n",
             "The results of large-image took 2 min with d7y 1.2.3 (abc).\nThe results of files took 2 min with another commit.",
             MISSING,
             STARTS_CHART,
