@@ -7,7 +7,10 @@ use std::time::Duration;
 pub const READ_DEADLINE: Duration = Duration::from_secs(60);
 /// The time that bytes are waited for before the pace is checked, the first time in a read: a dripping connection, and the
 /// next one and the one after that (with windows of twice the length each), cost less than half of the deadline.
-pub(crate) const WINDOW: Duration = READ_DEADLINE.checked_div(20).expect("not by zero");
+///
+/// It is longer than 3 s, the time after which TCP repeats a segment for the fourth time. Leaving a connection just as it resumes wastes
+/// the bytes that the host has already sent.
+pub(crate) const WINDOW: Duration = READ_DEADLINE.checked_div(16).expect("not by zero");
 /// Windows double that often at most.
 pub(crate) const MAX_DOUBLINGS: u32 = 4;
 /// No connection above this is called dripping: a slow line in the countryside has more.
