@@ -17,12 +17,13 @@ const STARTS_CHART: &str = "starts.svg";
 const FILES_CHART: &str = "files.svg";
 
 /// Each start of d7y with its baseline, and their names on the page.
-const STARTS: [(&str, &str, &str, &str); 11] = [
+const STARTS: [(&str, &str, &str, &str); 12] = [
     (rows::FIRST, rows::PLAIN, "first start in the cluster", "pull"),
     (rows::NEW_NODE, rows::PLAIN, "start on a new node", "pull"),
+    (rows::FIRST, rows::TUNED, "first start in the cluster", "tuned pull"),
     (rows::REBUILT, rows::PLAIN_REBUILT, "first start of v3", "pull of v3"),
     (rows::SLOW, rows::PLAIN_SLOW, "first start from a slow registry", "pull"),
-    (rows::SLOW, rows::RANGES_SLOW, "first start from a slow registry", "tuned pull"),
+    (rows::SLOW, rows::TUNED_SLOW, "first start from a slow registry", "tuned pull"),
     (rows::WARM, rows::PLAIN_WARM, "first warm start", "warm start"),
     (rows::FUSE_WARM, rows::PLAIN_WARM, "warm start with FUSE", "warm start"),
     (rows::NEW_NODE, rows::PLAIN_WARM, "start on a new node", "warm start"),
@@ -31,10 +32,10 @@ const STARTS: [(&str, &str, &str, &str); 11] = [
     (rows::FOLLOWED, rows::PLAIN_WARM, "start of a followed v3 on a new node", "warm start"),
 ];
 /// So many of the [`STARTS`] compare equal situations. The others compare a node without the image with one that has it.
-const ALIKE: usize = 7;
+const ALIKE: usize = 8;
 
-/// The networks and the steps of `bench fast`, with their names on the page.
-const NETWORKS: [(&str, &str); 2] = [("tls", "Without added delay"), ("tls-2ms", "With a 2 ms round trip")];
+const NETWORKS: [&str; 2] = ["tls", "tls-2ms"];
+/// The steps of `bench fast`, with their names on the page.
 const CLIENTS: [(&str, &str); 7] = [
     ("curl, HTTPS", "curl"),
     ("d7y get, no peer has it", "`d7y get`"),
@@ -182,8 +183,10 @@ fn slow_links(measured: &[Measured]) -> String {
 /// The cases that Nydus runs, with their names on the page.
 fn with_nydus(measured: &[Measured]) -> impl Iterator<Item = (String, &Samples)> {
     let slow = |(at, rate)| (format!("Python, {rate} Mbit/s"), samples(measured, Section::SlowLinks, at));
-    let node = ("Node.js".to_owned(), samples(measured, Section::SmallLayers, 0));
-    [node].into_iter().chain(RATES.into_iter().enumerate().map(slow))
+    let fast = [("CUDA", Section::LargeImage), ("Node.js", Section::SmallLayers)];
+    fast.map(|(name, section)| (name.to_owned(), samples(measured, section, 0)))
+        .into_iter()
+        .chain(RATES.into_iter().enumerate().map(slow))
 }
 
 fn nydus(measured: &[Measured]) -> String {
@@ -197,11 +200,15 @@ fn nydus(measured: &[Measured]) -> String {
 
 fn files(samples: &Samples) -> String {
     let rows = CLIENTS.iter().filter_map(|(step, name)| {
-        let [near, distant] =
-            NETWORKS.map(|(network, _)| samples.spread(&format!("{network}: {step}"), "MB/s"));
+        let [near, distant] = NETWORKS.map(|network| samples.spread(&format!("{network}: {step}"), "MB/s"));
         Some(format!("{name} | {} | {}", cells(near?, 0), cells(distant?, 0)))
     });
     table("Client | MB/s | Lowest | Highest | MB/s with a 2 ms round trip | Lowest | Highest", rows)
+}
+
+/// The rows of `bench fast` that the page shows.
+fn downloads() -> impl Iterator<Item = String> {
+    NETWORKS.into_iter().flat_map(|network| CLIENTS.map(|(step, _)| format!("{network}: {step}")))
 }
 
 fn many_nodes(measured: &[Measured]) -> String {
@@ -249,14 +256,9 @@ fn slower(measured: &[Measured]) -> String {
         let slower: Vec<_> = slower.collect();
         (!slower.is_empty()).then(|| format!("- {case}: {}.", slower.join(", ")))
     });
-    let files = NETWORKS.iter().filter_map(|(network, case)| {
-        let ratio =
-            |(step, _): &(&str, _)| of(Section::Files, 0).spread(&format!("{network}: {step}"), RATIO);
-        let ratios = CLIENTS.iter().filter_map(ratio).map(|it| it.median);
-        let most = ratios.reduce(f64::max).filter(|most| *most >= SLOWER_FROM)?;
-        Some(format!(
-            "- {case}, a file takes up to {most:.2} times as long as with curl, depending on the client."
-        ))
+    let ratios = downloads().filter_map(|row| of(Section::Files, 0).spread(&row, RATIO)).map(|it| it.median);
+    let files = ratios.reduce(f64::max).filter(|most| *most >= SLOWER_FROM).map(|most| {
+        format!("- A file takes up to {most:.2} times as long as with curl, depending on the client.")
     });
     let nydus = STARTS[..2].iter().filter_map(|(step, _, name, _)| {
         let ratios = with_nydus(measured).filter_map(|(_, it)| it.ratio(step, rows::NYDUS, SECONDS));
@@ -268,17 +270,11 @@ fn slower(measured: &[Measured]) -> String {
 }
 
 fn method(measured: &[Measured]) -> String {
-    let runs = || measured.iter().flat_map(|it| it.runs.iter().map(move |run| (it.section, &run.command)));
-    let mut text = table(
-        "Section | Arguments of `cargo xtask bench`",
-        runs().map(|(section, command)| format!("{} | `{command}`", section.name())),
-    );
-    if runs().any(|(_, command)| command.contains(LAYOUT)) {
-        text += &format!(
-            "\n\n`{LAYOUT}` is a ready OCI layout, in place of the image that `--image cuda` builds."
-        );
+    let runs = measured.iter().flat_map(|it| &it.runs);
+    let mut text = runs.fold(String::new(), |text, run| text + "    " + &run.command + "\n");
+    if text.contains(LAYOUT) {
+        text += &format!("\n`{LAYOUT}` is the directory that `--cuda` names.\n");
     }
-    text += "\n";
     for (at, Measured { conditions, .. }) in measured.iter().enumerate() {
         let is_alike = |other: &&Measured| other.conditions == *conditions;
         if !measured[..at].iter().any(|other| is_alike(&other)) {
@@ -402,18 +398,16 @@ mod tests {
     #[test]
     fn page_fits_even_if_d7y_is_always_slower() -> Result<()> {
         let mut all = slow_starts(&STARTS);
-        let downloads =
-            NETWORKS.iter().flat_map(|(network, _)| CLIENTS.map(|(step, _)| format!("{network}: {step}")));
         let others = [rows::COPIES, rows::SHARE, "new image", "seeded image", "new file"].map(String::from);
         for row in
-            downloads.chain(others).chain(DAEMONS.map(|(daemon, _)| format!("{daemon}, after an image")))
+            downloads().chain(others).chain(DAEMONS.map(|(daemon, _)| format!("{daemon}, after an image")))
         {
             all.add(row, &[(RATIO, 2.0), ("MB/s", 1000.0), ("copies", 1.0), ("RSS MiB", 100.0)]);
         }
         let measured = Section::value_variants().iter().map(|&name| {
             let samples = match name {
-                Section::RoundTrip | Section::SlowLinks => slow_starts(&[STARTS[0], STARTS[1], STARTS[7]]),
-                Section::SmallLayers => slow_starts(&[&STARTS[..3], &STARTS[5..10]].concat()),
+                Section::RoundTrip | Section::SlowLinks => slow_starts(&[STARTS[0], STARTS[1], STARTS[8]]),
+                Section::SmallLayers => slow_starts(&[&STARTS[..4], &STARTS[6..11]].concat()),
                 Section::Indexing => indexing_rounds(),
                 _ => all.clone(),
             };
@@ -422,6 +416,11 @@ mod tests {
         let page = text(&measured.collect::<Vec<_>>())?;
         assert!(!page.contains(MISSING) && page.contains("These sections took 12 min"), "{page}");
         assert!(page.contains("| Python, 500 Mbit/s | New node | 120.0 | 60.0 | 2.00 | - | - |"), "{page}");
+        for part in
+            ["| CUDA | New node |", "| First start in the cluster | tuned pull |", "A file takes up to 2.00"]
+        {
+            assert!(page.contains(part), "{part:?} is not in {page}");
+        }
         assert!(page.contains("- A first start in the cluster takes up to 2.00 times as long"), "{page}");
         Ok(())
     }

@@ -82,10 +82,13 @@ impl Section {
             |(nodes, rate)| format!("spread --nodes {nodes} --rate {rate} --mib {}", spread_mib * 8 / nodes);
         let commands = match self {
             Self::Indexing => vec![format!("indexing --image {cuda}")],
-            Self::LargeImage => vec![format!("rollout --image {cuda}")],
+            Self::LargeImage => vec![format!("rollout --image {cuda} --nydus")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
             Self::SmallLayers => {
-                vec!["rollout --image node --rows first,warm,new-node,fuse,new-tag,rebuilt --nydus".into()]
+                vec![
+                    "rollout --image node --rows first,tuned,warm,new-node,fuse,new-tag,rebuilt --nydus"
+                        .into(),
+                ]
             }
             Self::SlowLinks => RATES.map(slow).into(),
             Self::Files => vec![format!("fast --mib {file_mib} --networks tls,tls-2ms")],

@@ -2,14 +2,15 @@
 
 use anyhow::Result;
 
-use super::rows::{PLAIN, PLAIN_REBUILT, PLAIN_SLOW, PLAIN_WARM, RANGES_SLOW, Row};
+use super::rows::{PLAIN, PLAIN_REBUILT, PLAIN_SLOW, PLAIN_WARM, Row, TUNED, TUNED_SLOW};
 use super::stage::{Stage, Start};
 use crate::bench::figures::Figures;
 use crate::rig::image::Image;
 
-const RANGES: &str = r#"[plugins."io.containerd.transfer.v1.local"]
+const TUNING: &str = r#"[plugins."io.containerd.transfer.v1.local"]
   max_concurrent_downloads = 10
   concurrent_layer_fetch_buffer = 67108864
+  max_concurrent_unpacks = 4
 "#;
 
 pub fn measure(stage: &Stage<'_>, images: &[Image; 3], rows: &[Row], figures: &mut Figures) -> Result<()> {
@@ -17,16 +18,21 @@ pub fn measure(stage: &Stage<'_>, images: &[Image; 3], rows: &[Row], figures: &m
     let mut lacks_warm = rows.iter().any(|row| row.needs_warm_baseline());
     let (has_slow, has_rebuilt) = (rows.contains(&Row::Slow), rows.contains(&Row::Rebuilt));
     let has_plain = rows.contains(&Row::First) || has_rebuilt || (lacks_warm && !has_slow);
-    let steps =
-        [(PLAIN, "plain", has_plain), (PLAIN_SLOW, "slow", has_slow), (RANGES_SLOW, "ranges", has_slow)];
+    let steps = [
+        (PLAIN, "plain", has_plain),
+        (TUNED, "tuned", rows.contains(&Row::Tuned)),
+        (PLAIN_SLOW, "slow", has_slow),
+        (TUNED_SLOW, "tuned-slow", has_slow),
+    ];
     for (step, name, _) in steps.into_iter().filter(|(.., is_needed)| *is_needed) {
         let mut node = stage.plain_node(name)?;
-        if step == RANGES_SLOW {
-            node.restart_with(stage.lab, RANGES)?;
+        if [TUNED, TUNED_SLOW].contains(&step) {
+            node.restart_with(stage.lab, TUNING)?;
         }
         let start = Start::plain(&node, v1);
         let first = || stage.start(&start);
-        if step == PLAIN { first() } else { stage.origin.slowly(first) }?.record(step, figures)?;
+        let is_slow = [PLAIN_SLOW, TUNED_SLOW].contains(&step);
+        if is_slow { stage.origin.slowly(first) } else { first() }?.record(step, figures)?;
         if std::mem::take(&mut lacks_warm) {
             stage.warm(PLAIN_WARM, &start, figures)?;
         }

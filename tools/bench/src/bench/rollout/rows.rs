@@ -12,7 +12,8 @@ pub const PLAIN: &str = "containerd";
 pub const PLAIN_WARM: &str = "containerd, warm start";
 pub const PLAIN_REBUILT: &str = "containerd, rebuilt dependencies";
 pub const PLAIN_SLOW: &str = "containerd, 90 MB/s per connection";
-pub const RANGES_SLOW: &str = "containerd with parallel ranges, 90 MB/s per connection";
+pub const TUNED: &str = "tuned containerd";
+pub const TUNED_SLOW: &str = "tuned containerd, 90 MB/s per connection";
 pub const NYDUS: &str = "Nydus";
 pub const FIRST: &str = "first start in the cluster";
 pub const WARM: &str = "first warm start";
@@ -27,11 +28,12 @@ pub const COPIES: &str = "Basic authentication: copies from the registry";
 pub const SHARE: &str = "Basic authentication: share that a later node needs";
 
 /// Each start of d7y, its baseline, and the target for their ratio on the CUDA image.
-const COMPARED: [(&str, &str, Option<f64>); 12] = [
+const COMPARED: [(&str, &str, Option<f64>); 13] = [
     (FIRST, PLAIN, Some(0.55)),
+    (FIRST, TUNED, None),
     (REBUILT, PLAIN_REBUILT, Some(0.5)),
     (SLOW, PLAIN_SLOW, Some(0.4)),
-    (SLOW, RANGES_SLOW, Some(0.6)),
+    (SLOW, TUNED_SLOW, Some(0.6)),
     (NEW_NODE, PLAIN_WARM, Some(1.35)),
     (NEW_TAG, PLAIN_WARM, Some(1.45)),
     (FOLLOWED, PLAIN_WARM, Some(1.45)),
@@ -47,7 +49,9 @@ const COMPARED: [(&str, &str, Option<f64>); 12] = [
 pub enum Row {
     /// v1 for the first time in the cluster
     First,
-    /// The same with 90 MB/s per connection, also beside containerd with ten parallel ranges
+    /// containerd with parallel ranges and parallel unpacking, as a second baseline of `first`
+    Tuned,
+    /// `first` with 90 MB/s per connection, beside the default and the tuned containerd
     Slow,
     /// v1 again on that node
     Warm,
@@ -73,7 +77,8 @@ impl Row {
 
 /// Divides the rows among as few clusters as possible. A cluster sees v1 for the first time only once, and so it does v3.
 pub fn clusters(rows: &[Row]) -> Vec<Vec<Row>> {
-    let mut rows: Vec<_> = rows.iter().copied().filter(|row| *row != Row::Basic).collect();
+    let mut rows: Vec<_> =
+        rows.iter().copied().filter(|row| ![Row::Basic, Row::Tuned].contains(row)).collect();
     rows.sort();
     rows.dedup();
     let is_second = |row: &Row| {
@@ -117,7 +122,7 @@ mod tests {
     #[test]
     fn rows_share_a_cluster_unless_both_need_a_new_release() {
         for (rows, expected) in [
-            (vec![Basic], vec![]),
+            (vec![Basic, Tuned], vec![]),
             (vec![Followed, NewNode, Slow, NewNode], vec![vec![Slow, NewNode, Followed]]),
             (vec![Followed, Rebuilt], vec![vec![Rebuilt], vec![Followed]]),
             (
