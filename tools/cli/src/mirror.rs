@@ -206,8 +206,7 @@ fn try_edit(client: Client, path: &Path, args: &ConfigArgs, is_wanted: bool) -> 
     } else {
         // What this very command writes into an empty file is nobody's to lose.
         let owners = old.as_deref().filter(|old| client.with("", path, args).ok().as_deref() != Some(*old));
-        // A link stays one: what it points to is replaced.
-        change(&std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()), owners, &new)?;
+        change(path, owners, &new)?;
         println!("{shown} has changed; {}", client.then(&args.edit));
         if client == Client::Containerd {
             certs::remove_empty_directory(path);
@@ -225,12 +224,13 @@ fn host(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// An empty file goes. `old` is kept beside it.
-fn change(path: &Path, old: Option<&str>, new: &str) -> Result<()> {
+/// Saves `old` beside the file. An empty text removes the file, unless it is the target of a link.
+fn change(file: &Path, old: Option<&str>, new: &str) -> Result<()> {
+    let path = &containerd::file_to_replace(file)?;
     if let Some(old) = old {
         println!("the old file was saved as {}", back_up(path, old)?.display());
     }
-    match new.is_empty() {
+    match new.is_empty() && !file.is_symlink() {
         true => std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display())),
         false => replace(path, new).with_context(|| format!("cannot write {}", path.display())),
     }

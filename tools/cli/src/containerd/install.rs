@@ -145,6 +145,7 @@ impl Prepared {
     }
 
     pub fn write(self) -> Result<Outcome> {
+        self.files().iter().try_for_each(|(path, _)| file_to_replace(path).map(drop))?;
         if let Some(directory) = &self.image_fs {
             make_image_fs(directory, &self.root)
                 .with_context(|| format!("cannot create {}", directory.display()))?;
@@ -327,6 +328,27 @@ fn last_without_stanza(path: &Path) -> Document {
         .filter(|old| old.get(stanza::PROXY).is_none() && !selects_d7y(old))
         .last()
         .unwrap_or_else(Document::empty)
+}
+
+/// The file that a write to `path` replaces. A link stays a link, so its target must be a regular file. A masked systemd unit is a link
+/// to `/dev/null`, which a rename would replace.
+pub fn file_to_replace(path: &Path) -> Result<PathBuf> {
+    let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let shown = path.display();
+    match fs::read_link(path) {
+        _ if target.is_file() => Ok(target),
+        Ok(link) if path.exists() => {
+            bail!("{shown} is a link to {}, which is not a regular file; remove the link", link.display())
+        }
+        Ok(link) => {
+            bail!(
+                "{shown} is a link to {}, which does not exist; create that file or remove the link",
+                link.display()
+            )
+        }
+        Err(_) if path.exists() => bail!("{shown} is not a regular file"),
+        Err(_) => Ok(target),
+    }
 }
 
 /// In one step: a reader sees the old file or the new one.

@@ -26,7 +26,9 @@ use crate::doctor;
 pub use api::Api;
 pub use document::Document;
 use install::Outcome;
-pub use install::{Installation, all_backups, back_up, cri_file, dump, make_image_fs, read, replace};
+pub use install::{
+    Installation, all_backups, back_up, cri_file, dump, file_to_replace, make_image_fs, read, replace,
+};
 pub use layout::{
     DockerService, Layout, Unsupported, check_system, kubelet_reference, loses_etc, release_field,
 };

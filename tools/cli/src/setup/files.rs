@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use d7y_fuse::mounts;
 
+use crate::containerd::file_to_replace;
+
 const TEXT_MODE: u32 = 0o644;
 const SECRET_MODE: u32 = 0o600;
 const PROGRAM_MODE: u32 = 0o755;
@@ -48,10 +50,21 @@ impl Edit {
         let mut needed = Vec::new();
         for edit in edits {
             if edit.is_needed()? {
+                edit.target()?;
                 needed.push(edit);
             }
         }
         Ok(needed)
+    }
+
+    /// The file that the edit replaces or removes.
+    fn target(&self) -> Result<PathBuf> {
+        match self.content {
+            Content::Absent => Ok(self.path.clone()),
+            // This replaces a link to a program that was deleted.
+            Content::Program(_) if !self.path.exists() => Ok(self.path.clone()),
+            _ => file_to_replace(&self.path),
+        }
     }
 
     fn is_needed(&self) -> Result<bool> {
@@ -91,18 +104,16 @@ pub struct Journal {
 
 impl Journal {
     pub fn apply(&mut self, edit: &Edit) -> Result<()> {
-        self.write(edit).with_context(|| format!("cannot {edit}"))
+        self.write(edit, &edit.target()?).with_context(|| format!("cannot {edit}"))
     }
 
-    fn write(&mut self, edit: &Edit) -> io::Result<()> {
+    fn write(&mut self, edit: &Edit, target: &Path) -> io::Result<()> {
         let path = &edit.path;
-        self.files.push((path.clone(), missing_as_none(File::open(path))?));
-        // A link to a configuration file stays a link.
-        let target = fs::canonicalize(path).unwrap_or_else(|_| path.clone());
+        self.files.push((path.clone(), missing_as_none(File::open(path))?.filter(|_| path.is_file())));
         match &edit.content {
-            Content::Text(text) => self.put(&target, text.as_bytes(), mode(path).unwrap_or(TEXT_MODE)),
-            Content::Secret(text) => self.put(&target, text.as_bytes(), SECRET_MODE),
-            Content::Program(source) => self.put(&target, File::open(source)?, PROGRAM_MODE),
+            Content::Text(text) => self.put(target, text.as_bytes(), mode(path).unwrap_or(TEXT_MODE)),
+            Content::Secret(text) => self.put(target, text.as_bytes(), SECRET_MODE),
+            Content::Program(source) => self.put(target, File::open(source)?, PROGRAM_MODE),
             Content::Absent => {
                 missing_as_none(fs::remove_file(path))?;
                 let is_of_unit = |name: &str| name.ends_with(".service.d") || name.ends_with(".target.d");

@@ -379,6 +379,26 @@ fn an_upgrade_corrects_the_setting_that_bypassed_image_verifiers() {
 }
 
 #[test]
+fn a_masked_unit_or_a_link_to_a_missing_file_is_refused() {
+    for (file, target, expected) in [
+        (
+            "etc/systemd/system/d7y-peer.service",
+            "/dev/null",
+            "a link to /dev/null, which is not a regular file",
+        ),
+        ("etc/d7y/peer.yaml", "../unmounted/peer.yaml", "which does not exist"),
+    ] {
+        let host = Host::new();
+        host.install_containerd("2.2.0");
+        fs::create_dir_all(host.at(file).parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(target, host.at(file)).unwrap();
+        // Only the plan is made, so a failure of this test cannot harm the device.
+        let error = host.error(NODE);
+        assert!(error.contains(file) && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn k3s_gets_drop_ins_and_its_own_paths() {
     let (host, etc) = (Host::new(), "var/lib/rancher/k3s/agent/etc");
     let generated = "version = 2\nimports = [\"config-v3.toml.d/*.toml\"]\n\

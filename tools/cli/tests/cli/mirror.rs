@@ -154,6 +154,20 @@ fn dockers_file_stays_a_link_and_is_not_rewritten_for_nothing() {
 }
 
 #[test]
+fn a_link_and_its_target_are_never_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let etc = directory.path();
+    let (link, target) = (etc.join("docker/daemon.json"), etc.join("kept.json"));
+    fs::create_dir(etc.join("docker")).unwrap();
+    std::os::unix::fs::symlink("../kept.json", &link).unwrap();
+    config(etc, &["--write", "docker"]).fails(1, "a link to ../kept.json, which does not exist");
+    fs::write(&target, "").unwrap();
+    config(etc, &["--write", "docker"]).check(0, &[]);
+    config(etc, &["--undo", "docker"]).check(0, &[]);
+    assert!(link.is_symlink() && fs::read_to_string(&target).unwrap().is_empty());
+}
+
+#[test]
 fn the_owners_entry_for_a_registry_is_not_replaced() {
     for (file, text, expected) in [
         ("registries.conf", "[[registry]]\nlocation = 'docker.io'\nblocked = true", 1),

@@ -202,7 +202,7 @@ fn write(file: &Path, text: &str) -> Result<()> {
     if read(file)?.unwrap_or_default() == text {
         return Ok(());
     }
-    let target = std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    let target = crate::containerd::file_to_replace(file)?;
     let written = match text.is_empty() && !file.is_symlink() {
         true => std::fs::remove_file(&target).map_err(Into::into),
         false => replace(&target, text),
