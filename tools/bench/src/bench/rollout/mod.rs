@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::slice::from_ref;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
 use self::rows::Row;
@@ -26,10 +26,12 @@ use crate::rig::image::{Image, cuda_layout, obtain, recipe};
 use crate::rig::lab::Lab;
 use crate::rig::places::Places;
 
+const NYDUS_LAYOUT: &str = "nydus-layout";
+
 /// Measure the starts of three releases of an image, beside containerd 2 with igzip; needs nginx
 ///
 /// v2 changes the application of v1, and v3 rebuilds a layer of dependencies. A start lasts from the pull to the application's first
-/// output. The daemons have their default settings and use TLS. A round of all rows takes ten minutes and 30 GB of disk with the CUDA image.
+/// output. The daemons have their default settings and use TLS. A round of all rows takes about 12 minutes and 35 GB of disk with the CUDA image.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// cuda (PyTorch, 3.7 GB), node (Node.js, 14 layers), service (the demo's), or an OCI layout with the tags v1, v2 and v3
@@ -67,12 +69,17 @@ pub fn run(options: &Options) -> Result<Samples> {
     succeed(&mut command("igzip", ["--version"])).context("containerd needs igzip, from the package isal")?;
     let images = images(&options.image)?;
     let rows = if options.rows.is_empty() { Row::value_variants() } else { &options.rows };
+    let is_tuned_alone = rows.contains(&Row::Tuned) && !rows.contains(&Row::First);
+    ensure!(!is_tuned_alone, "the row tuned is a baseline of the row first; add that to --rows");
     let network =
         Network { link: Link(options.rate), round_trip: options.round_trip.map(Duration::from_millis) };
     let mut figures = Figures::new("rollout", &Places::find()?)?;
     let size = [("MB", images[0].blob_bytes() as f64 / 1e6), ("layers", images[0].layers.len() as f64)];
     figures.add(rows::IMAGE, &size)?;
-    let layout = tempfile::tempdir()?;
+    // The fixed name lets the next run reuse the space that an interrupted one has left.
+    let results = Places::find()?.results;
+    let _ = std::fs::remove_dir_all(results.join(NYDUS_LAYOUT));
+    let layout = tempfile::Builder::new().prefix(NYDUS_LAYOUT).rand_bytes(0).tempdir_in(results)?;
     let converted = options.nydus.then(|| Lab::run(|lab| nydus::convert(lab, &images[0], layout.path())));
     let mut labs: Vec<_> = converted.transpose()?.map(Part::Nydus).into_iter().collect();
     labs.push(Part::Baseline);
