@@ -56,8 +56,8 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
     let failed = |source| KeyFileError { path: path.clone(), source };
     let key = match durable::read(path).map_err(failed)? {
         Some(key) => String::from_utf8_lossy(&key).into_owned(),
-        // Also one that was never synced: nothing was sealed with it.
-        None if config.secrets.key_file.is_none() => return Ok(None),
+        // Also one that was never synced: nothing was sealed with it. A link may lead to a volume that is not mounted yet.
+        None if config.secrets.key_file.is_none() && !path.is_symlink() => return Ok(None),
         None => {
             return Err(failed(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -207,4 +207,19 @@ pub async fn copy_from_sqlite(config: &Config) -> anyhow::Result<u64> {
         );
     }
     Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_to_a_missing_key_is_not_replaced_with_a_new_key() -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let link = directory.path().join(KEY);
+        std::os::unix::fs::symlink("unmounted/key", &link)?;
+        let config = Config { directory: directory.path().into(), ..Config::default() };
+        assert!(vault(&config).is_err() && link.is_symlink());
+        Ok(())
+    }
 }

@@ -198,6 +198,7 @@ fn try_edit(client: Client, path: &Path, args: &ConfigArgs, is_wanted: bool) -> 
     } else if new == text {
         println!("{shown} needs no change");
     } else if args.edit.dry_run {
+        containerd::file_to_replace(path)?;
         println!("{shown} would change:");
         for (sign, these, others) in [('-', text, &*new), ('+', &*new, text)] {
             let lines = these.lines().filter(|line| !others.lines().any(|other| other == *line));

@@ -54,7 +54,7 @@ pub fn join(manager: &str, token: &str, name: Option<&str>, file: &Path) -> Resu
     let manager = address(manager, MANAGER_PORT)?;
     let own = super::host_name();
     let name = name.unwrap_or(&own);
-    let pending = file.with_extension("joining");
+    let (pending, target) = (file.with_extension("joining"), crate::containerd::file_to_replace(file)?);
     let key = pending_key(&pending).with_context(|| format!("cannot write {}", pending.display()))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let joined = runtime.block_on(d7y_identity::join(&manager, &token, name, key));
@@ -63,7 +63,7 @@ pub fn join(manager: &str, token: &str, name: Option<&str>, file: &Path) -> Resu
         fs::remove_file(&pending)?;
     }
     let joined = joined.map_err(|error| explained(error, &manager))?;
-    durable::replace(file, joined.expose().as_bytes(), Readers::None)
+    durable::replace(&target, joined.expose().as_bytes(), Readers::None)
         .with_context(|| format!("cannot write {}", file.display()))?;
     fs::remove_file(&pending)?;
     super::mark_secured(file)?;

@@ -12,6 +12,7 @@ use d7y_chassis::durable::{self, Readers};
 use d7y_identity::{ClusterConfig, ClusterFile, ClusterSecret, IndexKey};
 use d7y_types::is_address;
 
+use crate::containerd::file_to_replace;
 pub use join::join;
 
 /// Of the manager's gRPC.
@@ -132,6 +133,7 @@ enum Made {
 }
 
 fn init(file: &Path, key: &Path) -> Result<Made> {
+    let (file, key) = (&file_to_replace(file)?, &file_to_replace(key)?);
     let cannot_read = || format!("cannot read {}", file.display());
     let (mut text, made) = match durable::read(file).with_context(cannot_read)? {
         Some(found) => (String::from_utf8(found).with_context(cannot_read)?, Made::Key),
@@ -173,6 +175,18 @@ fn index_key(file: &Path) -> Result<IndexKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_to_a_missing_secret_or_key_creates_no_new_cluster() {
+        for linked in ["cluster.secret", "index.key"] {
+            let directory = tempfile::tempdir().unwrap();
+            let at = |name| directory.path().join(name);
+            std::os::unix::fs::symlink("unmounted/file", at(linked)).unwrap();
+            let error = init(&at("cluster.secret"), &at("index.key")).err().unwrap().to_string();
+            assert!(error.contains(linked) && error.contains("does not exist"), "{error}");
+            assert!(at(linked).is_symlink() && directory.path().read_dir().unwrap().count() == 1);
+        }
+    }
 
     #[test]
     fn a_cluster_is_made_once_and_an_older_one_gets_its_key() {

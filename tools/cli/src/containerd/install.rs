@@ -48,8 +48,7 @@ pub struct Prepared {
 
 impl Installation {
     pub fn prepare(mut self) -> Result<Prepared> {
-        // A link stays one: what it points to is replaced.
-        let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
+        let path = file_to_replace(&self.path)?;
         let old = read(&path)?;
         let mut document = Document::parse(old.as_deref().unwrap_or_default())
             .context("containerd's configuration is not valid TOML")?;

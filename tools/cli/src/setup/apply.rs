@@ -149,7 +149,7 @@ impl Before {
         let mut new_paths = vec![plan.peer.store.directory.clone(), plan.snapshotter.root_directory.clone()];
         new_paths.extend([plan.snapshotter.run_directory.clone(), Data::Store.default_path()]);
         new_paths.extend(plan.switch.as_ref().map(Switch::image_fs_link).transpose()?.flatten());
-        new_paths.retain(|path| !path.exists());
+        new_paths.retain(|path| !path.exists() && !path.is_symlink());
         let had_plugin = plan.switch.as_ref().map(Switch::has_plugin).transpose()?.unwrap_or_default();
         Ok(Self { new_units, new_paths, had_plugin, markers: Markers::read(plan) })
     }

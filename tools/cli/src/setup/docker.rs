@@ -57,6 +57,7 @@ impl Docker {
             return Ok(Vec::new());
         }
         self.check(socket)?;
+        containerd::file_to_replace(&self.service.config)?;
         let config = Edit::new(&self.service.config, Content::Text(print(&settings))).read_by(UNIT);
         // An empty backup stands for no file. The file may hold a proxy's password.
         Ok(vec![Edit::new(self.backup(), Content::Secret(self.text.clone().unwrap_or_default())), config])
@@ -70,7 +71,7 @@ impl Docker {
             let before = backup.as_deref().map(parse).transpose()?;
             let settings = restored(self.settings.clone(), before.as_ref());
             let content = match backup.filter(|_| before.as_ref() == Some(&settings)) {
-                Some(text) if text.is_empty() => Content::Absent,
+                Some(text) if text.is_empty() && !self.service.config.is_symlink() => Content::Absent,
                 Some(text) => Content::Text(text),
                 None => Content::Text(print(&settings)),
             };

@@ -98,8 +98,16 @@ impl fmt::Display for Edit {
 /// Holds each replaced file open, so that it can be restored and a killed process leaves no copies behind.
 #[derive(Default)]
 pub struct Journal {
-    files: Vec<(PathBuf, Option<File>)>,
+    files: Vec<(PathBuf, Old)>,
     directories: Vec<PathBuf>,
+}
+
+/// What a path held before an edit.
+enum Old {
+    Absent,
+    File(File),
+    /// The target of a link that the edit removed or replaced.
+    Link(PathBuf),
 }
 
 impl Journal {
@@ -109,7 +117,11 @@ impl Journal {
 
     fn write(&mut self, edit: &Edit, target: &Path) -> io::Result<()> {
         let path = &edit.path;
-        self.files.push((path.clone(), missing_as_none(File::open(path))?.filter(|_| path.is_file())));
+        let old = match fs::read_link(target) {
+            Ok(link) => Old::Link(link),
+            Err(_) => missing_as_none(File::open(path))?.map_or(Old::Absent, Old::File),
+        };
+        self.files.push((path.clone(), old));
         match &edit.content {
             Content::Text(text) => self.put(target, text.as_bytes(), mode(path).unwrap_or(TEXT_MODE)),
             Content::Secret(text) => self.put(target, text.as_bytes(), SECRET_MODE),
@@ -136,8 +148,13 @@ impl Journal {
         while let Some((path, old)) = self.files.pop() {
             let target = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
             let restored = match old {
-                Some(old) => old.metadata().and_then(|meta| self.put(&target, &old, meta.mode() & 0o7777)),
-                None => missing_as_none(fs::remove_file(&path)).map(drop),
+                Old::File(old) => {
+                    old.metadata().and_then(|meta| self.put(&target, &old, meta.mode() & 0o7777))
+                }
+                Old::Absent => missing_as_none(fs::remove_file(&path)).map(drop),
+                Old::Link(link) => missing_as_none(fs::remove_file(&path))
+                    .and_then(|_| self.make_parent(&path))
+                    .and_then(|_| std::os::unix::fs::symlink(link, &path)),
             };
             outcome = outcome.and(restored.with_context(|| format!("cannot restore {}", path.display())));
         }
@@ -147,8 +164,7 @@ impl Journal {
         outcome
     }
 
-    /// Replaces the file in one step, so that a running program keeps its old one.
-    fn put(&mut self, path: &Path, mut content: impl Read, mode: u32) -> io::Result<()> {
+    fn make_parent<'a>(&mut self, path: &'a Path) -> io::Result<&'a Path> {
         let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
         let missing: Vec<_> = directory.ancestors().take_while(|ancestor| !ancestor.exists()).collect();
         for missing in missing.into_iter().rev() {
@@ -156,6 +172,12 @@ impl Journal {
             fs::set_permissions(missing, Permissions::from_mode(DIRECTORY_MODE))?;
             self.directories.push(missing.to_owned());
         }
+        Ok(directory)
+    }
+
+    /// Replaces the file in one step, so that a running program keeps its old one.
+    fn put(&mut self, path: &Path, mut content: impl Read, mode: u32) -> io::Result<()> {
+        let directory = self.make_parent(path)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         io::copy(&mut content, file.as_file_mut())?;
         file.as_file().set_permissions(Permissions::from_mode(mode))?;

@@ -77,7 +77,7 @@ impl fmt::Display for Step {
 pub fn set_permissions() -> Result<()> {
     fs::create_dir_all("/etc/d7y")?;
     fs::set_permissions("/etc/d7y", Permissions::from_mode(0o755))?;
-    for file in [SECRET, INDEX_KEY].map(|file| Path::new("/").join(file)).iter().filter(|file| file.exists())
+    for file in [SECRET, INDEX_KEY].map(|file| Path::new("/").join(file)).iter().filter(|file| file.is_file())
     {
         chown(file, Some(0), Some(0))?;
         fs::set_permissions(file, Permissions::from_mode(0o600))?;

@@ -13,7 +13,7 @@ use anyhow::Result;
 use clap::Parser;
 use serde_json::{Value, json};
 
-use super::files::{Edit, Journal};
+use super::files::{Content, Edit, Journal};
 use super::plan::Plan;
 use super::request::{Args, Request};
 use super::secret::Step;
@@ -395,6 +395,22 @@ fn a_masked_unit_or_a_link_to_a_missing_file_is_refused() {
         // Only the plan is made, so a failure of this test cannot harm the device.
         let error = host.error(NODE);
         assert!(error.contains(file) && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_rollback_restores_a_removed_link() {
+    let (host, journal) = (Host::new(), &mut Journal::default());
+    host.write("kept.conf", "text");
+    for target in ["../kept.conf", "../missing.conf"] {
+        let link = host.at("a.service.d/d7y.conf");
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(target, &link).unwrap();
+        journal.apply(&Edit::new(&link, Content::Absent)).unwrap();
+        assert!(!link.is_symlink());
+        journal.roll_back().unwrap();
+        assert_eq!(fs::read_link(&link).unwrap(), PathBuf::from(target));
+        fs::remove_file(link).unwrap();
     }
 }
 

@@ -48,6 +48,18 @@ fn daemon_json_is_merged_and_restored_byte_for_byte() {
 }
 
 #[test]
+fn a_linked_daemon_json_stays_a_link() {
+    let host = host_with_docker("28.5.2");
+    fs::create_dir_all(host.at("etc/docker")).unwrap();
+    std::os::unix::fs::symlink("../kept.json", host.at(DAEMON_JSON)).unwrap();
+    assert!(host.error(WITH_DOCKER).contains("does not exist"));
+    host.write("etc/kept.json", "");
+    assert_eq!(select(&host), ["docker"]);
+    deselect(&host);
+    assert!(host.at(DAEMON_JSON).is_symlink() && host.read("etc/kept.json").is_empty());
+}
+
+#[test]
 fn settings_made_by_hand_outlive_the_uninstall() {
     let host = host_with_docker("28.5.2");
     select(&host);
