@@ -56,7 +56,11 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
     let failed = |source| KeyFileError { path: path.clone(), source };
     let key = match durable::read(path).map_err(failed)? {
         Some(key) => String::from_utf8_lossy(&key).into_owned(),
-        // Also one that was never synced: nothing was sealed with it. A link may lead to a volume that is not mounted yet.
+        None if path.is_symlink() && !path.exists() => {
+            let advice = "it is a link to a missing file; mount that file's volume or restore the key";
+            return Err(failed(io::Error::new(io::ErrorKind::NotFound, advice)).into());
+        }
+        // Also one that was never synced: nothing was sealed with it.
         None if config.secrets.key_file.is_none() && !path.is_symlink() => return Ok(None),
         None => {
             return Err(failed(io::Error::new(
@@ -219,7 +223,8 @@ mod tests {
         let link = directory.path().join(KEY);
         std::os::unix::fs::symlink("unmounted/key", &link)?;
         let config = Config { directory: directory.path().into(), ..Config::default() };
-        assert!(vault(&config).is_err() && link.is_symlink());
+        let error = vault(&config).err().map(|error| format!("{error:#}")).unwrap_or_default();
+        assert!(error.contains("a link to a missing file") && link.is_symlink(), "{error}");
         Ok(())
     }
 }
