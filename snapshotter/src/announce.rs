@@ -12,6 +12,8 @@ use crate::config::ContainerdConfig;
 
 /// How long the peer may take to take note of an image.
 const DEADLINE: Duration = Duration::from_secs(5);
+/// A pull announces its image again after this time, because the peer removes the layers of an abandoned pull after twice as long.
+const PULL_REPEATS_AFTER: Duration = Duration::from_secs(30);
 /// Images remembered; the one announced longest ago goes first.
 const MAX_REMEMBERED: usize = 256;
 
@@ -22,7 +24,7 @@ pub struct Announced {
     pub has_trace: bool,
 }
 
-/// Tells the peer once about each image that is about to be used, and once more after the peer restarted.
+/// Tells the peer once about each image that is about to be used, and again after the peer restarted or for a later pull.
 pub struct Announcer {
     peer: LocalClient,
     containerd: ContainerdConfig,
@@ -48,7 +50,7 @@ impl Announcer {
         layers: &[LayerRef],
         pulled_into: Option<&str>,
     ) -> Result<Announced, ClientError> {
-        let cell = self.remember(manifest);
+        let cell = self.remember(manifest, pulled_into.is_some());
         let announce = async || {
             let image = OpenImage {
                 manifest_digest: manifest.0.to_vec(),
@@ -62,11 +64,11 @@ impl Announcer {
         cell.get_or_try_init(announce).await.copied()
     }
 
-    fn remember(&self, manifest: Sha256Digest) -> Arc<OnceCell<Announced>> {
+    fn remember(&self, manifest: Sha256Digest, is_pull: bool) -> Arc<OnceCell<Announced>> {
         let link = *self.peer.link().borrow();
         let mut images = self.images.lock();
         let known = images.get(&manifest).filter(|image| image.link == link);
-        if let Some(image) = known {
+        if let Some(image) = known.filter(|image| !is_pull || image.started.elapsed() < PULL_REPEATS_AFTER) {
             return Arc::clone(&image.cell);
         }
         while images.len() >= MAX_REMEMBERED {

@@ -260,7 +260,7 @@ impl Snapshotter {
         if !layers.contains(layer) {
             return Ok((LayerRef { format: Format::NydusBlob, ..layer.clone() }, false));
         }
-        // The peer downloads every announced layer, and drops only those that a snapshot has named.
+        // The peer downloads every announced layer, also one that containerd has already unpacked.
         let (lazy, coming) = (crate::image_layers::by_task(&self.store), &image.layers[position..]);
         layers.retain(|one| lazy.contains_key(&one.task()) || coming.iter().flatten().any(|it| it == one));
         let began = Instant::now();

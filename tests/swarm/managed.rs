@@ -1,5 +1,6 @@
 //! The same with a manager: peers know nobody but it, and it may be killed. Preheats end whatever else is killed.
 
+mod abandoned;
 mod blobs;
 mod rules;
 mod scopes;

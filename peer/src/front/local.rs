@@ -109,6 +109,7 @@ impl LocalService {
         };
         let mut opens = Vec::new();
         for layer in layers.iter().map(Content::from) {
+            self.services.engine.completer.note_pull(layer.task());
             if image.wants_blobs {
                 self.services.engine.opener.want_blob(&layer);
             }
@@ -128,6 +129,9 @@ impl LocalService {
         let deadline = Duration::from_millis(u64::from(open.deadline_ms));
         let pull = Duration::from_millis(u64::from(open.supply_deadline_ms));
         let supply = pull.checked_sub(deadline);
+        if !pull.is_zero() {
+            self.services.engine.completer.note_pull(layer.task());
+        }
         match tokio::time::timeout(deadline, self.services.engine.opener.open_layer(&layer)).await {
             Err(_) => self.not_yet(&layer, supply).await,
             Ok(Err(failure)) => refuse(&failure),

@@ -277,6 +277,7 @@ impl Preheater {
         if !self.fits_above_floor(layer).await {
             return Err(Missing { lack: Lack::Lasting, why: StoreError::Full(Shortage::Floor).to_string() });
         }
+        self.services.engine.completer.note_preheat(layer.task());
         self.services.engine.opener.expect_blob(layer);
         let ready =
             match self.services.engine.opener.open(layer, Asker::Local).await.map_err(Missing::from)? {

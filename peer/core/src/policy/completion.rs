@@ -21,5 +21,8 @@ pub(crate) const WASTED_FACTOR: u32 = 8;
 /// The least such pause when the layer itself was corrupt or unsupported.
 pub(crate) const BAD_LAYER_PAUSE: Duration = Duration::from_secs(3600);
 
+/// A layer that no snapshot names is abandoned when no pull has made a request for this long. A request waits for at most 15 s.
+pub const PULL_ABANDONED_AFTER: Duration = Duration::from_secs(60);
+
 /// A blob for containerd is kept if it is at most this part of the store. A seed needs three more such parts for the unpacked layer.
 pub const COPIED_PART: u64 = 4;

@@ -4,17 +4,17 @@
 //! the seed and the registry were away. [`Completer`] therefore checks each incomplete layer every second. It opens a layer that has no index,
 //! and tells the core that the rest of a layer is owed. The core's [`Completion`] decides when to try again and when a layer is at risk.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use d7y_peer_core::policy::COMPLETION_EVERY;
+use d7y_peer_core::policy::{COMPLETION_EVERY, PULL_ABANDONED_AFTER};
 use d7y_peer_core::{Completion, TaskEvent};
 use d7y_store::{Layer, Shortage, Store, StoreError};
 use d7y_types::{Content, FailureCode, Moment, OpenFailure, TaskId};
 use parking_lot::Mutex;
 use tokio::time::MissedTickBehavior;
 
-use super::images::Images;
+use super::images::{Images, blob_task};
 use crate::clock;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::names::Asker;
@@ -35,7 +35,16 @@ pub struct Completer {
     downloader: Arc<Downloader>,
     images: Arc<Images>,
     layers: Mutex<Arc<ImageLayers>>,
+    pulled: Mutex<Pulled>,
     incomplete: Mutex<Arc<[Incomplete]>>,
+}
+
+/// The layers that are fetched only for a pull, and that no snapshot names yet.
+#[derive(Default)]
+struct Pulled {
+    layers: HashSet<TaskId>,
+    /// Of any pull, because a request does not say which pull it belongs to.
+    last_request: Moment,
 }
 
 /// A layer of an image that is not all on this node.
@@ -63,12 +72,14 @@ struct Watched {
 
 impl Completer {
     pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
-        let (openings, (_, downloader), (layers, incomplete)) =
+        let (openings, (_, downloader), (layers, pulled, incomplete)) =
             (opener.clone(), opener.parts(), Default::default());
-        let images = Arc::new(Images::open(store.clone(), move |layer| openings.is_opening(layer)));
+        let images = Arc::new(Images::open(store.clone(), opener.mirrored_blobs(), move |layer| {
+            openings.is_opening(layer)
+        }));
         let (config, store, metrics, opener) =
             (parts.config, store.clone(), parts.metrics.clone(), opener.clone());
-        Arc::new(Self { config, store, metrics, opener, downloader, images, layers, incomplete })
+        Arc::new(Self { config, store, metrics, opener, downloader, images, layers, pulled, incomplete })
     }
 
     /// Replaces the list of layers. Returns when the space of those that no image has any more is free.
@@ -80,6 +91,7 @@ impl Completer {
         let tasks = layers.keys().copied().collect();
         let layers = Arc::new(layers);
         let before = std::mem::replace(&mut *self.layers.lock(), layers.clone());
+        self.pulled.lock().layers.retain(|task| !layers.contains_key(task));
         before.keys().filter(|task| !layers.contains_key(task)).for_each(|task| self.opener.release(*task));
         self.images.have(tasks).await.closed().await;
     }
@@ -87,6 +99,21 @@ impl Completer {
     /// Notes that a local blob has supplied a layer, so that the layer is dropped if its image has been removed meanwhile.
     pub async fn adopt(&self, task: TaskId) {
         self.images.adopt(task).await;
+    }
+
+    /// Notes that a pull is about to open a layer. If that brings the layer here, it is removed again unless a snapshot names it in time.
+    pub fn note_pull(&self, task: TaskId) {
+        let is_new = !self.config.seed && !self.opener.is_here_or_coming(task);
+        let mut pulled = self.pulled.lock();
+        pulled.last_request = clock::now();
+        if is_new && !self.layers.lock().contains_key(&task) {
+            pulled.layers.insert(task);
+        }
+    }
+
+    /// Notes that a preheat wants a layer, which therefore outlasts an abandoned pull.
+    pub fn note_preheat(&self, task: TaskId) {
+        self.pulled.lock().layers.remove(&task);
     }
 
     /// The result of the last check.
@@ -105,12 +132,29 @@ impl Completer {
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
+            self.drop_abandoned().await;
             self.images.look_again().await;
             let incomplete = self.check_all(&mut watched).await;
             let at_risk = incomplete.iter().filter(|layer| layer.risk.is_some()).count();
             self.metrics.incomplete_image_layers.set(incomplete.len() as i64);
             self.metrics.image_layers_at_risk.set(at_risk as i64);
             *self.incomplete.lock() = incomplete.into();
+        }
+    }
+
+    /// Treats the layers of a pull that was cancelled, or that containerd has done itself, as those of a removed image.
+    async fn drop_abandoned(&self) {
+        let is_busy = |task| self.opener.is_opening(task) || self.store.budget().is_lacked(task);
+        let abandoned: Vec<_> = {
+            let mut pulled = self.pulled.lock();
+            if clock::now().since(pulled.last_request) < PULL_ABANDONED_AFTER {
+                return;
+            }
+            pulled.layers.iter().for_each(|task| self.opener.release(*task));
+            pulled.layers.extract_if(|task| !is_busy(*task) && !is_busy(blob_task(*task))).collect()
+        };
+        for task in abandoned {
+            self.images.adopt(task).await;
         }
     }
 

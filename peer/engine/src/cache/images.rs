@@ -1,7 +1,7 @@
 //! The layers that this node's images have, as its snapshotter says.
 //!
 //! The kubelet makes room by removing images. It looks at the disk right after that, and evicts pods when it is still full.
-//! So a layer goes with the last image that has it, at once, whatever room the store has. One that no image has had yet
+//! So a layer goes with the last image that has it, at once, whatever room the store has. One that no image or pull has had
 //! stays while there is room, because it was preheated; so does what is mounted or pinned, until it is not. What images have had is on disk:
 //! they may be removed while no peer runs.
 
@@ -15,7 +15,7 @@ use d7y_store::{Layer, Store};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use tokio::sync::Mutex;
 
-use crate::content::blob_of;
+use crate::content::{RecentTasks, blob_of};
 use crate::failure::chain;
 
 /// The fetch loop lets go of the files of a layer that has gone within a second, and only then is their space free.
@@ -26,6 +26,8 @@ pub struct Images {
     store: Arc<Store>,
     /// True for a layer that is being opened: it will be in the store, even if its image has gone meanwhile.
     is_coming: Box<dyn Fn(Sha256Digest) -> bool + Send + Sync>,
+    /// The blobs that clients of the mirror have requested. They are cache, and may still be being read.
+    mirrored: Arc<RecentTasks>,
     file: PathBuf,
     /// An async lock: callers that wait for a stalled disk queue here, and take no thread for it.
     layers: Arc<Mutex<OfImages>>,
@@ -44,7 +46,11 @@ struct OfImages {
 pub struct Dropped(Vec<Weak<Layer>>);
 
 impl Images {
-    pub fn open(store: Arc<Store>, is_coming: impl Fn(Sha256Digest) -> bool + Send + Sync + 'static) -> Self {
+    pub fn open(
+        store: Arc<Store>,
+        mirrored: Arc<RecentTasks>,
+        is_coming: impl Fn(Sha256Digest) -> bool + Send + Sync + 'static,
+    ) -> Self {
         let file = store.directory().join("image-layers");
         let text = durable::read(&file).ok().flatten().unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -54,6 +60,7 @@ impl Images {
         Self {
             store,
             is_coming: Box::new(is_coming),
+            mirrored,
             file,
             layers: Arc::new(Mutex::new(OfImages { now: None, ever })),
         }
@@ -142,10 +149,12 @@ impl Images {
         false
     }
 
-    /// Drops the copy of a blob that was fetched for containerd. Returns false while its download has not ended.
+    /// Drops the copy of a blob that was fetched for containerd, unless the mirror has served it. Returns false while its download has not ended.
     fn drop_blob(&self, digest: Sha256Digest, dropped: &mut Vec<Weak<Layer>>) -> bool {
-        let task =
-            FileRef { digest: Some(digest), ..FileRef::new(String::new(), FileVersion::default()) }.task();
+        let task = blob_task(digest);
+        if self.mirrored.has(task) {
+            return true;
+        }
         let has_ended = !(self.is_coming)(task);
         self.store.budget().drop_unfinished_blob(digest);
         let copy = self.store.layer(task).filter(|copy| !copy.is_retained());
@@ -161,6 +170,11 @@ impl Images {
             tracing::debug!(%error, "failed to save the list of layers that images use");
         }
     }
+}
+
+/// The task under which the store keeps a blob as a file.
+pub fn blob_task(digest: Sha256Digest) -> Sha256Digest {
+    FileRef { digest: Some(digest), ..FileRef::new(String::new(), FileVersion::default()) }.task()
 }
 
 impl Dropped {
@@ -190,7 +204,7 @@ mod tests {
         let test = TestStore::new();
         let store = &test.store;
         let [base, app, preheated] = [1, 2, 3].map(|name| test.commit(name));
-        let images = Arc::new(Images::open(store.clone(), |_| false));
+        let images = Arc::new(Images::open(store.clone(), Arc::default(), |_| false));
         images.have(names(&[&base, &app])).await;
         let held = || [&base, &app, &preheated].map(|layer| store.holds(layer));
         images.have(names(&[&base])).await;
@@ -210,7 +224,7 @@ mod tests {
         let (layer, budget) = (test.commit(1), test.store.budget());
         budget.keep_free(0);
         budget.pin_until(&[layer.digest()], u64::MAX).unwrap();
-        let images = Arc::new(Images::open(test.store.clone(), |_| false));
+        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
         images.have(names(&[&layer])).await;
         images.have(names(&[])).await;
         assert!(test.store.holds(&layer));
@@ -223,8 +237,10 @@ mod tests {
     async fn an_image_that_is_removed_while_no_peer_runs_goes_when_one_does() {
         let test = TestStore::new();
         let [removed, kept] = [1, 2].map(|name| test.commit(name));
-        Arc::new(Images::open(test.store.clone(), |_| false)).have(names(&[&removed, &kept])).await;
-        let images = Arc::new(Images::open(test.store.clone(), |_| false));
+        Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false))
+            .have(names(&[&removed, &kept]))
+            .await;
+        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
         images.look_again().await;
         assert!(test.store.holds(&removed), "nobody has said yet which images there are");
         images.have(names(&[&kept])).await;
@@ -235,7 +251,7 @@ mod tests {
     async fn a_layer_that_comes_after_its_image_has_gone_is_dropped_too() {
         let test = TestStore::new();
         let late = Sha256Digest([1; 32]);
-        let images = Arc::new(Images::open(test.store.clone(), move |layer| layer == late));
+        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), move |layer| layer == late));
         images.have([late].into()).await;
         images.have(BTreeSet::new()).await;
         let layer = test.commit(1);
@@ -252,7 +268,7 @@ mod tests {
         let (running, task) = (Arc::new(()), download.reference().task());
         let is_running = Arc::downgrade(&running);
         let is_coming = move |asked| asked == task && is_running.strong_count() > 0;
-        let images = Arc::new(Images::open(test.store.clone(), is_coming));
+        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), is_coming));
         let unfinished = || std::fs::read_dir(test.store.directory().join("staging")).unwrap().count();
         images.have(names(&[&layer])).await;
         images.have(names(&[])).await;
@@ -260,5 +276,22 @@ mod tests {
         drop((download, running));
         images.look_again().await;
         assert_eq!(unfinished(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_blob_that_the_mirror_serves_outlasts_its_layer() {
+        let test = TestStore::new();
+        let layer = test.commit(1);
+        let blob = d7y_types::LayerRef { size: 1 << 20, ..blob_of(layer.reference()).unwrap() };
+        let (task, mirrored) = (
+            test.store.stage(FileRef::of_blob(&blob)).unwrap().reference().task(),
+            Arc::<RecentTasks>::default(),
+        );
+        mirrored.add(task);
+        let images = Arc::new(Images::open(test.store.clone(), mirrored, |_| false));
+        images.have(names(&[])).await;
+        images.adopt(layer.digest()).await;
+        let unfinished = std::fs::read_dir(test.store.directory().join("staging")).unwrap().count();
+        assert_eq!((test.store.holds(&layer), unfinished), (false, 1));
     }
 }

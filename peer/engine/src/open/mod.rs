@@ -62,7 +62,7 @@ pub struct Opener {
     upstream: Upstream,
     openings: Openings,
     /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
-    mirrored_blobs: RecentTasks,
+    mirrored_blobs: Arc<RecentTasks>,
     unshared: Unshared,
 }
 
@@ -104,7 +104,7 @@ impl Opener {
             names: reads.names.clone(),
             upstream,
             openings: Openings::default(),
-            mirrored_blobs: RecentTasks::default(),
+            mirrored_blobs: Arc::default(),
             unshared: Unshared::default(),
         });
         this.verify_stored_replicas();
@@ -332,6 +332,10 @@ impl Opener {
     /// Notes that the client of this blob reads the registry itself if this peer fails.
     pub(crate) fn note_mirrored(&self, blob: TaskId) {
         self.mirrored_blobs.add(blob);
+    }
+
+    pub(crate) fn mirrored_blobs(&self) -> Arc<RecentTasks> {
+        self.mirrored_blobs.clone()
     }
 
     /// Asks the task's seeds in turn to open it, until `replicas` of them have.

@@ -108,6 +108,10 @@ impl Budget {
         *self.contents.images.lacked.lock() = tasks.into_iter().collect();
     }
 
+    pub fn is_lacked(&self, task: Sha256Digest) -> bool {
+        self.contents.images.lacked.lock().contains(&task)
+    }
+
     /// The tasks of the preheats in progress, which rank with those that peers lack. Replaces the earlier set.
     pub fn set_preheated(&self, tasks: impl IntoIterator<Item = Sha256Digest>) {
         *self.contents.images.preheated.lock() = tasks.into_iter().collect();
