@@ -1,22 +1,33 @@
 //! What the program runs. Here rather than in `main.rs`, where all that is generic would be compiled once more.
 
+use std::io;
 use std::process::ExitCode;
 
 use d7y_fuse::process::{ReclaimProtection, protect_from_reclaim};
 
 use crate::daemon::DAEMON;
-use crate::layers::page_cache;
+use crate::layers::{lookups, page_cache};
 use crate::start::start;
 
 pub fn main(version: &'static str) -> ExitCode {
-    if std::env::args_os().next().is_some_and(|name| name == page_cache::CHILD_NAME) {
-        return page_cache::serve(std::io::stdin().lock()).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    if let Some(outcome) = run_as_child() {
+        return outcome.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let protection = protect_from_reclaim();
     DAEMON.with_version(version).main(|config, tasks| {
         report(&protection);
         start(config, tasks)
     })
+}
+
+/// The snapshotter starts its own program under other names, for calls that wait for its FUSE server.
+fn run_as_child() -> Option<io::Result<()>> {
+    let mut arguments = std::env::args_os();
+    match arguments.next()?.to_str()? {
+        page_cache::CHILD_NAME => Some(page_cache::serve(io::stdin().lock())),
+        lookups::CHILD_NAME => Some(lookups::serve(arguments.next()?.as_ref(), io::stdin().lock())),
+        _ => None,
+    }
 }
 
 /// In the log, and not where somebody only asks for the version.

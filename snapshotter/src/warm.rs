@@ -54,13 +54,15 @@ impl Snapshotter {
         if trace.runs.iter().map(|run| u64::from(run.chunks)).sum::<u64>() < MIN_CHUNKS {
             return;
         }
+        let has_fuse_files = lowers.iter().any(|lower| lower.starts_with(self.place.fuse()));
+        let upper = has_fuse_files.then(|| self.place.upper(container.id));
         let (layers, store, (done, ended)) =
             (Arc::clone(&self.layers), Arc::downgrade(&self.store), oneshot::channel());
         let work = move || {
             let mounted = layers.read_exactly(&chain, &lowers);
             drop(layers);
             let exists = || store.upgrade().is_some_and(|store| store.get(&container.name).is_ok());
-            drop(done.send(page_cache::prefetch(&mounted, &trace.runs, exists)))
+            drop(done.send(page_cache::prefetch(&mounted, &trace.runs, upper, exists)))
         };
         // Not on the blocking pool, for which a stopping snapshotter would wait while the child waits for its successor.
         let _ = std::thread::Builder::new().name("page cache".into()).spawn(work);

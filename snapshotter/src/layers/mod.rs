@@ -32,6 +32,7 @@ pub(crate) mod earlier;
 mod error;
 mod filesystem;
 mod inherit;
+pub(crate) mod lookups;
 mod needs;
 pub(crate) mod page_cache;
 mod pins;

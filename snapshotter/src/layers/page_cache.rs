@@ -4,7 +4,8 @@
 //! trace as its chunks arrive, and never requests one. The calls are made by a child process that runs [`serve`]: a thread that waits for
 //! its own process's FUSE server cannot be killed, and would keep the next snapshotter from starting.
 
-use std::collections::HashMap;
+use std::cell::OnceCell;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io::{self, BufRead, BufWriter, Write};
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::device::Device;
+use super::lookups;
 
 /// The name under which the snapshotter's program runs [`serve`].
 pub const CHILD_NAME: &str = "d7y-page-cache";
@@ -53,31 +55,60 @@ pub type Mounts = HashMap<Sha256Digest, MountedLayer>;
 /// Regular files of a layer, sorted by their place on its device.
 type Files = Vec<(ByteRange, PathBuf)>;
 
-/// Blocks until the trace is read or `is_wanted` returns false, and returns the bytes that were read.
-pub fn prefetch(layers: &Mounts, runs: &[TraceRun], is_wanted: impl Fn() -> bool) -> io::Result<u64> {
+/// The traced ranges of the layers' devices, in order, and the files in them.
+struct Traced<'a> {
+    layers: &'a Mounts,
+    steps: Vec<(Sha256Digest, ByteRange)>,
+    /// A layer's tree is decoded when its first range is needed.
+    files: HashMap<Sha256Digest, OnceCell<Files>>,
+}
+
+impl Traced<'_> {
+    fn parts(&self, task: Sha256Digest, range: ByteRange) -> impl Iterator<Item = (&Path, ByteRange)> {
+        let traced = self.steps.iter().filter(|(of, _)| *of == task).map(|(_, range)| *range);
+        let list = || files_of(&self.layers[&task], traced.collect()).unwrap_or_default();
+        parts_in(self.files[&task].get_or_init(list), range)
+    }
+
+    /// The directories of the files, each once and relative to the root.
+    fn directories(&self) -> Vec<PathBuf> {
+        let all = self.steps.iter().flat_map(|&(task, range)| {
+            let root = &self.layers[&task].path;
+            self.parts(task, range).filter_map(move |(path, _)| path.strip_prefix(root).ok()?.parent())
+        });
+        let mut seen = HashSet::new();
+        all.filter(|path| seen.insert(*path)).map(Path::to_owned).collect()
+    }
+}
+
+/// Blocks until the trace is read or `is_wanted` returns false, and returns the bytes that were read. With the container's `upper`
+/// directory, it also starts the [`lookups`] in the traced files' directories.
+pub fn prefetch(
+    layers: &Mounts,
+    runs: &[TraceRun],
+    upper: Option<PathBuf>,
+    is_wanted: impl Fn() -> bool,
+) -> io::Result<u64> {
+    let files = layers.keys().map(|task| (*task, OnceCell::new())).collect();
+    let traced = Traced { layers, steps: steps_of(layers, runs), files };
+    if let Some(upper) = upper {
+        lookups::start(upper, traced.directories());
+    }
     let mut command = Command::new("/proc/self/exe");
     let mut child = command.arg0(CHILD_NAME).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     let (deadline, out) =
         (Instant::now() + LONGEST, BufWriter::new(child.stdin.take().expect("it is piped")));
-    let sent = send(layers, runs, out, || Instant::now() < deadline && is_wanted());
+    let sent = send(&traced, out, || Instant::now() < deadline && is_wanted());
     child.wait()?;
     sent
 }
 
-fn send(
-    layers: &Mounts,
-    runs: &[TraceRun],
-    mut out: impl Write,
-    goes_on: impl Fn() -> bool,
-) -> io::Result<u64> {
-    let (steps, mut files, mut bytes) = (steps_of(layers, runs), HashMap::new(), 0);
-    for &(task, range) in &steps {
-        let layer = &layers[&task];
-        let files: &Files = files.entry(task).or_insert_with(|| {
-            let traced = steps.iter().filter(|(of, _)| *of == task).map(|(_, range)| *range);
-            files_of(layer, traced.collect()).unwrap_or_default()
-        });
-        while layer.device.missing(range)?.is_some() && goes_on() {
+fn send(traced: &Traced<'_>, mut out: impl Write, goes_on: impl Fn() -> bool) -> io::Result<u64> {
+    let mut bytes = 0;
+    for &(task, range) in &traced.steps {
+        // Before the wait, so that the tree is decoded while the chunks arrive.
+        let parts = traced.parts(task, range);
+        while traced.layers[&task].device.missing(range)?.is_some() && goes_on() {
             out.flush()?;
             std::thread::sleep(CHECK_EVERY);
         }
@@ -85,7 +116,7 @@ fn send(
             break;
         }
         bytes += range.length;
-        for (path, part) in parts_in(files, range) {
+        for (path, part) in parts {
             let numbers = [part.offset, part.length].map(u64::to_ne_bytes);
             out.write_all(&[numbers.as_flattened(), path.as_os_str().as_bytes(), b"\0"].concat())?;
         }

@@ -191,6 +191,13 @@ impl Snapshotter {
         value.split_whitespace().next().unwrap().parse().unwrap()
     }
 
+    /// Returns when all its threads have stopped. It answers no FUSE request from then on.
+    pub fn freeze(&self) {
+        let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
+        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGSTOP).unwrap();
+        nix::sys::wait::waitpid(pid, Some(nix::sys::wait::WaitPidFlag::WUNTRACED)).unwrap();
+    }
+
     /// SIGKILL.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
