@@ -133,6 +133,30 @@ async fn a_new_release_prefetches_what_the_last_one_read_in_the_same_layers_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rebuilt_layer_keeps_its_place_in_the_order_of_reads() {
+    let (cluster, registry, scheduler) =
+        (Cluster::new(), FakeRegistry::start().await, Scheduler::start().await);
+    let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
+    let node = join(&cluster, scheduler.address, "node", Role::Node).await;
+    let layers = [
+        TestLayer::random(9, FILE_BYTES),
+        TestLayer::release(&[1, 2, 3], 1, FILE_BYTES),
+        TestLayer::release(&[0, 1, 2, 3], 2, FILE_BYTES),
+    ];
+    let [base, first, second] = layers.each_ref().map(|layer| layer.push(&registry));
+    announce(&node, 1, &[&base, &first]).await;
+    node.client.open_layer(&first, SOON).await.unwrap();
+    record(&node, 1, &[(&base, 4, 1), (&first, 2, 1), (&base, 0, 1), (&first, 0, 1), (&base, 7, 1)]).await;
+
+    announce(&node, 2, &[&base, &second]).await;
+    let runs = async || node.client.trace(Sha256Digest([2; 32]), SOON).await.unwrap().runs;
+    until("the rebuilt layer is predicted", async || runs().await.len() == 5).await;
+    let order: Vec<_> =
+        runs().await.iter().map(|run| (run.layer == second.digest.0, run.first_chunk)).collect();
+    assert_eq!(order, [(false, 4), (true, 3), (false, 0), (true, 1), (false, 7)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn waiting_nodes_get_the_predicted_chunks_of_a_rebuilt_layer_before_its_index() {
     let (cluster, registry, scheduler) =
         (Cluster::new(), FakeRegistry::start().await, Scheduler::start().await);

@@ -19,13 +19,13 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_image::LayerIndex;
-use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP};
+use d7y_peer_core::policy::{PREDICTION_ENDS, PREDICTION_GATHERS, TRACE_GATHERS, TRACE_LOOK_UP};
 use d7y_proto::local::RecordTrace;
 use d7y_proto::{layer_from_wire, layer_to_wire};
 use d7y_store::{Layer, Store};
 use d7y_types::{LayerRef, Sha256Digest, TaskId, repository_trace_key};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, Shared, join, join_all};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use self::paths::FilePart;
 pub(crate) use self::predicted::Predictor;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
-use self::runs::{ReadOrder, joined, runs_of, thinned};
+use self::runs::{Placed, ReadOrder, in_order, joined, runs_of, thinned};
 use self::shelf::Shelf;
 use crate::background;
 use crate::cluster::Cluster;
@@ -181,52 +181,65 @@ impl Traces {
         if !is_poor(own, chunks.len()) {
             return;
         }
-        let unchanged: ReadOrder =
-            chunks.iter().copied().filter(|(task, _)| opens.contains_key(task)).collect();
-        self.change(manifest, |image| {
-            image.cached.runs = runs_of(&unchanged);
-            image.predicted = image.cached.clone();
-        });
-        let replaced =
-            before.iter().filter(|layer| !opens.contains_key(&layer.task())).take(MAX_REPLACED_LAYERS);
-        let new = opens.iter().filter(|(task, _)| before.iter().all(|layer| layer.task() != **task));
-        let (replaced, new) = (replaced.cloned().collect(), new.map(|(_, open)| open.clone()).collect());
-        join(self.prefetch(opens, &unchanged), self.prefetch_by_path(manifest, replaced, &chunks, new)).await;
+        let is_new = |task: TaskId| before.iter().all(|layer| layer.task() != task);
+        let add = |placed: &mut Placed, more: &Placed| {
+            placed.extend(more);
+            let predicted = in_order(placed);
+            self.change(manifest, |image| {
+                image.predicted.runs = runs_of(&predicted);
+                image.cached.runs = runs_of(&thinned(&predicted, manifest, is_new));
+            });
+        };
+        let is_unchanged = |(task, _): &(TaskId, u32)| opens.contains_key(task);
+        let mut placed = Placed::new();
+        add(&mut placed, &chunks.iter().copied().enumerate().filter(|(_, it)| is_unchanged(it)).collect());
+        let replaced = before.iter().filter(|layer| !opens.contains_key(&layer.task()));
+        let new = opens.iter().filter(|(task, _)| is_new(**task)).map(|(_, open)| open.clone()).collect();
+        let mut found =
+            self.by_path(replaced.take(MAX_REPLACED_LAYERS).collect(), &chunks, new).flatten_stream().boxed();
+        let first: ReadOrder = chunks.iter().copied().take_while(is_unchanged).collect();
+        let rest = async {
+            // Prefetches are queued in order. An unchanged model must not get ahead of the rebuilt libraries that load it.
+            let gather = found.by_ref().map(|more| add(&mut placed, &more)).collect::<()>();
+            let _ = timeout(PREDICTION_GATHERS, gather).await;
+            // `first` has the lowest places.
+            let gathered = in_order(&placed).split_off(first.len());
+            let late = async {
+                while let Some(more) = found.next().await {
+                    add(&mut placed, &more);
+                    self.prefetch(opens, &in_order(&more)).await;
+                }
+            };
+            join(self.prefetch(opens, &gathered), late).await
+        };
+        join(self.prefetch(opens, &first), rest).await;
     }
 
-    /// Prefetches in the `new` layers the files that the `chunks` of the `replaced` layers held.
-    async fn prefetch_by_path(
+    /// Yields for each of the `new` layers, as it opens, the chunks of the files that the `chunks` of the `replaced` layers held.
+    async fn by_path(
         &self,
-        manifest: Sha256Digest,
-        replaced: Vec<LayerRef>,
+        replaced: Vec<&LayerRef>,
         chunks: &ReadOrder,
         mut new: FuturesUnordered<OpeningLayer>,
-    ) {
-        if new.is_empty() {
-            return;
-        }
+    ) -> impl Stream<Item = Placed> {
         let mut files = Vec::new();
-        for layer in &replaced {
+        for layer in replaced.into_iter().filter(|_| !new.is_empty()) {
             let read = chunks.iter().zip(0..).filter(|((task, _), _)| *task == layer.task());
             let places = read.map(|((_, number), place)| (*number, place)).collect();
             files.extend(self.files_of(layer, places).await.unwrap_or_default());
         }
+        if files.is_empty() {
+            new.clear();
+        }
         files.sort_by_key(FilePart::place);
         let files = Arc::new(files);
-        while !files.is_empty()
-            && let Some(opened) = new.next().await
-        {
-            let (Ok(layer), files) = (opened, files.clone()) else { continue };
-            let Some(sealed) = sealed_index(layer.clone()).await else { continue };
-            let found = self.with_index(sealed, move |index| paths::chunks_of(index, &files)).await;
-            let found: ReadOrder =
-                found.into_iter().flatten().map(|number| (layer.digest(), number)).collect();
-            self.change(manifest, |image| {
-                image.predicted.runs.extend(runs_of(&found));
-                image.cached.runs.extend(runs_of(&thinned(&found, manifest)));
-            });
-            self.downloader.prefetch(&[layer], &found);
-        }
+        new.filter_map(move |opened| self.find_files(opened.ok(), files.clone()))
+    }
+
+    async fn find_files(&self, layer: Option<Arc<Layer>>, files: Arc<Vec<FilePart>>) -> Option<Placed> {
+        let (task, sealed) = (layer.as_ref()?.digest(), sealed_index(layer?).await?);
+        let found = self.with_index(sealed, move |index| paths::chunks_of(index, &files)).await?;
+        Some(found.into_iter().map(|(place, number)| (place, (task, number))).collect())
     }
 
     fn change<T>(&self, manifest: Sha256Digest, change: impl FnOnce(&mut Image) -> T) -> Option<T> {

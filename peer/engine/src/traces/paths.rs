@@ -52,18 +52,18 @@ pub fn parts_in(index: &LayerIndex, places: &HashMap<u32, usize>) -> Option<Vec<
     Some(parts)
 }
 
-/// The chunks that hold these parts in another layer, in the order of the parts.
-pub fn chunks_of(index: &LayerIndex, parts: &[FilePart]) -> Option<Vec<u32>> {
+/// The chunks that hold these parts in another layer, in the order of the parts and with their places.
+pub fn chunks_of(index: &LayerIndex, parts: &[FilePart]) -> Option<Vec<(usize, u32)>> {
     let tree = layer_tree(index).ok()?;
-    let chunks = parts.iter().filter_map(|FilePart { path, range, .. }| {
+    let chunks = parts.iter().filter_map(|FilePart { place, path, range }| {
         let NodeKind::Regular { device_offset, size } = tree.node(tree.lookup(path)?).kind else {
             return None;
         };
         let length = range.length.min(size.checked_sub(range.offset)?);
         let numbers = index.chunks_in(ByteRange::new(device_offset + range.offset, length));
-        Some(numbers.map(|number| number as u32))
+        Some(numbers.map(|number| (*place, number as u32)))
     });
     // Many small files share a chunk.
     let mut seen = std::collections::HashSet::new();
-    Some(chunks.flatten().filter(|number| seen.insert(*number)).take(MAX_TRACE_CHUNKS).collect())
+    Some(chunks.flatten().filter(|(_, number)| seen.insert(*number)).take(MAX_TRACE_CHUNKS).collect())
 }

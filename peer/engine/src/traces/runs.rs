@@ -15,6 +15,15 @@ const BLOCK_CHUNKS: u32 = 16;
 /// Chunks in the order of their first reads.
 pub type ReadOrder = Vec<(TaskId, u32)>;
 
+/// Chunks of a new release, each with the place in the last release's trace from which it was predicted.
+pub type Placed = Vec<(usize, (TaskId, u32))>;
+
+pub fn in_order(placed: &Placed) -> ReadOrder {
+    let mut placed = placed.clone();
+    placed.sort_by_key(|(place, _)| *place);
+    placed.into_iter().map(|(_, chunk)| chunk).collect()
+}
+
 /// The chunks of a trace. They need not exist in their layers.
 pub fn chunks_of(trace: &RecordTrace) -> ReadOrder {
     let chunks = trace.runs.iter().filter_map(|run| {
@@ -36,9 +45,15 @@ pub fn joined(first: &[(TaskId, u32)], then: &[(TaskId, u32)]) -> ReadOrder {
     first.iter().chain(then).copied().filter(|chunk| seen.insert(*chunk)).take(MAX_TRACE_CHUNKS).collect()
 }
 
-/// Leaves out an eighth of the chunks, chosen by the image's digest. Reads into the page cache are recorded like the container's, so a
-/// chunk that no release needs any more leaves the trace only when it is left out here.
-pub fn thinned(chunks: &[(TaskId, u32)], manifest: Sha256Digest) -> ReadOrder {
+/// Leaves out an eighth of the new layers' chunks, chosen by the image's digest. Reads into the page cache are recorded like the
+/// container's, so a chunk that no release needs any more leaves the trace only when it is left out here.
+pub fn thinned(
+    chunks: &[(TaskId, u32)],
+    manifest: Sha256Digest,
+    is_new: impl Fn(TaskId) -> bool,
+) -> ReadOrder {
     let omitted = u32::from(manifest.0[0]) % THINNED_BLOCKS;
-    chunks.iter().copied().filter(|(_, number)| number / BLOCK_CHUNKS % THINNED_BLOCKS != omitted).collect()
+    let stays =
+        |&(task, number): &(TaskId, u32)| number / BLOCK_CHUNKS % THINNED_BLOCKS != omitted || !is_new(task);
+    chunks.iter().copied().filter(stays).collect()
 }
