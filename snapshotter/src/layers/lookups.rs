@@ -93,3 +93,32 @@ fn open_directory(root: &OwnedFd, path: &OsStr) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOATIME | OFlags::CLOEXEC;
     openat2(root, path, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn no_directory_is_opened_through_a_link_or_outside_the_root() {
+        let outside = tempfile::tempdir().unwrap();
+        let root = outside.path().join("root");
+        std::fs::create_dir_all(root.join("usr/lib")).unwrap();
+        symlink("usr", root.join("inner")).unwrap();
+        symlink(outside.path(), root.join("outer")).unwrap();
+        let root = OwnedFd::from(File::open(root).unwrap());
+        for (path, expected) in [
+            ("./", None),
+            ("./usr/lib", None),
+            ("./inner/lib", Some(Errno::LOOP)),
+            ("./outer", Some(Errno::LOOP)),
+            ("./..", Some(Errno::XDEV)),
+            ("/", Some(Errno::XDEV)),
+        ] {
+            assert_eq!(open_directory(&root, path.as_ref()).err(), expected, "{path}");
+        }
+    }
+}
