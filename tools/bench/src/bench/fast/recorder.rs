@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::bench::figures::{RATIO, Samples};
+use crate::bench::figures::Samples;
 use crate::bench::median;
 use crate::rig::daemon::Daemon;
 use crate::rig::usage;
@@ -104,17 +104,11 @@ impl Recorder {
         table
     }
 
-    /// The MB/s of each sample, and its time relative to the last sample of its baseline.
+    /// The MB/s of each sample.
     pub fn speeds(&self) -> Samples {
-        let (mut speeds, mut last) = (Samples::new(), HashMap::new());
+        let mut speeds = Samples::new();
         for Sample { group, step, seconds, .. } in &self.samples {
-            last.insert((group, step.name), seconds);
-            let baseline = step.baseline.and_then(|name| last.get(&(group, name)));
-            let ratio = baseline.map_or(f64::NAN, |baseline| seconds / *baseline);
-            speeds.add(
-                format!("{group}: {}", step.name),
-                &[("MB/s", step.bytes as f64 / 1e6 / seconds), (RATIO, ratio)],
-            );
+            speeds.add(format!("{group}: {}", step.name), &[("MB/s", step.bytes as f64 / 1e6 / seconds)]);
         }
         speeds
     }
@@ -203,8 +197,6 @@ mod tests {
             ["TLS", "get", "4.00", "500", "2.00 (curl)", "peer 2.00", "0.50", "3"]
         );
         assert_eq!(recorder.table().to_string().lines().count(), 5);
-        let median = |row, column| recorder.speeds().spread(row, column).map(|spread| spread.median);
-        assert_eq!([median("TLS: get", "MB/s"), median("TLS: get", RATIO)], [Some(500.0), Some(2.0)]);
-        assert_eq!(median("TLS: curl", RATIO), None);
+        assert_eq!(recorder.speeds().spread("TLS: get", "MB/s").map(|spread| spread.median), Some(500.0));
     }
 }

@@ -35,9 +35,10 @@ const STARTS: [(&str, &str, &str, &str); 12] = [
 const ALIKE: usize = 8;
 
 const NETWORKS: [&str; 2] = ["tls", "tls-2ms"];
+const CURL: &str = "curl, HTTPS";
 /// The steps of `bench fast`, with their names on the page.
 const CLIENTS: [(&str, &str); 7] = [
-    ("curl, HTTPS", "curl"),
+    (CURL, "curl"),
     ("d7y get, no peer has it", "`d7y get`"),
     ("d7y get, peers have it", "`d7y get`, peers have the file"),
     ("d7y proxy", "Proxy"),
@@ -94,8 +95,8 @@ pub fn charts(measured: &[Measured]) -> Vec<(&'static str, String)> {
             ratio: large.ratio(step, baseline, SECONDS)?,
         })
     });
-    let files = CLIENTS.iter().filter_map(|(step, name)| {
-        Some(Bar { label: name.replace('`', ""), ratio: files.spread(&format!("tls: {step}"), RATIO)? })
+    let files = CLIENTS[1..].iter().filter_map(|(step, name)| {
+        Some(Bar { label: name.replace('`', ""), ratio: file_ratio(files, NETWORKS[0], step)? })
     });
     let charts =
         [(STARTS_CHART, "containerd", starts.collect::<Vec<_>>()), (FILES_CHART, "curl", files.collect())];
@@ -206,9 +207,16 @@ fn files(samples: &Samples) -> String {
     table("Client | MB/s | Lowest | Highest | MB/s with a 2 ms round trip | Lowest | Highest", rows)
 }
 
-/// The rows of `bench fast` that the page shows.
-fn downloads() -> impl Iterator<Item = String> {
-    NETWORKS.into_iter().flat_map(|network| CLIENTS.map(|(step, _)| format!("{network}: {step}")))
+/// A client's time divided by curl's median time. Single runs of curl vary too much to be a baseline.
+fn file_ratio(samples: &Samples, network: &str, step: &str) -> Option<Spread> {
+    let speed = |step| samples.spread(&format!("{network}: {step}"), "MB/s");
+    let (curl, own) = (speed(CURL)?.median, speed(step)?);
+    Some(Spread { median: curl / own.median, lowest: curl / own.highest, highest: curl / own.lowest, ..own })
+}
+
+/// The networks and steps of `bench fast` that the page shows.
+fn downloads() -> impl Iterator<Item = (&'static str, &'static str)> {
+    NETWORKS.into_iter().flat_map(|network| CLIENTS.map(|(step, _)| (network, step)))
 }
 
 fn many_nodes(measured: &[Measured]) -> String {
@@ -256,7 +264,8 @@ fn slower(measured: &[Measured]) -> String {
         let slower: Vec<_> = slower.collect();
         (!slower.is_empty()).then(|| format!("- {case}: {}.", slower.join(", ")))
     });
-    let ratios = downloads().filter_map(|row| of(Section::Files, 0).spread(&row, RATIO)).map(|it| it.median);
+    let ratios = downloads()
+        .filter_map(|(network, step)| Some(file_ratio(of(Section::Files, 0), network, step)?.median));
     let files = ratios.reduce(f64::max).filter(|most| *most >= SLOWER_FROM).map(|most| {
         format!("- A file takes up to {most:.2} times as long as with curl, depending on the client.")
     });
@@ -370,6 +379,27 @@ mod tests {
         Ok(())
     }
 
+    #[test]
+    fn file_ratios_agree_with_the_table_although_curl_has_slow_runs() -> Result<()> {
+        let mut samples = Samples::new();
+        for (curl, mount) in [(400.0, 100.0), (900.0, 80.0), (300.0, 125.0)] {
+            for (step, speed) in
+                [(CURL, 800.0), ("d7y get, no peer has it", 400.0), (CURL, curl), ("d7y mount", mount)]
+            {
+                for network in NETWORKS {
+                    samples.add(format!("{network}: {step}"), &[("MB/s", speed)]);
+                }
+            }
+        }
+        let measured = [section(Section::Files, &samples)];
+        let (page, chart) = (text(&measured)?, charts(&measured).remove(0).1);
+        for part in ["| curl | 800 |", "| `d7y mount` | 100 |", "A file takes up to 8.00 times"] {
+            assert!(page.contains(part), "{part:?} is not in {page}");
+        }
+        assert!(chart.contains(">2.00<") && chart.contains(">8.00<") && !chart.contains(">1.00<"), "{chart}");
+        Ok(())
+    }
+
     /// Three rounds on a machine whose speed drifts.
     fn indexing_rounds() -> Samples {
         let mut samples = Samples::new();
@@ -399,10 +429,11 @@ mod tests {
     fn page_fits_even_if_d7y_is_always_slower() -> Result<()> {
         let mut all = slow_starts(&STARTS);
         let others = [rows::COPIES, rows::SHARE, "new image", "seeded image", "new file"].map(String::from);
-        for row in
-            downloads().chain(others).chain(DAEMONS.map(|(daemon, _)| format!("{daemon}, after an image")))
-        {
-            all.add(row, &[(RATIO, 2.0), ("MB/s", 1000.0), ("copies", 1.0), ("RSS MiB", 100.0)]);
+        for row in others.into_iter().chain(DAEMONS.map(|(daemon, _)| format!("{daemon}, after an image"))) {
+            all.add(row, &[(RATIO, 2.0), ("copies", 1.0), ("RSS MiB", 100.0)]);
+        }
+        for (network, step) in downloads() {
+            all.add(format!("{network}: {step}"), &[("MB/s", if step == CURL { 2000.0 } else { 1000.0 })]);
         }
         let measured = Section::value_variants().iter().map(|&name| {
             let samples = match name {
