@@ -10,7 +10,7 @@
 #   cluster.sh on NODE COMMAND...    runs COMMAND on a node, where $LAB/share is /share
 #   cluster.sh address NODE          prints a node's first address, as a URL has it
 #   cluster.sh boot|off|reboot NODE  `off` kills the node and keeps its disk
-#   cluster.sh image TAG [PROGRAMS]  builds d7y's image and pushes it as registry.test/d7y:TAG
+#   cluster.sh image TAG [PROGRAMS]  builds d7y's image with XTASK ($BIN/xtask) and pushes it as registry.test/d7y:TAG
 #   cluster.sh push NAME:TAG DIR...  pushes registry.test/NAME:TAG with one layer per DIR; private/* needs alice:secret
 #   cluster.sh served NAME           prints the bytes of NAME's blobs that the registry has sent
 #   cluster.sh registry start|stop
