@@ -82,7 +82,7 @@ impl Connection {
                     if choice == DriverChoice::Erofs {
                         return Err(SessionError::NoErofs(why));
                     }
-                    tracing::info!("{why}; using the slower FUSE driver");
+                    tracing::info!("{why}; using the FUSE driver");
                     Driver::Fuse
                 }
             },

@@ -95,7 +95,7 @@ fn erofs(settings: &Settings, found: io::Result<FileBackedErofs>, newer_kernel: 
     match settings.snapshotter.driver {
         DriverChoice::Erofs => Check::failed(NAME, format!("{problem}, and driver is erofs"), mend),
         DriverChoice::Auto => {
-            Check::warning(NAME, format!("{problem}: files are served through FUSE, which is slower"), mend)
+            Check::warning(NAME, format!("{problem}: even complete images are served through FUSE"), mend)
         }
         DriverChoice::Fuse => Check::ok(NAME, format!("{problem}; driver is fuse")),
     }
