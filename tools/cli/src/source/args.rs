@@ -36,7 +36,7 @@ pub struct Choice {
     /// Application name, for priorities, quotas and rate limits. Like --tag, it keeps copies separate
     #[arg(long, default_value = "", hide_default_value = true)]
     pub application: String,
-    /// Treat the URL as a directory, and use all files in its nginx or Apache listing. An http(s) URL always needs this. A repository does not, nor does any other URL that ends with /
+    /// Treat the URL as a directory, and use all files in its nginx or Apache listing. A repository does not need this, nor does a URL that ends with /, except an http(s) URL in `d7y get`
     #[arg(short, long, conflicts_with = "digest")]
     pub recursive: bool,
     /// Use only files that match this pattern, such as '*.safetensors' or a directory; * also matches slashes
