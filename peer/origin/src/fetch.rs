@@ -153,8 +153,8 @@ impl Fetcher {
                 Err(error @ OriginError::Unauthorized { .. }) => {
                     let had_login = self.tokens.has_own_login(target);
                     let error = self.tokens.refuse(target, &renewed, error.clone());
-                    // When the refusal has dropped the login of a pull, the configured credentials are next.
-                    if !had_login || self.tokens.has_own_login(target) {
+                    // The refusal may have switched between the login of a pull and the configured credentials.
+                    if had_login == self.tokens.has_own_login(target) {
                         return Err(error);
                     }
                     rejected = Some(renewed);

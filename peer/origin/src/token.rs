@@ -21,8 +21,10 @@ use crate::registry::Endpoint;
 use crate::transport::Transport;
 
 mod early;
+mod pull_login;
 mod service;
 
+use pull_login::PullLogin;
 use service::{basic, fetch_token, token_request};
 
 /// Repositories whose tokens are kept.
@@ -81,7 +83,7 @@ pub(crate) struct Tokens {
     /// Tokens that others obtained for us.
     granted: Mutex<LruCache<Key, PullToken>>,
     /// For one repository each.
-    logins: Mutex<LruCache<Key, Credentials>>,
+    logins: Mutex<LruCache<Key, PullLogin>>,
     /// True when these tokens are a visitor's, who is given nothing that is configured here for the registries.
     are_a_visitors: bool,
     pub logged_in: LoggedIn,
@@ -182,31 +184,31 @@ impl Tokens {
                 }
                 Err(refused) => Err(refused),
             };
-            if !(outcome.as_ref().is_err_and(refuses_login) && self.drop_login(target, &credentials)) {
+            if !(outcome.as_ref().is_err_and(refuses_login) && self.switch_login(target, &credentials)) {
                 return outcome;
             }
         }
     }
 
-    /// Drops the repository's own login if it is `refused`, so that the configured credentials are tried next. True when it was dropped.
-    fn drop_login(&self, target: Target<'_>, refused: &Option<Credentials>) -> bool {
+    /// Switches between the repository's own login and the configured credentials after a refusal. True when the other ones are next.
+    fn switch_login(&self, target: Target<'_>, refused: &Option<Credentials>) -> bool {
         let mut logins = self.logins.lock();
-        let is_it = refused.is_some() && logins.peek(&Key::of(target)) == refused.as_ref();
-        if is_it {
+        let Some(login) = logins.peek_mut(&Key::of(target)) else { return false };
+        let has_switched = login.switch(refused.as_ref());
+        if has_switched && login.active().is_none() {
             let (registry, repository) = (&target.endpoint.name, target.repository);
             tracing::warn!(
                 registry,
                 repository,
                 "the image pull's credentials were refused; using this node's own credentials"
             );
-            logins.pop(&Key::of(target));
         }
-        is_it
+        has_switched
     }
 
-    /// True when the repository has a login of its own, which comes before the configured credentials.
+    /// True when the repository has a login of its own that is not suspended. It comes before the configured credentials.
     pub fn has_own_login(&self, target: Target<'_>) -> bool {
-        self.logins.lock().contains(&Key::of(target))
+        self.logins.lock().peek(&Key::of(target)).and_then(PullLogin::active).is_some()
     }
 
     /// The challenge that what is refused now once answered, if something else can be sent: a token that is made anew, or
@@ -236,13 +238,16 @@ impl Tokens {
         slot.stale.store(0, Ordering::Relaxed);
         latest_one.outcome =
             Err(CachedRefusal { error: error.clone(), until: Instant::now() + REFUSAL_LIFE });
-        self.drop_login(target, &latest_one.credentials);
+        self.switch_login(target, &latest_one.credentials);
         error
     }
 
     /// The authorization from [`Self::renew`] was accepted.
     pub fn taken(&self, target: Target<'_>) {
         self.slot(target).stale.store(0, Ordering::Relaxed);
+        if let Some(login) = self.logins.lock().peek_mut(&Key::of(target)) {
+            login.reset_pause();
+        }
     }
 
     /// Takes a token for a repository of the registry that image names call `registry`. It comes before what this
@@ -252,7 +257,7 @@ impl Tokens {
     }
 
     pub fn log_in(&self, registry: &str, repository: &str, credentials: Credentials) {
-        self.logins.lock().put(Key::named(registry, repository), credentials);
+        self.logins.lock().put(Key::named(registry, repository), PullLogin::new(credentials));
     }
 
     pub fn is_granted(&self, registry: &str, repository: &str) -> bool {
@@ -301,7 +306,7 @@ impl Tokens {
         loop {
             let credentials = self.credentials(target).await?;
             let access = self.exchange_with(target, challenge, credentials.clone(), patience).await;
-            if !(access.as_ref().is_err_and(refuses_login) && self.drop_login(target, &credentials)) {
+            if !(access.as_ref().is_err_and(refuses_login) && self.switch_login(target, &credentials)) {
                 return access;
             }
         }
@@ -348,7 +353,7 @@ impl Tokens {
     }
 
     async fn find_credentials(&self, target: Target<'_>) -> Result<Option<Credentials>, OriginError> {
-        if let Some(login) = self.logins.lock().get(&Key::of(target)) {
+        if let Some(login) = self.logins.lock().get(&Key::of(target)).and_then(PullLogin::active) {
             return Ok(Some(login.clone()));
         }
         let registry = &target.endpoint.name;

@@ -18,8 +18,14 @@ fn password(password: &str) -> Given {
     Given::Password { user: "robot".into(), password: password.into() }
 }
 
+async fn skip(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+}
+
 #[tokio::test]
-async fn a_refused_login_of_a_pull_is_dropped_and_the_configured_one_is_used() {
+async fn a_refused_login_of_a_pull_is_suspended_and_the_configured_one_is_used() {
     for access in [private(), Access::Basic("robot", "hunter2"), Access::Expiring("robot", "hunter2")] {
         let (registry, layer) = serving(access.clone(), 10).await;
         let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
@@ -27,9 +33,44 @@ async fn a_refused_login_of_a_pull_is_dropped_and_the_configured_one_is_used() {
         for _ in 0..2 {
             assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok", "{access:?}");
             registry.end_tokens();
+            skip(3600).await;
         }
         let old = Some("Basic cm9ib3Q6b2xk".to_owned());
         assert_eq!(registry.seen().iter().filter(|seen| seen.authorization == old).count(), 1, "{access:?}");
+    }
+}
+
+/// A registry can refuse a correct password while its user database is down.
+#[tokio::test]
+async fn a_refused_login_of_a_pull_is_tried_again_after_growing_pauses() {
+    let by_token = |password| Access::Token { login: Login::Password("robot", password), uses: 99 };
+    for (refusing, accepting) in [
+        (by_token("other"), by_token("hunter2")),
+        (Access::Basic("robot", "other"), Access::Basic("robot", "hunter2")),
+        (Access::Expiring("robot", "other"), Access::Expiring("robot", "hunter2")),
+    ] {
+        let (registry, layer) = serving(refusing.clone(), 10).await;
+        let origin = origin();
+        origin.log_in(&registry.host(), "app", password("hunter2"));
+        let login = Some("Basic cm9ib3Q6aHVudGVyMg==".to_owned());
+        for (round, pause) in [10, 20, 40, 60, 60].into_iter().enumerate() {
+            for _ in 0..2 {
+                assert!(kind(&read(&origin, &layer, 0).await.1).starts_with("unauthorized"), "{refusing:?}");
+            }
+            let attempts = registry.seen().iter().filter(|seen| seen.authorization == login).count();
+            assert_eq!(attempts, round + 1, "{refusing:?}");
+            skip(pause).await;
+        }
+        registry.change_access(accepting.clone());
+        assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok", "{refusing:?}");
+
+        // After a success, the first pause is short again.
+        registry.change_access(refusing.clone());
+        registry.end_tokens();
+        assert!(kind(&read(&origin, &layer, 0).await.1).starts_with("unauthorized"), "{refusing:?}");
+        registry.change_access(accepting);
+        skip(10).await;
+        assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok", "{refusing:?}");
     }
 }
 
