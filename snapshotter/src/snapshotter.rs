@@ -255,8 +255,12 @@ impl Snapshotter {
         Ok(self.store.get(key)?)
     }
 
+    /// Lazy layers come first. After a lazy Prepare, containerd uses the first listed snapshot with the layer's chain ID and parent.
+    /// That must not be one that another namespace has unpacked, because no blob would be fetched for it.
     pub fn list(&self, filters: &[String]) -> Result<Vec<Arc<Snapshot>>, SnapshotError> {
-        Ok(self.store.list(&Filters::parse(filters).map_err(MetaError::from)?))
+        let mut rows = self.store.list(&Filters::parse(filters).map_err(MetaError::from)?);
+        rows.sort_by_key(|row| row.remote.is_none());
+        Ok(rows)
     }
 
     pub async fn update(self: &Arc<Self>, updating: Updating) -> Result<Arc<Snapshot>, SnapshotError> {
