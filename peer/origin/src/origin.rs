@@ -262,7 +262,7 @@ impl Origin {
     }
 
     /// Takes a login that is for one repository only. It comes before what is configured, until the registry refuses it, and is tried
-    /// again if that is refused too. Another one for the same repository replaces it.
+    /// again if the configured credentials are refused too. Another one for the same repository replaces it.
     pub fn log_in(&self, registry: &str, repository: &str, login: Login) {
         self.fetcher.tokens.log_in(registry, repository, login.into());
     }

@@ -29,7 +29,7 @@ impl PullLogin {
         self.retry_at.is_none().then_some(&self.credentials)
     }
 
-    /// Suspends the login if it was `refused`. Resumes it if its fallback was refused and the pause is over, so a node whose own login
+    /// Suspends the login if it was `refused`. After the pause, the next refusal resumes it, so a node whose own login
     /// works never repeats a wrong password. Returns true if either happened.
     pub fn switch(&mut self, refused: Option<&Credentials>) -> bool {
         match self.retry_at {
@@ -43,7 +43,10 @@ impl PullLogin {
         true
     }
 
+    /// Notes an accepted request. While the login is suspended, that was one of its fallback.
     pub fn reset_pause(&mut self) {
-        self.next_pause = FIRST_PAUSE;
+        if self.retry_at.is_none() {
+            self.next_pause = FIRST_PAUSE;
+        }
     }
 }
