@@ -13,6 +13,14 @@ pub(crate) const MAX_LIFE: Duration = Duration::from_secs(300);
 pub(crate) struct Authorization {
     pub header: HeaderValue,
     pub expires: Instant,
+    /// True when it was made from the login of an image pull.
+    pub is_of_pull: bool,
+}
+
+impl Authorization {
+    pub fn new(header: HeaderValue, life: Duration) -> Self {
+        Self { header, expires: Instant::now() + life, is_of_pull: false }
+    }
 }
 
 pub(crate) fn sensitive(value: &str) -> Option<HeaderValue> {

@@ -128,9 +128,25 @@ impl Fetcher {
             Want::Part(_) => self.tokens.go_first(target).await,
             Want::Head | Want::From(_) | Want::Section(_) => None,
         };
+        // Some registries answer 404 to a client that may not see the repository. Manifests are left out, because their lookups often
+        // end with 404.
+        let challenge_if_hidden = |reply: &Reply, speaker, sent: Option<&Authorization>| match (
+            object.object,
+            speaker,
+            reply.status,
+            sent?.is_of_pull,
+        ) {
+            (Object::Blob(_), Speaker::Registry, StatusCode::NOT_FOUND, false) => {
+                self.tokens.resume_pull_login(target)
+            }
+            _ => None,
+        };
         let known = self.tokens.current(target);
         let (first, speaker) = self.follow(target, object, known.as_ref(), patience).await?;
-        let challenge = self.way_in(target, &first, speaker, known.is_some()).await?;
+        let challenge = match challenge_if_hidden(&first, speaker, known.as_ref()) {
+            None => self.way_in(target, &first, speaker, known.as_ref()).await?,
+            challenge => challenge,
+        };
         if known.is_none() {
             self.tokens.note_open(target, challenge.is_none());
         }
@@ -144,20 +160,18 @@ impl Fetcher {
             let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;
             drop(permit.take());
             let (second, speaker) = self.follow(target, object, Some(&renewed), patience).await?;
+            let is_hidden = challenge_if_hidden(&second, speaker, Some(&renewed)).is_some();
             let outcome = accept(target, second, speaker, object, patience).await;
             match &outcome {
+                Err(_) if is_hidden => {}
                 // What others gave us does not open it; what is ours may.
-                Err(OriginError::Unauthorized { .. }) if self.tokens.withdraw(target, &renewed) => {
-                    rejected = Some(renewed);
-                }
+                Err(OriginError::Unauthorized { .. }) if self.tokens.withdraw(target, &renewed) => {}
                 Err(error @ OriginError::Unauthorized { .. }) => {
-                    let had_login = self.tokens.has_own_login(target);
                     let error = self.tokens.refuse(target, &renewed, error.clone());
                     // The refusal may have switched between the login of a pull and the configured credentials.
-                    if had_login == self.tokens.has_own_login(target) {
+                    if renewed.is_of_pull == self.tokens.uses_pull_login(target) {
                         return Err(error);
                     }
-                    rejected = Some(renewed);
                 }
                 Ok(_) => {
                     self.tokens.taken(target);
@@ -165,6 +179,7 @@ impl Fetcher {
                 }
                 Err(_) => return outcome,
             }
+            rejected = Some(renewed);
         }
     }
 
@@ -175,11 +190,13 @@ impl Fetcher {
         target: Target<'_>,
         reply: &Reply,
         speaker: Speaker,
-        was_good: bool,
+        sent: Option<&Authorization>,
     ) -> Result<Option<Challenge>, OriginError> {
-        match (speaker, reply.status) {
-            (Speaker::Registry, StatusCode::UNAUTHORIZED) => Ok(Challenge::choose(&reply.headers)),
-            (Speaker::Registry, StatusCode::FORBIDDEN) if was_good => self.tokens.way_back(target).await,
+        match (speaker, reply.status, sent) {
+            (Speaker::Registry, StatusCode::UNAUTHORIZED, _) => Ok(Challenge::choose(&reply.headers)),
+            (Speaker::Registry, StatusCode::FORBIDDEN, Some(sent)) => {
+                self.tokens.way_back(target, sent).await
+            }
             _ => Ok(None),
         }
     }

@@ -32,7 +32,7 @@ impl PullToken {
         if token.is_empty() || header.len() > MAX_BYTES {
             return None;
         }
-        Some(Self(Authorization { header: sensitive(header)?, expires: Instant::now() + life.min(MAX_LIFE) }))
+        Some(Self(Authorization::new(sensitive(header)?, life.min(MAX_LIFE))))
     }
 
     pub(crate) fn of(authorization: Authorization) -> Option<Self> {

@@ -172,6 +172,7 @@ impl Tokens {
             return Ok(granted);
         }
         loop {
+            let used_pull_login = self.uses_pull_login(target);
             let credentials = self.credentials(target).await?;
             let outcome = match slot.check(&credentials) {
                 Ok(()) => {
@@ -179,46 +180,61 @@ impl Tokens {
                         self.logged_in.note(target.repository);
                     }
                     let outcome = self.dance(target, challenge, credentials.clone(), patience).await;
+                    let outcome = outcome.map(|made| Authorization { is_of_pull: used_pull_login, ..made });
                     slot.keep(challenge, credentials.clone(), &outcome);
                     outcome
                 }
                 Err(refused) => Err(refused),
             };
-            if !(outcome.as_ref().is_err_and(refuses_login) && self.switch_login(target, &credentials)) {
+            if !outcome.as_ref().is_err_and(refuses_login) {
+                return outcome;
+            }
+            self.switch_login(target, &credentials);
+            if used_pull_login == self.uses_pull_login(target) {
                 return outcome;
             }
         }
     }
 
-    /// Switches between the repository's own login and the configured credentials after a refusal. True when the other ones are next.
-    fn switch_login(&self, target: Target<'_>, refused: &Option<Credentials>) -> bool {
-        let mut logins = self.logins.lock();
-        let Some(login) = logins.peek_mut(&Key::of(target)) else { return false };
-        let has_switched = login.switch(refused.as_ref());
-        if has_switched && login.active().is_none() {
-            let (registry, repository) = (&target.endpoint.name, target.repository);
+    /// Switches between the login of a pull and the configured credentials after a refusal. A concurrent request may have switched
+    /// already, so callers ask [`Self::uses_pull_login`] whether other credentials are next.
+    fn switch_login(&self, target: Target<'_>, refused: &Option<Credentials>) {
+        if self.logins.lock().peek_mut(&Key::of(target)).is_some_and(|login| login.switch(refused.as_ref())) {
             tracing::warn!(
-                registry,
-                repository,
-                "the image pull's credentials were refused; using this node's own credentials"
+                registry = target.endpoint.name,
+                repository = target.repository,
+                "the image pull's credentials were refused; trying this node's own credentials, if it has any"
             );
         }
-        has_switched
     }
 
-    /// True when the repository has a login of its own that is not suspended. It comes before the configured credentials.
-    pub fn has_own_login(&self, target: Target<'_>) -> bool {
+    /// True when the repository has the login of a pull that is not suspended. It comes before the configured credentials.
+    pub fn uses_pull_login(&self, target: Target<'_>) -> bool {
         self.logins.lock().peek(&Key::of(target)).and_then(PullLogin::active).is_some()
     }
 
-    /// The challenge that what is refused now once answered, if something else can be sent: a token that is made anew, or
-    /// credentials that have changed meanwhile.
-    pub async fn way_back(&self, target: Target<'_>) -> Result<Option<Challenge>, OriginError> {
+    /// Resumes the login of a pull if its pause has ended. Returns the challenge to answer if that login can be tried now.
+    pub fn resume_pull_login(&self, target: Target<'_>) -> Option<Challenge> {
+        self.logins.lock().peek_mut(&Key::of(target))?.resume();
+        let challenge = self.slot(target).latest.lock().as_ref()?.challenge.clone();
+        self.uses_pull_login(target).then_some(challenge)
+    }
+
+    /// Returns the last challenge if something other than `rejected` can be sent: a new token, credentials that have changed, or the
+    /// fallback for the login of a pull.
+    pub async fn way_back(
+        &self,
+        target: Target<'_>,
+        rejected: &Authorization,
+    ) -> Result<Option<Challenge>, OriginError> {
         let credentials = self.credentials(target).await?;
         let slot = self.slot(target);
         let latest = slot.latest.lock();
         let changed = |latest: &&Latest| {
-            matches!(latest.challenge, Challenge::Bearer(_)) || latest.credentials != credentials
+            matches!(latest.challenge, Challenge::Bearer(_))
+                || latest.credentials != credentials
+                || rejected.is_of_pull
+                || latest.outcome.as_ref().is_ok_and(|newer| newer.header != rejected.header)
         };
         Ok(latest.as_ref().filter(changed).map(|latest| latest.challenge.clone()))
     }
@@ -304,9 +320,14 @@ impl Tokens {
         patience: &mut Patience,
     ) -> Result<PullAccess, OriginError> {
         loop {
+            let used_pull_login = self.uses_pull_login(target);
             let credentials = self.credentials(target).await?;
             let access = self.exchange_with(target, challenge, credentials.clone(), patience).await;
-            if !(access.as_ref().is_err_and(refuses_login) && self.switch_login(target, &credentials)) {
+            if !access.as_ref().is_err_and(refuses_login) {
+                return access;
+            }
+            self.switch_login(target, &credentials);
+            if used_pull_login == self.uses_pull_login(target) {
                 return access;
             }
         }
@@ -371,10 +392,10 @@ impl Tokens {
         match (challenge, credentials) {
             (_, Some(Credentials::Header(header))) => {
                 let header = sensitive(&header.0).ok_or_else(|| refused(target))?;
-                Ok(Authorization { header, expires: Instant::now() + MAX_LIFE })
+                Ok(Authorization::new(header, MAX_LIFE))
             }
             (Challenge::Basic, Some(Credentials::Password { user, password })) => {
-                Ok(Authorization { header: basic(&user, &password.0), expires: Instant::now() + MAX_LIFE })
+                Ok(Authorization::new(basic(&user, &password.0), MAX_LIFE))
             }
             (Challenge::Basic, _) => Err(refused(target)),
             (Challenge::Bearer(bearer), credentials) => {

@@ -33,6 +33,8 @@ pub enum Access {
 pub enum Login {
     Anybody,
     Password(&'static str, &'static str),
+    /// The same, but an anonymous client gets a token too. The registry answers it with 404, to hide that the repository exists.
+    Hidden(&'static str, &'static str),
     /// The holder of this refresh token (OAuth2).
     Identity(&'static str),
 }
@@ -94,6 +96,9 @@ impl Gate {
             Access::Refused(status) if authorization.is_some() => {
                 Some(refuse(StatusCode::from_u16(*status).expect("a status"), &self.challenge(seen)))
             }
+            Access::Token { .. } if authorization == Some("Bearer anonymous") => {
+                Some(reply(StatusCode::NOT_FOUND, [], whole(r#"{"errors":[{"code":"NAME_UNKNOWN"}]}"#)))
+            }
             Access::Token { .. } | Access::Refused(_) | Access::Realm(_) => {
                 let left = authorization
                     .and_then(|text| text.strip_prefix("Bearer "))
@@ -125,7 +130,12 @@ impl Gate {
         let scope = asked.get("scope").map(String::as_str).unwrap_or_default();
         let welcome = match login {
             Login::Anybody => seen.authorization.is_none(),
-            Login::Password(user, password) => seen.authorization == Some(basic(user, password)),
+            Login::Hidden(..) if seen.authorization.is_none() => {
+                return reply(StatusCode::OK, [], whole(r#"{"token":"anonymous","expires_in":300}"#));
+            }
+            Login::Password(user, password) | Login::Hidden(user, password) => {
+                seen.authorization == Some(basic(user, password))
+            }
             Login::Identity(token) => asked.get("refresh_token").map(String::as_str) == Some(token),
         };
         if !welcome

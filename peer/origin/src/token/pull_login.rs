@@ -29,18 +29,21 @@ impl PullLogin {
         self.retry_at.is_none().then_some(&self.credentials)
     }
 
-    /// Suspends the login if it was `refused`. After the pause, the next refusal resumes it, so a node whose own login
-    /// works never repeats a wrong password. Returns true if either happened.
+    /// Suspends the login and returns true if it was `refused`. After the pause, a refusal of its fallback resumes it, so a wrong
+    /// password is not repeated while the fallback succeeds.
     pub fn switch(&mut self, refused: Option<&Credentials>) -> bool {
-        match self.retry_at {
-            None if refused == Some(&self.credentials) => {
-                self.retry_at = Some(Instant::now() + self.next_pause);
-                self.next_pause = MAX_PAUSE.min(2 * self.next_pause);
-            }
-            Some(time) if time <= Instant::now() => self.retry_at = None,
-            _ => return false,
+        if refused.is_none() || self.active() != refused {
+            self.resume();
+            return false;
         }
+        self.retry_at = Some(Instant::now() + self.next_pause);
+        self.next_pause = MAX_PAUSE.min(2 * self.next_pause);
         true
+    }
+
+    /// Does nothing until the pause has ended.
+    pub fn resume(&mut self) {
+        self.retry_at.take_if(|time| *time <= Instant::now());
     }
 
     /// Notes an accepted request. While the login is suspended, that was one of its fallback.

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use serde::Deserialize;
-use tokio::time::Instant;
 use url::{Url, form_urlencoded};
 
 use super::Target;
@@ -114,7 +113,7 @@ pub(super) async fn fetch_token(
     let mut tokens = [answer.access_token, answer.token].into_iter().flatten();
     let token = tokens.find(|token| !token.is_empty()).ok_or_else(unusable)?;
     let header = sensitive(&format!("Bearer {token}")).ok_or_else(unusable)?;
-    Ok(Authorization { header, expires: Instant::now() + life(answer.expires_in) })
+    Ok(Authorization::new(header, life(answer.expires_in)))
 }
 
 fn life(expires_in: Option<i64>) -> Duration {

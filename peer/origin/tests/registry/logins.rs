@@ -18,6 +18,10 @@ fn password(password: &str) -> Given {
     Given::Password { user: "robot".into(), password: password.into() }
 }
 
+fn hidden(password: &'static str) -> Access {
+    Access::Token { login: Login::Hidden("robot", password), uses: 99 }
+}
+
 async fn skip(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(seconds)).await;
@@ -75,11 +79,65 @@ async fn a_refused_login_of_a_pull_is_tried_again_after_growing_pauses() {
 }
 
 #[tokio::test]
+async fn a_refused_login_of_a_pull_is_tried_again_if_the_fallback_gets_404() {
+    // The anonymous token outlives only the first pause.
+    for pause in [10, 3600] {
+        let (registry, layer) = serving(hidden("other"), 10).await;
+        let origin = origin();
+        origin.log_in(&registry.host(), "app", password("hunter2"));
+        origin.probe(&layer).await.unwrap_err();
+        registry.change_access(hidden("hunter2"));
+        let before = registry.seen().len();
+        origin.probe(&layer).await.unwrap_err();
+        assert_eq!(registry.seen().len(), before + 1, "the login is not tried during its pause");
+        skip(pause).await;
+        try_join_all((0..8).map(|_| origin.probe(&layer))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_new_login_of_a_pull_replaces_a_token_that_gets_404() {
+    let (registry, mut layer) = serving(hidden("hunter2"), 10).await;
+    let origin = origin();
+    origin.probe(&layer).await.unwrap_err();
+    origin.log_in(&registry.host(), "app", password("hunter2"));
+    origin.probe(&layer).await.unwrap();
+
+    layer.digest.0[0] ^= 1;
+    let before = registry.seen().len();
+    origin.probe(&layer).await.unwrap_err();
+    assert_eq!(registry.seen().len(), before + 1, "a missing blob costs one request");
+}
+
+#[tokio::test]
+async fn concurrent_reads_all_fall_back_to_the_configured_login() {
+    for access in [private(), Access::Basic("robot", "hunter2"), Access::Expiring("robot", "hunter2")] {
+        let (registry, layer) = serving(access.clone(), 10).await;
+        let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
+        origin.log_in(&registry.host(), "app", password("old"));
+        let reads = try_join_all((0..8).map(|_| origin.read_part(&layer, ByteRange::new(0, 1)))).await;
+        assert!(reads.is_ok(), "{access:?}: {reads:?}");
+    }
+}
+
+/// ECR answers an expired password with 403.
+#[tokio::test]
+async fn a_login_of_a_pull_that_expires_while_in_use_falls_back_at_once() {
+    let (registry, layer) = serving(Access::Expiring("robot", "old"), 10).await;
+    let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
+    origin.log_in(&registry.host(), "app", password("old"));
+    origin.probe(&layer).await.unwrap();
+    registry.change_access(Access::Expiring("robot", "hunter2"));
+    try_join_all((0..8).map(|_| origin.probe(&layer))).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_token_for_a_seed_comes_from_the_configured_login_when_that_of_a_pull_is_refused() {
     let (registry, layer) = serving(private(), 10).await;
     let (_dir, origin) = docker_config(&registry.host(), "robot", "hunter2");
     origin.log_in(&registry.host(), "app", password("old"));
-    assert!(matches!(origin.pull_access_to(&layer).await, Ok(PullAccess::Token(_))));
+    let granted = try_join_all((0..8).map(|_| origin.pull_access_to(&layer))).await.unwrap();
+    assert!(granted.iter().all(|access| matches!(access, PullAccess::Token(_))));
 }
 
 #[tokio::test]
