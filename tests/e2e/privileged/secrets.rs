@@ -33,6 +33,11 @@ fn image_pull_secrets_start_private_images_lazily() -> Result<()> {
         let (received, supplied) = (node.peer.received()?, cluster.seed.received()?);
         ensure!(received.origin_bytes > 0, "the node's peer received {received:?}");
         ensure!(supplied.node_bytes > 0, "the seed received {supplied:?}");
+        let log = std::fs::read_to_string(cluster.seed.service.daemon.log())?;
+        ensure!(
+            !log.contains("failed to get a layer"),
+            "the seed warned although the start succeeded: {log}"
+        );
         Ok(())
     })
 }

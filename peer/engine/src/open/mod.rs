@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use d7y_chassis::quotas::Party;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::FileAccess;
-use d7y_peer_core::{Headway, TaskEvent};
+use d7y_peer_core::{Headway, Kind, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
 use d7y_types::{Content, FailureCode, TaskId};
@@ -260,7 +260,15 @@ impl Opener {
                 Outcome::Ready(ready)
             }
             Err(failure) => {
-                tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
+                // Seeds usually have no login. If the node has no access either, it logs the warning.
+                if self.config.seed
+                    && failure.code == FailureCode::Unauthorized
+                    && self.kind_of(&content) == Kind::Layer
+                {
+                    tracing::info!(layer = %task, error = failure.message, "this seed has no access to a layer; no action is needed if the node that pulls it has access");
+                } else {
+                    tracing::warn!(layer = %task, code = ?failure.code, error = failure.message, "failed to get a layer or file from other peers or the origin");
+                }
                 let stays = self.kind_of(&content).keeps_lease(self.config.role(), failure.code);
                 let state = if stays { State::None } else { State::Failed };
                 self.cluster.announce(task, state);
