@@ -78,5 +78,7 @@ deploy new app
 is "$(layers new | grep -vc /d7y/)" = 2
 kubectl delete deployment first app >/dev/null
 for node in n1 n2; do await is_clean $node; done
+await has 'd7y is removed from this host' cluster on n1 journalctl --no-pager
+is -z "$(cluster on n1 journalctl --no-pager | grep 'd7y cluster revoke' || true)"
 reads new app
 step "Nothing of d7y is left on the nodes"

@@ -361,7 +361,10 @@ impl Host {
                  where Docker's classic store does not show them; list them with: ctr -n moby images ls",
             );
         }
-        if self.settings.peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists() {
+        let has_remote_manager =
+            self.settings.peer.manager.is_set() && !Path::new("/etc/d7y/manager.yaml").exists();
+        // The chart's nodes are revoked by deleting their Node, and `helm uninstall` removes the manager too.
+        if has_remote_manager && !state::State::load().is_from_chart {
             report
                 .next
                 .push("Next, on the manager's host, free this host's name: d7y cluster revoke NAME".into());
