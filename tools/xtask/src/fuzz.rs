@@ -82,24 +82,37 @@ impl Plan {
     }
 }
 
-/// Runs all targets, also after one has failed.
+/// Runs all targets, one per core, also after one has failed.
 ///
 /// # Errors
 /// When the machine cannot be prepared, or a target found something.
 pub fn run(plan: &Plan) -> Result<ExitCode> {
     packages::ensure(packages::BUILD)?;
     let program = run::step("build the fuzz targets", build)?;
-    let mut found = Vec::new();
-    for target in &plan.targets {
-        let title = format!("fuzz {target}, {} s", plan.seconds);
-        if run::step(&title, || fuzz(&program, target, plan.seconds)).is_err() {
-            found.push(*target);
-        }
-    }
+    let found = failures(&plan.targets, std::thread::available_parallelism()?.get(), |target| {
+        run::step(&format!("fuzz {target}, {} s", plan.seconds), || fuzz(&program, target, plan.seconds))
+    });
     match found.is_empty() {
         true => Ok(ExitCode::SUCCESS),
         false => bail!("{} failed; the inputs are in {}", found.join(", "), places("found").display()),
     }
+}
+
+/// Calls `work` for each target, `jobs` at a time, and returns the targets for which it failed.
+fn failures<'a>(targets: &[&'a str], jobs: usize, work: impl Fn(&str) -> Result<()> + Sync) -> Vec<&'a str> {
+    let mut failed = Vec::new();
+    // All targets run for the same time, so batches leave no core idle.
+    for batch in targets.chunks(jobs) {
+        std::thread::scope(|scope| {
+            let running = Vec::from_iter(batch.iter().map(|target| scope.spawn(|| work(target))));
+            for (target, thread) in batch.iter().zip(running) {
+                if !matches!(thread.join(), Ok(Ok(()))) {
+                    failed.push(*target);
+                }
+            }
+        });
+    }
+    failed
 }
 
 /// One program with all targets. Others' crates are those that the tests were built with: nothing but ours is compiled anew.
@@ -136,7 +149,7 @@ fn fuzz(program: &Path, target: &str, seconds: u32) -> Result<()> {
         bail!("the fuzz target {target} ended with {}", output.status);
     }
     let tried = said.lines().find_map(|line| line.strip_prefix("stat::number_of_executed_units:"));
-    eprintln!("{} inputs", tried.unwrap_or("unknown").trim());
+    eprintln!("{target}: {} inputs", tried.unwrap_or("unknown").trim());
     Ok(())
 }
 
@@ -176,6 +189,14 @@ mod tests {
         assert_eq!(plan(&["tar", "--seconds", "7", "local"]).unwrap(), two);
         for wrong in [&["--seconds"][..], &["--seconds", "x"], &["ta"], &["--fast"]] {
             assert!(plan(wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn failures_of_all_batches_are_reported() {
+        for jobs in [1, 2, 8] {
+            let work = |target: &str| Ok(target.parse::<u8>().map(drop)?);
+            assert_eq!(failures(&["a", "1", "2", "b", "c"], jobs, work), ["a", "b", "c"], "{jobs}");
         }
     }
 

@@ -41,7 +41,7 @@ cargo xtask COMMAND
       --strict               fail on a skipped test, as CI does
       --jobs N               tests at a time, default 2 per core
       --timings              list the slowest tests
-  fuzz [TARGET...]           feed mutated input to the parsers of tests/fuzz
+  fuzz [TARGET...]           feed mutated input to the parsers of tests/fuzz, one target per core
       --seconds N            for so long each, default 60
   bench NAME ...             measure: fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick, soak or spread, each with --help (root)
   chaos [OPTIONS]            kill -9 each process at random moments while containers read and preheats run (root)
