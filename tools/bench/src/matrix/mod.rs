@@ -89,11 +89,14 @@ pub fn play(lab: &Lab, options: &Options) -> Result<Findings> {
     let samples = step("images, and umoci's trees of them", || samples(lab, options))?;
     let mut findings = Findings::default();
     for &format in &options.formats {
+        let earlier = findings.faults.len();
         let played = step(&format.to_string(), || {
             let lab = Lab::open(lab.places.clone())?;
             lab.keep_logs(play_format(&lab, format, &samples, options, &mut findings))
         });
         findings.faults.extend(played.err().map(|error| format!("{error:#}")));
+        // A whole run takes hours, and an interrupted one never prints the summary.
+        findings.faults[earlier..].iter().for_each(|fault| eprintln!("FAILED {fault}"));
     }
     Ok(findings)
 }

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 use rustix::fs::{lgetxattr, llistxattr};
-use sha2::{Digest, Sha256};
 
 /// The kernel's limits on names and on one value (`XATTR_LIST_MAX`, `XATTR_SIZE_MAX`).
 const XATTR_BYTES: usize = 64 << 10;
@@ -155,14 +154,15 @@ fn entry(whole: &Path, path: &Path, meta: &Metadata) -> Result<Entry> {
     })
 }
 
+/// Uses ring, which also has assembly code for processors without SHA instructions.
 fn sha256(path: &Path) -> Result<[u8; 32]> {
     let mut file = File::open(path)?;
-    let mut hash = Sha256::new();
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
     let mut buffer = vec![0; 256 << 10];
     loop {
         let length = std::io::Read::read(&mut file, &mut buffer)?;
         if length == 0 {
-            return Ok(hash.finalize().into());
+            return Ok(hash.finish().as_ref().try_into()?);
         }
         hash.update(&buffer[..length]);
     }
