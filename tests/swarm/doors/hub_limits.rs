@@ -1,6 +1,7 @@
 //! `d7y get hf://` against a hub that enforces Hugging Face's limits: paged listings, incomplete `siblings`, and a fixed window
 //! for `/resolve/` requests (<https://huggingface.co/docs/hub/rate-limits>).
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -149,8 +150,9 @@ impl Hub {
         if objects.len() > 100 || asked["operation"] != "download" {
             return Message::new("413", "");
         }
+        let paths: HashMap<_, _> = self.paths.iter().map(|path| (oid(path), path)).collect();
         let sign = |object: &Value| {
-            let path = self.paths.iter().find(|path| object["oid"] == oid(path)).unwrap();
+            let path = paths[object["oid"].as_str().unwrap()];
             json!({"oid": object["oid"], "size": object["size"], "actions": {"download": {"href": signed(request, path)}}})
         };
         Message::new("200", json!({"objects": objects.iter().map(sign).collect::<Vec<_>>()}).to_string())
@@ -222,9 +224,10 @@ fn get(hub: &Scripted, node: &str) -> String {
 }
 
 /// Twenty nodes, 300 files and 5,000 resolves in the full run. The short run has the same limit for each node and file.
+/// Its 101 large files leave one for the last batch, as can happen to any download whose URLs have grown too old.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_nodes_with_one_token_stay_within_the_resolve_limit() {
-    let (nodes, files): (usize, usize) = d7y_skip::size((2, 120), (20, 300));
+    let (nodes, files): (usize, usize) = d7y_skip::size((2, 103), (20, 300));
     let limited = Hub { page_entries: 50, resolves_per_window: nodes * files * 5 / 6, ..Hub::new(files - 2) };
     let ((hub, state), site) = (limited.start(), Site::start().await);
     let seed = site.peer("seed", &[], seed_with(allow(&hub))).await;
@@ -236,6 +239,7 @@ async fn many_nodes_with_one_token_stay_within_the_resolve_limit() {
             "HF_TOKEN=hf_good {get} hf://org/gated -o {name}.out; find {name}.out -type f | wc -l"
         ));
     }
+    let began = Instant::now();
     let counts = join_all(scripts.iter().map(|script| site.sh(None, script))).await;
     assert_eq!(counts, vec![files.to_string(); nodes]);
     let asked = hub.asked();
@@ -245,7 +249,13 @@ async fn many_nodes_with_one_token_stay_within_the_resolve_limit() {
         (2 * nodes, 0),
         "only the two small files are resolved"
     );
-    assert!(count("/objects/batch") <= nodes * (files.div_ceil(100) + 3), "{}", count("/objects/batch"));
+    // Unused URLs are requested again after a minute.
+    let renewals = began.elapsed().as_secs() as usize / 60;
+    assert!(
+        count("/objects/batch") <= nodes * (files.div_ceil(100) + renewals),
+        "{}",
+        count("/objects/batch")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

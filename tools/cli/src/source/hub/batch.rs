@@ -69,9 +69,10 @@ impl Batches {
     where
         F: Future<Output = Result<HashMap<String, String>>>,
     {
-        let at = self.waiting.remove(name)?;
+        // With only one large file, a batch saves no request.
+        let at = self.waiting.remove(name).filter(|_| self.files.len() > 1)?;
         if !self.files[at].is_fresh() {
-            let chosen = Some(self.batch_from(at)).filter(|chosen| chosen.len() > 1)?;
+            let chosen = self.batch_from(at);
             let objects = chosen.iter().map(|at| &self.files[*at]);
             let objects =
                 objects.map(|file| json!({"oid": file.digest.to_hex(), "size": file.bytes})).collect();
