@@ -32,6 +32,7 @@ try() {
         cat "log/$2"
         kubectl get events --field-selector type=Warning | grep "$node" | tail -n 8
         cluster on "$node" journalctl --no-pager -n 20 -u 'd7y*' -u provider
+        cluster on "$node" journalctl --no-pager -u containerd -u kubelet | grep -iE 'level=(warning|error)|need to start a new' | tail -n 30
     } 2>&1 | sed "s/^/$node: /" >&2 || true
     cluster off "$node"
     kubectl delete node "$node" >/dev/null

@@ -6,6 +6,7 @@
 mod plan;
 mod pool;
 mod skips;
+mod slots;
 mod tally;
 
 use std::path::PathBuf;

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use d7y_skip::{Extent, Skipped};
 
+use super::CLUSTER_SUITE;
 use super::plan::{Plan, Privileges};
+use super::slots::Slots;
 use crate::compile::Unit;
 use crate::run;
 
@@ -22,6 +24,8 @@ use crate::run;
 const TEST_TIMEOUT: &str = "15m";
 /// Tests that need root have this word in their path.
 const PRIVILEGED: &str = "privileged";
+/// By default this allows one Kubernetes cluster per core. More starve their nodes, whose containerd and kubelet have timeouts of seconds.
+const JOBS_PER_CLUSTER: usize = 2;
 
 /// Workers that run tests in the order in which they were added.
 pub struct Pool {
@@ -59,9 +63,10 @@ impl Pool {
     pub fn start(plan: &Plan) -> Self {
         let (queue, tests) = channel();
         let tests = Arc::new(Mutex::new(tests));
+        let clusters = Arc::new(Slots::new(plan.jobs().div_ceil(JOBS_PER_CLUSTER)));
         let worker = |_| {
-            let (tests, plan) = (tests.clone(), plan.clone());
-            std::thread::spawn(move || work(&tests, &plan))
+            let (tests, clusters, plan) = (tests.clone(), clusters.clone(), plan.clone());
+            std::thread::spawn(move || work(&tests, &clusters, &plan))
         };
         Self {
             plan: plan.clone(),
@@ -99,9 +104,11 @@ impl Pool {
     }
 }
 
-fn work(queue: &Mutex<Receiver<Result<Test, Finished>>>, plan: &Plan) -> Vec<Finished> {
+fn work(queue: &Mutex<Receiver<Result<Test, Finished>>>, clusters: &Slots, plan: &Plan) -> Vec<Finished> {
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
     let finish = |test: Test| {
+        let is_cluster = test.executable.name == CLUSTER_SUITE && test.path.contains(PRIVILEGED);
+        let _slot = is_cluster.then(|| clusters.take());
         let began = Instant::now();
         let result = test.run(plan);
         Finished::new(test.name(), result, began.elapsed())
