@@ -17,7 +17,7 @@ use anyhow::{Result, ensure};
 
 pub use plan::Plan;
 use plan::{Privileges, Selection};
-use pool::Pool;
+use pool::{CLUSTER_SUITE, Pool};
 use tally::Tally;
 
 use crate::cache::Dependencies;
@@ -28,9 +28,6 @@ use crate::{console, deny, packages, run, setup, tidy};
 /// The suites that start daemons. They spend most of their time waiting, so they are built first and run while the
 /// other tests compile.
 const SLOW_SUITES: [&str; 7] = ["e2e", "obstacles", "swarm", "lazy", "it", "cli", CLUSTER_SUITE];
-/// Its one long test must start before the unit tests, or the run ends by waiting for it. It starts after the other slow
-/// suites, because its nodes take a large share of the processors.
-const CLUSTER_SUITE: &str = "kubernetes";
 /// The package whose tests start the programs of other packages.
 const END_TO_END: &str = "d7y-tests";
 

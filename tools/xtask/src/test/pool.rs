@@ -14,12 +14,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use d7y_skip::{Extent, Skipped};
 
-use super::CLUSTER_SUITE;
 use super::plan::{Plan, Privileges};
 use super::slots::Slots;
 use crate::compile::Unit;
 use crate::run;
 
+/// The suite that starts Kubernetes clusters. Its one long test must start before the unit tests, or the run ends by waiting for it.
+/// It starts after the other slow suites, because its nodes take a large share of the processors.
+pub const CLUSTER_SUITE: &str = "kubernetes";
 /// A test that runs longer is killed and fails, so that a hang is reported by name.
 const TEST_TIMEOUT: &str = "15m";
 /// Tests that need root have this word in their path.
