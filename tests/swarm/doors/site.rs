@@ -170,9 +170,7 @@ impl Site {
     /// What a script prints, each of whose commands has to succeed. `$HTTP` and `$HTTPS` are the origin, and this peer is the proxy.
     pub async fn sh(&self, proxy: Option<&Peer>, script: &str) -> String {
         let mut shell = Command::new("/usr/bin/timeout");
-        // This only ends a script that hangs. The largest full-size test needs almost three minutes of CPU time.
-        shell.arg(d7y_skip::size("180", "600"));
-        shell.args(["bash", "-exo", "pipefail", "-c", script]).current_dir(self.path("")).env_clear();
+        shell.args(["180", "bash", "-exo", "pipefail", "-c", script]).current_dir(self.path("")).env_clear();
         let Places { binaries, tools, .. } = Places::find().unwrap();
         shell.env(
             "PATH",
