@@ -7,7 +7,7 @@ use std::io::{Read, Seek};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -28,6 +28,8 @@ const TEST_TIMEOUT: &str = "15m";
 const PRIVILEGED: &str = "privileged";
 /// By default this allows one Kubernetes cluster per core. More starve their nodes, whose containerd and kubelet have timeouts of seconds.
 const JOBS_PER_CLUSTER: usize = 2;
+/// At full size this test needs minutes of CPU time, and it reaches its scripts' timeout if other tests share two cores with it.
+const RUNS_ALONE: &str = "doors::hub_limits::many_nodes_with_one_token_stay_within_the_resolve_limit";
 
 /// Workers that run tests in the order in which they were added.
 pub struct Pool {
@@ -61,14 +63,32 @@ struct Test {
     path: String,
 }
 
+/// What the running tests share.
+struct Machine {
+    clusters: Slots,
+    /// A test that runs alone holds the write lock, and every other test a read lock.
+    cores: RwLock<()>,
+}
+
+impl Machine {
+    /// Waits until `test` may start, and returns what it holds while it runs.
+    fn reserve(&self, test: &Test, plan: &Plan) -> impl Sized {
+        let is_cluster = test.executable.name == CLUSTER_SUITE && test.path.contains(PRIVILEGED);
+        let is_alone = plan.is_full_size() && test.path == RUNS_ALONE;
+        let slot = is_cluster.then(|| self.clusters.take());
+        (slot, is_alone.then(|| self.cores.write()), (!is_alone).then(|| self.cores.read()))
+    }
+}
+
 impl Pool {
     pub fn start(plan: &Plan) -> Self {
         let (queue, tests) = channel();
         let tests = Arc::new(Mutex::new(tests));
-        let clusters = Arc::new(Slots::new(plan.jobs().div_ceil(JOBS_PER_CLUSTER)));
+        let clusters = Slots::new(plan.jobs().div_ceil(JOBS_PER_CLUSTER));
+        let machine = Arc::new(Machine { clusters, cores: RwLock::default() });
         let worker = |_| {
-            let (tests, clusters, plan) = (tests.clone(), clusters.clone(), plan.clone());
-            std::thread::spawn(move || work(&tests, &clusters, &plan))
+            let (tests, machine, plan) = (tests.clone(), machine.clone(), plan.clone());
+            std::thread::spawn(move || work(&tests, &machine, &plan))
         };
         Self {
             plan: plan.clone(),
@@ -106,11 +126,10 @@ impl Pool {
     }
 }
 
-fn work(queue: &Mutex<Receiver<Result<Test, Finished>>>, clusters: &Slots, plan: &Plan) -> Vec<Finished> {
+fn work(queue: &Mutex<Receiver<Result<Test, Finished>>>, machine: &Machine, plan: &Plan) -> Vec<Finished> {
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
     let finish = |test: Test| {
-        let is_cluster = test.executable.name == CLUSTER_SUITE && test.path.contains(PRIVILEGED);
-        let _slot = is_cluster.then(|| clusters.take());
+        let _reserved = machine.reserve(&test, plan);
         let began = Instant::now();
         let result = test.run(plan);
         Finished::new(test.name(), result, began.elapsed())
@@ -210,6 +229,21 @@ mod tests {
         #[test] fn privileged_fails() { panic!() }
         #[test] fn skips() { std::fs::write(std::env::var("D7Y_SKIPPED").unwrap(), "whole\tsample skips\tGo\n").unwrap() }
     "#;
+
+    #[test]
+    fn only_the_largest_test_at_full_size_keeps_others_from_starting() {
+        let machine = Machine { clusters: Slots::new(1), cores: RwLock::default() };
+        let executable = Executable { name: "swarm".into(), path: PathBuf::new(), directory: PathBuf::new() };
+        for (path, options, is_alone) in
+            [(RUNS_ALONE, "--full", true), (RUNS_ALONE, "--unprivileged", false), ("other", "--full", false)]
+        {
+            let test = Test { executable: executable.clone(), path: path.into() };
+            let plan = Plan::of(options).unwrap();
+            let _reserved = machine.reserve(&test, &plan);
+            assert_eq!(machine.cores.try_read().is_err(), is_alone, "{path} {options}");
+            assert!(machine.cores.try_write().is_err(), "{path} {options}");
+        }
+    }
 
     #[test]
     fn pool_passes_only_tests_that_ran_to_their_end() {
