@@ -13,13 +13,11 @@ use d7y_chassis::tasks::Tasks;
 use http::{HeaderMap, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::config::Config;
-use crate::front::escaped::EscapedUrls;
 use crate::front::gateway::Gateway;
 use crate::front::hub::HubEndpoint;
 use crate::front::mirror::Mirror;
@@ -34,9 +32,6 @@ const MAX_CONNECTIONS: usize = 2048;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// A client that takes nothing, or whose machine does not answer, for this long is cut off: others wait for its place.
 const STALLED_SECONDS: u32 = 120;
-
-/// For the rest of an upload that was refused.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Each with the address that the configuration names.
 pub struct Listeners(Vec<(SocketAddr, TcpListener)>);
@@ -136,18 +131,7 @@ impl Doors {
             // An idle connection is not to hold the room of an answer.
             Box::pin(async move { Ok::<_, Infallible>(this.answer(request, &visit).await) })
         });
-        let mut served =
-            web::http1().serve_connection(TokioIo::new(EscapedUrls::new(stream)), service).with_upgrades();
-        (&mut served).await.map_err(io::Error::other)?;
-        // Closed with input unread it would be reset, and a client that is still sending would not see why it was refused (RFC 9112, section 9.6).
-        if let Some(parts) = served.into_parts() {
-            tokio::time::timeout(
-                LINGER_TIMEOUT,
-                tokio::io::copy(&mut parts.io.into_inner(), &mut tokio::io::sink()),
-            )
-            .await??;
-        }
-        Ok(())
+        web::serve_http1(stream, service).await
     }
 
     async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> WebAnswer {

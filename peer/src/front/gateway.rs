@@ -15,7 +15,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::upgrade;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
@@ -141,7 +141,12 @@ impl Gateway {
     }
 
     /// Sends a request with an absolute URI on, and its answer back.
-    pub async fn pass(&self, mut request: Request<Incoming>, why: Bypass, visit: &Visit) -> WebAnswer {
+    pub async fn pass(
+        &self,
+        mut request: Request<impl Body<Data = bytes::Bytes, Error = hyper::Error> + Send + 'static>,
+        why: Bypass,
+        visit: &Visit,
+    ) -> WebAnswer {
         if web::list(request.headers(), VIA).contains(&self.via) {
             return self.refuse(
                 StatusCode::LOOP_DETECTED,
@@ -257,7 +262,7 @@ fn is_plainly_framed(headers: &HeaderMap) -> bool {
     !headers.contains_key(TRANSFER_ENCODING) || web::list(headers, TRANSFER_ENCODING) == ["chunked"]
 }
 
-fn for_next_hop(request: &mut Request<Incoming>) {
+fn for_next_hop(request: &mut Request<impl Body>) {
     let headers = request.headers_mut();
     let mut again = Vec::new();
     for (name, word) in [(TE, "trailers"), (TRANSFER_ENCODING, "chunked")] {

@@ -5,6 +5,7 @@
 
 mod authority;
 mod gate;
+mod lingering;
 mod rules;
 mod sharing;
 
@@ -26,10 +27,10 @@ use tokio_rustls::TlsAcceptor;
 
 use self::authority::Authority;
 use self::gate::Gate;
+use self::lingering::LingeringBody;
 use self::rules::{Rules, Target};
 use self::sharing::Sharing;
 use crate::config::Config;
-use crate::front::escaped::EscapedUrls;
 use crate::front::gateway::Gateway;
 use crate::front::web::{self, Visit, WebAnswer};
 use d7y_peer_engine::access::blocklist::BLOCKED;
@@ -84,7 +85,7 @@ impl Proxy {
         match (self.refusal(&target), request.method()) {
             (Some(refusal), _) => refusal,
             (None, &Method::CONNECT) => self.connect(request, target, visit).await,
-            (None, _) => self.request(request, &target, visit).await,
+            (None, _) => self.request(LingeringBody::wrap(request, &visit.tasks), &target, visit).await,
         }
     }
 
@@ -104,7 +105,7 @@ impl Proxy {
         is_blocked.then(|| self.gateway.refuse(StatusCode::FORBIDDEN, BLOCKED))
     }
 
-    async fn request(&self, mut request: Request<Incoming>, asked: &Target, visit: &Visit) -> WebAnswer {
+    async fn request(&self, mut request: Request<LingeringBody>, asked: &Target, visit: &Visit) -> WebAnswer {
         let method = request.method().clone();
         let (target, shared) = self.rules.apply(&method, asked, request.headers_mut());
         // A rule may have led it elsewhere.
@@ -192,25 +193,23 @@ impl Proxy {
             Box::pin(async move { Ok(this.decrypted(request, &tunnel, &visit).await) })
         });
         let serving = async {
-            let served = if is_http2 {
+            if is_http2 {
                 let mut server = http2::Builder::new(TokioExecutor::new());
                 server.max_concurrent_streams(MAX_STREAMS).max_send_buf_size(web::BUFFER_BYTES);
                 server
                     .max_header_list_size(web::BUFFER_BYTES as u32)
                     .serve_connection(TokioIo::new(client), service)
                     .await
+                    .map_err(io::Error::other)
             } else {
-                web::http1()
-                    .serve_connection(TokioIo::new(EscapedUrls::new(client)), service)
-                    .with_upgrades()
-                    .await
-            };
-            served.map_err(io::Error::other)
+                web::serve_http1(client, service).await
+            }
         };
         silence.bound(serving).await
     }
 
     async fn decrypted(&self, request: Request<Incoming>, tunnel: &Target, visit: &Visit) -> WebAnswer {
+        let request = LingeringBody::wrap(request, &visit.tasks);
         let named = request
             .uri()
             .authority()

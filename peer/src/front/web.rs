@@ -12,17 +12,22 @@ use d7y_types::ByteRange;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_RANGE, LAST_MODIFIED, RANGE};
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::Frame;
+use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
-use hyper_util::rt::TokioTimer;
+use hyper::service::Service;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::front::escaped::EscapedUrls;
 use crate::front::tunnel::Silence;
 
 /// For the head of a request, and so for a connection that is idle.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// For the rest of an upload that was refused.
+pub const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Of the head of a request. Also, no further part of a body is read while this much waits for the client.
 pub const BUFFER_BYTES: usize = 64 << 10;
 
@@ -55,14 +60,23 @@ impl Visit {
     }
 }
 
-pub fn http1() -> http1::Builder {
+pub async fn serve_http1(
+    client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    service: impl Service<Request<Incoming>, Response = WebAnswer, Error = Infallible, Future: Unpin> + Unpin,
+) -> io::Result<()> {
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(BUFFER_BYTES)
         .preserve_header_case(true);
-    server
+    let mut served = server.serve_connection(TokioIo::new(EscapedUrls::new(client)), service).with_upgrades();
+    (&mut served).await.map_err(io::Error::other)?;
+    // Closing with unread input resets the connection, and a client that is still sending loses the response (RFC 9112, section 9.6).
+    if let Some(mut rest) = served.into_parts().map(|parts| parts.io.into_inner()) {
+        tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await??;
+    }
+    Ok(())
 }
 
 pub fn whole(status: StatusCode, headers: HeaderMap, body: impl Into<Bytes>) -> WebAnswer {

@@ -225,6 +225,7 @@ fn get(hub: &Scripted, node: &str) -> String {
 
 /// Twenty nodes, 300 files and 5,000 resolves in the full run. The short run has the same limit for each node and file.
 /// Its 101 large files leave one for the last batch, as can happen to any download whose URLs have grown too old.
+/// The test runner names this test in `RUNS_ALONE`.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_nodes_with_one_token_stay_within_the_resolve_limit() {
     let (nodes, files): (usize, usize) = d7y_skip::size((2, 103), (20, 300));

@@ -133,6 +133,26 @@ async fn no_request_is_lost_when_an_origin_ends_its_connection_of_http2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn curl_gets_a_response_that_comes_before_the_end_of_its_upload() {
+    let (site, node) = Site::with_node(decrypting).await;
+    site.sh(None, "d7y proxy ca --peer node.yaml > ca; head -c 3M /dev/zero > large").await;
+    // nginx refuses the size, and the proxy itself refuses the host.
+    for (flags, status) in [
+        ("-H TE:trailers", "413"),
+        ("-H Host:other.test", "421"),
+        ("-H Host:other.test --http1.1 -H Expect:", "421"),
+    ] {
+        let curl = format!(
+            "curl -sSo got -w '%{{http_code}}' --cacert ca {flags} --data-binary @large $HTTPS/brief"
+        );
+        assert_eq!(
+            site.sh(Some(&node), &format!("for _ in 1 2 3 4 5; do {curl}; done")).await,
+            status.repeat(5)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_authority_of_ones_own_vouches_for_no_origin_that_the_peer_does_not_trust() {
     let site = Site::start().await;
     site.serve("a.bin", content(10));

@@ -1,0 +1,64 @@
+//! The body of a proxied request.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use d7y_chassis::tasks::{OnEnd, Tasks};
+use http::{Request, Version};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+
+use crate::front::web::LINGER_TIMEOUT;
+
+/// Over HTTP/2, the unread rest is received and discarded when this is dropped.
+///
+/// hyper would otherwise reset the stream together with an early response. RFC 9113 allows that (section 8.1),
+/// but curl 7.88 then loses the response.
+pub struct LingeringBody {
+    /// Taken only by `drop`.
+    body: Option<Incoming>,
+    /// Absent for HTTP/1, where reading the body would answer `Expect: 100-continue`.
+    tasks: Option<Tasks>,
+}
+
+impl LingeringBody {
+    pub fn wrap(request: Request<Incoming>, tasks: &Tasks) -> Request<Self> {
+        let tasks = (request.version() == Version::HTTP_2).then(|| tasks.clone());
+        request.map(|body| Self { body: Some(body), tasks })
+    }
+}
+
+impl Body for LingeringBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        self.body.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(context))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(Body::size_hint).unwrap_or_default()
+    }
+}
+
+impl Drop for LingeringBody {
+    fn drop(&mut self) {
+        let unread = self.body.take().filter(|body| !body.is_end_stream());
+        let (Some(mut body), Some(tasks)) = (unread, &self.tasks) else { return };
+        tasks.spawn("the rest of an upload", OnEnd::Expected, async move {
+            let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+            // After the timeout, dropping the body resets the stream.
+            let _ = tokio::time::timeout(LINGER_TIMEOUT, discard).await;
+            Ok::<_, Infallible>(())
+        });
+    }
+}
