@@ -55,6 +55,8 @@ pub enum LinkEvent {
     Heard,
     /// A frame has arrived, with this length on the wire.
     Received(u32),
+    /// Its pieces now come over this many connections.
+    Connections(u32),
     /// All that it holds of a task; nothing when it does not know the task.
     Holds(TaskId, Option<Bits>),
     /// Pieces that it holds besides.

@@ -59,6 +59,8 @@ pub(crate) struct Parent {
     pub name: NameHash,
     /// Bytes asked for and not yet received, by lane.
     outstanding_bytes: [u64; Lane::COUNT],
+    outstanding_pieces: [u32; Lane::COUNT],
+    connections: u32,
     /// Nothing until the first delivery or delay.
     bytes_per_second: Option<f64>,
     pace: Pace,
@@ -84,6 +86,8 @@ impl Parent {
             role,
             name,
             outstanding_bytes: [0; Lane::COUNT],
+            outstanding_pieces: [0; Lane::COUNT],
+            connections: 1,
             bytes_per_second: None,
             pace: Pace::default(),
             busy_since: None,
@@ -96,14 +100,21 @@ impl Parent {
         }
     }
 
-    /// One request is always allowed, however small the window.
+    pub fn set_connections(&mut self, count: u32) {
+        self.connections = count.max(1);
+    }
+
+    /// One request is always allowed, however small the window. Several connections get one each, and half of them a second one,
+    /// which the parent sends on the first that becomes free.
     pub fn has_room(&self, lane: Lane, bytes: u64, window: Window) -> bool {
         let outstanding = self.outstanding_bytes[lane as usize];
         let is_far = || !window.time.is_zero() && self.pace.way * 2 > window.time;
         let is_filled = || outstanding >= self.pace.delivers_in(self.pace.way.as_secs_f64() * FILL);
+        let bytes_of_all = window.bytes * if window.time.is_zero() { 1 } else { u64::from(self.connections) };
         outstanding == 0
+            || self.outstanding_pieces[lane as usize] < self.connections + self.connections / 2
             || (is_far() && !is_filled())
-            || outstanding + bytes <= window.bytes.max(self.pace.delivers_in(window.time.as_secs_f64()))
+            || outstanding + bytes <= bytes_of_all.max(self.pace.delivers_in(window.time.as_secs_f64()))
     }
 
     /// True when a piece is in flight that a reader waits for, or soon will.
@@ -131,11 +142,14 @@ impl Parent {
             self.pace.resumes(now);
         }
         self.outstanding_bytes[lane as usize] += bytes;
+        self.outstanding_pieces[lane as usize] += 1;
     }
 
     pub fn forget(&mut self, lane: Lane, bytes: u64) {
         let outstanding = &mut self.outstanding_bytes[lane as usize];
         *outstanding = outstanding.saturating_sub(bytes);
+        let pieces = &mut self.outstanding_pieces[lane as usize];
+        *pieces = pieces.saturating_sub(1);
     }
 
     /// Notes that a request takes longer here than at other parents.
@@ -227,4 +241,25 @@ impl Parent {
 pub(crate) fn guess<'a>(parents: impl Iterator<Item = &'a Parent>) -> f64 {
     let shown = parents.filter_map(|parent| parent.bytes_per_second);
     shown.fold(FIRST_GUESS_BYTES_PER_SECOND, f64::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_connection_has_a_window_and_a_long_piece() {
+        let window = Window { bytes: 128 << 10, time: Duration::from_millis(10) };
+        for (connections, piece_bytes, expected) in
+            [(1, 1 << 20, 1), (8, 1 << 20, 12), (1, 32 << 10, 4), (8, 32 << 10, 32)]
+        {
+            let (mut parent, mut asked) = (Parent::new(Role::Seed, NameHash::of("seed")), 0);
+            parent.set_connections(connections);
+            while parent.has_room(Lane::Preheat, piece_bytes, window) {
+                parent.asked(Lane::Preheat, piece_bytes, Moment::START);
+                asked += 1;
+            }
+            assert_eq!(asked, expected, "{connections} connections, pieces of {piece_bytes} bytes");
+        }
+    }
 }

@@ -70,6 +70,7 @@ impl Core {
             _ if !self.connected.contains_key(&link) => {}
             LinkEvent::Heard => self.planner.heard(link),
             LinkEvent::Received(wire_bytes) => self.planner.received(link, wire_bytes, self.now),
+            LinkEvent::Connections(count) => self.planner.set_connections(link, count),
             LinkEvent::Holds(id, bits) => {
                 self.planner.announced(link);
                 let Some(task) = self.tasks.get_mut(&id) else { return };

@@ -4,11 +4,16 @@ use std::time::Duration;
 
 use d7y_types::Lane;
 
-use super::Planner;
+use super::{ParentId, Planner};
 use crate::parent::Window;
 use crate::policy::DEMAND_BACKLOG;
 
 impl Planner {
+    /// Sets the number of connections that carry a parent's pieces. Each has a window of its own.
+    pub fn set_connections(&mut self, parent: ParentId, count: u32) {
+        self.parents.update(parent, |parent| parent.set_connections(count));
+    }
+
     /// The window of a lane. A backlog of demands gets the narrow window of prefetches: a parent answers in
     /// order, so a new demand could not overtake a full wide one.
     pub(super) fn window(&self, lane: Lane) -> Window {

@@ -6,6 +6,7 @@ use super::sources::Tree;
 /// Where a crate is, and the crates of ours that it uses outside of its tests.
 const USES: &[(&str, &[&str])] = &[
     ("proto/types", &[]),
+    ("peer/width", &[]),
     ("tests/skip", &[]),
     ("tests/databases", &["skip"]),
     ("proto/identity", &["chassis"]),

@@ -1,0 +1,334 @@
+//! Chooses a number of connections from their measured rate, without I/O or a clock (`docs/adr/0053`).
+//!
+//! More connections help where an origin or the network limits each one. They only lengthen queues where the link is the limit, and
+//! stay idle where the sender or the reader is. So a [`Width`] tries more while all connections are busy, and keeps them if the rate
+//! rises. From time to time it also tries fewer.
+//!
+//! A peer has one `Width` for each origin host, and one for all its parents together: a connection that only takes a share of the link
+//! from another parent is no gain.
+
+use std::time::Duration;
+
+/// The connections that a client joins to one connection to a parent. Sixteen flows of 5 Gbit/s carry most of 100 Gbit/s.
+pub const JOINED_PER_PARENT: usize = 16;
+/// The joined connections that a parent accepts from all clients. They fill any link, so more would only use up its descriptors.
+pub const JOINED_PER_SERVER: usize = 64;
+
+/// A sample lasts this long, or two response times of the other side, within these limits.
+const SAMPLE_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+/// On a slow connection it lasts until this many bytes have arrived, but not longer than [`SLOW_SAMPLE_TIME`]. Bytes arrive in bursts.
+const SAMPLE_BYTES: u64 = 1 << 20;
+const SLOW_SAMPLE_TIME: Duration = Duration::from_secs(1);
+/// The samples that a trial gets. The first ones include handshakes and TCP's slow start.
+const TRIAL_SAMPLES: u8 = 3;
+/// The connections are the limit when they wait for bytes this share of the time.
+const SATURATED: f64 = 0.6;
+/// A sample counts for a trial when the number of busy connections has changed by this factor.
+const CHANGED: f64 = 1.3;
+/// More connections have to raise the rate by this factor.
+const GAIN: f64 = 1.2;
+/// When each connection keeps this share of its rate, the next step follows at once.
+const LINEAR: f64 = 0.7;
+/// Fewer connections have to keep this share of the rate.
+const KEPT: f64 = 0.92;
+/// The connections that stay, as a multiple of those that carry the rate. The others wait for a response meanwhile.
+const HEADROOM: f64 = 1.5;
+/// The pause after a trial grows fourfold within these limits.
+const REST: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(128));
+/// The time without trials after the other side has refused connections.
+const BACK_OFF: Duration = Duration::from_secs(60);
+/// Refusals within this time have the same cause.
+const SAME_REFUSAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    pub most: usize,
+    /// No more connections are tried while each brings less. Such a link is slow, and a trial would make reads time out.
+    pub least_bytes_per_second: f64,
+}
+
+impl Limits {
+    pub const ORIGIN: Self = Self { most: 64, least_bytes_per_second: 256e3 };
+    pub const PARENTS: Self = Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 2e6 };
+}
+
+/// Times are durations since any fixed moment.
+#[derive(Debug)]
+pub struct Width {
+    limits: Limits,
+    connections: usize,
+    sample_time: Duration,
+    /// The beginning of the current sample, its bytes, and the time for which connections have waited in it.
+    began: Duration,
+    bytes: u64,
+    waited: Duration,
+    last: Sample,
+    phase: Phase,
+    rest: Duration,
+    backed_off: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Sample {
+    bytes_per_second: f64,
+    /// The mean number of connections that waited for bytes.
+    busy: f64,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Resting { since: Duration, until: Duration, bytes_per_second: f64, next: Direction },
+    Trying(Trial),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Wider,
+    Narrower,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Trial {
+    direction: Direction,
+    /// The number of connections before the trial, and their last sample.
+    connections: usize,
+    before: Sample,
+    samples: u8,
+    best_gain: f64,
+}
+
+impl Width {
+    pub fn new(limits: Limits) -> Self {
+        let now = Duration::ZERO;
+        Self {
+            limits,
+            connections: 1,
+            sample_time: SAMPLE_TIME.0,
+            began: now,
+            bytes: 0,
+            waited: now,
+            last: Sample::default(),
+            phase: Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider },
+            rest: REST.0,
+            backed_off: None,
+        }
+    }
+
+    /// The connections that all transfers may have together. Each transfer has at least one.
+    pub fn connections(&self) -> usize {
+        self.connections
+    }
+
+    /// The recent rate of one busy connection; 0 before the first sample.
+    pub fn bytes_per_second_each(&self) -> f64 {
+        self.last.bytes_per_second / self.last.busy.max(f64::MIN_POSITIVE)
+    }
+
+    /// Sets the time that the other side takes to answer a request.
+    pub fn set_response_time(&mut self, time: Duration) {
+        self.sample_time = (time * 2).clamp(SAMPLE_TIME.0, SAMPLE_TIME.1);
+    }
+
+    /// Notes that a connection has brought `bytes` after it `waited` for them. Time without a request, and the reader's time, do not count.
+    pub fn record(&mut self, bytes: u64, waited: Duration, now: Duration) {
+        // A sample begins with its first wait, and not in the idle time before it.
+        if self.bytes == 0 {
+            self.began = self.began.max(now.saturating_sub(waited));
+        }
+        (self.bytes, self.waited) = (self.bytes + bytes, self.waited + waited);
+        let elapsed = now.saturating_sub(self.began);
+        if elapsed < self.sample_time || (self.bytes < SAMPLE_BYTES && elapsed < SLOW_SAMPLE_TIME) {
+            return;
+        }
+        let seconds = elapsed.as_secs_f64();
+        let sample = Sample {
+            bytes_per_second: self.bytes as f64 / seconds,
+            busy: self.waited.as_secs_f64() / seconds,
+        };
+        (self.began, self.bytes, self.waited) = (now, 0, Duration::ZERO);
+        if sample.busy < SATURATED {
+            return;
+        }
+        self.last = sample;
+        match self.phase {
+            Phase::Trying(trial) if trial.direction == Direction::Wider => self.judge_wider(trial, now),
+            Phase::Trying(trial) => self.judge_narrower(trial, now),
+            Phase::Resting { since, until, bytes_per_second, next } => {
+                let has_dropped = now >= since + REST.0 && sample.bytes_per_second * 2.0 < bytes_per_second;
+                if has_dropped {
+                    self.begin(Direction::Wider, now);
+                } else if now >= until {
+                    self.begin(next, now);
+                }
+            }
+        }
+    }
+
+    /// Reduces the connections to a quarter, because the other side has answered 429 or has refused one.
+    pub fn back_off(&mut self, now: Duration) {
+        if self.backed_off.is_some_and(|at| now < at + SAME_REFUSAL) {
+            return;
+        }
+        (self.connections, self.backed_off) = (self.connections.div_ceil(4), Some(now));
+        self.phase = Phase::Resting {
+            since: now,
+            until: now + BACK_OFF,
+            bytes_per_second: 0.0,
+            next: Direction::Wider,
+        };
+    }
+
+    /// Begins a trial, if the connections are the limit.
+    fn begin(&mut self, direction: Direction, now: Duration) {
+        let (connections, before) = (self.connections, self.last);
+        if before.busy < SATURATED * connections as f64 {
+            return;
+        }
+        let in_use = connections.max(before.busy.round() as usize);
+        let is_promising = in_use == 1 || self.rest == REST.0;
+        self.connections = match direction {
+            Direction::Narrower if connections == 1 => return self.begin(Direction::Wider, now),
+            Direction::Narrower => connections / 2,
+            Direction::Wider if self.bytes_per_second_each() < self.limits.least_bytes_per_second => return,
+            Direction::Wider if in_use >= self.limits.most => {
+                return self.settle(connections, direction, now);
+            }
+            Direction::Wider => (in_use * if is_promising { 4 } else { 2 }).min(self.limits.most),
+        };
+        self.phase = Phase::Trying(Trial { direction, connections, before, samples: 0, best_gain: 0.0 });
+    }
+
+    fn judge_wider(&mut self, mut trial: Trial, now: Duration) {
+        let spread = self.last.busy / trial.before.busy;
+        let gain = self.last.bytes_per_second / trial.before.bytes_per_second;
+        // The sender or the reader does not use the new connections yet. They cost nothing meanwhile.
+        if spread < CHANGED {
+            return;
+        }
+        if gain >= GAIN && gain >= LINEAR * spread {
+            self.rest = REST.0;
+            self.phase =
+                Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider };
+            return self.begin(Direction::Wider, now);
+        }
+        (trial.samples, trial.best_gain) = (trial.samples + 1, trial.best_gain.max(gain));
+        self.phase = Phase::Trying(trial);
+        if trial.samples == TRIAL_SAMPLES {
+            let needed = (trial.before.busy * trial.best_gain * HEADROOM).ceil() as usize;
+            let kept = if trial.best_gain >= GAIN { needed.min(self.connections) } else { 0 };
+            self.settle(kept.max(trial.connections), Direction::Wider, now);
+        }
+    }
+
+    fn judge_narrower(&mut self, mut trial: Trial, now: Duration) {
+        trial.samples += 1;
+        self.phase = Phase::Trying(trial);
+        if self.last.bytes_per_second < trial.before.bytes_per_second * KEPT {
+            self.settle(trial.connections, Direction::Narrower, now);
+        } else if trial.samples == TRIAL_SAMPLES {
+            self.settle(self.connections, Direction::Narrower, now);
+            if self.connections > 1 {
+                self.begin(Direction::Narrower, now);
+            }
+        }
+    }
+
+    /// Ends a trial. The first one is repeated, because a wrong "no gain" costs more than a few idle connections.
+    fn settle(&mut self, connections: usize, tried: Direction, now: Duration) {
+        let is_narrower_next = tried == Direction::Wider && self.rest > REST.0;
+        let next = if is_narrower_next { Direction::Narrower } else { Direction::Wider };
+        let bytes_per_second = match self.phase {
+            Phase::Trying(trial) => trial.before.bytes_per_second,
+            Phase::Resting { .. } => self.last.bytes_per_second,
+        };
+        self.phase = Phase::Resting { since: now, until: now + self.rest, bytes_per_second, next };
+        (self.connections, self.rest) = (connections, (self.rest * 4).min(REST.1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(10);
+
+    /// Rates in MB/s: of one connection, of the link, and of the sender or reader.
+    #[derive(Clone, Copy)]
+    struct Network(f64, f64, f64);
+
+    struct Run {
+        width: Width,
+        now: Duration,
+    }
+
+    impl Run {
+        fn new() -> Self {
+            Self { width: Width::new(Limits::ORIGIN), now: Duration::from_secs(1000) }
+        }
+
+        /// Returns the mean rate in MB/s, and the mean number of busy connections.
+        fn pass(&mut self, seconds: u32, Network(each, link, reader): Network) -> (f64, f64) {
+            let (mut rates, mut busies) = (0.0, 0.0);
+            for _ in 0..seconds * 100 {
+                let connections = self.width.connections() as f64;
+                let network = link.min(each * connections);
+                let busy = if reader < network { reader / each } else { connections };
+                let rate = network.min(reader);
+                self.now += STEP;
+                self.width.record((rate * 1e4) as u64, STEP.mul_f64(busy), self.now);
+                (rates, busies) = (rates + rate, busies + busy);
+            }
+            (rates / f64::from(seconds * 100), busies / f64::from(seconds * 100))
+        }
+    }
+
+    #[test]
+    fn the_limit_is_reached_within_a_second_and_with_few_connections() {
+        for (limit, network, rate, most_busy) in [
+            ("each connection", Network(90.0, 9e3, 9e3), 64.0 * 90.0, 64.0),
+            ("each connection, then the link", Network(4.5, 156.0, 9e3), 156.0, 64.0),
+            ("a link of five flows", Network(600.0, 3e3, 9e3), 3e3, 10.0),
+            ("each connection, then the reader", Network(90.0, 3e3, 200.0), 200.0, 3.0),
+            ("the link", Network(90.0, 12.0, 9e3), 12.0, 1.1),
+            ("the reader", Network(900.0, 3e3, 140.0), 140.0, 1.0),
+        ] {
+            let mut run = Run::new();
+            run.pass(1, network);
+            let (got, busy) = run.pass(120, network);
+            assert!(got >= rate * 0.98 && busy <= most_busy, "{limit}: {got} MB/s over {busy} connections");
+        }
+    }
+
+    #[test]
+    fn a_very_slow_link_gets_no_trial() {
+        assert_eq!(Run::new().pass(60, Network(90.0, 0.2, 9e3)).1, 1.0);
+    }
+
+    #[test]
+    fn the_width_follows_a_network_that_changes() {
+        let (mut run, flows, slow) = (Run::new(), Network(4.5, 156.0, 9e3), Network(90.0, 12.0, 9e3));
+        run.pass(60, flows);
+        run.pass(300, slow);
+        assert!(run.pass(60, slow).1 < 1.2);
+        run.pass(4, flows);
+        assert!(run.pass(10, flows).0 > 140.0);
+    }
+
+    #[test]
+    fn a_pause_keeps_what_has_worked() {
+        let (mut run, network) = (Run::new(), Network(90.0, 9e3, 9e3));
+        run.pass(2, network);
+        run.now += Duration::from_secs(3600);
+        assert_eq!(run.pass(1, network).1, 64.0);
+    }
+
+    #[test]
+    fn refusals_at_one_moment_count_once_and_stop_the_trials_for_a_minute() {
+        let (mut run, network) = (Run::new(), Network(90.0, 9e3, 9e3));
+        run.pass(2, network);
+        (0..10).for_each(|_| run.width.back_off(run.now));
+        assert_eq!(run.pass(59, network).1, 16.0);
+        run.pass(3, network);
+        assert_eq!(run.width.connections(), 64);
+    }
+}
