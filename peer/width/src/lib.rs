@@ -25,6 +25,8 @@ const TRIAL_SAMPLES: u8 = 3;
 const SATURATED: f64 = 0.6;
 /// A sample counts for a trial when the number of busy connections has changed by this factor.
 const CHANGED: f64 = 1.3;
+/// A trial ends without a result when its connections stay unused for this long.
+const UNUSED_FOR: Duration = Duration::from_secs(10);
 /// More connections have to raise the rate by this factor.
 const GAIN: f64 = 1.2;
 /// When each connection keeps this share of its rate, the next step follows at once.
@@ -90,6 +92,7 @@ enum Direction {
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     direction: Direction,
+    began: Duration,
     /// The number of connections before the trial, and their last sample.
     connections: usize,
     before: Sample,
@@ -195,14 +198,18 @@ impl Width {
             }
             Direction::Wider => (in_use * if is_promising { 4 } else { 2 }).min(self.limits.most),
         };
-        self.phase = Phase::Trying(Trial { direction, connections, before, samples: 0, best_gain: 0.0 });
+        self.phase =
+            Phase::Trying(Trial { direction, began: now, connections, before, samples: 0, best_gain: 0.0 });
     }
 
     fn judge_wider(&mut self, mut trial: Trial, now: Duration) {
         let spread = self.last.busy / trial.before.busy;
         let gain = self.last.bytes_per_second / trial.before.bytes_per_second;
         // The sender or the reader does not use the new connections yet. They cost nothing meanwhile.
-        if spread < CHANGED {
+        if spread < CHANGED && self.last.busy < SATURATED * self.connections as f64 {
+            if now >= trial.began + UNUSED_FOR {
+                self.settle(trial.connections, Direction::Wider, now);
+            }
             return;
         }
         if gain >= GAIN && gain >= LINEAR * spread {
