@@ -188,11 +188,13 @@ impl Width {
             return;
         }
         let in_use = connections.max(before.busy.round() as usize);
+        let is_slow = self.bytes_per_second_each() < self.limits.least_bytes_per_second;
         let is_promising = in_use == 1 || self.rest == REST.0;
         self.connections = match direction {
             Direction::Narrower if connections == 1 => return self.begin(Direction::Wider, now),
             Direction::Narrower => connections / 2,
-            Direction::Wider if self.bytes_per_second_each() < self.limits.least_bytes_per_second => return,
+            Direction::Wider if is_slow && connections > 1 => return self.begin(Direction::Narrower, now),
+            Direction::Wider if is_slow => return,
             Direction::Wider if in_use >= self.limits.most => {
                 return self.settle(connections, direction, now);
             }
