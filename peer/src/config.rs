@@ -250,7 +250,7 @@ pub struct FetchConfig {
     /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,
     /// Fixed number of connections over which a layer above 16 MiB is downloaded, 1 to 16. With more than 1, a layer costs one request for each
-    /// 8 MiB, and 8 MiB of memory for each connection. Default: the peer begins with one, and adds more while they raise the rate.
+    /// 8 MiB, and 8 MiB of memory for each connection. Default: the peer begins with one, and adds up to 64 while they raise the rate.
     pub layer_connections: Option<u8>,
 }
 

@@ -114,6 +114,18 @@ async fn the_only_seed_drips_and_a_node_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_stops_reading_when_the_lease_returns_to_the_seed() {
+    let site = Site::new(1, |_| ()).await;
+    site.registry.then([DRIP_BYTES, DRIP_BYTES, DRIP_BYTES * 10].map(Turn::Drip));
+    let while_the_seed_reads = async {
+        site.seeds[0].wait_for_metric(FROM_ORIGIN, f64::from(2 << 20)).await;
+        total(&site.nodes, FROM_ORIGIN).await
+    };
+    let (_, before) = tokio::join!(site.read(), while_the_seed_reads);
+    assert_eq!((before > 0.0, total(&site.nodes, FROM_ORIGIN).await), (true, before));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_registry_fails_only_the_seed_and_a_node_reads_one_copy_for_all() {
     let site = Site::new(1, |_| ()).await;
     // For three nodes the seed reads twice.

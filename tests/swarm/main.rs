@@ -9,6 +9,7 @@ mod daemon;
 mod disk;
 mod doors;
 mod drain;
+mod early;
 mod files;
 mod gossip;
 mod handover;

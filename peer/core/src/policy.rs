@@ -2,6 +2,7 @@
 //! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
 mod completion;
+mod early;
 mod following;
 mod read_ahead;
 pub mod supplying;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use d7y_types::{FailureCode, Lane, OpenFailure};
 
 pub use self::completion::*;
+pub use self::early::*;
 pub use self::following::*;
 pub(crate) use self::read_ahead::*;
 pub use self::traces::*;

@@ -138,6 +138,10 @@ impl Trust {
         }
     }
 
+    pub fn accepts_files_of_anybody(&self) -> bool {
+        self.files_of_anybody
+    }
+
     /// True when this peer signs with a key of the cluster, which all members trust.
     pub fn signs_for_cluster(&self) -> bool {
         self.identity.index_keys().contains(&self.signer.public_key())

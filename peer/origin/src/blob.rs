@@ -9,14 +9,14 @@ use d7y_types::{ByteRange, LayerRef};
 use flate2::write::GzDecoder;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderMap, StatusCode};
-use parking_lot::Mutex;
-use url::Url;
 
 use crate::answer::Verdict;
 use crate::error::{OriginError, ProtocolFault};
 use crate::fetch::{Fetcher, Object, ObjectAsk, Want};
+use crate::ranged::Response;
 use crate::route::Route;
 use crate::stats::Host;
+use crate::storage::Storage;
 use crate::token::Target;
 use crate::transport::{Body, BodyFault, Reply};
 
@@ -32,34 +32,14 @@ pub struct BlobStream {
     position: u64,
     /// The offset at which the stream ends.
     end: u64,
+    /// Every request names its end, because some registries refuse an open range.
+    is_fork: bool,
+    /// A new connection begins here, if that is beyond the position.
+    resume_at: u64,
     storage: Storage,
     /// The number of bytes that may still be read only to be thrown away.
     skippable: u64,
     state: BlobStreamState,
-}
-
-/// The URL on another host to which the registry last redirected. All streams of one download share it.
-#[derive(Clone, Default)]
-pub(crate) struct Storage {
-    url: Arc<Mutex<Option<Url>>>,
-    usage: StorageUse,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum StorageUse {
-    /// The stream asks the registry each time.
-    #[default]
-    Never,
-    /// It asks the registry only when the URL fails, for example because it has expired.
-    First,
-    /// Another peer has lent the URL, so the registry would refuse.
-    Only,
-}
-
-impl Storage {
-    pub fn lent(url: Url) -> Self {
-        Self { url: Arc::new(Mutex::new(Some(url))), usage: StorageUse::Only }
-    }
 }
 
 enum BlobStreamState {
@@ -82,7 +62,7 @@ impl BlobStream {
         fetcher: Arc<Fetcher>,
         layer: LayerRef,
         mut route: Route,
-        Range { start: offset, end }: Range<u64>,
+        offset: u64,
         storage: Storage,
     ) -> Result<Self, OriginError> {
         route.patience.is_blob_stream = true;
@@ -92,36 +72,20 @@ impl BlobStream {
             Ordering::Equal => BlobStreamState::Finished,
             Ordering::Greater => return Err(OriginError::BeyondEnd { offset, size }),
         };
-        let mut stream =
-            Self { fetcher, layer, route, position: offset, end, storage, skippable: size, state };
+        let mut stream = Self {
+            fetcher,
+            layer,
+            route,
+            position: offset,
+            end: size,
+            is_fork: false,
+            resume_at: 0,
+            storage,
+            skippable: size,
+            state,
+        };
         stream.connect().await?;
         Ok(stream)
-    }
-
-    /// A stream for another part of the blob, which connects when it is first read.
-    pub(crate) fn fork(&self, Range { start, end }: Range<u64>) -> Self {
-        let (fetcher, layer, route) = (self.fetcher.clone(), self.layer.clone(), self.route.fork());
-        let mut storage = self.storage.clone();
-        if storage.usage == StorageUse::Never {
-            storage.usage = StorageUse::First;
-        }
-        let (skippable, state) = (layer.size, BlobStreamState::Disconnected);
-        Self { fetcher, layer, route, position: start, end, storage, skippable, state }
-    }
-
-    /// The same for one of many ranges. It soon gives up, and fails if the server ignores ranges: its caller falls back to one stream.
-    pub(crate) fn fork_range(&self, range: Range<u64>) -> Self {
-        Self { route: self.route.fork_here(), skippable: 0, ..self.fork(range) }
-    }
-
-    pub(crate) fn end(&self) -> u64 {
-        self.end
-    }
-
-    /// The host that is sending the bytes.
-    pub(crate) fn host(&self) -> Option<Arc<Host>> {
-        let BlobStreamState::Connected { body, .. } = &self.state else { return None };
-        Some(body.host.clone())
     }
 
     /// The offset of the next bytes in the blob.
@@ -148,7 +112,7 @@ impl BlobStream {
     async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
         loop {
             self.connect().await?;
-            match self.read().await {
+            match self.read_body().await {
                 Ok(bytes) => return Ok(bytes),
                 Err(_) if self.position == self.end => return Ok(None),
                 Err(error) => {
@@ -162,32 +126,37 @@ impl BlobStream {
     /// Asks for the rest of the blob until a body is there to be read.
     async fn connect(&mut self) -> Result<(), OriginError> {
         while matches!(self.state, BlobStreamState::Disconnected) {
+            self.position = self.position.max(self.resume_at);
             let (endpoint, patience) = self.route.next().await?;
             let target = Target { endpoint, repository: &self.layer.repository };
-            let want = match self.end < self.layer.size {
+            let want = match self.is_fork {
                 true => Want::Section(ByteRange::new(self.position, self.end - self.position)),
                 false => Want::From(self.position),
             };
             let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want };
-            let known = self.storage.url.lock().clone().filter(|_| self.storage.usage != StorageUse::Never);
-            let direct = match known {
-                Some(url) if self.storage.usage == StorageUse::Only => {
+            let direct = match self.storage.url() {
+                Some(url) if self.storage.is_lent() => {
                     let target = Target { endpoint: &endpoint.for_lent_url(&url)?, ..target };
                     Some(self.fetcher.get_at(&url, target, blob, patience).await)
                 }
                 Some(url) => Some(self.fetcher.get_at(&url, target, blob, patience).await),
                 None => None,
             };
+            let has_tried = direct.is_some();
             let outcome = match direct {
-                Some(Ok(reply)) => Ok(reply),
+                Some(Ok(reply)) => {
+                    self.storage.note_success();
+                    Ok(reply)
+                }
                 // The registry would only redirect to the same busy host.
                 Some(Err(error)) if error.verdict() == Some(Verdict::Again) && self.end < self.layer.size => {
                     Err(error)
                 }
                 Some(Err(error @ OriginError::RateLimited { .. })) => Err(error),
-                Some(Err(error)) if self.storage.usage == StorageUse::Only => return Err(error),
+                Some(Err(error)) if self.storage.is_lent() => return Err(error),
                 _ => self.fetcher.get(target, blob, patience).await.inspect(|reply| {
-                    *self.storage.url.lock() = Some(reply.url.clone()).filter(|url| !endpoint.owns(url));
+                    let is_redirected = reply.url != endpoint.url(target.repository, blob.object);
+                    self.storage.set_url(is_redirected.then(|| reply.url.clone()), has_tried);
                 }),
             };
             match outcome.and_then(|reply| self.begin_body(reply)) {
@@ -266,7 +235,7 @@ impl BlobStream {
     }
 
     /// The next new bytes of the present body; none at the end of the blob.
-    async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
+    async fn read_body(&mut self) -> Result<Option<Bytes>, OriginError> {
         let BlobStreamState::Connected { body, skip, end, coding } = &mut self.state else { return Ok(None) };
         let patience = &mut self.route.patience;
         let (expected, received) = (self.end, self.position);
@@ -309,6 +278,44 @@ impl BlobStream {
             }
             return Ok(Some(bytes));
         }
+    }
+}
+
+impl Response for BlobStream {
+    async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
+        self.next().await.transpose()
+    }
+
+    fn offset(&self) -> u64 {
+        self.position
+    }
+
+    fn host(&self) -> Option<Arc<Host>> {
+        let BlobStreamState::Connected { body, .. } = &self.state else { return None };
+        Some(body.host.clone())
+    }
+
+    fn fork(&self, Range { start, end }: Range<u64>) -> Self {
+        Self {
+            fetcher: self.fetcher.clone(),
+            layer: self.layer.clone(),
+            route: self.route.fork_here(),
+            position: start,
+            end,
+            is_fork: true,
+            resume_at: 0,
+            storage: self.storage.for_range(),
+            skippable: 0,
+            state: BlobStreamState::Disconnected,
+        }
+    }
+
+    fn succeed(&mut self, lead: &Self) {
+        (self.route, self.skippable) = (lead.route.fork(), lead.skippable);
+    }
+
+    fn resume_at(&mut self, offset: u64) {
+        self.resume_at = offset;
     }
 }
 

@@ -38,8 +38,8 @@ pub struct OriginConfig {
     pub file_roots: Vec<PathBuf>,
     pub timeouts: Timeouts,
     pub retry: RetryConfig,
-    /// Maximum number of concurrent blob downloads from one host, each on its own connection. Further downloads wait for up to
-    /// `timeouts.queue`. Short requests have 4 additional connections. Default: 16.
+    /// Maximum number of connections for downloads from one host. Large downloads use up to 64 for ranges, besides one each. Further
+    /// downloads wait for up to `timeouts.queue`. Short requests have 4 additional connections. Default: 96.
     pub max_connections_per_host: NonZeroU32,
     /// The address of this process's own mirror, if it has one: never asked, whatever `certs_directory` says.
     #[serde(skip)]
@@ -62,7 +62,7 @@ impl Default for OriginConfig {
             file_roots: Vec::new(),
             timeouts: Timeouts::default(),
             retry: RetryConfig::default(),
-            max_connections_per_host: NonZeroU32::new(16).expect("16 is not zero"),
+            max_connections_per_host: NonZeroU32::new(96).expect("96 is not zero"),
             own_mirror: None,
             own_proxy: None,
         }

@@ -53,12 +53,14 @@ mod refusal;
 mod registry;
 mod route;
 mod stats;
+mod storage;
 mod stranded;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod tls;
 mod token;
 mod transport;
+mod width;
 
 pub use answer::{Answer, Row, Speaker, TABLE, Verdict};
 pub use blob::BlobStream;
@@ -73,7 +75,7 @@ pub use file::{
     Listed, ListedKind, Sharing, SshSocket, TreeProtocol, Unshareable, entity_tag_of, file_url, is_resumable,
     is_same_for_both, origin_url, version_of,
 };
-pub use file::{DirectFile, LinkTarget, Parts, Renewal, SignedUrl, keeps_credentials};
+pub use file::{DirectFile, FileParts, LinkTarget, Parts, Renewal, SignedUrl, keeps_credentials};
 pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
@@ -87,7 +89,7 @@ pub use passing::PassedOn;
 pub use ping::{Diagnosis, Place, Pong, Way};
 pub use public::has_mirror;
 pub use push::{Publisher, Push, Pushed};
-pub use ranged::RangedBlob;
+pub use ranged::{Download, Fetched, RangedBlob, Run, cost_of};
 pub use registry::is_registry;
 pub use stats::{HostStats, OriginStats};
 pub use tls::CaFileError;

@@ -5,7 +5,7 @@ use d7y_types::{ByteRange, Expense, LayerRef, Sha256Digest};
 use http::StatusCode;
 
 use crate::addresses::Reach;
-use crate::blob::{BlobStream, Storage, content_range};
+use crate::blob::{BlobStream, content_range};
 use crate::budget::BudgetTurns;
 use crate::certs::Capability;
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
@@ -21,6 +21,7 @@ use crate::proxy::Proxies;
 use crate::registry::{Endpoint, Registries, check_repository};
 use crate::route::Route;
 use crate::stats::{Hosts, OriginStats};
+use crate::storage::Storage;
 use crate::token::{Target, Tokens};
 use crate::transport::Transport;
 
@@ -169,8 +170,7 @@ impl Origin {
     /// Only what retrying did not or could not mend.
     pub async fn open_blob(&self, layer: &LayerRef, offset: u64) -> Result<BlobStream, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        BlobStream::open(self.fetcher.clone(), layer.clone(), route, offset..layer.size, Storage::default())
-            .await
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, offset, Storage::default()).await
     }
 
     /// As [`Self::open_blob`] from the beginning, and of the registry itself where it is reached: one of the mirrors has sent what is not
@@ -180,7 +180,7 @@ impl Origin {
     /// As [`Self::open_blob`].
     pub async fn open_blob_at_registry(&self, layer: &LayerRef) -> Result<BlobStream, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?.registry_first();
-        BlobStream::open(self.fetcher.clone(), layer.clone(), route, 0..layer.size, Storage::default()).await
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, 0, Storage::default()).await
     }
 
     /// Asks whether this node, with its own credentials, may read the blob of `layer`, without reading it.

@@ -44,6 +44,11 @@ impl Heads {
         (slowest > 0).then(|| Duration::from_millis(slowest) * TIMES_THE_SLOWEST)
     }
 
+    /// Zero until the host has answered once.
+    pub fn slowest(&self) -> Duration {
+        Duration::from_millis(self.slowest_ms.load(Ordering::Relaxed))
+    }
+
     pub fn record(&self, took: Duration) {
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1);
         let slowest = self.slowest_ms.load(Ordering::Relaxed);

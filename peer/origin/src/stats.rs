@@ -1,13 +1,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::pace::{Heads, HostThroughput};
+use crate::width::HostWidth;
 
 /// Hosts that are counted by name. Redirects may name any number of them; the rest share one entry.
 const MAX_HOSTS: usize = 256;
@@ -53,6 +53,7 @@ pub(crate) struct Host {
     pub requests: AtomicU64,
     pub bytes: AtomicU64,
     pub pace: HostThroughput,
+    pub width: HostWidth,
     /// Of blobs: a cache may have to fetch them first.
     pub bulk_heads: Heads,
     pub quick_heads: Heads,
@@ -62,13 +63,9 @@ pub(crate) struct Host {
 
 impl Host {
     pub fn pause_until(&self, time: Instant) {
+        self.width.back_off();
         let mut pause = self.pause.lock();
         *pause = (*pause).max(Some(time));
-    }
-
-    /// True when the host asks us to stay away, or has done so within this time.
-    pub fn was_paused(&self, within: Duration) -> bool {
-        self.pause.lock().is_some_and(|until| Instant::now() < until + within)
     }
 
     pub fn paused(&self) -> Option<Instant> {
@@ -93,6 +90,7 @@ impl Hosts {
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),
                 pace: HostThroughput::default(),
+                width: HostWidth::default(),
                 bulk_heads: Heads::default(),
                 quick_heads: Heads::default(),
                 pause: Mutex::default(),

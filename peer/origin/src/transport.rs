@@ -35,7 +35,7 @@ const IDLE_CONNECTION: Duration = Duration::from_secs(50);
 /// anew: a page fault for each page of each file.
 const READ_BYTES: usize = 120 << 10;
 /// Enough for the ranges of one blob, or the layers of the next image, to use warm connections.
-const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 16;
+const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 64;
 /// After a 429 that does not say for how long.
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);

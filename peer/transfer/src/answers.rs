@@ -44,6 +44,8 @@ pub enum Event {
         pack: PackId,
         numbers: Vec<u32>,
     },
+    /// Bulk data now comes over this many connections.
+    Connections(u32),
 }
 
 impl Event {
@@ -52,7 +54,7 @@ impl Event {
             Self::Frame { frame, .. } => frame.len(),
             Self::Holding { bits, .. } => bits.capacity(),
             Self::Have { numbers, .. } => numbers.capacity() * size_of::<u32>(),
-            Self::Missing { .. } | Self::TakenBack => 0,
+            Self::Missing { .. } | Self::TakenBack | Self::Connections(_) => 0,
         }
     }
 }
@@ -123,6 +125,10 @@ impl Questions {
     /// The next bind takes a new stream: on the old one the parent has said all that it will say of its own accord.
     pub fn unbind(&mut self, pack: PackId) {
         self.by_pack.remove(&pack);
+    }
+
+    pub fn open_chunks(&self) -> usize {
+        self.open_chunks
     }
 
     pub fn stream_of(&self, pack: PackId) -> Option<u32> {

@@ -4,45 +4,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::{Component, Identity};
 use d7y_types::{Caller, Lane, PackId};
-use tokio::io::BufReader;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
-    GET_BATCH, Header, Kind, MAX_PAYLOAD_BYTES, PART_BYTES, RECORD_BYTES, WireError, encode_numbers,
-    encode_numbers_for, frame, read_frame,
+    GET_BATCH, Header, Kind, PART_BYTES, RECORD_BYTES, WireError, encode_numbers, encode_numbers_for, frame,
 };
 use crate::compression::decode;
-use crate::connection::{read_hello, send, send_hello};
+use crate::connection::send;
 use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
+use crate::greeting::{ClientError, Server, greet};
+use crate::incoming::{Incoming, Received};
 use crate::provider::Opened;
 use crate::request::Open;
-use crate::silence::Watched;
 use crate::supplier::SupplyRequest;
 use crate::supply::Supply;
 use crate::throttle::Throttle;
 use crate::ticket::{AccessKey, Channel};
-use crate::wire::{Address, Greeted, Reader, Writer, certified_name, exporter};
+use crate::widening::{ParentWidth, Traffic};
+use crate::wire::{Address, Greeted, Writer};
 
 /// Requests that wait for the socket; each is at most a Get of [`GET_BATCH`] chunks.
 const SEND_QUEUE: usize = 1024;
 /// The events of one connection that the caller has not finished with. It is more than the largest frame, and more than a peer
 /// requests from a nearby parent at once, so only a flood or a stalled disk pauses the connection.
 const BACKLOG_BYTES: usize = 32 << 20;
-/// The read buffer of a plaintext connection. A TLS connection has its buffer below TLS, and needs one only for headers here.
-const READ_BUFFER_BYTES: usize = 128 << 10;
-const HEADER_BUFFER_BYTES: usize = 1 << 10;
-
-#[derive(Debug, thiserror::Error)]
-pub enum ClientError {
-    #[error("cannot reach the peer at {0}")]
-    Connect(String, #[source] std::io::Error),
-    #[error("the peer at {0} did not answer in time")]
-    Timeout(String),
-    #[error("the connection to the peer at {0} broke")]
-    Wire(String, #[source] WireError),
-}
 
 /// The id of the peer at an address.
 pub async fn identify(
@@ -50,7 +37,7 @@ pub async fn identify(
     me: &Identity,
     timeout: Duration,
 ) -> Result<Arc<str>, ClientError> {
-    let (greeted, _) = greet(address, me, Component::Peer, timeout).await?;
+    let (greeted, _) = greet(&address, me, Component::Peer, timeout).await?;
     Ok(greeted.hello.name())
 }
 
@@ -69,7 +56,8 @@ pub struct Client {
 pub struct Connection {
     queue: mpsc::Receiver<Bytes>,
     questions: Arc<Mutex<Questions>>,
-    reader: Reader,
+    incoming: Incoming,
+    traffic: Option<Arc<Traffic>>,
     writer: Writer,
     download: Throttle,
 }
@@ -88,12 +76,19 @@ impl Client {
         timeout: Duration,
     ) -> Result<(Self, Connection), ClientError> {
         let (Greeted { reader, writer, hello, channel }, _) =
-            greet(address, me, Component::Peer, timeout).await?;
+            greet(&address, me, Component::Peer, timeout).await?;
+        let incoming = Incoming::new(reader, hello.connection_number.map(|number| (number, channel)));
         let (peer_id, channel) = (hello.name(), hello.asks_for_tickets.then_some(channel));
         let (send, queue) = mpsc::channel(SEND_QUEUE);
         let questions = Arc::<Mutex<Questions>>::default();
-        let connection =
-            Connection { queue, questions: questions.clone(), reader, writer, download: Throttle::default() };
+        let connection = Connection {
+            queue,
+            questions: questions.clone(),
+            incoming,
+            traffic: None,
+            writer,
+            download: Throttle::default(),
+        };
         Ok((Self { send, questions, peer_id, channel }, connection))
     }
 
@@ -171,6 +166,12 @@ impl Connection {
         Self { download, ..self }
     }
 
+    /// Joins more connections to the parent at `address` while they raise the rate. [`Event::Connections`] reports their number.
+    pub fn widened(mut self, width: &ParentWidth, address: impl Address + 'static) -> Self {
+        self.traffic = Some(self.incoming.widen(width, Arc::new(address)));
+        self
+    }
+
     /// Sends what the client asks and passes on what the parent says, until the client or the receiver of the events
     /// is gone, or with an error when the connection is.
     ///
@@ -181,9 +182,11 @@ impl Connection {
         events: &mpsc::Sender<T>,
         wrap: impl Fn(Event, Reservation) -> T,
     ) -> Result<(), WireError> {
-        let Self { mut queue, questions, mut reader, mut writer, download } = self;
+        let Self { mut queue, questions, mut incoming, traffic, mut writer, download } = self;
+        let count_open = || traffic.iter().for_each(|it| it.set_open_chunks(lock(&questions).open_chunks()));
         let sending = async {
             while let Some(bytes) = queue.recv().await {
+                count_open();
                 send(&mut writer, &bytes).await?;
             }
             Ok(())
@@ -191,10 +194,16 @@ impl Connection {
         let backlog = Arc::new(Semaphore::new(BACKLOG_BYTES));
         let receiving = async {
             loop {
-                let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
-                download.pay(payload.len()).await;
-                let (_, payload) = decode(header, payload)?;
-                let Some(event) = lock(&questions).answer(header, payload)? else { continue };
+                let event = match incoming.next(Duration::MAX).await? {
+                    Received::Frame(header, payload) => {
+                        download.pay(payload.len()).await;
+                        let (_, payload) = decode(header, payload)?;
+                        let Some(event) = lock(&questions).answer(header, payload)? else { continue };
+                        count_open();
+                        event
+                    }
+                    Received::Joined(count) => Event::Connections(count.max(1) as u32),
+                };
                 let bytes = (size_of::<T>() + event.heap_bytes()).min(BACKLOG_BYTES) as u32;
                 let _bytes = backlog.clone().acquire_many_owned(bytes).await.expect("it is never closed");
                 if events.send(wrap(event, Reservation { _bytes })).await.is_err() {
@@ -203,6 +212,7 @@ impl Connection {
             }
         };
         tokio::select! {
+            biased;
             result = sending => result,
             result = receiving => result,
         }
@@ -218,7 +228,7 @@ fn lock(questions: &Mutex<Questions>) -> MutexGuard<'_, Questions> {
 pub struct OpenStream {
     address: String,
     peer_id: Arc<str>,
-    reader: Reader,
+    incoming: Incoming,
     writer: Arc<tokio::sync::Mutex<Writer>>,
     /// The server's last request for the blob. `None` unless the Open supplies it, and the server's certificate is a seed's.
     supply: Option<watch::Sender<(u32, SupplyRequest)>>,
@@ -251,7 +261,7 @@ impl OpenStream {
         let text = address.to_string();
         let to = if open.grant.is_some() { Component::Seed } else { Component::Peer };
         let (Greeted { reader, mut writer, hello, channel }, Server { round_trip, is_seed }) =
-            greet(address, me, to, timeout).await?;
+            greet(&address, me, to, timeout).await?;
         let supplies = open.supplies && is_seed;
         let ticket = key.map(|key| key.ticket(open.content.task(), channel)).or(open.ticket);
         let sent = send(&mut writer, &Open { ticket, supplies, ..open.clone() }.encode()).await;
@@ -263,7 +273,7 @@ impl OpenStream {
         Ok(Self {
             address: text,
             peer_id,
-            reader,
+            incoming: Incoming::new(reader, hello.connection_number.map(|number| (number, channel))),
             writer: Arc::new(writer.into()),
             supply: supplies.then(watch::Sender::default),
             answers,
@@ -274,6 +284,11 @@ impl OpenStream {
         })
     }
 
+    /// Joins more connections to the server at `address` while they raise the rate. Call it before [`Self::next`].
+    pub fn widen(&mut self, width: &ParentWidth, address: impl Address + 'static) {
+        self.incoming.widen(width, Arc::new(address));
+    }
+
     /// The end at which the server's requests for the blob are answered, if it may make any.
     pub fn supply(&self) -> Option<Supply> {
         Some(Supply { requests: self.supply.as_ref()?.subscribe(), writer: self.writer.clone() })
@@ -282,6 +297,11 @@ impl OpenStream {
     /// True when the server says that it gives nothing private without a ticket.
     pub fn asks_for_tickets(&self) -> bool {
         self.asks_for_tickets
+    }
+
+    /// False for a server of release 0.2.0 or older, which takes [`Open::early`] for an ordinary opening.
+    pub fn sends_early_pieces(&self) -> bool {
+        self.incoming.can_be_joined()
     }
 
     pub fn peer_id(&self) -> &Arc<str> {
@@ -321,8 +341,11 @@ impl OpenStream {
 
     /// Grants before the caller works on a piece: the next one travels meanwhile.
     async fn take_frame(&mut self) -> Result<(Header, Bytes), WireError> {
-        let mut reader = Watched::new(&mut self.reader, self.silence);
-        let (header, payload) = read_frame(&mut reader, MAX_PAYLOAD_BYTES).await?;
+        let (header, payload) = loop {
+            if let Received::Frame(header, payload) = self.incoming.next(self.silence).await? {
+                break (header, payload);
+            }
+        };
         self.wire_bytes = header.length;
         let (header, payload) = decode(header, payload)?;
         if header.kind == Kind::Staged
@@ -334,39 +357,4 @@ impl OpenStream {
         }
         Ok((header, payload))
     }
-}
-
-/// What the greeting has shown of a server.
-struct Server {
-    /// The time that the exchange of hellos took.
-    round_trip: Duration,
-    is_seed: bool,
-}
-
-async fn greet(
-    address: impl Address,
-    me: &Identity,
-    to: Component,
-    timeout: Duration,
-) -> Result<(Greeted, Server), ClientError> {
-    let text = address.to_string();
-    let greeting = async {
-        let dialed = address.dial(me, to).await;
-        let dialed = dialed.map_err(|error| ClientError::Connect(text.clone(), error))?;
-        let wire = |error| ClientError::Wire(text.clone(), error);
-        let exporter = exporter(&*dialed).map_err(|error| wire(error.into()))?;
-        let certified = certified_name(&*dialed);
-        let is_seed = dialed.tls().is_some_and(|tls| tls.has_shown(Component::Seed));
-        let capacity = if dialed.tls().is_some() { HEADER_BUFFER_BYTES } else { READ_BUFFER_BYTES };
-        let (reader, mut writer) = tokio::io::split(dialed);
-        let mut reader = BufReader::with_capacity(capacity, reader);
-        let began = Instant::now();
-        send_hello(&mut writer, me.name(), false).await.map_err(wire)?;
-        let hello = read_hello(&mut reader).await.map_err(wire)?;
-        hello.check_version().and_then(|()| hello.check_name(certified.as_deref())).map_err(wire)?;
-        let channel = exporter.between(me.name(), &hello.name());
-        Ok((Greeted { reader, writer, hello, channel }, Server { round_trip: began.elapsed(), is_seed }))
-    };
-    let greeted = tokio::time::timeout(timeout, greeting).await;
-    greeted.map_err(|_| ClientError::Timeout(text.clone()))?
 }

@@ -28,6 +28,12 @@ pub(crate) const OTHER_ZONE: u32 = 2;
 /// The stream of a server's Hello that asks for tickets, and of a Failed for want of one. Peers that know none do not look there.
 pub(crate) const TICKETS: u32 = 1;
 
+/// The other bits of that stream number the connection, so that others can join it.
+pub(crate) const MAX_CONNECTION_NUMBER: u32 = u32::MAX >> 1;
+/// The numbers of a Join.
+pub(crate) const LEFT: u32 = 0;
+pub(crate) const JOINED: u32 = 1;
+
 /// The reason for which a task is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
@@ -60,6 +66,7 @@ pub(crate) enum Kind {
     Want = 7,
     Credit = 8,
     Supply = 9,
+    Join = 10,
     Staged = 16,
     Index = 17,
     IndexEnd = 18,
@@ -73,12 +80,13 @@ pub(crate) enum Kind {
     Seal = 26,
     Elsewhere = 27,
     SupplyWanted = 28,
+    Batch = 29,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Self> {
         use Kind::*;
-        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want, Credit, Supply];
+        let from_client = [Hello, Open, Bind, Get, GetFor, Cancel, Want, Credit, Supply, Join];
         let from_server = [
             Staged,
             Index,
@@ -93,6 +101,7 @@ impl Kind {
             Seal,
             Elsewhere,
             SupplyWanted,
+            Batch,
         ];
         from_client.into_iter().chain(from_server).find(|kind| *kind as u8 == byte)
     }

@@ -57,8 +57,9 @@ pub(crate) async fn send_hello(
     output: &mut (impl AsyncWrite + Unpin),
     me: &str,
     asks_for_tickets: bool,
+    connection_number: u32,
 ) -> Result<(), WireError> {
-    let stream = if asks_for_tickets { TICKETS } else { 0 };
+    let stream = (connection_number << 1) | if asks_for_tickets { TICKETS } else { 0 };
     let header = Header::new(Kind::Hello, stream, PROTOCOL_VERSION, me.len());
     send(output, &frame(header, me.as_bytes())).await
 }
@@ -74,14 +75,19 @@ pub(crate) struct Hello {
     peer_id: Bytes,
     version: u32,
     pub asks_for_tickets: bool,
+    /// The server's number for the connection, if others may join it.
+    pub connection_number: Option<u32>,
 }
 
 pub(crate) async fn read_hello(input: &mut (impl AsyncRead + Unpin)) -> Result<Hello, WireError> {
     let (header, peer_id) = read_frame(input, MAX_REQUEST_BYTES).await?;
     match header.kind {
-        Kind::Hello => {
-            Ok(Hello { peer_id, version: header.number, asks_for_tickets: header.stream & TICKETS != 0 })
-        }
+        Kind::Hello => Ok(Hello {
+            peer_id,
+            version: header.number,
+            asks_for_tickets: header.stream & TICKETS != 0,
+            connection_number: Some(header.stream >> 1).filter(|number| *number > 0),
+        }),
         _ => Err(WireError::Protocol("the first message is not a handshake")),
     }
 }

@@ -169,24 +169,28 @@ impl Lanes {
 }
 
 impl LaneReceivers {
-    /// The next batch of the highest lane, ready to be sent. `None` when all senders are gone.
+    /// The next batch of the highest lane down to `lowest`, ready to be sent, with that lane. `None` when all senders are gone and
+    /// these lanes are empty. Cancelling this loses nothing.
     ///
     /// Up to `batches` are read at once, counting this one. A higher lane overtakes those that were read ahead, unless its quota is used up.
     /// While `takes_regions` returns true, long
     /// frames stay in the page cache.
     pub async fn next_batch(
         &mut self,
+        lowest: Lane,
         batches: usize,
         takes_regions: impl Fn() -> bool,
-    ) -> Result<Option<Filled>, WireError> {
+    ) -> Result<Option<(Lane, Filled)>, WireError> {
+        let lowest = lowest as usize;
         // Only a connection that holds no quota waits for some, so connections cannot block each other for ever.
-        if self.started.is_empty() {
-            let Some(lane) = self.wait_for_lane().await else { return Ok(None) };
+        // The demand lane has an account of its own.
+        if self.place(lowest) == 0 {
+            let Some(lane) = self.wait_for_lane(lowest).await else { return Ok(None) };
             let bytes = self.choose(lane);
             let quota = if bytes > FREE_BYTES { Some(self.share(lane).wait_for(bytes).await) } else { None };
             self.start(lane, Filled::new(bytes, takes_regions(), quota));
         }
-        while let Some(lane) = self.waiting_lane().filter(|lane| self.place(*lane) < batches) {
+        while let Some(lane) = self.waiting_lane(lowest).filter(|lane| self.place(*lane) < batches) {
             let bytes = self.choose(lane);
             let quota = self.share(lane).try_take(bytes);
             if quota.is_none() && bytes > FREE_BYTES {
@@ -194,25 +198,27 @@ impl LaneReceivers {
             }
             self.start(lane, Filled::new(bytes, takes_regions(), quota));
         }
-        let filled = match self.started.remove(0).1 {
-            Reading::Done(filled) => filled,
-            Reading::Running(reading) => reading.await.map_err(std::io::Error::from)?,
+        if let Reading::Running(reading) = &mut self.started[0].1 {
+            self.started[0].1 = Reading::Done(reading.await.map_err(std::io::Error::from)?);
+        }
+        let (lane, Reading::Done(filled)) = self.started.remove(0) else {
+            unreachable!("it was awaited above")
         };
         filled.refunds.iter().for_each(|bytes| self.credit.grant(*bytes));
-        Ok(Some(filled))
+        Ok(Some((Lane::ALL[lane], filled)))
     }
 
-    async fn wait_for_lane(&mut self) -> Option<usize> {
-        if let Some(lane) = self.waiting_lane() {
+    async fn wait_for_lane(&mut self, lowest: usize) -> Option<usize> {
+        if let Some(lane) = self.waiting_lane(lowest) {
             return Some(lane);
         }
         let [demand, prefetch, preheat, background] = &mut self.queues;
         let (lane, first) = tokio::select! {
             biased;
             Some(out) = demand.recv() => (0, out),
-            Some(out) = prefetch.recv() => (1, out),
-            Some(out) = preheat.recv() => (2, out),
-            Some(out) = background.recv() => (3, out),
+            Some(out) = prefetch.recv(), if lowest >= 1 => (1, out),
+            Some(out) = preheat.recv(), if lowest >= 2 => (2, out),
+            Some(out) = background.recv(), if lowest >= 3 => (3, out),
             else => return None,
         };
         self.chosen[lane].push(first);
@@ -220,8 +226,8 @@ impl LaneReceivers {
     }
 
     /// The highest lane with frames that are not being read yet.
-    fn waiting_lane(&mut self) -> Option<usize> {
-        (0..Lane::COUNT).find(|&lane| {
+    fn waiting_lane(&mut self, lowest: usize) -> Option<usize> {
+        (0..=lowest).find(|&lane| {
             if self.chosen[lane].is_empty() {
                 self.chosen[lane].extend(self.queues[lane].try_recv());
             }
@@ -330,6 +336,10 @@ impl Filled {
         (&self.buffer, &self.regions)
     }
 
+    pub fn bytes(&self) -> usize {
+        self.buffer.len() + self.regions.iter().map(|(_, region)| region.length as usize).sum::<usize>()
+    }
+
     /// Reports the frames as handed to the socket.
     pub fn sent(self, provider: &impl Provider) {
         drop(self.marks);
@@ -415,7 +425,7 @@ mod tests {
             lanes.send(lane, Header::new(Kind::Have, 0, 0, BATCH_BYTES), &vec![mark; BATCH_BYTES]).await
         };
         let mut next = async || {
-            let filled = receivers.next_batch(3, || false).await.unwrap().unwrap();
+            let (_, filled) = receivers.next_batch(Lane::Background, 3, || false).await.unwrap().unwrap();
             (filled.parts().0[HEADER_BYTES], receivers.started.len())
         };
         for mark in 1..=3 {
@@ -442,7 +452,7 @@ mod tests {
             lanes.send(lane, Header::new(Kind::Have, 0, 0, bytes), &vec![mark; bytes]).await
         };
         let mut next = async || {
-            let filled = receivers.next_batch(3, || false).await.unwrap().unwrap();
+            let (_, filled) = receivers.next_batch(Lane::Background, 3, || false).await.unwrap().unwrap();
             (filled.parts().0[HEADER_BYTES], receivers.started.len())
         };
         for mark in 1..=3 {

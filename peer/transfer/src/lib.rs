@@ -18,15 +18,16 @@
 //!
 //! | Kind | From | Payload |
 //! |---|---|---|
-//! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `takesGaps: true` that a Staged may lack its frame, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets, and its other bits are the server's number for the connection (0: no other may join it) |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `takesGaps: true` that a Staged may lack its frame, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record (only to a server that numbers its connections), a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
 //! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and have not been read from disk yet are answered by Missing |
 //! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
 //! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
-//! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range; 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
+//! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range, or none as a sign of life; 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
+//! | 10 Join | both | see below. `number` 1 asks to join the connection that `stream` numbers, with a proof of 32 bytes, or accepts that. `number` 0, empty, asks to leave, or refuses or ends the join |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read. A chunk that the server skips has only its record |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
@@ -40,6 +41,7 @@
 //! | 26 Seal | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
 //! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame, unless `number` is 1: then that peer has the pieces, and the index comes from here. Only to a client that named its `relay` |
 //! | 28 SupplyWanted | server | offset and length, u64 each, of a range of the opened layer's blob, which the server cannot read at the registry. `stream` numbers the request, which replaces the one before; a length of 0 only cancels that. With `number` 1 a URL will do. Only to a client that `supplies`, which answers only a certified seed. `number` 2 asks for bytes that the client reads from the registry itself, past its mirrors |
+//! | 29 Batch | server | empty: the next `stream` bytes of frames on this connection are batch `number`, counted from 0 |
 //!
 //! A Holding without bits says that the layer is unknown, or known with another chunk table; the client may bind the same stream again. A later Holding
 //! replaces the first: the server sends one when it has more haves than the connection takes. Of a pack that is bound to several streams, haves come on the newest.
@@ -58,6 +60,11 @@
 //! lane and the index in the demand lane, so the index overtakes what is still queued; chunks that come after it are
 //! of no use to an opener. Chunk numbers are answered once each time that they are asked for, in the order asked
 //! within a lane.
+//!
+//! Joins (`docs/adr/0048`): a connection whose first request is a Join carries no other. The server sends on it batches of the lanes
+//! below demand that belong to the connection which it has joined, and demanded frames of 256 KiB or more. The proof is derived from that
+//! connection's [`Channel`]. After an Open, every batch from the first join on is numbered, and the client takes them in that order. If a
+//! joined connection ends without a Join of number 0, all end.
 //!
 //! Credit: an Open grants 256 KiB. Each Staged frame uses up its bytes, header included, and is begun only while some credit is
 //! left: so no more than a part of one piece goes beyond the grant. A Seal stays behind the pieces before it; no other frame
@@ -84,9 +91,13 @@ mod credit;
 mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod greeting;
 mod have_log;
 mod haves;
+mod incoming;
+mod joins;
 mod lanes;
+mod limits;
 mod paced;
 mod provider;
 mod request;
@@ -100,21 +111,25 @@ mod table;
 mod throttle;
 mod ticket;
 mod upload;
+mod widening;
 mod wire;
 mod zero_copy;
 
 pub use answers::Event;
-pub use client::{Client, ClientError, Connection, OpenStream, Reservation, identify};
+pub use client::{Client, Connection, OpenStream, Reservation, identify};
 pub use codec::{MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, Purpose, WireError};
 pub use d7y_types::{FailureCode, Lane};
+pub use greeting::ClientError;
 pub use have_log::{HaveGap, HaveLog, HaveReader};
+pub use limits::{ServerLimits, Stop};
 pub use provider::{Asker, Feed, Feeder, Holding, Opened, Opening, Provider, Region, SEAL_BYTES, UnderWay};
 pub use request::{Grant, Open};
 pub use round_trip::round_trip;
-pub use server::{ServerLimits, Stop, serve};
+pub use server::serve;
 pub use serving::Served;
 pub use supplier::{Supplied, Supplier, SupplyRequest};
 pub use supply::Supply;
 pub use throttle::{Due, Throttle, Throttles};
 pub use ticket::{AccessKey, Channel, Ticket};
+pub use widening::ParentWidth;
 pub use wire::{Address, Dialing, Listener, MemoryAddress, Wire};

@@ -28,6 +28,8 @@ pub struct Open {
     pub keep_blob: bool,
     /// The asker can supply the layer's blob to a seed that cannot read the registry.
     pub supplies: bool,
+    /// The asker wants only this many pieces of a file, before their turn. 0 for an ordinary opening.
+    pub early: u32,
     /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
     pub ticket: Option<Ticket>,
 }
@@ -80,6 +82,8 @@ struct Asked<C> {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     supplies: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    early: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     ticket: Option<Ticket>,
 }
 
@@ -97,6 +101,7 @@ impl Open {
             takes_gaps: false,
             keep_blob: false,
             supplies: false,
+            early: 0,
             ticket: None,
         }
     }
@@ -122,6 +127,7 @@ impl Open {
             takes_gaps: self.takes_gaps,
             keep_blob: self.keep_blob,
             supplies: self.supplies,
+            early: (self.early > 0).then_some(self.early),
             ticket: self.ticket,
         };
         let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
@@ -164,6 +170,7 @@ impl Request {
                     takes_gaps: asked.takes_gaps,
                     keep_blob: asked.keep_blob,
                     supplies: asked.supplies,
+                    early: asked.early.unwrap_or_default(),
                     ticket: asked.ticket,
                 })))
             }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::{Component, Identity, Party, Quota, Quotas};
 use d7y_types::{Caller, Lane, PackId, advertised};
-use tokio::io::BufReader;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -15,67 +16,28 @@ use crate::codec::{Coding, Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError
 use crate::connection::{Hello, Undecided, read_hello, send_hello};
 use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
+use crate::joins::Groups;
 use crate::lanes::{Lanes, Memory, Stored, lanes};
+use crate::limits::{ServerLimits, Stop};
 use crate::paced::Paced;
 use crate::provider::{Asker, Feed, Provider, UnderWay};
 use crate::request::Request;
 use crate::serving::Serving;
 use crate::supply::Pending;
 use crate::table::TableQuota;
-use crate::throttle::Throttle;
 use crate::ticket::{Channel, Ticket};
-use crate::upload::{Output, write_lanes};
+use crate::upload::{Joined, Members, Output, write_lanes};
 use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter, for_sending};
 use crate::zero_copy::DirectSocket;
-
-/// The end of a server, in two steps.
-#[derive(Clone)]
-pub struct Stop {
-    /// No connection is accepted from now on. Those that there are go on.
-    pub closing: CancellationToken,
-    /// Requests from now on are not answered; answers to earlier ones are written, and each connection ends.
-    pub stopping: CancellationToken,
-    /// Dropped once all that was asked for before `closing` has been handed to the sockets. Pieces that still wait for the upload rate of
-    /// their task do not count: those left at `stopping` are not sent.
-    pub under_way: UnderWay,
-}
-
-#[derive(Debug, Clone)]
-pub struct ServerLimits {
-    /// Connections served at once; more are closed at accept.
-    pub connections: usize,
-    /// The same of one address, and of one certified name: behind an address may be a whole rack, and one that is hostile leaves room for the others.
-    pub of_one_address: usize,
-    /// A client that has greeted and asks for nothing for this long is cut off.
-    pub first_request: Duration,
-    /// A client that says nothing at all for this long after connecting is cut off.
-    pub hello: Duration,
-    /// A client that takes no byte of what it asked for, or says nothing while a piece waits for credit, for this long is cut off.
-    pub stall: Duration,
-    pub upload: Throttle,
-    /// Let the kernel encrypt, where it can, so that frames are sent with `sendfile` as on plaintext connections.
-    pub kernel_tls: bool,
-}
-
-impl Default for ServerLimits {
-    fn default() -> Self {
-        Self {
-            connections: 4096,
-            of_one_address: 1024,
-            first_request: Duration::from_secs(30),
-            hello: Duration::from_secs(5),
-            stall: Duration::from_secs(60),
-            upload: Throttle::default(),
-            kernel_tls: false,
-        }
-    }
-}
 
 /// The pause before the next accept when descriptors or memory ran out: others have to give them back.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time that a client has at the very end to take what is written and to close. Below `shutdown.stopTimeout`, after which the
 /// connection is cut anyhow.
 const LAST_CALL: Duration = Duration::from_secs(3);
+
+/// A demanded frame of this length is a piece of a file. It travels on the joined connections, and leaves the first one to containers.
+const BULK_FRAME_BYTES: u32 = 256 << 10;
 
 /// Serves until told to stop, in two steps: see [`Stop`].
 pub async fn serve<P: Provider>(
@@ -88,7 +50,15 @@ pub async fn serve<P: Provider>(
     let (mut listener, mut connections) = (listener.into(), JoinSet::new());
     let closing = stop.closing.clone();
     let places = Quotas::new(limits.of_one_address).of_all(limits.connections);
-    let server = Server { identity, provider, limits, places, memory: Memory::default(), stop };
+    let server = Server {
+        identity,
+        provider,
+        limits,
+        places,
+        memory: Memory::default(),
+        groups: Groups::default(),
+        stop,
+    };
     closing.run_until_cancelled(server.accept(&mut listener, &mut connections)).await;
     drop((listener, server));
     while let Some(ended) = connections.join_next().await {
@@ -109,14 +79,23 @@ struct Server<P> {
     limits: ServerLimits,
     places: Quotas,
     memory: Memory,
+    groups: Groups,
     stop: Stop,
 }
 
 impl<P> Clone for Server<P> {
     fn clone(&self) -> Self {
         let (identity, provider) = (self.identity.clone(), self.provider.clone());
-        let (places, memory) = (self.places.clone(), self.memory.clone());
-        Self { identity, provider, limits: self.limits.clone(), places, memory, stop: self.stop.clone() }
+        let (places, memory, groups) = (self.places.clone(), self.memory.clone(), self.groups.clone());
+        Self {
+            identity,
+            provider,
+            limits: self.limits.clone(),
+            places,
+            memory,
+            groups,
+            stop: self.stop.clone(),
+        }
     }
 }
 
@@ -156,12 +135,27 @@ impl<P: Provider> Server<P> {
         // Who has said nothing yet has asked for nothing.
         let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted, seen, place));
         let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
-        let (Greeted { mut reader, writer, hello, channel }, Admitted { party, place: _place, direct }) =
+        let (Greeted { mut reader, mut writer, hello, channel }, Admitted { party, place: _place, direct }) =
             greeted.map_err(|_| WireError::Protocol("timed out waiting for the handshake"))??;
-        let Self { provider, limits, memory, stop: Stop { closing, stopping, under_way }, .. } = self;
-        let (lanes, receivers) = lanes(&memory, &party);
+        let Self { provider, limits, memory, groups, stop: Stop { closing, stopping, under_way }, .. } = self;
+        let (group, slots, members) = groups.open(channel, direct.is_some());
+        // A client of another version learns from the answer why it is not served.
+        send_hello(&mut writer, &provider.peer_id(), provider.asks_for_tickets(), group.number()).await?;
+        hello.check_version()?;
         let output = Output { writer, direct, stall: limits.stall, upload: limits.upload };
-        let mut sending = std::pin::pin!(write_lanes(receivers, output, provider.clone()));
+        let first = first_kind(&mut reader, limits.first_request, &closing).await?;
+        if first == Some(Kind::Join as u8) {
+            undecided.map_or(Ok(()), Undecided::for_readers)?;
+            drop((group, under_way));
+            return tokio::select! {
+                ended = groups.serve(&mut reader, output, &*provider) => ended,
+                () = async { stopping.cancelled().await; tokio::time::sleep(LAST_CALL).await } => Ok(()),
+            };
+        }
+        let (lanes, receivers) = lanes(&memory, &party);
+        // Without a first request, the order is kept in any case.
+        let joined = Joined { slots, members: members.clone(), is_ordered: first != Some(Kind::Bind as u8) };
+        let mut sending = std::pin::pin!(write_lanes(receivers, output, joined, provider.clone()));
         let connection = Connection {
             provider,
             asker: hello.name(),
@@ -171,6 +165,7 @@ impl<P: Provider> Server<P> {
             channel,
             undecided,
             lanes,
+            members,
             paced: Paced::default(),
             binds: HashMap::new(),
             announcers: HashMap::new(),
@@ -218,10 +213,7 @@ impl<P: Provider> Server<P> {
                 (wire, admitted, hello, channel)
             }
         };
-        let (reader, mut writer) = tokio::io::split(wire);
-        // A client of another version learns from the answer why it is not served.
-        send_hello(&mut writer, &self.provider.peer_id(), self.provider.asks_for_tickets()).await?;
-        hello.check_version()?;
+        let (reader, writer) = tokio::io::split(wire);
         Ok((Greeted { reader: BufReader::new(reader), writer, hello, channel }, admitted))
     }
 
@@ -245,6 +237,18 @@ impl<P: Provider> Server<P> {
     }
 }
 
+/// The kind of the first request, which stays unread. `None` if the connection ends or the server closes before it.
+async fn first_kind(
+    reader: &mut Reader,
+    limit: Duration,
+    closing: &CancellationToken,
+) -> Result<Option<u8>, WireError> {
+    let peeking = closing.run_until_cancelled(reader.fill_buf());
+    let peeked = tokio::time::timeout(limit, peeking).await;
+    let peeked = peeked.map_err(|_| WireError::Protocol("timed out waiting for a request"))?;
+    Ok(peeked.transpose()?.and_then(|bytes| bytes.first().copied()))
+}
+
 /// What the server alone holds of a connection.
 struct Admitted {
     party: Party,
@@ -260,6 +264,7 @@ struct Connection<P> {
     channel: Channel,
     undecided: Option<Undecided>,
     lanes: Lanes,
+    members: watch::Receiver<Members>,
     paced: Paced,
     binds: HashMap<u32, Bound>,
     binds_quota: TableQuota,
@@ -441,6 +446,8 @@ impl<P: Provider> Connection<P> {
                     let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
                     let (request, serving) = (self.requests, serving.clone());
                     let stored = Stored { header, prefix: Bytes::new(), region, request, serving };
+                    let is_bulk = header.length >= BULK_FRAME_BYTES && self.members.borrow().count > 0;
+                    let lane = if is_bulk { lane.max(Lane::Prefetch) } else { lane };
                     self.paced.send(&self.lanes, (pack, lane), stored, &rates).await
                 }
                 None => {

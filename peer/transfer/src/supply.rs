@@ -117,7 +117,8 @@ fn frames(request: u32, part: &Supplied) -> Vec<u8> {
         Supplied::Failed(why) => (FAILED, &why.as_bytes()[..why.len().min(MAX_MESSAGE_BYTES)]),
     };
     let mut frames = Vec::with_capacity(payload.len() + payload.len() / 512 + 32);
-    for payload in payload.chunks(most) {
+    // An empty part is a sign of life.
+    for payload in payload.chunks(most).chain(payload.is_empty().then_some(payload)) {
         frames.put_slice(&Header::new(Kind::Supply, request, number, payload.len()).encode());
         frames.put_slice(payload);
     }

@@ -37,6 +37,18 @@ impl fmt::Debug for AccessKey {
     }
 }
 
+impl Channel {
+    /// The secret with which a client joins another connection to this one.
+    pub(crate) fn proof(&self) -> [u8; 32] {
+        blake3::derive_key("d7y 2027-01-01 join of the piece protocol", &self.0)
+    }
+
+    /// Compares in constant time.
+    pub(crate) fn is(&self, proof: &[u8]) -> bool {
+        blake3::Hash::from(self.proof()) == *proof
+    }
+}
+
 impl Exporter {
     pub fn between(&self, client: &str, server: &str) -> Channel {
         let mut hasher = blake3::Hasher::new_derive_key("d7y 2026-12-26 channel of the piece protocol");

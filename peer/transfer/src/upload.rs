@@ -1,4 +1,4 @@
-//! Writes the batches of a server connection to its socket.
+//! Writes the batches of a server connection to its socket, and hands bulk batches to the connections that have joined it.
 //!
 //! On a fast link, the next batches are read and compressed on other cores while one is sent. On a slow link that would gain nothing,
 //! hold memory, and send chunks that the client has cancelled meanwhile.
@@ -6,11 +6,13 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use d7y_types::Lane;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::codec::WireError;
-use crate::lanes::LaneReceivers;
+use crate::codec::{Header, Kind, WireError};
+use crate::lanes::{Filled, LaneReceivers};
 use crate::provider::{Provider, Region};
 use crate::throttle::Throttle;
 use crate::wire::Writer;
@@ -24,28 +26,83 @@ const FAST_BYTES_PER_SECOND: f64 = 250e6;
 /// The rate is measured over this many bytes, which is several times what a socket takes at once from any link.
 const SAMPLE_BYTES: usize = 1 << 20;
 
-/// Sends until all senders are gone or the socket fails.
+/// A joined connection's offer to write one batch.
+pub(crate) type Slot = oneshot::Sender<Batch>;
+
+pub(crate) struct Batch {
+    filled: Filled,
+    /// Present where the client has to keep the order of the batches.
+    number: Option<u32>,
+}
+
+/// The connections that have joined one.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Members {
+    pub count: usize,
+    /// One has ended with a batch that may be lost.
+    pub has_failed: bool,
+}
+
+pub(crate) struct Joined {
+    pub slots: mpsc::UnboundedReceiver<Slot>,
+    pub members: watch::Receiver<Members>,
+    /// The connection opens a task, whose pieces have an order.
+    pub is_ordered: bool,
+}
+
+/// Sends until all senders are gone or a socket fails. While others have joined it, this connection carries only the demand lane, so
+/// that a container's read waits behind no bulk data.
 pub(crate) async fn write_lanes(
     mut lanes: LaneReceivers,
     mut output: Output,
+    Joined { mut slots, mut members, is_ordered }: Joined,
     provider: Arc<impl Provider>,
 ) -> Result<(), WireError> {
     let (is_direct, upload, mut batches) = (output.direct.is_some(), output.upload.clone(), 1);
     // Under an upload limit frames are copied, so that they can be paid for in portions.
     let takes_regions = || is_direct && upload.portion() == usize::MAX;
-    let (mut bytes, mut sending) = (0, Duration::ZERO);
-    while let Some(filled) = lanes.next_batch(batches, takes_regions).await? {
-        let (began, (buffer, regions)) = (Instant::now(), filled.parts());
-        output.send(buffer, regions).await?;
-        sending += began.elapsed();
-        bytes += buffer.len() + regions.iter().map(|(_, region)| region.length as usize).sum::<usize>();
+    let (mut bytes, mut sending, mut slot, mut numbered) = (0, Duration::ZERO, None::<Slot>, 0_u64);
+    loop {
+        let Members { count, has_failed } = *members.borrow_and_update();
+        if has_failed {
+            return Err(std::io::Error::other("a joined connection has failed").into());
+        }
+        let lowest = if count == 0 || slot.is_some() { Lane::Background } else { Lane::Demand };
+        let next = async {
+            match lanes.next_batch(lowest, if count > 0 { *BATCHES } else { batches }, takes_regions).await {
+                Ok(None) if lowest == Lane::Demand => std::future::pending().await,
+                next => next,
+            }
+        };
+        let next = tokio::select! {
+            biased;
+            Some(offered) = slots.recv(), if slot.is_none() => {
+                slot = Some(offered);
+                continue;
+            }
+            Ok(()) = members.changed() => continue,
+            next = next => next?,
+        };
+        let Some((lane, filled)) = next else { break };
+        let (length, began) = (filled.bytes(), Instant::now());
+        let is_numbered = is_ordered && length > 0 && (count > 0 || numbered > 0);
+        let mut batch = Batch { filled, number: is_numbered.then_some(numbered as u32) };
+        numbered += u64::from(is_numbered);
+        // The first numbered batch stays on this connection, behind those without a number.
+        let may_leave = lane != Lane::Demand && length > 0 && (!is_ordered || numbered > 1);
+        if let Some(slot) = slot.take_if(|_| may_leave) {
+            let Err(refused) = slot.send(batch) else { continue };
+            batch = refused;
+        }
+        output.send_batch(batch, &*provider).await?;
+        (bytes, sending) = (bytes + length, sending + began.elapsed());
         if bytes >= SAMPLE_BYTES {
             batches = if bytes as f64 > sending.as_secs_f64() * FAST_BYTES_PER_SECOND { *BATCHES } else { 1 };
             (bytes, sending) = (0, Duration::ZERO);
         }
-        filled.sent(&*provider);
     }
-    Ok(output.writer.shutdown().await?)
+    drop((slot, slots));
+    output.close().await
 }
 
 /// The socket of a connection, and the limits on writing to it.
@@ -58,6 +115,29 @@ pub(crate) struct Output {
 }
 
 impl Output {
+    pub async fn send_batch(
+        &mut self,
+        Batch { filled, number }: Batch,
+        provider: &impl Provider,
+    ) -> Result<(), WireError> {
+        if let Some(number) = number {
+            self.say(Header::new(Kind::Batch, filled.bytes() as u32, number, 0)).await?;
+        }
+        let (buffer, regions) = filled.parts();
+        self.send(buffer, regions).await?;
+        filled.sent(provider);
+        Ok(())
+    }
+
+    /// Sends a frame without a payload.
+    pub async fn say(&mut self, header: Header) -> Result<(), WireError> {
+        self.write(&header.encode(), &[]).await
+    }
+
+    pub async fn close(mut self) -> Result<(), WireError> {
+        Ok(self.writer.shutdown().await?)
+    }
+
     async fn send(&mut self, buffer: &[u8], regions: &[(usize, Region)]) -> Result<(), WireError> {
         if !regions.is_empty() {
             return self.write(buffer, regions).await;

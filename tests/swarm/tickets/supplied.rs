@@ -97,23 +97,25 @@ async fn the_next_node_continues_when_the_supplier_dies_and_bob_gets_no_chunk_me
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_supplies_the_rest_when_its_lent_token_ends_between_two_ranges() {
+async fn a_node_supplies_the_rest_when_its_lent_token_ends_before_the_seed_resumes() {
     let (tenants, layer) = (Tenants::new().await, TestLayer::plain(20));
     let reference = layer.push(&tenants.registry);
     let hold = tenants.registry.withhold(7 << 20..(7 << 20) + 1);
-    let ranged = crate::rig::seed_with(|config: &mut Config| config.fetch.layer_connections = Some(2));
-    let seed = tenants.without_login("seed", &[], ranged).await;
+    let single = crate::rig::seed_with(|config: &mut Config| config.fetch.layer_connections = Some(1));
+    let seed = tenants.without_login("seed", &[], single).await;
     let node = tenants.node("one", &[&seed]).await;
     let end_tokens = async {
         // The seed needs the token to check the node's ticket too.
         node.wait_for_metric(FROM_SEED, 1.0).await;
         tenants.registry.end_tokens();
-        drop(hold);
+        // The seed's response stays stalled, so it has to send another request.
+        tenants.registry.always(Turn::Serve);
     };
     tokio::join!(node.assert_reads(&reference, &layer), end_tokens);
+    drop(hold);
     let read = [seed.metric(FROM_ORIGIN).await, node.metric(FROM_ORIGIN).await];
     assert!(
-        read[0] >= f64::from(8 << 20) && read[0] + read[1] == reference.size as f64,
+        read[0] == f64::from(7 << 20) && read[0] + read[1] == reference.size as f64,
         "{read:?} {:?}",
         tenants.given()
     );

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, FileStream, OriginError, RangedBlob};
+use d7y_origin::{BlobStream, OriginError, RangedBlob, cost_of};
 use d7y_peer_core::policy::is_origin_the_limit;
 use d7y_types::TaskId;
 use futures_util::StreamExt;
@@ -24,8 +24,7 @@ const READ_AHEAD: usize = 16;
 
 pub enum Stream {
     Blob(Box<BlobStream>),
-    File(Box<FileStream>),
-    /// A blob that may come over several connections.
+    /// A blob or file that may come over several connections.
     Ranges(BoxStream<'static, Result<Bytes, OriginError>>),
     /// A blob that a node supplies, or may come to supply. It is counted and paid for where it is received.
     Supplied(BoxStream<'static, Result<Bytes, OriginError>>),
@@ -43,12 +42,6 @@ impl From<BlobStream> for Stream {
 impl From<RangedBlob> for Stream {
     fn from(blob: RangedBlob) -> Self {
         Self::Ranges(blob.into_stream())
-    }
-}
-
-impl From<FileStream> for Stream {
-    fn from(file: FileStream) -> Self {
-        Self::File(Box::new(file))
     }
 }
 
@@ -147,7 +140,6 @@ impl Stream {
     async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         match self {
             Self::Blob(blob) => blob.next().await,
-            Self::File(file) => file.next().await,
             Self::Ranges(parts) | Self::Supplied(parts) => parts.next().await,
             Self::Peers(parts) | Self::Local(parts) => parts.next().await,
         }
@@ -226,7 +218,7 @@ impl OriginReads {
         let work = meter.spawn_blocking(move || work(body));
         loop {
             let part = meter.waiting(stream.next()).await;
-            let bytes = part.as_ref().and_then(|part| Some(part.as_ref().ok()?.len()));
+            let bytes = part.as_ref().and_then(|part| Some(cost_of(part.as_ref().ok()?)));
             match (bytes, &mut stream) {
                 (None, _) | (_, Stream::Local(_)) => {}
                 // What comes through peers is counted and paid for where it is received.

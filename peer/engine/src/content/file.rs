@@ -24,6 +24,7 @@ use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::pipeline::{FileDigest, FilePieces, keep_verified};
 use crate::progress::Provenance;
+use crate::progress::early::EarlyPieces;
 use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
 
@@ -113,7 +114,10 @@ impl OriginReads {
                 );
             }
             reporter.meter.received(pieces.bytes);
-            let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes)).await?;
+            // After a bad reply, the ranges may have been what was wrong.
+            let early = (reply == 1).then(|| self.early_from_origin(&staging, file, access)).flatten();
+            reporter.fetches_early(early.clone());
+            let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes, early)).await?;
             let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
             let read = self.pump(content.task(), stream, &reporter.meter, move |body| {
                 this.read_pieces(&mut pieces, &reference, body, &reports)?;
@@ -205,7 +209,13 @@ impl OriginReads {
     }
 
     /// From this byte on; a blob of a registry as layers are read.
-    async fn open_file(&self, file: &FileRef, access: &FileAccess, from: u64) -> Result<Stream, OpenFailure> {
+    async fn open_file(
+        &self,
+        file: &FileRef,
+        access: &FileAccess,
+        from: u64,
+        early: Option<Arc<EarlyPieces>>,
+    ) -> Result<Stream, OpenFailure> {
         if !file.has_origin() {
             return Err(failure::not_held());
         }
@@ -213,7 +223,9 @@ impl OriginReads {
             Some(blob) => {
                 RangedBlob::open(&self.origin, &blob, from, self.layer_connections).await.map(Stream::from)
             }
-            None => self.origin.open_file(file, access, from).map(Stream::from),
+            None => {
+                self.origin.download_file(file, access, from, early.map(|it| it as _)).map(Stream::Ranges)
+            }
         };
         stream.map_err(|error| failure::of_origin(&error))
     }
@@ -311,7 +323,7 @@ impl OriginReads {
             while let Some(first) = (next..end).find(is_missing) {
                 let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
                 let from = chunks[first as usize].device_range().offset;
-                let stream = self.open_file(file, access, from).await?;
+                let stream = self.open_file(file, access, from, None).await?;
                 let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
                 let fill = move |body| this.fill_pieces(&to, first..end, body, &fetcher);
                 next = self.pump(task.digest(), stream, &Meter::default(), fill).await?;

@@ -7,6 +7,7 @@
 pub mod answers;
 pub mod body;
 mod copy;
+mod early;
 mod file;
 pub mod key;
 mod layer;

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, Contact, Origin, OriginError, RangedBlob};
+use d7y_origin::{BlobStream, Contact, Origin, OriginError, RangedBlob, cost_of};
 use d7y_peer_core::policy::supplying::{MAX_ATTEMPTS, RECONNECT_TIME, SLOW_FAILURE};
 use d7y_transfer::{Supplied, Supply, SupplyRequest};
 use d7y_types::{ByteRange, Content, FailureCode, LayerRef};
@@ -77,7 +77,7 @@ impl OriginReads {
         supplied(obstacle).await.ok_or(error)
     }
 
-    /// Passes on this peer's own download, which may take many requests. If the registry refuses a later one, as when a lent token has
+    /// Passes on this peer's own download, which may have to be resumed. If the registry refuses that, as when a lent token has
     /// expired, a node supplies the rest.
     pub(super) fn own_until_refused(&self, layer: &LayerRef, blob: RangedBlob) -> Stream {
         let own = OwnDownload {
@@ -106,7 +106,7 @@ impl OwnDownload {
         match &part {
             Ok(bytes) => {
                 self.offset = Some(offset + bytes.len() as u64);
-                self.reads.count_origin_bytes(self.layer.task(), bytes.len()).await;
+                self.reads.count_origin_bytes(self.layer.task(), cost_of(bytes)).await;
             }
             Err(error) => {
                 let rest = ByteRange::new(offset, self.layer.size - offset);
@@ -141,6 +141,8 @@ struct Download {
     obstacle: Obstacle,
     accepts_url: bool,
     source: Option<Supplying>,
+    /// The bytes that the nodes have reported as received twice.
+    skipped: u64,
 }
 
 enum Supplying {
@@ -160,7 +162,8 @@ impl Download {
         let accepts_url = rest.length == layer.size;
         // The URL is another machine's choice.
         let reads = reads.named_by(Asker::Peer);
-        let mut this = Self { reads, layer: layer.clone(), rest, obstacle, accepts_url, source: None };
+        let mut this =
+            Self { reads, layer: layer.clone(), rest, obstacle, accepts_url, source: None, skipped: 0 };
         let first = this.next(Duration::ZERO).await?;
         this.obstacle = Obstacle::Earlier;
         let next = async |mut this: Self| {
@@ -217,10 +220,12 @@ impl Download {
     }
 
     async fn receive(&mut self) -> Result<Bytes, String> {
-        let Self { reads, layer, rest, accepts_url, source, .. } = self;
+        let Self { reads, layer, rest, accepts_url, source, skipped, .. } = self;
         if let Some(Supplying::Node(_, answer)) = source {
             let url = match timeout(ANSWER_TIMEOUT, answer.recv()).await {
-                Ok(Some(Supplied::Bytes(part))) if !part.is_empty() => {
+                // An empty part says that the node's download is catching up. That takes less than the whole blob.
+                Ok(Some(Supplied::Bytes(part))) if !part.is_empty() || *skipped < rest.offset => {
+                    *skipped += if part.is_empty() { cost_of(&part) as u64 } else { 0 };
                     reads.metrics.received(Source::node, part.len() as u64);
                     reads.rates.download.pay(part.len()).await;
                     return Ok(part);
@@ -237,7 +242,7 @@ impl Download {
         }
         let Some(Supplying::Url(parts)) = source else { return Err("no node was asked".into()) };
         let part = parts.next().await.ok_or("the blob has ended")?.map_err(|error| chain(&error))?;
-        reads.count_origin_bytes(layer.task(), part.len()).await;
+        reads.count_origin_bytes(layer.task(), cost_of(&part)).await;
         Ok(part)
     }
 }
@@ -281,7 +286,7 @@ impl OriginReads {
             let count = move |part: Bytes| {
                 let (this, task) = (this.clone(), layer.task());
                 async move {
-                    this.count_origin_bytes(task, part.len()).await;
+                    this.count_origin_bytes(task, cost_of(&part)).await;
                     Ok(Supplied::Bytes(part))
                 }
             };

@@ -5,7 +5,7 @@ use d7y_identity::Identity;
 use d7y_peer_core::{Policy, Stock};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
-use d7y_transfer::Throttle;
+use d7y_transfer::{ParentWidth, Throttle};
 use d7y_types::{Role, Sha256Digest};
 use parking_lot::Mutex;
 
@@ -23,6 +23,7 @@ pub struct FetchContext {
     pub haves: Arc<Haves>,
     pub cluster: Arc<Cluster>,
     pub download: Throttle,
+    pub width: ParentWidth,
     pub ranges: Ranges,
     pub workers: Workers,
     pub policy: Policy,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use d7y_identity::Identity;
 use d7y_peer_core::policy::REDIALS;
 use d7y_peer_core::{Event, LinkEvent, Parent, ParentId};
-use d7y_transfer::{Client, Connection, Throttle};
+use d7y_transfer::{Client, Connection, ParentWidth, Throttle};
 use d7y_types::PackId;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -22,6 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Links {
     me: Identity,
     download: Throttle,
+    width: ParentWidth,
     metrics: Arc<Metrics>,
     dialling: HashMap<ParentId, Parent>,
     connected: HashMap<ParentId, Link>,
@@ -40,7 +41,7 @@ impl Links {
         let (dialling, connected, tasks) = Default::default();
         let (me, download, metrics) =
             (context.identity.clone(), context.download.clone(), context.metrics.clone());
-        Self { me, download, metrics, dialling, connected, tasks, commands }
+        Self { me, download, width: context.width.clone(), metrics, dialling, connected, tasks, commands }
     }
 
     pub fn get(&self, link: ParentId) -> Option<&Link> {
@@ -53,7 +54,13 @@ impl Links {
 
     pub fn dial(&mut self, link: ParentId, parent: Parent) {
         let (me, commands) = (self.me.clone(), self.commands.clone());
-        self.tasks.spawn(attend(link, parent.address.clone(), me, self.download.clone(), commands));
+        self.tasks.spawn(attend(
+            link,
+            parent.address.clone(),
+            me,
+            (self.download.clone(), self.width.clone()),
+            commands,
+        ));
         self.dialling.insert(link, parent);
     }
 
@@ -107,14 +114,15 @@ async fn attend(
     link: ParentId,
     address: Arc<str>,
     me: Identity,
-    download: Throttle,
+    (download, width): (Throttle, ParentWidth),
     commands: mpsc::Sender<Command>,
 ) {
     let (client, connection) = dial(&address, &me).await.unzip();
     let _ = commands.send(Command::Dialled { link, client }).await;
     let Some(connection) = connection else { return };
     let wrap = |said, reservation| Command::Said { link, said, reservation };
-    if let Err(error) = connection.within(download).run(&commands, wrap).await {
+    let connection = connection.within(download).widened(&width, address.to_string());
+    if let Err(error) = connection.run(&commands, wrap).await {
         tracing::debug!(%address, error = chain(&error), "the connection to a parent peer ended");
     }
     let _ = commands.send(Command::Event(Event::Link(link, LinkEvent::Lost))).await;

@@ -48,6 +48,7 @@ impl FetchLoop {
                 LinkEvent::Holds(pack.layer, Bits::from_bytes(bits, entry.layer.chunk_count()))
             }
             Said::Have { .. } => return,
+            Said::Connections(count) => LinkEvent::Connections(count),
             // Asked before the task went, or came with another table.
             Said::Missing { .. } | Said::TakenBack => LinkEvent::Heard,
         };

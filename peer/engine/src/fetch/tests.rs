@@ -24,6 +24,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         policy: d7y_peer_core::Policy { patience: Duration::from_secs(10) },
         ranges,
         download: d7y_transfer::Throttle::default(),
+        width: d7y_transfer::ParentWidth::new(Identity::unencrypted("test")),
         identity: Identity::unencrypted("test"),
         store: store.store.clone(),
         metrics: Arc::default(),

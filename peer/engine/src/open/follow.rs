@@ -9,11 +9,12 @@ use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{self, LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
 use d7y_peer_core::{FetchSettings, Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging, Store};
-use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, Supply};
+use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, ParentWidth, Supply};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::early::EarlyParent;
 use crate::access::Access;
 use crate::clock;
 use crate::cluster::seeds::SeedBook;
@@ -46,6 +47,7 @@ struct Following<'a> {
 #[derive(Clone)]
 pub struct Upstream {
     pub identity: Identity,
+    pub width: ParentWidth,
     pub store: Arc<Store>,
     pub trust: Arc<Trust>,
     pub seeds: Arc<SeedBook>,
@@ -83,6 +85,16 @@ impl From<Refusal> for NotReceived {
     }
 }
 
+/// The way by which pieces come from a parent, to a peer that has shown a ticket or not.
+fn provenance(content: &Content, key: Option<AccessKey>, stream: &OpenStream, is_new: bool) -> Provenance {
+    match stream.asks_for_tickets() {
+        // Without a ticket, the parent has accepted the URL in its place.
+        true if key.is_some() || is_guarded(content) => Provenance::Registry(content.clone()),
+        true if is_new => Provenance::Free,
+        _ => Provenance::Unknown(content.clone()),
+    }
+}
+
 pub fn gives_up(why: &str) -> Refusal {
     Refusal::Failed(OpenFailure::new(FailureCode::Unavailable, why))
 }
@@ -110,6 +122,7 @@ impl Upstream {
         let connected =
             OpenStream::connect_with(&*parent.address, &self.identity, &open, key, PARENT_GREETS).await;
         let mut stream = connected.map_err(|error| Refusal::Unreachable(unreachable(error)))?;
+        stream.widen(&self.width, parent.address.to_string());
         self.tell(content.task(), Headway::Reached).await;
         let id = stream.peer_id().clone();
         self.seeds.heard(&parent.address, &id);
@@ -124,15 +137,12 @@ impl Upstream {
             None => self.stage(parent, content, reporter).await?,
         };
         let (from_relay, staging) = (staged.of_relay(), staged.staging.clone());
+        if stream.sends_early_pieces() {
+            reporter.fetches_early(self.early_parent(parent, content, key).into_pieces(&staging));
+        }
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
         let is_free = key.is_none() && stream.asks_for_tickets();
-        reporter.came(|| match key {
-            // The parent has accepted the URL in place of a ticket.
-            _ if is_free && is_guarded(content) => Provenance::Registry(content.clone()),
-            _ if is_free && staging.is_empty() => Provenance::Free,
-            Some(_) if stream.asks_for_tickets() => Provenance::Registry(content.clone()),
-            _ => Provenance::Unknown(content.clone()),
-        });
+        reporter.came(|| provenance(content, key, &stream, staging.is_empty()));
         let (name, named) = oneshot::channel();
         let enough = CancellationToken::new();
         let followed = async {
@@ -160,6 +170,11 @@ impl Upstream {
             self.note_free(&ready, sealed).await;
         }
         Ok(ready)
+    }
+
+    fn early_parent(&self, parent: &Parent, content: &Content, key: Option<AccessKey>) -> EarlyParent {
+        let (reads, identity) = (self.origin_reads.clone(), self.identity.clone());
+        EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key }
     }
 
     /// Answers a seed's requests for the layer's blob, for as long as it is polled.
@@ -317,6 +332,7 @@ impl Upstream {
         let open = self.open_in_zone(staged.staging.reference()).await;
         let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, PARENT_GREETS);
         let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
+        stream.widen(&self.width, relay.clone());
         enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged)).await;
         // No piece may be written while the staging files are committed.
         let _ = staged.flush().await;

@@ -44,6 +44,12 @@ impl Inherited {
     }
 }
 
+impl Inheritance<'_> {
+    pub fn blob(&self) -> TaskId {
+        self.blob
+    }
+}
+
 impl Drop for Inheritance<'_> {
     fn drop(&mut self) {
         self.all.0.lock().remove(&self.blob);

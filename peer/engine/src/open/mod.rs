@@ -8,6 +8,7 @@
 //! `import` and `local_blob` open content from a file on this host. `unshared` lists the repositories that a seed has failed to share.
 
 mod blob_copy;
+mod early;
 mod follow;
 mod import;
 mod inherited;
@@ -84,6 +85,7 @@ impl Opener {
             rates: rates.clone(),
             background: config.background,
             decoding: downloader.decoding().clone(),
+            width: downloader.width().clone(),
             workers: reads.workers.clone(),
             fetcher: downloader.fetcher().clone(),
             access: access.clone(),

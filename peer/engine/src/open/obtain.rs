@@ -7,12 +7,13 @@ use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, ROOM_LOOK_BYTES
 use d7y_peer_core::{Headway, Kind, Order, Parent, ReadTerms, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode};
+use d7y_types::{Content, FailureCode, TaskId};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use super::Opener;
 use super::follow::{NotReceived, Terms, gives_up};
+use super::inherited::Inheritance;
 use crate::background;
 use crate::content::key::KeyKind;
 use crate::content::names::{self, Name};
@@ -36,13 +37,14 @@ impl Opener {
         }
         let mut orders = self.fetcher.open(content.task(), kind, self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
-        let (mut asked, mut seed_failure) = (content.clone(), None);
+        let (mut asked, mut seed_failure, mut inherited_blob) = (content.clone(), None, None);
         loop {
-            let _inheritance = match order {
+            let inheritance = match order {
                 Order::Read(read) if read.is_inherited => self.inherit(content, read.is_repeated),
                 _ => None,
             };
             if matches!(order, Order::Read(_)) {
+                inherited_blob = inheritance.as_ref().map(Inheritance::blob);
                 reporter.reads_in(self.fetcher.zone(content.task()).await);
             }
             let headway = match order {
@@ -75,7 +77,7 @@ impl Opener {
                     }
                 },
                 Order::HandOver => {
-                    self.hand_over(content, reporter).await;
+                    self.hand_over(content, reporter, inherited_blob.take()).await;
                     None
                 }
                 Order::RideOut { counts_followers } => {
@@ -297,7 +299,11 @@ impl Opener {
         tokio::task::spawn_blocking(move || store.budget().could_keep(bytes)).await.unwrap_or(true)
     }
 
-    async fn hand_over(&self, content: &Content, reporter: &Reporter) {
+    /// `inherited_blob` is the opening through which this node has read the layer. It would go on reading beside the next holder.
+    async fn hand_over(&self, content: &Content, reporter: &Reporter, inherited_blob: Option<TaskId>) {
+        if let Some(blob) = inherited_blob.filter(|blob| !self.mirrored_blobs.has(*blob)) {
+            self.openings.give_up(blob);
+        }
         let (task, origin) = (content.task(), content.host());
         tracing::warn!(layer = %task, origin, "the download from the origin has failed or stalled; asking another peer to take it over");
         self.metrics.lease_handovers.inc();

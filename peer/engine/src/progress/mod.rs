@@ -3,6 +3,7 @@
 //! The worker of an opening writes a [`Progress`] through its `Reporter`, and each waiter watches it. The `Meter` measures the worker's
 //! reads of the origin.
 
+pub(crate) mod early;
 pub(crate) mod meter;
 pub(crate) mod reporter;
 
@@ -18,6 +19,7 @@ use d7y_types::{ChunkHash, Content, FailureCode};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
 
+use self::early::EarlyPieces;
 use crate::failure::OpenFailure;
 
 #[derive(Debug, Clone)]
@@ -39,6 +41,8 @@ pub struct Progress {
     /// The staging area of the chunks, once there is one; replaced when another source is tried.
     pub(crate) staging: Option<Arc<Staging>>,
     pub staged_chunks: u32,
+    /// Of a large file, if its source gives pieces before their turn.
+    pub(crate) early: Option<Arc<EarlyPieces>>,
     /// True while only predicted chunks are to be sent: the build is limited by CPU, and its followers start sooner if it ends sooner.
     pub withholds_chunks: bool,
     /// The hashes of the chunks that containers will probably read. The first follower that needs them looks them up.

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use crate::progress::early::EarlyPieces;
 use crate::progress::meter::Meter;
 use crate::progress::{Outcome, Progress, Provenance, WORKING_EVERY};
 
@@ -94,8 +95,13 @@ impl Reporter {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
-            (progress.seals, progress.is_full, progress.provenance, progress.withholds_chunks) =
-                Default::default();
+            (
+                progress.seals,
+                progress.early,
+                progress.is_full,
+                progress.provenance,
+                progress.withholds_chunks,
+            ) = Default::default();
         });
     }
 
@@ -108,11 +114,19 @@ impl Reporter {
         });
     }
 
+    /// Sets the source of early pieces, until the next [`Self::staging`].
+    pub fn fetches_early(&self, early: Option<Arc<EarlyPieces>>) {
+        self.progress.send_modify(|progress| progress.early = early);
+    }
+
+    /// Blocks.
     pub fn staged(&self, chunks: u32) {
+        let mut early = None;
         self.progress.send_modify(|progress| {
-            progress.staged_chunks = chunks;
+            (progress.staged_chunks, early) = (chunks, progress.early.clone());
             progress.signs += 1;
         });
+        early.inspect(|early| early.note_staged(chunks));
     }
 
     pub fn withhold_chunks(&self, withholds: bool) {
@@ -174,7 +188,7 @@ impl Reporter {
     pub async fn let_go(&self) {
         let mut staging = None;
         self.progress.send_if_modified(|progress| {
-            staging = progress.staging.take();
+            (staging, progress.early) = (progress.staging.take(), None);
             false
         });
         if staging.is_some() {
@@ -184,7 +198,7 @@ impl Reporter {
 
     pub fn end(&self, outcome: Outcome) {
         self.progress.send_modify(|progress| {
-            progress.staging = None;
+            (progress.staging, progress.early) = (None, None);
             progress.outcome = Some(outcome);
         });
     }

@@ -40,7 +40,7 @@ static WIDE: Semaphore = Semaphore::const_new(8);
 pub(crate) enum Part {
     /// From this byte on.
     Bytes(u64, Bytes),
-    /// The file is being read from its beginning on, and that is far from what is wanted. Said once at most, before any bytes.
+    /// The file is being read from its beginning on, that is far from what is wanted, and its source sends no piece early. Said once at most, before any bytes.
     FarAhead,
     /// The store is full: nothing more comes until the file is whole elsewhere. Said once at most.
     NoRoom,
@@ -148,8 +148,8 @@ impl Sources {
                         (Some(Part::FarAhead), _) => return Ok(Found::Stalled(Stall::AtWork)),
                         (Some(Part::NoRoom), _) => return Err(no_room()),
                         (Some(_), Some((_, place))) if place.length > 0 => return Ok(Found::In(place.file)),
-                        // Of zeros nothing is written, so the file may end before them.
-                        (Some(_), Some(_)) => return reader.gather(range).await.map(Found::Bytes),
+                        // Of zeros nothing is written, so the file may end before them. Early pieces are in another file.
+                        (Some(_), _) => return reader.gather(range).await.map(Found::Bytes),
                         _ => {}
                     }
                 }
@@ -287,16 +287,31 @@ impl Reader {
             if let Some(outcome) = now.outcome {
                 break outcome;
             }
+            let early = now.early.filter(|early| !early.has_failed());
             if let Some(staging) = now.staging
-                && let Some(part) = self.read_staged(&staging).await?
+                && let Some(part) = self.read_staged(&staging, early.is_some()).await?
             {
                 return Ok(Some(part));
             }
             if now.is_full && std::mem::take(&mut self.has_room) {
                 return Ok(Some(Part::NoRoom));
             }
-            if progress.changed().await.is_err() {
-                return Err(OpenFailure::new(FailureCode::Unavailable, "the peer is stopping"));
+            let fetched = async { Some(early.as_ref()?.piece_at(self.rest.start).await) };
+            let changed = tokio::select! {
+                biased;
+                Some(_) = fetched => None,
+                changed = progress.changed() => Some(changed),
+            };
+            match (changed, early) {
+                (Some(Err(_)), _) => {
+                    return Err(OpenFailure::new(FailureCode::Unavailable, "the peer is stopping"));
+                }
+                (None, Some(early)) => {
+                    if let Some(bytes) = early.read(self.rest.clone()).await {
+                        return Ok(Some(Part::Bytes(self.rest.start, bytes)));
+                    }
+                }
+                _ => {}
             }
         };
         match outcome {
@@ -309,12 +324,12 @@ impl Reader {
         Ok(None)
     }
 
-    async fn read_staged(&mut self, staging: &Staging) -> Result<Option<Part>, OpenFailure> {
+    async fn read_staged(&mut self, staging: &Staging, has_early: bool) -> Result<Option<Part>, OpenFailure> {
         let Some((piece, place)) = staging.proven_at(self.rest.start) else {
             let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
             let is_far =
                 last.is_some_and(|(last, _)| self.rest.start > last.device_range().end() + FAR_AHEAD_BYTES);
-            return Ok((is_far && self.may_be_far).then_some(Part::FarAhead));
+            return Ok((is_far && self.may_be_far && !has_early).then_some(Part::FarAhead));
         };
         let part = self.up_to(PART_BYTES.min(piece.device_range().end() - self.rest.start));
         let bytes = Self::fill(part, move |buffer| {

@@ -3,6 +3,7 @@
 //! A request for stored pieces is answered from the store. A request to open content goes to the `Opener`. While that opening runs, the
 //! asker gets a place in the `line` of relays, and a `Follower` sends it the staged chunks and at last the index.
 
+mod early;
 mod follower;
 mod line;
 mod origin_request;
@@ -11,6 +12,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::Tasks;
 use d7y_store::{Layer, Store};
@@ -22,6 +24,7 @@ use d7y_types::{Lane, PackId, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::early::EarlyRequest;
 use self::follower::{Follower, region};
 use self::line::LinePlace;
 use self::origin_request::OriginRequest;
@@ -31,7 +34,7 @@ use crate::background;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::is_local;
 use crate::content::suppliers::Node;
-use crate::failure::{OpenFailure, failed, stopping};
+use crate::failure::{OpenFailure, failed, stopping, unavailable};
 use crate::fetch::downloader::Downloader;
 use crate::metrics::Metrics;
 use crate::open::Opener;
@@ -105,6 +108,16 @@ impl Uploads {
         }
         let request = OriginRequest { asker: asker.peer_id.clone(), first: open.first_wanted() };
         let pass = Pass::new(&self.access, &open, asker.channel);
+        if open.early > 0 {
+            let request = EarlyRequest {
+                asker: asker.peer_id,
+                pass,
+                is_seed: self.config.seed,
+                trust: &self.trust,
+                send,
+            };
+            return self.serve_early(request, &open, &asker.party).await;
+        }
         let follower = Follower::new(&open, asker.peer_id, pass, send, closing.clone());
         match (self.opener.open_for_peer(&open.content, &asker.party).await, open.purpose) {
             (Err(failure), _) => failed(failure),
@@ -125,6 +138,22 @@ impl Uploads {
                 let answered = request.answer_once_open(&self.downloader, progress, send);
                 closing.run_until_cancelled(answered).await.unwrap_or_else(stopping)
             }
+        }
+    }
+
+    /// Early pieces are only for the followers of an opening that is running.
+    async fn serve_early(&self, request: EarlyRequest<'_>, open: &Open, party: &Party) -> Opening {
+        let over = || unavailable("this peer is not downloading the file");
+        if !self.opener.is_opening(open.content.task()) {
+            return over();
+        }
+        match self.opener.open_for_peer(&open.content, party).await {
+            Ok(progress::Open::Following(progress)) => {
+                let closing = self.tasks.shutdown().closing();
+                closing.run_until_cancelled(request.answer(open, progress)).await.unwrap_or_else(stopping)
+            }
+            Ok(progress::Open::Ready(_)) => over(),
+            Err(failure) => failed(failure),
         }
     }
 

@@ -319,13 +319,6 @@ pub(super) async fn rest(patience: &mut Patience, error: OriginError) -> Result<
 }
 
 impl Part {
-    pub fn start(&self) -> u64 {
-        match self {
-            Self::Head => 0,
-            Self::From(start) | Self::Range(Range { start, .. }) => *start,
-        }
-    }
-
     fn range(&self) -> Option<HeaderValue> {
         let text = match self {
             Self::Head | Self::From(0) => return None,

@@ -4,6 +4,7 @@
 //! [`DirectFile`]. It checks every response against the file's version (`identity`), keeps the target of a redirect between reads, and
 //! continues with a new [`SignedUrl`] when the origin refuses the old one.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,10 +17,10 @@ use super::client::{FileClient, RedirectTarget};
 use super::signed_url::SignedUrl;
 use super::stream::WebStream;
 use super::tree::TreeStream;
-use super::{FileAccess, FileStream, OfOrigin};
-use crate::blob::BlobStream;
+use super::{FileAccess, FileStream, OfOrigin, Reading};
 use crate::error::{OriginError, ProtocolFault};
 use crate::origin::Origin;
+use crate::ranged::RangedBlob;
 use crate::transport::Paused;
 
 /// Consecutive parts of a file, each with its offset.
@@ -77,16 +78,14 @@ impl DirectFile {
     pub fn whole(&self) -> Parts {
         let Some(blob) = self.file.blob() else { return self.read(Extent::Whole) };
         let origin = self.origin.clone();
-        let next = async |(at, mut blob): (u64, BlobStream)| {
-            let bytes = blob.next().await.transpose()?;
-            Ok::<_, OriginError>(
-                bytes
-                    .map(|bytes| (at + bytes.len() as u64, bytes))
-                    .map(|(end, bytes)| ((at, bytes), (end, blob))),
-            )
+        let opening = async move { RangedBlob::open(&origin, &blob, 0, None).await };
+        let mut end = 0;
+        let place = move |bytes: Bytes| {
+            let at = end;
+            end += bytes.len() as u64;
+            ready(Ok((!bytes.is_empty()).then_some((at, bytes))))
         };
-        let opening = async move { origin.open_blob(&blob, 0).await };
-        opening.map_ok(move |blob| stream::try_unfold((0, blob), next)).try_flatten_stream().boxed()
+        opening.map_ok(RangedBlob::into_stream).try_flatten_stream().try_filter_map(place).boxed()
     }
 
     /// Whatever the URL has now, as [`Origin::open_url`] reads it.
@@ -138,10 +137,10 @@ impl DirectFile {
             // Without the digest, because the reader of a range cannot check it.
             (OfOrigin::Web(client), Extent::Range(range)) => {
                 let stream = WebStream::of_range(self.prepare(client), version, from..range.end());
-                FileStream(OfOrigin::Web(Box::new(stream)))
+                FileStream(Reading::Range(Box::new(stream)))
             }
             (OfOrigin::Tree(client), Extent::Range(range)) => {
-                FileStream(OfOrigin::Tree(Box::new(TreeStream::new(client, version, from..range.end()))))
+                FileStream(Reading::Tree(Box::new(TreeStream::new(client, version, from..range.end()))))
             }
             (OfOrigin::Web(client), _) => {
                 let client = FileClient { digest: self.file.digest, ..self.prepare(client) };

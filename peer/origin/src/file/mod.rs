@@ -12,6 +12,7 @@ pub(crate) mod disk;
 mod ftp;
 mod identity;
 mod link;
+mod parts;
 mod probe;
 mod sftp;
 mod signed_url;
@@ -19,7 +20,6 @@ mod stream;
 mod tree;
 mod tree_url;
 mod webhdfs;
-mod width;
 
 pub use client::keeps_credentials;
 pub use direct::{DirectFile, Parts};
@@ -29,6 +29,7 @@ pub use identity::{
     version_of,
 };
 pub use link::LinkTarget;
+pub use parts::FileParts;
 pub use sftp::SshSocket;
 pub use signed_url::{Renewal, SignedUrl};
 pub use tree::{Listed, ListedKind};
@@ -39,6 +40,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_types::{ByteRange, FileRef, FileVersion, Sha256Digest};
+use futures_util::StreamExt;
 use http::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE,
     IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE, TRANSFER_ENCODING,
@@ -58,6 +60,7 @@ use crate::file::tree_url::TreeUrl;
 use crate::file::webhdfs::HdfsPath;
 use crate::origin::Origin;
 use crate::proxy::{Proxies, decoded};
+use crate::ranged::{Download, Fetched, Response};
 use crate::registry::Registries;
 use crate::transport::{Paused, connector, host_and_port};
 
@@ -199,7 +202,14 @@ fn login_of(url: &Url) -> Option<String> {
 }
 
 /// The bytes of one version of a file, in order.
-pub struct FileStream(OfOrigin<Box<WebStream>, Box<TreeStream>>);
+pub struct FileStream(Reading);
+
+enum Reading {
+    /// With the offset of its next bytes.
+    Download(Download, u64),
+    Range(Box<WebStream>),
+    Tree(Box<TreeStream>),
+}
 
 enum OfOrigin<W, T> {
     Web(W),
@@ -211,11 +221,13 @@ type FileOrigin = OfOrigin<FileClient, TreeClient>;
 impl FileStream {
     fn new(origin: FileOrigin, version: FileVersion, from: u64) -> Self {
         Self(match origin {
-            OfOrigin::Web(client) => OfOrigin::Web(Box::new(WebStream::new(client, version, from))),
+            OfOrigin::Web(client) => {
+                Reading::Download(WebStream::new(client, version, from).into_download(None), from)
+            }
             OfOrigin::Tree(client) => {
                 // No file there is of a version without a length, which the read then finds.
                 let rest = from..version.bytes.unwrap_or(u64::MAX);
-                OfOrigin::Tree(Box::new(TreeStream::new(client, version, rest)))
+                Reading::Tree(Box::new(TreeStream::new(client, version, rest)))
             }
         })
     }
@@ -223,8 +235,9 @@ impl FileStream {
     /// The offset of the next bytes in the file.
     pub fn position(&self) -> u64 {
         match &self.0 {
-            OfOrigin::Web(stream) => stream.position(),
-            OfOrigin::Tree(stream) => stream.missing.start,
+            Reading::Download(_, position) => *position,
+            Reading::Range(stream) => stream.offset(),
+            Reading::Tree(stream) => stream.missing.start,
         }
     }
 
@@ -234,8 +247,14 @@ impl FileStream {
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         match &mut self.0 {
-            OfOrigin::Web(stream) => stream.next().await,
-            OfOrigin::Tree(stream) => stream.next().await,
+            Reading::Download(parts, position) => loop {
+                match parts.next().await? {
+                    Ok(part) if part.is_empty() => {}
+                    part => return Some(part.inspect(|part| *position += part.len() as u64)),
+                }
+            },
+            Reading::Range(stream) => stream.read().await.transpose(),
+            Reading::Tree(stream) => stream.next().await,
         }
     }
 }
@@ -275,6 +294,31 @@ impl Origin {
         }
     }
 
+    /// The same for a reader that can do something with empty parts, and may have `fetched` parts of the file through [`Self::file_parts`].
+    ///
+    /// # Errors
+    /// As [`Self::open_file`].
+    pub fn download_file(
+        &self,
+        file: &FileRef,
+        access: &FileAccess,
+        from: u64,
+        fetched: Option<Arc<dyn Fetched>>,
+    ) -> Result<Download, OriginError> {
+        let OfOrigin::Web(client) = self.origin_of_file(file, access)? else {
+            let next = async |mut file: FileStream| Some((file.next().await?, file));
+            return Ok(futures_util::stream::unfold(self.open_file(file, access, from)?, next).boxed());
+        };
+        let client = FileClient { digest: file.digest, ..client };
+        Ok(WebStream::new(client, file.version.clone(), from).into_download(fetched))
+    }
+
+    /// `None` unless the file is at an HTTP origin, and its version shows that two responses have the same content.
+    pub fn file_parts(&self, file: &FileRef, access: &FileAccess) -> Option<FileParts> {
+        let OfOrigin::Web(client) = self.origin_of_file(file, access).ok()? else { return None };
+        is_resumable(&file.version, None).then(|| FileParts::new(client, file.version.clone()))
+    }
+
     /// Reads whatever the URL has now, as a plain GET does. After a lost connection it resumes only if that response had a strong validator.
     ///
     /// # Errors
@@ -309,7 +353,7 @@ impl Origin {
     ) -> Result<Vec<u8>, OriginError> {
         let (range, version) = (part.offset..part.end(), file.version.clone());
         let mut stream = match self.origin_of_file(file, access)? {
-            OfOrigin::Web(client) => return stream::part(client, version, range).await,
+            OfOrigin::Web(client) => return FileParts::new(client, version).read(part).await,
             OfOrigin::Tree(client) if file.is_private && !access.has_headers() => {
                 return Err(not_seen(&client.url));
             }

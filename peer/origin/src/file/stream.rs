@@ -1,109 +1,46 @@
-use std::collections::VecDeque;
+//! Reads one version of a file over HTTP, on one connection at a time, and resumes what breaks off.
+
 use std::ops::Range;
-use std::time::Instant;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use d7y_types::{Expense, FileVersion};
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::file::client::{FileClient, FileReply, Part, rest};
 use crate::file::identity::is_resumable;
-use crate::file::width::Run;
 use crate::patience::Patience;
+use crate::ranged::{Download, Fetched, Ranged, Response};
+use crate::stats::Host;
 use crate::transport::{Body, BodyFault};
 
-/// A file from this length on may be read over several connections: one alone is held back by many origins, or by a long way.
-const LARGE_BYTES: u64 = 16 << 20;
-/// The number of bytes asked for in one request when a file is read over several connections.
-const SPAN_BYTES: u64 = 4 << 20;
 /// A longer range is a download to the cluster's budget.
 const SHORT_BYTES: u64 = 1 << 20;
 
-/// The bytes of one version of a file in order, over as many connections as it takes.
 pub(super) struct WebStream {
     client: FileClient,
     version: FileVersion,
     position: u64,
     /// Set when only a range is read.
-    limit: Option<Limit>,
-    state: WebStreamState,
+    end: Option<u64>,
+    if_ignored: IfIgnored,
+    /// A new connection begins here, if that is beyond the position.
+    resume_at: u64,
+    patience: Patience,
+    connected: Option<Connected>,
+    /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
+    is_open_ended: bool,
+    is_finished: bool,
 }
 
-#[derive(Clone, Copy)]
-struct Limit {
-    end: u64,
-    /// No response has arrived yet.
-    is_new: bool,
-}
-
-enum WebStreamState {
-    Spans(Spans),
-    /// One connection after the other, with what is known of how patient to be.
-    One {
-        patience: Patience,
-        connected: Option<Connected>,
-        /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
-        is_open_ended: bool,
-    },
-    Finished,
-}
-
-/// Several parts that are under way. The first one is given while it comes, and the others gather meanwhile.
-#[derive(Default)]
-struct Spans {
-    reading: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// In the order of the file; none holds more than its span.
-    gathered: VecDeque<UnboundedReceiver<Result<Bytes, OriginError>>>,
-    /// The first byte that is not asked for yet.
-    next: u64,
-    run: Run,
-    /// Of that run: its beginning, and the spans that were asked for.
-    began: Option<Instant>,
-    asked: u32,
-}
-
-impl Spans {
-    async fn next(
-        &mut self,
-        client: &FileClient,
-        version: &FileVersion,
-    ) -> Option<Result<Bytes, OriginError>> {
-        let end = version.bytes.unwrap_or_default();
-        loop {
-            if self.asked == self.run.spans()
-                && self.gathered.is_empty()
-                && let Some(began) = self.began.take()
-            {
-                (self.run, self.asked) = (self.run.next(began.elapsed()), 0);
-            }
-            while self.gathered.len() < self.run.connections()
-                && self.asked < self.run.spans()
-                && self.next < end
-            {
-                self.began.get_or_insert_with(Instant::now);
-                self.asked += 1;
-                let (to, gathered) = unbounded_channel();
-                let missing = self.next..end.min(self.next + SPAN_BYTES);
-                self.next = missing.end;
-                let span = Span { client: client.clone(), version: version.clone(), missing, to };
-                self.reading.push(Box::pin(span.read()));
-                self.gathered.push_back(gathered);
-            }
-            let first = self.gathered.front_mut()?;
-            tokio::select! {
-                biased;
-                Some(()) = self.reading.next() => {}
-                part = first.recv() => match part {
-                    Some(part) => return Some(part),
-                    None => drop(self.gathered.pop_front()),
-                },
-            }
-        }
-    }
+/// The use of a response that begins before the requested range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfIgnored {
+    Skip,
+    /// The stream gives all of the response, and the rest of the file.
+    ReadAll,
+    Fail,
 }
 
 struct Connected {
@@ -113,110 +50,128 @@ struct Connected {
 }
 
 impl WebStream {
-    pub(super) fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
-        let client = FileClient { target: Some(client.target.clone().unwrap_or_default()), ..client };
-        let left = version.bytes.map_or(0, |bytes| bytes.saturating_sub(position));
-        let state = match left >= LARGE_BYTES && is_resumable(&version, client.digest) {
-            true => WebStreamState::Spans(Spans { next: position, ..Spans::default() }),
-            false => one(&client),
-        };
-        Self { client, version, position, limit: None, state }
+    pub fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
+        Self {
+            patience: client.patience(),
+            client: FileClient { target: Some(client.target.clone().unwrap_or_default()), ..client },
+            version,
+            position,
+            end: None,
+            if_ignored: IfIgnored::Skip,
+            resume_at: 0,
+            connected: None,
+            is_open_ended: false,
+            is_finished: false,
+        }
     }
 
-    /// Reads a range over one connection at a time. If the origin ignores the range, the stream gives the whole file instead, so that
-    /// a reader of many ranges does not download the beginning for each.
-    pub(super) fn of_range(client: FileClient, version: FileVersion, range: Range<u64>) -> Self {
-        let mut patience = client.patience();
+    /// Reads a range. If the origin ignores the range, the stream gives the whole file instead, so that a reader of many ranges does
+    /// not download the beginning for each.
+    pub fn of_range(client: FileClient, version: FileVersion, range: Range<u64>) -> Self {
+        let mut stream = Self::exactly(client, version, range.clone());
+        stream.if_ignored = IfIgnored::ReadAll;
         if range.end - range.start <= SHORT_BYTES {
-            patience.bulk_expense = Expense::Request;
+            stream.patience.bulk_expense = Expense::Request;
         }
         // The client of an endpoint has timeouts of its own.
-        if client.is_proxied {
+        if stream.client.is_proxied {
+            stream.patience.bear_drips();
+        }
+        stream
+    }
+
+    /// Reads a range, and fails if the origin ignores it.
+    pub fn exactly(client: FileClient, version: FileVersion, range: Range<u64>) -> Self {
+        Self { end: Some(range.end), if_ignored: IfIgnored::Fail, ..Self::new(client, version, range.start) }
+    }
+
+    /// The rest of the file, over several connections if the version allows ranges and they are faster.
+    pub fn into_download(self, fetched: Option<Arc<dyn Fetched>>) -> Download {
+        let size = self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest));
+        Ranged::download(self, size, None, fetched)
+    }
+
+    /// All of a range that fits in memory.
+    pub async fn into_vec(mut self) -> Result<Vec<u8>, OriginError> {
+        let mut all = Vec::new();
+        while let Some(part) = self.read().await? {
+            all.extend_from_slice(&part);
+        }
+        if self.end.is_some_and(|end| self.position < end) {
+            return Err(OriginError::Changed {
+                host: self.client.url.host_str().unwrap_or_default().to_owned(),
+            });
+        }
+        Ok(all)
+    }
+
+    /// Requests the bytes from the position on, and learns the file's length where that was not known. `None` when there is no rest.
+    async fn connect(&mut self) -> Result<Option<Connected>, OriginError> {
+        let Self { client, version, position, patience, .. } = self;
+        let part = match self.end.map(|end| *position..end) {
+            Some(range) if Some(range.end - range.start) != version.bytes => Part::Range(range),
+            _ => Part::From(*position),
+        };
+        let must_match = self.if_ignored == IfIgnored::Fail && matches!(part, Part::Range(_));
+        let reply = client.ask(part, patience).await?;
+        if self.is_open_ended && reply.ends_at(*position) {
+            return Ok(None);
+        }
+        let (reply, start) = check(reply, client, version)?;
+        let fault = |fault| OriginError::Protocol { host: reply.host.clone(), fault };
+        if must_match && reply.status != StatusCode::PARTIAL_CONTENT {
+            return Err(fault(ProtocolFault::IgnoresRange));
+        }
+        let skip = position.checked_sub(start).filter(|skip| *skip == 0 || !must_match);
+        let mut skip = skip.ok_or_else(|| fault(ProtocolFault::ContentRange))?;
+        let found = reply.head.version();
+        if !is_resumable(version, client.digest) {
+            // This first response defines the version. The step keeps a length alone from making it resumable.
+            *version = FileVersion { bytes: version.bytes, step: Some(0), ..found.clone() };
+        }
+        // A part may be shorter than was asked for (RFC 9110, section 15.3.7): its end is not the file's.
+        version.bytes = version.bytes.or(found.bytes);
+        self.is_open_ended = version.bytes.is_none() && reply.head.is_part();
+        if skip > 0 {
             patience.bear_drips();
         }
-        let state = WebStreamState::One { patience, connected: None, is_open_ended: false };
-        Self {
-            client,
-            version,
-            position: range.start,
-            limit: Some(Limit { end: range.end, is_new: true }),
-            state,
-        }
-    }
-
-    /// The offset of the next bytes in the file.
-    pub fn position(&self) -> u64 {
-        self.position
-    }
-
-    /// The next bytes, never empty; none after the last one or after an error.
-    ///
-    /// # Errors
-    /// Only what retrying did not or could not mend.
-    pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        if self.limit.is_some_and(|limit| self.position >= limit.end) {
-            return None;
-        }
-        let mut next = self.advance().await.transpose();
-        match &mut next {
-            Some(Ok(bytes)) => {
-                if let Some(Limit { end, .. }) = self.limit {
-                    bytes.truncate(usize::try_from(end - self.position).unwrap_or(usize::MAX));
-                }
-                self.position += bytes.len() as u64;
+        if self.if_ignored == IfIgnored::ReadAll {
+            self.if_ignored = IfIgnored::Skip;
+            if skip > 0 {
+                *position -= std::mem::take(&mut skip);
+                self.end = version.bytes.or(self.end);
             }
-            Some(Err(_)) | None => self.state = WebStreamState::Finished,
         }
-        next
+        Ok(Some(Connected { body: reply.body, skip }))
     }
 
     async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if let WebStreamState::Spans(spans) = &mut self.state {
-            match spans.next(&self.client, &self.version).await {
-                // It gives the whole file or nothing.
-                Some(Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. })) => {
-                    self.state = one(&self.client);
-                }
-                other => return other.transpose(),
-            }
-        }
-        self.advance_one().await
-    }
-
-    async fn advance_one(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let Self { client, version, position, limit, state } = self;
-        let WebStreamState::One { patience, connected, is_open_ended } = state else { return Ok(None) };
         loop {
-            let read = match connected {
+            if self.connected.is_none() {
+                self.position = self.position.max(self.resume_at);
+            }
+            let Self { client, version, position, patience, .. } = self;
+            let may_request = self.if_ignored == IfIgnored::Fail || is_resumable(version, client.digest);
+            let read = match &mut self.connected {
                 Some(connected) => connected.read(patience).await,
                 None if version.bytes == Some(*position) && *position > 0 => return Ok(None),
-                None if *position > 0 && !is_resumable(version, client.digest) => {
+                None if *position > 0 && !may_request => {
                     let host = client.url.host_str().unwrap_or_default().to_owned();
                     return Err(OriginError::NotResumable { host, received: *position });
                 }
                 None => {
                     patience.begin(client.url.host_str().unwrap_or_default())?;
-                    let part = match limit.map(|limit| *position..limit.end) {
-                        Some(range) if Some(range.end - range.start) != version.bytes => Part::Range(range),
-                        _ => Part::From(*position),
-                    };
-                    match connect(client, version, part, is_open_ended, patience).await {
+                    match self.connect().await {
                         Ok(None) => return Ok(None),
-                        Ok(Some(mut new)) => {
-                            if let Some(limit) = limit
-                                && std::mem::take(&mut limit.is_new)
-                                && new.skip > 0
-                            {
-                                *position -= std::mem::take(&mut new.skip);
-                                limit.end = version.bytes.unwrap_or(limit.end);
-                            }
-                            *connected = Some(new);
+                        Ok(connected) => {
+                            self.connected = connected;
                             continue;
                         }
                         Err(error) => Err(error),
                     }
                 }
             };
+            let Self { client, version, position, patience, connected, is_open_ended, .. } = self;
             let expected = version.bytes;
             match read {
                 Ok(Some(bytes)) if expected.is_some_and(|end| *position + bytes.len() as u64 > end) => {
@@ -248,39 +203,45 @@ impl WebStream {
     }
 }
 
-fn one(client: &FileClient) -> WebStreamState {
-    WebStreamState::One { patience: client.patience(), connected: None, is_open_ended: false }
-}
+impl Response for WebStream {
+    /// Also `None` after an error.
+    async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
+        if self.is_finished || self.end.is_some_and(|end| self.position >= end) {
+            return Ok(None);
+        }
+        let mut next = self.advance().await;
+        match &mut next {
+            Ok(Some(bytes)) => {
+                if let Some(end) = self.end {
+                    bytes.truncate(usize::try_from(end - self.position).unwrap_or(usize::MAX));
+                }
+                self.position += bytes.len() as u64;
+            }
+            Ok(None) | Err(_) => (self.is_finished, self.connected) = (true, None),
+        }
+        next
+    }
 
-/// Asks for a part of the file, and learns its length where that was not known. Nothing when there is no rest.
-async fn connect(
-    client: &FileClient,
-    version: &mut FileVersion,
-    part: Part,
-    is_open_ended: &mut bool,
-    patience: &mut Patience,
-) -> Result<Option<Connected>, OriginError> {
-    let position = part.start();
-    let reply = client.ask(part, patience).await?;
-    if *is_open_ended && reply.ends_at(position) {
-        return Ok(None);
+    fn offset(&self) -> u64 {
+        self.position
     }
-    let (reply, start) = check(reply, client, version)?;
-    let fault = ProtocolFault::ContentRange;
-    let skip = position.checked_sub(start);
-    let skip = skip.ok_or_else(|| OriginError::Protocol { host: reply.host.clone(), fault })?;
-    let found = reply.head.version();
-    if !is_resumable(version, client.digest) {
-        // This first response defines the version. The step keeps a length alone from making it resumable.
-        *version = FileVersion { bytes: version.bytes, step: Some(0), ..found.clone() };
+
+    fn host(&self) -> Option<Arc<Host>> {
+        self.connected.as_ref().map(|connected| connected.body.host.clone())
     }
-    // A part may be shorter than was asked for (RFC 9110, section 15.3.7): its end is not the file's.
-    version.bytes = version.bytes.or(found.bytes);
-    *is_open_ended = version.bytes.is_none() && reply.head.is_part();
-    if skip > 0 {
-        patience.bear_drips();
+
+    fn fork(&self, range: Range<u64>) -> Self {
+        let patience = self.client.patience().with_two_attempts();
+        Self { patience, ..Self::exactly(self.client.clone(), self.version.clone(), range) }
     }
-    Ok(Some(Connected { body: reply.body, skip }))
+
+    fn succeed(&mut self, _: &Self) {
+        (self.patience, self.if_ignored) = (self.client.patience(), IfIgnored::Skip);
+    }
+
+    fn resume_at(&mut self, offset: u64) {
+        self.resume_at = offset;
+    }
 }
 
 /// The answer and where it begins, if it is of this version.
@@ -327,67 +288,5 @@ impl Connected {
                 return Ok(Some(bytes));
             }
         }
-    }
-}
-
-pub(super) async fn part(
-    client: FileClient,
-    version: FileVersion,
-    missing: Range<u64>,
-) -> Result<Vec<u8>, OriginError> {
-    let (to, mut gathered) = unbounded_channel();
-    Span { client, version, missing, to }.read().await;
-    Ok(std::iter::from_fn(|| gathered.try_recv().ok()).collect::<Result<Vec<_>, _>>()?.concat())
-}
-
-/// One part of a file, over as many connections as it takes.
-struct Span {
-    client: FileClient,
-    version: FileVersion,
-    missing: Range<u64>,
-    to: UnboundedSender<Result<Bytes, OriginError>>,
-}
-
-impl Span {
-    async fn read(mut self) {
-        if let Err(error) = self.read_patiently().await {
-            let _ = self.to.send(Err(error));
-        }
-    }
-
-    async fn read_patiently(&mut self) -> Result<(), OriginError> {
-        let mut patience = self.client.patience();
-        loop {
-            patience.begin(self.client.url.host_str().unwrap_or_default())?;
-            match self.read_once(&mut patience).await {
-                Ok(()) => return Ok(()),
-                Err(error) => rest(&mut patience, error).await?,
-            }
-        }
-    }
-
-    async fn read_once(&mut self, patience: &mut Patience) -> Result<(), OriginError> {
-        let Self { client, version, missing, to } = self;
-        let (reply, start) =
-            check(client.ask(Part::Range(missing.clone()), patience).await?, client, version)?;
-        if reply.status.as_u16() != 206 && Some(missing.end - missing.start) != version.bytes {
-            return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange });
-        }
-        if start != missing.start {
-            return Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::ContentRange });
-        }
-        let mut connected = Connected { body: reply.body, skip: 0 };
-        while !missing.is_empty() {
-            let Some(mut bytes) = connected.read(patience).await? else {
-                let (received, expected) = (missing.start, missing.end);
-                return Err(OriginError::Truncated { host: reply.host, received, expected, source: None });
-            };
-            bytes.truncate(usize::try_from(missing.end - missing.start).expect("a span fits in memory"));
-            patience.advanced(bytes.len() as u64);
-            missing.start += bytes.len() as u64;
-            // The receiver is dropped together with this future.
-            let _ = to.send(Ok(bytes));
-        }
-        Ok(())
     }
 }

@@ -1,254 +1,306 @@
-//! Downloads a blob over several connections, for registries that limit the rate of each.
+//! Reads a blob or file in order, over as many connections as raise the rate (`docs/adr/0053`).
 //!
-//! A [`RangedBlob`] reads a large blob in sections over one connection. After each section, `Width` may try more connections: the rest is
-//! then requested in ranges, each read by a task and passed on in order. Every request names its end, so that no response is dropped
-//! with bytes in flight. Later requests go to the URL that the registry redirected to, and cost the registry nothing then.
+//! A download begins as one plain request, and ranges are only an optimisation. Its *lead*, a response that runs to the end of the
+//! content, stays open while ranges are read. If the origin stops answering requests, for example because a password has expired, the
+//! download goes on with the lead.
+//!
+//! [`Ranged`] joins the lead and the ranges. `widening` decides when ranges begin, `share` divides a host's connections and the memory
+//! among downloads, and `blob` opens a registry's blob.
 
-mod width;
+mod blob;
+mod share;
+#[cfg(test)]
+mod tests;
+mod widening;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_types::{ByteRange, LayerRef};
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use http::StatusCode;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use url::Url;
 
-use self::width::{MAX_RANGE_BYTES, SAMPLE_TIME, Sample, Width};
-use crate::blob::{BlobStream, Storage};
-use crate::certs::Capability;
+pub use self::blob::RangedBlob;
+use self::widening::Widening;
 use crate::error::OriginError;
-use crate::fetch::{Object, ObjectAsk, Want};
-use crate::origin::Origin;
 use crate::stats::Host;
-use crate::token::Target;
 
-/// With less than this left, a trial of more connections would end after the download.
-const MIN_TRIAL_BYTES: u64 = 48 << 20;
-/// The time after a 429 for which a host gets one connection per blob.
-const BACK_OFF: Duration = Duration::from_secs(60);
+/// An empty part of a download stands for this many bytes that had to be received again.
+const SKIPPED_BYTES: usize = 256 << 10;
+/// A lead that is at most this far behind catches up sooner than a new request is answered.
+const NEAR_BYTES: u64 = 1 << 20;
+/// A waiting lead is replaced when it is this far behind, or an eighth of the content if that is more. Falling back to it costs that
+/// much, and each lead that is dropped costs the contents of its socket buffers.
+const RENEW_BYTES: u64 = 256 << 20;
+const RENEW_PART: u64 = 8;
+/// It is also replaced after this time, because servers close a connection that takes nothing for 20 s or a minute.
+const RENEW_AFTER: Duration = Duration::from_secs(15);
 
-/// The answers of a server or proxy that does not accept a `Range` header.
-const REFUSES_RANGES: [StatusCode; 3] =
-    [StatusCode::BAD_REQUEST, StatusCode::RANGE_NOT_SATISFIABLE, StatusCode::NOT_IMPLEMENTED];
+/// The bytes of a download in order, unverified. It ends after the last byte, or after an error.
+///
+/// An empty part shows that the origin is sending bytes that were received before: see [`cost_of`].
+pub type Download = BoxStream<'static, Result<Bytes, OriginError>>;
 
-/// The bytes that the ranges of all adaptive downloads may hold besides their first: 16 MiB and 16 MiB per core, at most 256 MiB.
-static MEMORY: LazyLock<Semaphore> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    Semaphore::new((16 + 16 * cores).min(256) << 20)
-});
+/// The bytes that a part of a [`Download`] has cost its origin.
+pub fn cost_of(part: &[u8]) -> usize {
+    if part.is_empty() { SKIPPED_BYTES } else { part.len() }
+}
 
-/// The bytes of a blob in order, unverified.
-pub struct RangedBlob {
+/// Parts of the content that the caller fetches ahead of a download. The download takes them from there instead of the origin.
+pub trait Fetched: Send + Sync {
+    /// The first run of a range that the download is about to read. The caller begins no fetch before the end of that run.
+    fn claim(&self, wanted: Range<u64>) -> Run;
+}
+
+/// Each begins where the range does, and is not empty.
+pub enum Run {
+    Missing {
+        end: u64,
+    },
+    /// It may end after the range. If `bytes` gives nothing, the run is read from the origin.
+    Fetched {
+        end: u64,
+        bytes: BoxFuture<'static, Option<Bytes>>,
+    },
+}
+
+/// A read of a blob or file over one connection at a time, which resumes what breaks off.
+pub(crate) trait Response: Send + Sized + 'static {
+    /// The next bytes, never empty. `None` after the last one.
+    fn read(&mut self) -> impl Future<Output = Result<Option<Bytes>, OriginError>> + Send;
+    /// The offset of the next bytes.
+    fn offset(&self) -> u64;
+    /// The host that is sending the bytes.
+    fn host(&self) -> Option<Arc<Host>>;
+    /// A read of another range of the same content. It makes two attempts, and fails if the server ignores ranges.
+    fn fork(&self, range: Range<u64>) -> Self;
+    /// Gives a fork the retries and the mirrors of `lead`.
+    fn succeed(&mut self, lead: &Self);
+    /// Makes a new connection begin at `offset`, if that lies ahead.
+    fn resume_at(&mut self, offset: u64);
+}
+
+pub(crate) struct Ranged<R> {
     position: u64,
     size: u64,
-    /// The section that is at `position`. Ranges begin at its end.
-    single: Option<BlobStream>,
-    /// A stream that is never read. Others are forked from it.
-    template: BlobStream,
-    ranges: VecDeque<Range>,
-    width: Width,
-    host: Option<Arc<Host>>,
-    /// The bytes that all connections have received since `sampled`.
-    received: Arc<AtomicU64>,
-    /// The time for which the reader has waited since `sampled`.
-    waited: Duration,
-    sampled: Instant,
+    lead: Lead<R>,
+    /// The lead that takes over at its offset, if its request succeeds.
+    next_lead: Option<(u64, JoinSet<Option<Lead<R>>>)>,
+    /// The position and the time at which the lead was last read or replaced.
+    renewed: (u64, Instant),
+    /// The position at which a new lead was refused, so that the old one has to catch up.
+    refused_at: Option<u64>,
+    /// Consecutive. The lead reads up to the first.
+    ranges: VecDeque<Section>,
+    widening: Widening,
+    fetched: Option<Arc<dyn Fetched>>,
+}
+
+struct Lead<R> {
+    response: R,
+    /// The first part of a new lead.
+    unread: Bytes,
 }
 
 /// A range that is being downloaded, or waits in memory.
-struct Range {
-    end: u64,
+struct Section {
+    /// The bytes that have not been taken from `parts`.
+    rest: Range<u64>,
     /// The length of the range bounds the queue.
     parts: mpsc::UnboundedReceiver<Result<Bytes, OriginError>>,
     _task: JoinSet<()>,
     _memory: Option<SemaphorePermit<'static>>,
 }
 
-impl RangedBlob {
-    /// Starts to read the blob at `offset`, over a fixed number of `connections` or as many as help.
-    ///
-    /// # Errors
-    /// As [`Origin::open_blob`].
-    pub async fn open(
-        origin: &Origin,
-        layer: &LayerRef,
-        offset: u64,
+impl<R: Response> Ranged<R> {
+    /// Reads on from `response`, which runs to the end. Without a `size` no ranges are used.
+    pub fn download(
+        response: R,
+        size: Option<u64>,
         connections: Option<usize>,
-    ) -> Result<Self, OriginError> {
-        Self::open_with(origin, layer, offset, connections, Storage::default()).await
-    }
-
-    /// The same from a `url` that [`Self::location`] has returned on another peer. The registry gets no request.
-    ///
-    /// # Errors
-    /// The URL is invalid, or its first request fails.
-    pub async fn open_at(
-        origin: &Origin,
-        layer: &LayerRef,
-        url: &str,
-        offset: u64,
-        connections: Option<usize>,
-    ) -> Result<Self, OriginError> {
-        let is_plain = |url: &Url| ["http", "https"].contains(&url.scheme()) && url.username().is_empty();
-        let url =
-            Url::parse(url).ok().filter(is_plain).ok_or_else(|| OriginError::Url("a lent URL".into()))?;
-        Self::open_with(origin, layer, offset, connections, Storage::lent(url)).await
-    }
-
-    /// The URL on another host to which the registry redirects this peer for the blob. It is usually signed, and opens only that blob.
-    ///
-    /// # Errors
-    /// As [`Origin::open_blob`].
-    pub async fn location(origin: &Origin, layer: &LayerRef) -> Result<Option<String>, OriginError> {
-        let mut route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        let ask = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(ByteRange::new(0, 1)) };
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            match origin.fetcher.get(Target { endpoint, repository: &layer.repository }, ask, patience).await
-            {
-                Ok(reply) => return Ok((!endpoint.owns(&reply.url)).then(|| reply.url.into())),
-                Err(error) => route.after(error)?,
-            }
-        }
-    }
-
-    /// Ends after the last byte, or after an error.
-    pub fn into_stream(self) -> BoxStream<'static, Result<Bytes, OriginError>> {
-        let next = async |mut blob: Self| Ok(blob.next().await?.map(|part| (part, blob)));
-        stream::try_unfold(self, next).boxed()
-    }
-
-    async fn open_with(
-        origin: &Origin,
-        layer: &LayerRef,
-        offset: u64,
-        connections: Option<usize>,
-        storage: Storage,
-    ) -> Result<Self, OriginError> {
-        let size = layer.size;
-        let is_large = size.saturating_sub(offset) > 2 * MAX_RANGE_BYTES;
-        let mut width = if is_large { Width::new(connections) } else { Width::new(Some(1)) };
-        let end = section_end(&mut width, offset, size);
-        let open = async |end: u64| {
-            let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-            BlobStream::open(origin.fetcher.clone(), layer.clone(), route, offset..end, storage.clone()).await
+        fetched: Option<Arc<dyn Fetched>>,
+    ) -> Download {
+        let position = response.offset();
+        let ranged = Self {
+            position,
+            size: size.unwrap_or(u64::MAX),
+            lead: Lead { response, unread: Bytes::new() },
+            next_lead: None,
+            renewed: (position, Instant::now()),
+            refused_at: None,
+            ranges: VecDeque::new(),
+            fetched: fetched.filter(|_| size.is_some()),
+            widening: Widening::new(size.map_or(0, |size| size.saturating_sub(position)), connections),
         };
-        let first = match open(end).await {
-            Err(OriginError::Refused { status, .. }) if end < size && REFUSES_RANGES.contains(&status) => {
-                open(size).await?
-            }
-            opened => opened?,
-        };
-        let (template, host, sampled) = (first.fork(0..0), first.host(), Instant::now());
-        let (ranges, received, waited) = Default::default();
-        Ok(Self {
-            position: offset,
-            size,
-            single: Some(first),
-            template,
-            ranges,
-            width,
-            host,
-            received,
-            waited,
-            sampled,
-        })
+        let next = async |mut it: Box<Self>| Ok(it.next().await?.map(|part| (part, it)));
+        stream::try_unfold(Box::new(ranged), next).boxed()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if self.position == self.size {
+        while self.ranges.pop_front_if(|range| range.rest.end <= self.position).is_some() {}
+        if self.position == self.size && self.lead.offset() < self.size {
             return Ok(None);
         }
-        self.adapt();
+        self.renew_lead();
         self.request_ranges();
-        let began = Instant::now();
-        let part = self.receive().await?;
-        self.waited += began.elapsed();
+        if self.ranges.is_empty()
+            && self.position < self.size
+            && let run @ Run::Fetched { .. } = self.claim(self.position, NEAR_BYTES)
+        {
+            self.queue(self.position, run, None);
+        }
+        let part = match self.read_range().await {
+            Some(part) => Some(part),
+            None => self.read_lead().await?,
+        };
         self.position += part.as_ref().map_or(0, |part| part.len() as u64);
         Ok(part)
     }
 
-    async fn receive(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if let Some(range) = self.ranges.front_mut().filter(|_| self.single.is_none()) {
-            let error = match range.parts.recv().await {
-                Some(Ok(part)) => return Ok(Some(part)),
-                Some(Err(error)) => error.to_string(),
-                None => "its task has ended".into(),
+    /// New bytes from the first range. While the lead is at the position, it waits for no range.
+    async fn read_range(&mut self) -> Option<Bytes> {
+        let (position, has_lead) = (self.position, self.lead.offset() == self.position);
+        let range = self.ranges.front_mut().filter(|range| range.rest.start <= position)?;
+        let error = loop {
+            if has_lead && range.parts.is_empty() && !range.parts.is_closed() {
+                return None;
+            }
+            let (at, part) = match range.parts.recv().await {
+                Some(Ok(part)) => (range.rest.start, part),
+                Some(Err(error)) => break error.to_string(),
+                None => break "its task has ended".into(),
             };
-            tracing::info!(error, "failed to download a range of a layer; using one connection");
-            self.ranges.clear();
-            self.width.give_up();
-        }
-        let single = self.single.get_or_insert_with(|| {
-            self.received.store(0, Ordering::Relaxed);
-            (self.sampled, self.waited) = (Instant::now(), Duration::ZERO);
-            self.template.fork(self.position..section_end(&mut self.width, self.position, self.size))
-        });
-        let part = single.next().await.transpose()?;
-        self.received.fetch_add(part.as_ref().map_or(0, |part| part.len() as u64), Ordering::Relaxed);
-        Ok(part)
+            range.rest.start += part.len() as u64;
+            if range.rest.start > position {
+                return Some(part.slice((position - at) as usize..));
+            }
+        };
+        tracing::info!(error, "failed to download a range; continuing over one connection");
+        self.ranges.clear();
+        self.widening.note_failure();
+        None
     }
 
-    /// Drops the requests that have ended, and measures the rate: over a whole section, or over a sample's time of ranges.
-    fn adapt(&mut self) {
+    /// New bytes from the lead, or an empty part while it catches up.
+    async fn read_lead(&mut self) -> Result<Option<Bytes>, OriginError> {
         let position = self.position;
-        self.ranges.retain(|range| range.end > position);
-        let section = self.single.take_if(|single| single.end() == position);
-        if let Some(section) = &section {
-            (self.template, self.host) = (section.fork(0..0), section.host());
+        if self.lead.offset() + NEAR_BYTES < position && self.refused_at != Some(position) {
+            match Lead::open(self.lead.response.fork(position..self.size)).await {
+                Some(lead) => self.lead.replace(lead),
+                None => self.refused_at = Some(position),
+            }
         }
-        let elapsed = self.sampled.elapsed();
-        let is_due = if self.width.connections() == 1 { section.is_some() } else { elapsed >= SAMPLE_TIME };
-        if !is_due {
-            return;
+        self.lead.response.resume_at(position);
+        let (began, mut skipped) = (Instant::now(), 0);
+        while skipped < SKIPPED_BYTES {
+            let Some(part) = self.lead.read().await? else { return Ok(None) };
+            let new = self.lead.offset().saturating_sub(position) as usize;
+            if new > 0 {
+                let part = part.slice(part.len() - new..);
+                self.widening.note_part(&self.lead.response, &part, began.elapsed(), self.size);
+                self.renewed = (position, Instant::now());
+                return Ok(Some(part));
+            }
+            skipped += part.len();
         }
-        self.sampled = Instant::now();
-        self.width.note(Sample {
-            bytes: self.received.swap(0, Ordering::Relaxed),
-            elapsed,
-            waited: std::mem::take(&mut self.waited),
-            may_try: self.size - position >= MIN_TRIAL_BYTES,
-            is_throttled: self.host.as_ref().is_some_and(|host| host.was_paused(BACK_OFF)),
-        });
+        Ok(Some(Bytes::new()))
     }
 
     fn request_ranges(&mut self) {
-        let (connections, length) = (self.width.connections(), self.width.range_bytes());
-        while connections > 1 && self.ranges.len() + usize::from(self.single.is_some()) < connections {
-            let after_single = self.single.as_ref().map_or(self.position, BlobStream::end);
-            let start = self.ranges.back().map_or(after_single, |range| range.end);
-            // The first range is free, so that a download goes on while others hold the memory.
-            let is_free = self.width.is_fixed() || self.ranges.is_empty();
-            let memory = MEMORY.try_acquire_many(if is_free { 0 } else { length as u32 }).ok();
-            if start >= self.size || memory.is_none() {
+        let Some(share) = self.widening.share() else { return };
+        let has_lead = self.lead.offset() == self.position;
+        let Some(plan) = share.plan(has_lead && self.ranges.is_empty()) else { return };
+        let running = self.ranges.iter().filter(|range| !range.parts.is_closed()).count();
+        for _ in running + usize::from(has_lead)..plan.connections {
+            let first = self.position + if has_lead { plan.range_bytes } else { 0 };
+            let start = self.ranges.back().map_or(first, |range| range.rest.end);
+            if start >= self.size {
                 return;
             }
-            let end = self.size.min(start + length);
-            let (mut stream, received) = (self.template.fork_range(start..end), self.received.clone());
-            let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
-            task.spawn(async move {
-                while let Some(part) = stream.next().await {
-                    received.fetch_add(part.as_ref().map_or(0, |part| part.len() as u64), Ordering::Relaxed);
-                    let _ = send.send(part);
+            let Some(memory) = plan.reserve(self.ranges.len()) else { return };
+            self.queue(start, self.claim(start, plan.range_bytes), Some(memory));
+        }
+    }
+
+    fn claim(&self, start: u64, bytes: u64) -> Run {
+        let end = self.size.min(start + bytes);
+        self.fetched.as_ref().map_or(Run::Missing { end }, |fetched| fetched.claim(start..end))
+    }
+
+    fn queue(&mut self, start: u64, run: Run, _memory: Option<SemaphorePermit<'static>>) {
+        let (end, fetched) = match run {
+            Run::Missing { end } => (end, None),
+            Run::Fetched { end, bytes } => (end, Some(bytes)),
+        };
+        let (mut response, host) = (self.lead.response.fork(start..end), self.widening.host());
+        let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
+        task.spawn(async move {
+            if let Some(bytes) = OptionFuture::from(fetched).await.flatten() {
+                return drop(send.send(Ok(bytes)));
+            }
+            let mut began = Instant::now();
+            while let Some(part) = response.read().await.transpose() {
+                let (bytes, waited) = (part.as_ref().map_or(0, Bytes::len), began.elapsed());
+                host.iter().for_each(|host| host.width.record(bytes, waited));
+                began = Instant::now();
+                let _ = send.send(part);
+            }
+        });
+        self.ranges.push_back(Section { rest: start..end, parts, _task: task, _memory });
+    }
+
+    /// Keeps a waiting lead alive and near. The old one stays until the new one has answered and the position has reached it.
+    fn renew_lead(&mut self) {
+        if let Some((start, task)) = &mut self.next_lead {
+            if *start <= self.position
+                && let Some(ended) = task.try_join_next()
+            {
+                if let Ok(Some(lead)) = ended
+                    && lead.offset() > self.lead.offset()
+                {
+                    self.lead.replace(lead);
                 }
-            });
-            self.ranges.push_back(Range { end, parts, _task: task, _memory: memory });
+                self.next_lead = None;
+            }
+            return;
+        }
+        let (at, time) = self.renewed;
+        let is_due =
+            self.position - at >= RENEW_BYTES.max(self.size / RENEW_PART) || time.elapsed() >= RENEW_AFTER;
+        let Some(start) = self.ranges.back().map(|range| range.rest.end) else { return };
+        if is_due && start < self.size {
+            let mut task = JoinSet::new();
+            task.spawn(Lead::open(self.lead.response.fork(start..self.size)));
+            (self.next_lead, self.renewed) = (Some((start, task)), (self.position, Instant::now()));
         }
     }
 }
 
-/// The end of the next request over one connection. It includes a rest that is too short for a trial.
-fn section_end(width: &mut Width, start: u64, size: u64) -> u64 {
-    if width.connections() > 1 {
-        return size.min(start + MAX_RANGE_BYTES);
+impl<R: Response> Lead<R> {
+    /// A response counts only once it has sent bytes.
+    async fn open(mut response: R) -> Option<Self> {
+        let unread = response.read().await.ok()??;
+        Some(Self { response, unread })
     }
-    let end = start.saturating_add(width.take_section_bytes());
-    if size.saturating_sub(end) < MIN_TRIAL_BYTES { size } else { end }
+
+    fn replace(&mut self, mut new: Self) {
+        new.response.succeed(&self.response);
+        *self = new;
+    }
+
+    fn offset(&self) -> u64 {
+        self.response.offset() - self.unread.len() as u64
+    }
+
+    async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
+        match self.unread.is_empty() {
+            true => self.response.read().await,
+            false => Ok(Some(std::mem::take(&mut self.unread))),
+        }
+    }
 }

@@ -11,9 +11,6 @@ use crate::{config, content, everything, kind, origin};
 
 pub const BYTES: usize = 100_003;
 pub static FILE: LazyLock<Bytes> = LazyLock::new(|| content(BYTES));
-const SPAN: usize = 4 << 20;
-/// Two spans over one connection, four at once, and a short one.
-static LARGE: LazyLock<Bytes> = LazyLock::new(|| FILE.repeat(6 * SPAN / BYTES + 1).into());
 
 pub fn version(bytes: Option<usize>) -> FileVersion {
     let bytes = bytes.map(|bytes| bytes as u64);
@@ -249,39 +246,6 @@ async fn a_body_without_a_length_of_its_own_is_held_to_that_of_the_version() {
     let (received, end) = drain(open(&server, Some(BYTES - 1), 0), &FILE).await;
     assert!(received < BYTES && end == "too-long", "{received} bytes, {end}");
     assert_eq!(drain(open(&server, Some(BYTES + 1), 0), &FILE).await, (BYTES, "truncated".into()));
-}
-
-#[tokio::test]
-async fn a_large_file_comes_in_order_over_several_connections() {
-    // The third span comes last of four, and only to who asks for them at once; the fourth breaks off.
-    let server = Server::start(|it| match it.range(LARGE.len()).unwrap().start {
-        start if start == 7 + 2 * SPAN => Reply::file(it, &LARGE).after(7),
-        start if start == 7 + 3 * SPAN => Reply::file(it, &LARGE).cut(100),
-        _ => Reply::file(it, &LARGE),
-    });
-    assert_eq!(drain(open(&server, Some(LARGE.len()), 7), &LARGE).await, (LARGE.len() - 7, "ok".into()));
-    let mut ranges: Vec<_> = server.asked().iter().map(|it| it.range(usize::MAX).unwrap()).collect();
-    ranges.sort_by_key(|range| range.start);
-    let mut expected: Vec<_> = (0..7).map(|n| 7 + n * SPAN..LARGE.len().min(7 + (n + 1) * SPAN)).collect();
-    expected.insert(4, 107 + 3 * SPAN..7 + 4 * SPAN);
-    assert_eq!(ranges, expected);
-}
-
-#[tokio::test]
-async fn a_span_that_is_not_given_as_asked() {
-    let table: [(&str, Script, (usize, &str)); 4] = [
-        ("ranges are ignored", |_| Reply::whole(&LARGE), (LARGE.len(), "ok")),
-        ("more than the span", |_| Reply::part(&LARGE, 3 * SPAN..LARGE.len()), (LARGE.len(), "ok")),
-        ("another version", |it| Reply::file(it, &LARGE).with("etag", "\"two\""), (3 * SPAN, "changed")),
-        ("another span", |_| Reply::part(&LARGE, 0..SPAN), (3 * SPAN, "protocol ContentRange")),
-    ];
-    for (what, fourth, (bytes, end)) in table {
-        let server = Server::start(move |it| match it.range(LARGE.len()) {
-            Some(range) if range.start == 3 * SPAN => fourth(it),
-            _ => Reply::file(it, &LARGE),
-        });
-        assert_eq!(drain(open(&server, Some(LARGE.len()), 0), &LARGE).await, (bytes, end.into()), "{what}");
-    }
 }
 
 #[tokio::test]

@@ -1,65 +1,113 @@
-//! Connections that a download adds by itself.
+//! Ranges over real connections, from servers that misbehave in every request after the first few.
 
-use d7y_origin::RangedBlob;
-use d7y_origin::testing::Turn;
+use std::sync::{Arc, LazyLock};
+
+use d7y_origin::{Download, FileAccess, RangedBlob};
+use d7y_types::{FileRef, Sha256Digest};
 use futures_util::TryStreamExt;
+use futures_util::future::join_all;
 
 use super::*;
+use crate::files::version;
+use crate::scripted::{Asked, Reply, Script, Server};
 
-const SIZE: usize = 80 << 20;
+static LARGE: LazyLock<Bytes> = LazyLock::new(|| content(1_000_003).repeat(36).into());
 
-/// The responses are `first`, then `then`. The reader only waits, so more connections are tried. Returns the `Range` header of each request.
-async fn download(config: OriginConfig, first: Turn, then: Turn) -> Vec<Option<String>> {
-    let (registry, blob) = (FakeRegistry::start().await, content(1 << 20).repeat(SIZE >> 20));
-    let layer = registry.add_blob("app", blob.clone());
-    registry.then([first]);
-    registry.always(then);
-    let parts = RangedBlob::open(&Origin::new(config).unwrap(), &layer, 0, None).await.unwrap().into_stream();
-    assert!(parts.try_collect::<Vec<_>>().await.unwrap().concat() == blob, "other bytes");
-    registry.seen().into_iter().map(|seen| seen.range).collect()
+fn served(asked: &Asked) -> Reply {
+    Reply::file(asked, &LARGE)
+}
+
+/// The first response is slow until the server has had so many `requests`, so that the client has a reason to make them.
+fn server(requests: usize, script: impl Fn(&Asked) -> Reply + Send + Sync + 'static) -> Server {
+    Server::start(move |it| if it.number == 0 { served(it).slow_until(requests) } else { script(it) })
+}
+
+async fn open_blob(origin: &Origin, server: &Server) -> Download {
+    let digest = Sha256Digest([1; 32]);
+    let layer = LayerRef {
+        registry: server.host.clone(),
+        repository: "app".into(),
+        digest,
+        diff_id: digest,
+        size: LARGE.len() as u64,
+        compression: d7y_types::Compression::None,
+        format: d7y_types::Format::Tar,
+    };
+    RangedBlob::open(origin, &layer, 0, None).await.unwrap().into_stream()
+}
+
+fn open_file(origin: &Origin, server: &Server) -> Download {
+    let file = FileRef::new(server.url("/file"), version(Some(LARGE.len())));
+    origin.download_file(&file, &FileAccess::default(), 0, None).unwrap()
+}
+
+/// Checks the bytes, and returns the number of copies that have arrived.
+async fn copies(origin: &Origin, download: Download, what: &str) -> f64 {
+    let check = async |at: usize, part: Bytes| {
+        assert!(LARGE[at..].starts_with(&part), "{what}: other bytes at {at}");
+        Ok(at + part.len())
+    };
+    assert_eq!(download.try_fold(0, check).await.expect(what), LARGE.len(), "{what}");
+    origin.stats().hosts.iter().map(|host| host.bytes).sum::<u64>() as f64 / LARGE.len() as f64
 }
 
 #[tokio::test]
-async fn ranges_follow_the_first_section_and_request_each_byte_once() {
-    let one_slot = OriginConfig { max_connections_per_host: 1.try_into().unwrap(), ..config() };
-    for config in [config(), one_slot] {
-        let parse = |header: Option<String>| {
-            let header = header.expect("a range");
-            let (first, last) = header.strip_prefix("bytes=").unwrap().split_once('-').unwrap();
-            (first.parse::<usize>().unwrap(), last.parse().map_or(SIZE, |last: usize| last + 1))
-        };
-        let mut ranges: Vec<_> =
-            download(config, Turn::Serve, Turn::Serve).await.into_iter().map(parse).collect();
-        ranges.sort_unstable();
-        assert!(ranges.len() >= 4, "{ranges:?}");
-        assert!(ranges.windows(2).all(|pair| pair[0].1 == pair[1].0), "{ranges:?}");
+async fn what_one_request_would_deliver_arrives_at_about_one_copy() {
+    let faults: [(&str, Script); 12] = [
+        ("none", served),
+        ("401", |_| Reply::status(401)),
+        ("404", |_| Reply::status(404)),
+        ("416", |_| Reply::status(416)),
+        ("429", |_| Reply::status(429).with("retry-after", "0")),
+        ("503", |_| Reply::status(503)),
+        ("a loop", |it| Reply::redirect(307, &it.target)),
+        ("ranges are ignored", |_| Reply::whole(&LARGE)),
+        ("another range", |_| Reply::part(&LARGE, 0..1 << 20)),
+        ("another length", |it| Reply::file(it, &LARGE.slice(1..))),
+        ("no body", |it| served(it).cut(0)),
+        ("no response", |it| served(it).after(usize::MAX)),
+    ];
+    let check = async |(what, fault): (&str, Script), from: usize, is_blob: bool| {
+        let server = server(from + 1, move |it| if it.number < from { served(it) } else { fault(it) });
+        let origin = Origin::new(impatient_with_heads()).unwrap();
+        let download = if is_blob { open_blob(&origin, &server).await } else { open_file(&origin, &server) };
+        let what = format!("{what} from request {from} on, blob: {is_blob}");
+        let copies = copies(&origin, download, &what).await;
+        assert!(copies < 1.25 && server.asked().len() > from, "{what}: {copies} copies");
+        assert_eq!(server.seen("range")[0], "-", "{what}");
+    };
+    let cases = faults.into_iter().enumerate().flat_map(|(number, fault)| {
+        [check(fault, 1, number % 2 == 0), check(fault, 2 + number % 5, number % 2 == 1)]
+    });
+    join_all(cases).await;
+}
+
+/// A response that never comes is given up after seconds instead of half a minute.
+fn impatient_with_heads() -> OriginConfig {
+    OriginConfig {
+        timeouts: Timeouts { response: Duration::from_secs(3), ..Timeouts::default() },
+        ..config()
     }
 }
 
 #[tokio::test]
-async fn a_server_without_ranges_sends_the_blob_in_one_response() {
-    assert_eq!(download(config(), Turn::IgnoreRange(usize::MAX), Turn::status(500)).await.len(), 1);
-    assert_eq!(download(config(), Turn::status(416), Turn::Serve).await[1..], [None]);
+async fn ranges_with_the_right_head_and_other_bytes_are_not_used() {
+    let shifted: Bytes = [&[0], &LARGE[..LARGE.len() - 1]].concat().into();
+    let (server, origin) = (server(2, move |it| Reply::file(it, &shifted)), origin());
+    assert!(copies(&origin, open_file(&origin, &server), "shifted").await < 1.01);
 }
 
 #[tokio::test]
-async fn one_request_fetches_the_rest_if_ranges_fail() {
-    let ranges = download(config(), Turn::Serve, Turn::IgnoreRange(usize::MAX)).await;
-    let rest = Some(format!("bytes={}-", 32 << 20));
-    assert_eq!(ranges.iter().filter(|range| **range == rest).count(), 1, "{ranges:?}");
-}
-
-#[tokio::test]
-async fn a_429_ends_the_ranges_of_the_next_download_too() {
-    let (registry, blob) = (FakeRegistry::start().await, content(1 << 20).repeat(SIZE >> 20));
-    let (layer, origin) = (registry.add_blob("app", blob.clone()), Origin::new(config()).unwrap());
-    registry.then([Turn::Serve, Turn::Status(429, vec![("retry-after", "1".into())], String::new())]);
-    let mut requests = Vec::new();
-    for _ in 0..2 {
-        let parts = RangedBlob::open(&origin, &layer, 0, None).await.unwrap().into_stream();
-        assert!(parts.try_collect::<Vec<_>>().await.unwrap().concat() == blob, "other bytes");
-        requests.push(registry.seen().len());
-    }
-    // One connection requests the first section and then the rest.
-    assert!(requests[1] - requests[0] <= 2, "{:?}", registry.seen());
+async fn no_range_is_open_and_a_redirect_within_the_host_is_reused() {
+    let script = Arc::new(|it: &Asked| match it.header("range") {
+        _ if it.target != "/signed" => Reply::redirect(307, "/signed"),
+        Some(range) if range.ends_with('-') => Reply::status(416),
+        Some(_) => served(it),
+        None => served(it).slow_until(8),
+    });
+    let (server, origin) = (Server::start(move |it| script(it)), origin());
+    copies(&origin, open_blob(&origin, &server).await, "redirected").await;
+    let asked = server.asked();
+    assert!(asked.len() >= 8 && asked[1..].iter().all(|it| it.target == "/signed"), "{asked:?}");
+    assert!(server.seen("range")[2..].iter().all(|range| !range.ends_with('-')), "{asked:?}");
 }

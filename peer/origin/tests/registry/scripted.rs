@@ -40,6 +40,7 @@ pub struct Reply {
     body: Bytes,
     sent_bytes: usize,
     after_requests: usize,
+    slow_until: usize,
     stays_open: bool,
 }
 
@@ -82,7 +83,15 @@ impl Reply {
     pub fn new(status: u16, body: impl Into<Bytes>) -> Self {
         let body: Bytes = body.into();
         let headers = vec![("content-length", body.len().to_string())];
-        Self { status, headers, body, sent_bytes: usize::MAX, after_requests: 0, stays_open: false }
+        Self {
+            status,
+            headers,
+            body,
+            sent_bytes: usize::MAX,
+            after_requests: 0,
+            slow_until: 0,
+            stays_open: false,
+        }
     }
 
     pub fn status(status: u16) -> Self {
@@ -155,24 +164,30 @@ impl Reply {
         Self { after_requests, ..self }
     }
 
-    fn encode(&self, method: &str) -> Vec<u8> {
+    /// It comes at about 400 kB/s until the server has had so many requests.
+    pub fn slow_until(self, slow_until: usize) -> Self {
+        Self { slow_until, ..self }
+    }
+
+    /// The bytes to send, in two parts, so that a large body is not copied.
+    fn encode(&self, method: &str) -> (Vec<u8>, Bytes) {
         let mut out = format!("HTTP/1.1 {} Scripted\r\nconnection: close\r\n", self.status).into_bytes();
         for (name, value) in &self.headers {
             out.extend(format!("{name}: {value}\r\n").bytes());
         }
         out.extend(b"\r\n");
-        let sent = &self.body[..self.body.len().min(self.sent_bytes)];
+        let sent = self.body.slice(..self.body.len().min(self.sent_bytes));
         if method == "HEAD" {
-            return out;
+            return (out, Bytes::new());
         }
         if !self.headers.iter().any(|(name, _)| *name == "transfer-encoding") {
-            return [&out, sent].concat();
+            return (out, sent);
         }
         let last = (self.sent_bytes == usize::MAX).then_some(&[][..]);
         for chunk in sent.chunks(7001).chain(last) {
             out.extend_from_slice(&[format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
         }
-        out
+        (out, Bytes::new())
     }
 }
 
@@ -203,7 +218,13 @@ async fn answer(stream: TcpStream, script: Arc<impl Fn(&Asked) -> Reply>, log: w
     let reply = script(&asked);
     log.subscribe().wait_for(|log| log.len() >= reply.after_requests).await.unwrap();
     // A client may leave in the middle.
-    let _ = stream.write_all(&reply.encode(&asked.method)).await;
+    let (head, mut body) = reply.encode(&asked.method);
+    let _ = stream.write_all(&[&head[..], &body.split_to(body.len().min(1 << 17))].concat()).await;
+    while log.borrow().len() < reply.slow_until && !body.is_empty() {
+        let _ = stream.write_all(&body.split_to(body.len().min(8 << 10))).await;
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    let _ = stream.write_all(&body).await;
     if reply.stays_open {
         std::future::pending::<()>().await;
     }

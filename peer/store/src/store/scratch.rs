@@ -2,32 +2,56 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Deref;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use d7y_types::TaskId;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::Store;
 
-/// A file without a name. The store's limit counts what is written to it until it is dropped.
+/// A file without a name. The store's limit counts what is written to it until it is freed or dropped.
 #[derive(Debug)]
-pub struct Scratch<'a> {
-    store: &'a Store,
+pub struct Scratch<S: Deref<Target = Store>> {
+    store: S,
     task: TaskId,
-    file: File,
+    file: Arc<File>,
     bytes: AtomicU64,
 }
 
 impl Store {
-    pub fn scratch(&self, task: TaskId) -> io::Result<Scratch<'_>> {
-        let path = self.contents.staging_path("scratch");
-        let file = File::create_new(&path)?;
-        fs::remove_file(path)?;
-        Ok(Scratch { store: self, task, file, bytes: AtomicU64::new(0) })
+    pub fn scratch(&self, task: TaskId) -> io::Result<Scratch<&Self>> {
+        Scratch::new(self, task)
     }
 }
 
-impl FileExt for Scratch<'_> {
+impl<S: Deref<Target = Store>> Scratch<S> {
+    pub fn new(store: S, task: TaskId) -> io::Result<Self> {
+        let path = store.contents.staging_path("scratch");
+        let file = Arc::new(File::create_new(&path)?);
+        fs::remove_file(path)?;
+        Ok(Self { store, task, file, bytes: AtomicU64::new(0) })
+    }
+
+    pub fn file(&self) -> &Arc<File> {
+        &self.file
+    }
+
+    /// Makes a hole of a range that was written once. On a file system without holes it keeps counting.
+    pub fn free(&self, offset: u64, bytes: u64) {
+        if fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, bytes)
+            .is_ok()
+        {
+            for count in [&self.bytes, &self.store.contents.staged_bytes] {
+                count.fetch_sub(bytes, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+impl<S: Deref<Target = Store>> FileExt for Scratch<S> {
     fn read_at(&self, out: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file.read_at(out, offset)
     }
@@ -42,7 +66,7 @@ impl FileExt for Scratch<'_> {
     }
 }
 
-impl Drop for Scratch<'_> {
+impl<S: Deref<Target = Store>> Drop for Scratch<S> {
     fn drop(&mut self) {
         self.store.contents.staged_bytes.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }

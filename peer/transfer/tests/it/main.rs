@@ -8,6 +8,7 @@ mod drain;
 mod fake;
 mod fetch;
 mod hostile;
+mod joins;
 mod open;
 mod raw;
 mod wires;

@@ -17,8 +17,8 @@ const USES: &[(&str, &[&str])] = &[
     ("snapshotter/fuse", &["types"]),
     ("peer/core", &["types"]),
     ("peer/gossip", &["types"]),
-    ("peer/transfer", &["chassis", "identity", "types"]),
-    ("peer/origin", &["types"]),
+    ("peer/transfer", &["chassis", "identity", "types", "width"]),
+    ("peer/origin", &["types", "width"]),
     ("proto/local-client", &["proto", "types"]),
     ("peer/store", &["chassis", "image", "types"]),
     (

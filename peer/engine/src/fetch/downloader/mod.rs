@@ -14,7 +14,7 @@ use d7y_chassis::tasks::Tasks;
 use d7y_identity::Identity;
 use d7y_peer_core::{Event, TaskEvent};
 use d7y_store::{Layer, Store};
-use d7y_transfer::HaveReader;
+use d7y_transfer::{HaveReader, ParentWidth};
 use d7y_types::{Lane, Moment, PackId, TaskId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -34,6 +34,7 @@ use crate::fetch::recheck::Rechecker;
 pub struct Downloader {
     config: EngineConfig,
     identity: Identity,
+    width: ParentWidth,
     store: Arc<Store>,
     cluster: Arc<Cluster>,
     tasks: Tasks,
@@ -59,6 +60,7 @@ impl Downloader {
         let (haves, engaged) = <(Arc<Haves>, Arc<Engaged>)>::default();
         let context = FetchContext {
             download: parts.rates.download.clone(),
+            width: ParentWidth::new(identity.clone()),
             ranges: reads.ranges.clone(),
             workers: reads.workers.clone(),
             policy: config.policy(),
@@ -83,6 +85,7 @@ impl Downloader {
         let this = Arc::new(Self {
             dedup: Dedup::new(store.clone(), trust, config.background),
             access: access.clone(),
+            width: context.width.clone(),
             origin_reads: reads.clone(),
             decoding: Decoding::default(),
             fetcher: fetcher.clone(),
@@ -181,6 +184,11 @@ impl Downloader {
     /// The queue of the fetch loop, for the groups that send it commands of their own.
     pub(crate) fn fetcher(&self) -> &Fetcher {
         &self.fetcher
+    }
+
+    /// The connections that this peer may have to its parents.
+    pub(crate) fn width(&self) -> &ParentWidth {
+        &self.width
     }
 
     /// The memory budget that all indexes share while they are decoded.

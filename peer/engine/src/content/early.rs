@@ -1,0 +1,65 @@
+//! The origin as the source of a file's early pieces.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d7y_image::{Chunk, Codec};
+use d7y_origin::FileAccess;
+use d7y_peer_core::policy::{EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
+use d7y_store::Staging;
+use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FileRef};
+use futures_util::{StreamExt, stream};
+
+use super::OriginReads;
+use super::file::piece_bytes;
+use crate::progress::early::{EarlyPieces, Layout, Signed};
+
+impl OriginReads {
+    /// The pieces of a file that is being staged, if some may be fetched before their turn. A task with a rate limit comes in order.
+    pub fn early_layout(&self, staging: &Staging) -> Option<Layout> {
+        let Content::File(file) = staging.reference() else { return None };
+        let layout = Layout { file_bytes: file.version.bytes?, piece_bytes: piece_bytes(&file.version) };
+        let is_regular = staging.chunk(0).is_none_or(|(first, _)| first.bytes() == layout.piece_bytes);
+        let is_plain = file.blob().is_none() && self.rates.portion(file.task()).is_none();
+        (layout.file_bytes > FAR_AHEAD_BYTES && is_regular && is_plain).then_some(layout)
+    }
+
+    pub(super) fn early_from_origin(
+        &self,
+        staging: &Staging,
+        file: &FileRef,
+        access: &FileAccess,
+    ) -> Option<Arc<EarlyPieces>> {
+        let (layout, parts, task) =
+            (self.early_layout(staging)?, self.origin.file_parts(file, access)?, file.task());
+        let (trust, rates) = (self.trust.clone(), self.rates.clone());
+        let read = move |number: u32| {
+            let (parts, trust, rates) = (parts.clone(), trust.clone(), rates.clone());
+            async move {
+                // The metrics count these bytes when the download takes them.
+                rates.back_to_source.pay(layout.piece_bytes as usize).await;
+                let data = parts.read(layout.range(number)).await.ok()?;
+                let sign = move || {
+                    let (chunk, data) = piece_of(data);
+                    let seal = trust.seal_pieces(task, &layout.statement(number, &chunk));
+                    (number, Signed { chunk, seal }, data)
+                };
+                tokio::task::spawn_blocking(sign).await.ok()
+            }
+        };
+        let source = move |numbers| {
+            let pieces =
+                stream::iter(numbers).map(read.clone()).buffer_unordered(EARLY_GROUP_PIECES as usize);
+            pieces.filter_map(std::future::ready).boxed()
+        };
+        Some(EarlyPieces::new(self.store.clone(), task, layout, staging.len(), Box::new(source)))
+    }
+}
+
+/// Pads bytes to whole blocks, and makes their record.
+fn piece_of(mut data: Vec<u8>) -> (Chunk, Bytes) {
+    data.resize(data.len().next_multiple_of(BLOCK_BYTES as usize), 0);
+    let (blocks, frame_bytes) = ((data.len() as u64 / BLOCK_BYTES) as u32, data.len() as u32);
+    let hash = ChunkHash(*blake3::hash(&data).as_bytes());
+    (Chunk { device_block: 0, blocks, pack_offset: 0, frame_bytes, codec: Codec::Raw, hash }, data.into())
+}

@@ -1,0 +1,154 @@
+//! Decides when one download begins to use ranges.
+//!
+//! It first *probes* the origin: it requests a few bytes that the lead has just delivered, and compares them. So an origin that refuses
+//! ranges, ignores them or sends other bytes costs one request, and the lead never stops.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::Response;
+use super::share::Share;
+use crate::stats::Host;
+
+/// No ranges begin with less than this left, or with less than the lead delivers in [`MIN_REST_TIME`].
+const MIN_REST_BYTES: u64 = 16 << 20;
+const MIN_REST_TIME: Duration = Duration::from_secs(1);
+/// The reader waits for the lead this long, and for four response times, before a probe.
+const WATCH_TIME: Duration = Duration::from_millis(250);
+const WATCH_RESPONSES: u32 = 4;
+const PROBE_BYTES: usize = 16 << 10;
+/// The time on one connection after a probe or a range has failed. It doubles with each failure.
+const PAUSE: Duration = Duration::from_secs(15);
+const MAX_FAILURES: u32 = 3;
+
+pub(super) struct Widening {
+    fixed: Option<usize>,
+    stage: Stage,
+    /// The host that last sent a part of the lead.
+    host: Option<Arc<Host>>,
+    failures: u32,
+}
+
+enum Stage {
+    Never,
+    Watching(Watch),
+    /// The task returns true if ranges work.
+    Probing(JoinSet<bool>),
+    Wide(Share),
+}
+
+/// The lead's parts since a moment, which may lie ahead.
+struct Watch {
+    since: Instant,
+    bytes: u64,
+    waited: Duration,
+}
+
+impl Widening {
+    pub fn new(rest_bytes: u64, fixed: Option<usize>) -> Self {
+        let is_single = rest_bytes <= MIN_REST_BYTES || fixed == Some(1);
+        let stage = if is_single { Stage::Never } else { Stage::Watching(Watch::after(Duration::ZERO)) };
+        Self { fixed, stage, host: None, failures: 0 }
+    }
+
+    /// Present while the download may use ranges.
+    pub fn share(&self) -> Option<&Share> {
+        if let Stage::Wide(share) = &self.stage { Some(share) } else { None }
+    }
+
+    pub fn host(&self) -> Option<Arc<Host>> {
+        self.host.clone()
+    }
+
+    pub fn note_failure(&mut self) {
+        self.stage = match self.failures + 1 {
+            MAX_FAILURES.. => Stage::Never,
+            _ => Stage::Watching(Watch::after(PAUSE * (1 << self.failures))),
+        };
+        self.failures += 1;
+    }
+
+    /// Notes the `part` that the lead has just delivered, after the reader `waited` for it.
+    pub fn note_part(&mut self, lead: &impl Response, part: &Bytes, waited: Duration, size: u64) {
+        if matches!(self.stage, Stage::Never) {
+            return;
+        }
+        self.host = lead.host().or(self.host.take());
+        let Some(host) = self.host.clone() else { return };
+        host.width.record(part.len(), waited);
+        match &mut self.stage {
+            Stage::Watching(watch) => {
+                let (end, response_time) = (lead.offset(), host.bulk_heads.slowest());
+                let is_limited = watch.is_limited(part.len(), waited, size - end, response_time);
+                let is_due = match self.fixed {
+                    Some(_) => watch.bytes > 0,
+                    None => is_limited && host.width.connections() > 1,
+                };
+                // The range must not begin at 0, where a server that ignores it would seem right.
+                let known = part.slice(part.len().saturating_sub(PROBE_BYTES).max(1)..);
+                if is_due && !known.is_empty() {
+                    // A cache that lacks the content fetches it from its beginning for each range, which takes as long as the lead did.
+                    let limit = watch.waited.mul_f64(0.6) + response_time.mul_f64(1.5);
+                    let limit = if self.fixed.is_some() { Duration::MAX } else { limit };
+                    let mut task = JoinSet::new();
+                    task.spawn(probe(lead.fork(end - known.len() as u64..end), known, limit));
+                    self.stage = Stage::Probing(task);
+                }
+            }
+            Stage::Probing(task) => match task.try_join_next() {
+                Some(Ok(true)) => self.stage = Stage::Wide(Share::new(host, self.fixed)),
+                Some(_) => self.note_failure(),
+                None => {}
+            },
+            Stage::Never | Stage::Wide(_) => {}
+        }
+    }
+}
+
+impl Watch {
+    fn after(pause: Duration) -> Self {
+        Self { since: Instant::now() + pause, bytes: 0, waited: Duration::ZERO }
+    }
+
+    /// Counts a part. True if the lead holds the reader up, and will for some time.
+    fn is_limited(
+        &mut self,
+        bytes: usize,
+        waited: Duration,
+        rest_bytes: u64,
+        response_time: Duration,
+    ) -> bool {
+        let Some(elapsed) = Instant::now().checked_duration_since(self.since) else { return false };
+        (self.bytes, self.waited) = (self.bytes + bytes as u64, self.waited + waited);
+        if self.waited < WATCH_TIME.max(response_time * WATCH_RESPONSES) {
+            return false;
+        }
+        if self.waited * 2 < elapsed {
+            *self = Self::after(Duration::ZERO);
+            return false;
+        }
+        let soon_bytes = self.bytes as f64 * MIN_REST_TIME.div_duration_f64(elapsed);
+        rest_bytes >= MIN_REST_BYTES.max(soon_bytes as u64)
+    }
+}
+
+/// True if `response` has the `known` bytes, within the `limit`.
+async fn probe(mut response: impl Response, known: Bytes, limit: Duration) -> bool {
+    let read = async {
+        let mut all = Vec::new();
+        while let Some(part) = response.read().await.map_err(|error| error.to_string())? {
+            all.extend_from_slice(&part);
+        }
+        if all == known { Ok(()) } else { Err("a range has other bytes than the first response".to_owned()) }
+    };
+    let outcome = tokio::time::timeout(limit, read).await;
+    let Err(error) = outcome.unwrap_or_else(|_| Err("a range took too long to begin".into())) else {
+        return true;
+    };
+    tracing::info!(error, "failed to download a range; continuing over one connection");
+    false
+}

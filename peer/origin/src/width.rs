@@ -1,0 +1,62 @@
+//! The number of connections that has worked for one host. All downloads from it share them.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use d7y_width::{Limits, Width};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct HostWidth {
+    width: Mutex<Width>,
+    began: Instant,
+    downloads: AtomicUsize,
+}
+
+pub(crate) struct Measured {
+    pub connections: usize,
+    pub bytes_per_second_each: f64,
+    /// The downloads that use ranges; at least 1.
+    pub downloads: usize,
+}
+
+impl Default for HostWidth {
+    fn default() -> Self {
+        let width = Mutex::new(Width::new(Limits::ORIGIN));
+        Self { width, began: Instant::now(), downloads: AtomicUsize::new(0) }
+    }
+}
+
+impl HostWidth {
+    pub fn connections(&self) -> usize {
+        self.width.lock().connections()
+    }
+
+    /// `response_time` sets the length of the next samples.
+    pub fn measured(&self, response_time: Duration) -> Measured {
+        let (mut width, downloads) = (self.width.lock(), self.downloads.load(Ordering::Relaxed).max(1));
+        width.set_response_time(response_time);
+        Measured {
+            connections: width.connections(),
+            bytes_per_second_each: width.bytes_per_second_each(),
+            downloads,
+        }
+    }
+
+    pub fn record(&self, bytes: usize, waited: Duration) {
+        self.width.lock().record(bytes as u64, waited, self.began.elapsed());
+    }
+
+    pub fn back_off(&self) {
+        self.width.lock().back_off(self.began.elapsed());
+    }
+
+    pub fn add_download(&self) {
+        self.downloads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn remove_download(&self) {
+        self.downloads.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,218 @@
+//! Decides how many connections a client joins to each connection to a parent.
+//!
+//! [`ParentWidth`] measures all of a peer's connections to parents together, and divides its connections among the busy ones.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_identity::Identity;
+use d7y_width::{JOINED_PER_PARENT, Limits, Width};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::Instant;
+
+use crate::codec::{Header, MAX_PAYLOAD_BYTES, WireError, read_frame};
+use crate::wire::Reader;
+
+/// A connection reports to the width after this many bytes, or after waiting this long.
+const REPORT_BYTES: u64 = 256 << 10;
+const REPORT_WAIT: Duration = Duration::from_millis(10);
+/// The interval between two decisions for one connection.
+pub(crate) const DECIDE_EVERY: Duration = Duration::from_millis(50);
+/// A connection is busy for this long after it has waited for a third of such an interval.
+const BUSY_FOR: Duration = Duration::from_secs(2);
+/// No connection is joined before this many bytes have come. A short transfer ends before the handshakes would pay.
+const MIN_BYTES: u64 = 4 << 20;
+
+/// The connections that a peer may have to its parents for bulk data. Clones share them.
+#[derive(Debug, Clone)]
+pub struct ParentWidth(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    me: Identity,
+    width: Mutex<Width>,
+    began: Instant,
+    busy: AtomicUsize,
+}
+
+/// The traffic of one connection and of those that are joined to it.
+#[derive(Debug)]
+pub(crate) struct Traffic {
+    width: ParentWidth,
+    bytes: AtomicU64,
+    waited_us: AtomicU64,
+    /// The chunks that were requested and have not come, and the number of joined connections.
+    open_chunks: AtomicUsize,
+    joined: AtomicUsize,
+}
+
+/// One connection's claim on the width.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    traffic: Arc<Traffic>,
+    decided: Instant,
+    busy_until: Option<Instant>,
+}
+
+/// A connection's reader, which measures its waits for bytes that the server has.
+#[derive(Debug)]
+pub(crate) struct Metered {
+    reader: Reader,
+    traffic: Option<Arc<Traffic>>,
+    is_joined: bool,
+    is_in_frame: bool,
+    waiting_since: Option<Instant>,
+    /// Not reported yet.
+    bytes: u64,
+    waited: Duration,
+}
+
+impl ParentWidth {
+    pub fn new(me: Identity) -> Self {
+        let (width, began, busy) =
+            (Mutex::new(Width::new(Limits::PARENTS)), Instant::now(), AtomicUsize::new(0));
+        Self(Arc::new(Shared { me, width, began, busy }))
+    }
+
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.0.me
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Width> {
+        self.0.width.lock().expect("no code panics with the lock held")
+    }
+}
+
+impl Traffic {
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn set_open_chunks(&self, count: usize) {
+        self.open_chunks.store(count, Ordering::Relaxed);
+    }
+
+    pub fn set_joined(&self, count: usize) {
+        self.joined.store(count, Ordering::Relaxed);
+    }
+
+    /// True if a connection that waits between two frames has a requested chunk coming.
+    fn is_due(&self, is_joined: bool) -> bool {
+        let joined = self.joined.load(Ordering::Relaxed);
+        is_joined == (joined > 0) && self.open_chunks.load(Ordering::Relaxed) >= joined.max(1)
+    }
+
+    fn record(&self, bytes: u64, waited: Duration) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
+        self.width.lock().record(bytes, waited, self.width.0.began.elapsed());
+    }
+}
+
+impl Claim {
+    pub fn new(width: &ParentWidth) -> Self {
+        let (bytes, waited_us, open_chunks, joined) = Default::default();
+        let traffic = Arc::new(Traffic { width: width.clone(), bytes, waited_us, open_chunks, joined });
+        Self { traffic, decided: Instant::now(), busy_until: None }
+    }
+
+    pub fn traffic(&self) -> &Arc<Traffic> {
+        &self.traffic
+    }
+
+    pub fn width(&self) -> &ParentWidth {
+        &self.traffic.width
+    }
+
+    /// The number of connections to join, if a decision is due. They carry all bulk data, so one alone would gain nothing.
+    pub fn decide(&mut self) -> Option<usize> {
+        let now = Instant::now();
+        let elapsed = Some(now - self.decided).filter(|elapsed| *elapsed >= DECIDE_EVERY)?;
+        self.decided = now;
+        let waited = Duration::from_micros(self.traffic.waited_us.swap(0, Ordering::Relaxed));
+        let until = match waited * 3 >= elapsed && self.traffic.bytes() >= MIN_BYTES {
+            true => Some(now + BUSY_FOR),
+            false => self.busy_until.filter(|until| now < *until),
+        };
+        self.set_busy(until);
+        let busy = self.width().0.busy.load(Ordering::Relaxed).max(1);
+        let share = self.width().lock().connections().div_ceil(busy);
+        Some(if until.is_some() && share > 1 { share.min(JOINED_PER_PARENT) } else { 0 })
+    }
+
+    /// Notes that no bytes have come for a while.
+    pub fn pause(&mut self) {
+        self.set_busy(None);
+    }
+
+    fn set_busy(&mut self, until: Option<Instant>) {
+        let busy = &self.traffic.width.0.busy;
+        match (std::mem::replace(&mut self.busy_until, until), until) {
+            (None, Some(_)) => busy.fetch_add(1, Ordering::Relaxed),
+            (Some(_), None) => busy.fetch_sub(1, Ordering::Relaxed),
+            _ => 0,
+        };
+    }
+
+    /// The time after which a connection that receives nothing has to [pause](Self::pause).
+    pub fn busy_until(&self) -> Option<Instant> {
+        self.busy_until
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.set_busy(None);
+    }
+}
+
+impl Metered {
+    pub fn new(reader: Reader) -> Self {
+        let (traffic, is_joined, is_in_frame, waiting_since, bytes, waited) = Default::default();
+        Self { reader, traffic, is_joined, is_in_frame, waiting_since, bytes, waited }
+    }
+
+    pub fn joined(reader: Reader, traffic: Arc<Traffic>) -> Self {
+        Self { traffic: Some(traffic), is_joined: true, ..Self::new(reader) }
+    }
+
+    pub fn report_to(&mut self, traffic: Arc<Traffic>) {
+        self.traffic = Some(traffic);
+    }
+
+    /// Reads a frame, and fails if no byte comes for `silence`. Cancelling it loses the place in the stream.
+    pub async fn read_frame(&mut self, silence: Duration) -> Result<(Header, Bytes), WireError> {
+        self.is_in_frame = false;
+        read_frame(&mut crate::silence::Watched::new(self, silence), MAX_PAYLOAD_BYTES).await
+    }
+}
+
+impl AsyncRead for Metered {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (this, before) = (self.get_mut(), buffer.filled().len());
+        let polled = Pin::new(&mut this.reader).poll_read(cx, buffer);
+        let Some(traffic) = &this.traffic else { return polled };
+        if polled.is_pending() {
+            if this.waiting_since.is_none() && (this.is_in_frame || traffic.is_due(this.is_joined)) {
+                this.waiting_since = Some(Instant::now());
+            }
+            return polled;
+        }
+        this.is_in_frame = true;
+        this.bytes += (buffer.filled().len() - before) as u64;
+        this.waited += this.waiting_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        if this.bytes >= REPORT_BYTES || this.waited >= REPORT_WAIT {
+            traffic.record(std::mem::take(&mut this.bytes), std::mem::take(&mut this.waited));
+        }
+        polled
+    }
+}

@@ -1,0 +1,197 @@
+//! Joined connections, on a network in memory that limits each flow and the link. The clock is paused.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use d7y_identity::{Component, Identity};
+use d7y_transfer::{Address, Client, Dialing, Event, Lane, OpenStream, Opened, Opening, ParentWidth, Wire};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
+
+use crate::fake::{FRAME_BYTES, Fetching, PACK, PATIENCE, Server, me, reference, serving};
+use crate::raw;
+use crate::wires::{Endpoint, Over};
+
+const CHUNKS: u32 = 2000;
+const JOIN: u8 = 10;
+
+/// Rates are in MB/s.
+#[derive(Clone)]
+struct Network {
+    server: Endpoint,
+    flow: f64,
+    link: f64,
+    link_free: Arc<Mutex<Instant>>,
+    /// One for each connection that was dialled.
+    flows: Arc<Mutex<Vec<AbortHandle>>>,
+}
+
+impl Network {
+    fn new(server: &Server, flow: f64, link: f64) -> Self {
+        let link_free = Arc::new(Mutex::new(Instant::now()));
+        Self { server: server.at(), flow, link, link_free, flows: Arc::default() }
+    }
+
+    async fn carry(self, mut near: tokio::io::DuplexStream, far: Box<dyn Wire>) -> std::io::Result<()> {
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+            (tokio::io::split(&mut near), tokio::io::split(far));
+        let down = async {
+            let mut buffer = vec![0; 64 << 10];
+            while let bytes @ 1.. = from_server.read(&mut buffer).await? {
+                let (now, time) = (Instant::now(), |rate| Duration::from_secs_f64(bytes as f64 / 1e6 / rate));
+                let sent = {
+                    let mut free = self.link_free.lock().unwrap();
+                    *free = now.max(*free) + time(self.link);
+                    *free
+                };
+                // The clock's step is a millisecond, which short frames would pay each time.
+                if bytes > 1024 {
+                    sleep_until(sent.max(now + time(self.flow))).await;
+                }
+                to_client.write_all(&buffer[..bytes]).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            ended = down => ended,
+            ended = tokio::io::copy(&mut from_client, &mut to_server) => ended.map(drop),
+        }
+    }
+
+    async fn fetching(&self) -> Fetching {
+        let (client, connection) = Client::connect(self.clone(), &me(), PATIENCE).await.unwrap();
+        let connection = connection.widened(&ParentWidth::new(me()), self.clone());
+        let (send, events) = mpsc::channel(16);
+        let ended = tokio::spawn(async move { connection.run(&send, |event, _| event).await });
+        assert!(client.bind(PACK) && client.get(PACK, Lane::Preheat, &Vec::from_iter(1..CHUNKS)));
+        Fetching { client, events, ended }
+    }
+}
+
+impl Address for Network {
+    fn dial<'a>(&'a self, me: &'a Identity, to: Component) -> Dialing<'a> {
+        Box::pin(async move {
+            let ((client, near), far) = (tokio::io::duplex(64 << 10), self.server.dial(me, to).await?);
+            self.flows.lock().unwrap().push(tokio::spawn(self.clone().carry(near, far)).abort_handle());
+            Ok(Box::new(client) as Box<dyn Wire>)
+        })
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("network")
+    }
+}
+
+fn rate_since(began: Instant) -> f64 {
+    f64::from(CHUNKS) * f64::from(FRAME_BYTES) / 1e6 / began.elapsed().as_secs_f64()
+}
+
+#[tokio::test(start_paused = true)]
+async fn requested_chunks_fill_the_link_and_a_demand_waits_behind_none() {
+    let (_, server) = serving(Over::Memory, CHUNKS).await;
+    let (began, mut fetching) = (Instant::now(), Network::new(&server, 8.0, 32.0).fetching().await);
+    let (mut numbers, mut demanded_at) = (Vec::new(), began);
+    while numbers.len() < CHUNKS as usize {
+        let Event::Frame { number, frame, .. } = fetching.event().await else { continue };
+        assert_eq!(frame[..4], number.to_le_bytes());
+        numbers.push(number);
+        if numbers.len() == 1500 {
+            demanded_at = Instant::now();
+            assert!(fetching.client.get(PACK, Lane::Demand, &[0]));
+        }
+        // A batch of four chunks would take 32 ms on its flow.
+        assert!(
+            number > 0 || demanded_at.elapsed() < Duration::from_millis(32),
+            "{:?}",
+            demanded_at.elapsed()
+        );
+    }
+    assert!(rate_since(began) > 24.0, "{} MB/s", rate_since(began));
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(0..CHUNKS));
+    while !matches!(fetching.event().await, Event::Connections(1)) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_link_keeps_one_connection() {
+    let (_, server) = serving(Over::Memory, CHUNKS).await;
+    let mut fetching = Network::new(&server, 1000.0, 4.0).fetching().await;
+    let (mut connections, mut with_several) = (1, 0);
+    for _ in 1..CHUNKS {
+        while let Event::Connections(count) = fetching.event().await {
+            connections = count;
+        }
+        with_several += u32::from(connections > 1);
+    }
+    assert!((1..CHUNKS / 6).contains(&with_several), "{with_several} chunks");
+}
+
+#[tokio::test(start_paused = true)]
+async fn staged_pieces_and_their_seals_keep_their_order() {
+    let (fake, server) = serving(Over::Memory, CHUNKS).await;
+    let (network, openings, began) = (Network::new(&server, 8.0, 32.0), fake.will_open(), Instant::now());
+    let mut stream = OpenStream::connect(network.clone(), &me(), &reference(), PATIENCE).await.unwrap();
+    stream.widen(&ParentWidth::new(me()), network.clone());
+    let send = async {
+        for number in 0..CHUNKS {
+            openings
+                .send(Opening::Staged { number, record: [0; 40], frame: fake.region(number) })
+                .await
+                .unwrap();
+            openings.send(Opening::Seal { pieces: number + 1, seal: [0; 96] }).await.unwrap();
+        }
+    };
+    let receive = async {
+        for expected in 0..CHUNKS {
+            let (piece, seal) = (stream.next(PATIENCE).await.unwrap(), stream.next(PATIENCE).await.unwrap());
+            assert!(matches!(piece, Opened::Staged { frame, .. } if frame[..4] == expected.to_le_bytes()));
+            assert!(matches!(seal, Opened::Seal { pieces, .. } if pieces == expected + 1));
+        }
+    };
+    tokio::join!(send, receive);
+    assert!(rate_since(began) > 22.0, "{} MB/s", rate_since(began));
+    openings.send(Opening::Index("index".into())).await.unwrap();
+    assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Index(index) if index == "index"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_joined_connection_that_breaks_ends_the_others() {
+    let (_, server) = serving(Over::Memory, CHUNKS).await;
+    let network = Network::new(&server, 8.0, 32.0);
+    let mut fetching = network.fetching().await;
+    while !matches!(fetching.event().await, Event::Connections(2..)) {}
+    network.flows.lock().unwrap()[1].abort();
+    while fetching.events.recv().await.is_some() {}
+    assert!(fetching.ended.await.unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_accepts_only_so_many_joins() {
+    let (_, server) = serving(Over::Memory, CHUNKS).await;
+    let follow = async |_| {
+        let (mut fetching, mut counts) = (Network::new(&server, 3.0, 1000.0).fetching().await, Vec::new());
+        let end = Instant::now() + Duration::from_millis(2600);
+        while let Ok(event) = tokio::time::timeout_at(end, fetching.events.recv()).await {
+            counts.extend(if let Event::Connections(count) = event.unwrap() { Some(count) } else { None });
+        }
+        (counts.last().copied().unwrap_or_default(), fetching)
+    };
+    let clients = futures_util::future::join_all((0..5).map(follow)).await;
+    assert_eq!(clients.iter().map(|(count, _)| count).sum::<u32>(), 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_join_without_the_connections_proof_is_refused() {
+    let (_, server) = serving(Over::Memory, 1).await;
+    let _first = server.bound().await;
+    let mut socket = raw::greeted(&server.at()).await;
+    socket.write_all(&raw::message(JOIN, 0, [1, 1], &[0; 32])).await.unwrap();
+    let answer = raw::read(&mut socket).await;
+    assert_eq!((answer.kind, answer.number), (JOIN, 0));
+    assert!(raw::next(&mut socket).await.is_none());
+}
