@@ -78,6 +78,7 @@ scheduler:
   # Schedulers share the tasks and replace each other. At most 8.
   replicas: 2
   config: {}
+  # The memory is enough for about 2,500 nodes (docs/how-to/sizing.md).
   resources:
     requests: {cpu: 100m, memory: 128Mi}
   extraEnv: []
@@ -91,7 +92,10 @@ scheduler:
 
 # With gossip.enabled, no seed runs: this section is ignored, and more than 1 replica is an error.
 seed:
+  # docs/how-to/sizing.md explains the replicas, the volume and the resources.
   replicas: 1
+  # The cache uses half of the volume, and at most 100 GiB, unless `config` sets store.limit.
+  # Large layers take about three times their size in the registry.
   # Without persistence, the cache is on the node's disk and is limited to 10 GiB unless `config` sets store.limit.
   volumeSize: 50Gi
   config: {}
@@ -136,6 +140,7 @@ node:
     requests: {cpu: 10m, memory: 64Mi}
   podAnnotations: {}
   priorityClassName: system-node-critical
+  # In host mode, a node that stops matching keeps d7y until you uninstall it there (docs/how-to/production.md).
   nodeSelector: {}
   tolerations:
     - operator: Exists
