@@ -125,6 +125,10 @@ impl Reports {
         let progress = self.progress(whole.content_bytes() > 0);
         let (send_from, is_ahead) =
             (self.options.send_from, self.options.ahead && self.download.shows_pieces());
+        // A mount asks this way when a program opens the file. It passes reads through only to a file of the exact length.
+        if self.options.only_here {
+            whole.remove_padding().map_err(|error| OpenFailure::internal(&error))?;
+        }
         let chunks = whole.held_chunks().filter(|_| is_ahead).unwrap_or_default();
         let answer = give(whole, done(whole, &chunks, progress), send_from)?;
         let is_all_sent =

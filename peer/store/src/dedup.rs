@@ -13,7 +13,6 @@
 //! Whatever is taken is hashed where it lies now before its bit is set. The limit counts every layer in full: when the
 //! other layer is evicted, the blocks are this one's alone.
 
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -349,7 +348,7 @@ impl Transfer<'_> {
         let mut data = vec![0; chunk.bytes() as usize];
         let Ok(theirs) = self.source.chunk(self.of) else { return Ok(false) };
         let offset = theirs.device_range().offset;
-        if self.source.device_file().read_exact_at(&mut data, offset).is_err() || hash(&data) != chunk.hash {
+        if self.source.read_device(&mut data, offset).is_err() || hash(&data) != chunk.hash {
             self.store.found_damage(self.source, self.of);
             return Ok(false);
         }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use d7y_image::{Chunk, Codec, LayerIndex};
 use parking_lot::Mutex;
@@ -23,6 +24,8 @@ pub(crate) struct Form {
     pub claims: Bitmap,
     /// The kernel lets one thread write to a file at a time, and the others would spin there.
     writing: Mutex<()>,
+    /// No byte is written from this offset on.
+    end: AtomicU64,
 }
 
 /// The uncompressed pieces, each where the index says: what the kernel and readers read.
@@ -42,7 +45,14 @@ impl Form {
         let bits = Bitmap::load(open(&bits_name)?, chunks.len() as u32);
         let bits = bits.map_err(StoreError::io(directory.join(&bits_name)))?;
         let claims = Claims::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
-        Ok(Self { name, file: Arc::new(open(name)?), bits, claims, writing: Mutex::default() })
+        Ok(Self {
+            name,
+            file: Arc::new(open(name)?),
+            bits,
+            claims,
+            writing: Mutex::default(),
+            end: u64::MAX.into(),
+        })
     }
 
     /// An empty device of which nothing lasts.
@@ -56,12 +66,26 @@ impl Form {
             bits: none(),
             claims: none(),
             writing: Mutex::default(),
+            end: u64::MAX.into(),
         })
     }
 
     pub fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let _writing = self.writing.lock();
-        self.file.write_all_at(bytes, offset)
+        let length = self.end().saturating_sub(offset).min(bytes.len() as u64);
+        self.file.write_all_at(&bytes[..length as usize], offset)
+    }
+
+    /// Shortens the file to this length, and keeps later writes from extending it.
+    pub fn end_at(&self, bytes: u64) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        self.end.store(bytes, Ordering::SeqCst);
+        if self.file.metadata()?.len() > bytes { self.file.set_len(bytes) } else { Ok(()) }
+    }
+
+    /// `u64::MAX` unless the file was shortened.
+    pub fn end(&self) -> u64 {
+        self.end.load(Ordering::SeqCst)
     }
 
     /// True when the piece is here, or said to be.

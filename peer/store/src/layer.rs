@@ -1,5 +1,4 @@
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,6 +20,7 @@ use crate::version::Version;
 use crate::write_behind::WriteBehind;
 use crate::written::Written;
 
+mod padding;
 pub(crate) mod recheck;
 pub(crate) mod small;
 mod writer;
@@ -71,6 +71,8 @@ pub struct Layer {
     pub(crate) version: Version,
     /// While it is being sent.
     shared_index: Mutex<Weak<Vec<u8>>>,
+    /// The last piece with its padding, while it is being uploaded from a device that lacks the padding.
+    last_frame: Mutex<Weak<File>>,
     /// Of frames that were not fetched because another layer had the chunk.
     pub(crate) reused_bytes: AtomicU64,
 }
@@ -102,6 +104,9 @@ impl Layer {
             ..Self::new(reference, directory.to_owned(), index, &sealed, device)
         };
         let chunks = layer.chunks()?;
+        if layer.device.file.metadata().is_ok_and(|found| found.len() == layer.content_bytes) {
+            layer.remove_padding()?;
+        }
         check_lengths(&layer, &chunks)?;
         set_zero_chunks(&layer, &chunks)?;
         let kept = count_kept(&layer, &chunks) + Self::overhead_bytes(sealed.len(), chunks.len());
@@ -137,6 +142,7 @@ impl Layer {
             write_behind: WriteBehind::in_pauses(),
             version: Version::default(),
             shared_index: Mutex::default(),
+            last_frame: Mutex::default(),
             reused_bytes: AtomicU64::new(0),
         }
     }
@@ -203,10 +209,6 @@ impl Layer {
 
     fn forms(&self) -> impl Iterator<Item = &Form> {
         std::iter::once(&self.device).chain(&self.pack)
-    }
-
-    fn frame_offset(&self, chunk: &Chunk) -> u64 {
-        if self.pack.is_some() { chunk.pack_offset } else { chunk.device_range().offset }
     }
 
     pub fn kept_bytes(&self) -> u64 {
@@ -282,7 +284,7 @@ impl Layer {
         }
         let (in_pack, length) = self.table.frame(number)?;
         let offset = if self.pack.is_some() { in_pack } else { in_pack + self.table.zeros_before(number) };
-        Some(FrameLocation {
+        self.with_padding(FrameLocation {
             file: frames.file.clone(),
             offset,
             length,
@@ -299,7 +301,10 @@ impl Layer {
     pub fn read_frame(&self, number: u32) -> Result<Vec<u8>, StoreError> {
         let (chunk, frames) = (self.chunk(number)?, self.frames());
         let mut frame = vec![0; chunk.frame_bytes as usize];
-        let read = frames.file.read_exact_at(&mut frame, self.frame_offset(&chunk));
+        let read = match &self.pack {
+            Some(pack) => pack.file.read_exact_at(&mut frame, chunk.pack_offset),
+            None => self.read_device(&mut frame, chunk.device_range().offset),
+        };
         read.map_err(StoreError::io(frames.path(&self.directory)))?;
         Ok(frame)
     }
@@ -312,11 +317,6 @@ impl Layer {
     /// A number above 0 that stays the same while no readable piece is withdrawn or rewritten. Read it before [`Self::readable`].
     pub fn device_version(&self) -> u64 {
         self.version.get()
-    }
-
-    /// Reads from the device. The caller has made sure that the chunks are readable.
-    pub fn read_device(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
-        self.device.file.read_exact_at(out, offset)
     }
 
     /// True when frames lie in a file of their own.
@@ -346,8 +346,7 @@ impl Layer {
 
     fn device_matches(&self, chunk: &Chunk) -> bool {
         let mut data = vec![0; chunk.bytes() as usize];
-        let read: io::Result<()> = self.device.file.read_exact_at(&mut data, chunk.device_range().offset);
-        read.is_ok() && self.is_chunk(chunk, &data)
+        self.read_device(&mut data, chunk.device_range().offset).is_ok() && self.is_chunk(chunk, &data)
     }
 
     fn pack_matches(&self, number: u32, chunk: &Chunk) -> bool {
@@ -382,7 +381,9 @@ fn check_lengths(layer: &Layer, chunks: &[Chunk]) -> Result<(), StoreError> {
         last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
     };
     let pack = layer.pack.iter().map(|pack| (pack, pack_bytes(pack)));
-    for (form, least) in std::iter::once((&layer.device, layer.device_bytes)).chain(pack) {
+    for (form, least) in
+        std::iter::once((&layer.device, layer.device_bytes.min(layer.device.end()))).chain(pack)
+    {
         let path = form.path(&layer.directory);
         if form.file.metadata().map_err(StoreError::io(&path))?.len() < least {
             return Err(StoreError::Damaged { path, problem: "it is shorter than expected" });

@@ -6,6 +6,7 @@
 //! data, with its bit still set: the device may be mounted, and whoever reads a mounted file cannot be held back. What
 //! cannot be mended here loses its bit and is the caller's to fetch.
 
+use std::borrow::Cow;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -150,8 +151,18 @@ impl Scrub {
 
     /// A disk that cannot read its sector is no better than one that reads it wrong.
     fn data_is(&mut self, chunk: &Chunk) -> bool {
-        let data = self.device.read(chunk.device_range().offset, chunk.bytes() as usize);
-        data.is_ok_and(|data| self.layer.is_chunk(chunk, data))
+        let (layer, range) = (self.layer.clone(), chunk.device_range());
+        self.read_device(range.offset, range.length as usize).is_ok_and(|data| layer.is_chunk(chunk, &data))
+    }
+
+    /// A file's padding may be removed at any time, so it is not read.
+    fn read_device(&mut self, offset: u64, bytes: usize) -> io::Result<Cow<'_, [u8]>> {
+        let content_bytes = self.layer.content_bytes().saturating_sub(offset).min(bytes as u64) as usize;
+        let mut data = Cow::Borrowed(self.device.read(offset, content_bytes)?);
+        if content_bytes < bytes {
+            data.to_mut().resize(bytes, 0);
+        }
+        Ok(data)
     }
 
     /// Writes the chunk's place anew, and gives it up when that was of no use.
@@ -187,7 +198,7 @@ impl Scrub {
         while let Some(found) = self.next_data(at, end)? {
             let bytes = (end - found).min(ZEROS_BYTES) as usize;
             scrubbed.read_bytes += bytes as u64;
-            let zeros = self.device.read(found, bytes).is_ok_and(|data| data.iter().all(|byte| *byte == 0));
+            let zeros = self.read_device(found, bytes).is_ok_and(|data| data.iter().all(|byte| *byte == 0));
             if !zeros {
                 damaged = true;
                 let path = StoreError::io(self.layer.file("device"));

@@ -3,6 +3,7 @@
 
 mod fixture;
 mod model;
+mod padding;
 mod skipped;
 
 use std::fs;

@@ -1,7 +1,6 @@
 //! [`ChunkWriter`]: every write of a chunk to a layer's files, and every withdrawal of one.
 
 use std::io;
-use std::os::unix::fs::FileExt;
 
 use super::{Layer, WRITERS};
 use crate::error::StoreError;
@@ -63,7 +62,12 @@ impl ChunkWriter<'_> {
             return Ok(true);
         }
         let chunk = self.layer.chunk(number)?;
-        let from = source.chunk(of)?.device_range().offset;
+        let theirs = source.chunk(of)?;
+        // Either device may end before the padding.
+        if self.layer.is_padded(&chunk) || source.is_padded(&theirs) {
+            return Ok(false);
+        }
+        let from = theirs.device_range().offset;
         let to = (&*self.layer.device.file, chunk.device_range().offset);
         let cloned = clone_range((&source.device.file, from), to, chunk.bytes());
         cloned.map_err(StoreError::io(self.layer.device.path(&self.layer.directory)))?;
@@ -78,7 +82,7 @@ impl ChunkWriter<'_> {
     /// same file.
     pub fn mend_data(&self, number: u32, offset: u64, data: &[u8]) -> io::Result<()> {
         let _writing = self.writing(number);
-        self.layer.version.change(|| self.layer.device.file.write_all_at(data, offset))
+        self.layer.version.change(|| self.layer.device.write(data, offset))
     }
 
     fn writing(&self, number: u32) -> parking_lot::MutexGuard<'_, ()> {
