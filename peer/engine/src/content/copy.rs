@@ -49,8 +49,8 @@ impl OriginReads {
 }
 
 /// Hashes the first `bytes` of the staged pieces.
-fn digest_of(staging: &Staging, bytes: u64) -> io::Result<FileDigest> {
-    let mut hash = FileDigest::new();
+fn digest_of(staging: &Arc<Staging>, bytes: u64) -> io::Result<FileDigest> {
+    let mut hash = FileDigest::new(staging.clone());
     for (chunk, place) in (0..).map_while(|number| staging.chunk(number)) {
         let mut data = vec![0; chunk.bytes() as usize];
         // A piece of zeros has no bytes on disk.

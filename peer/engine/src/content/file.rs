@@ -296,7 +296,9 @@ impl OriginReads {
     /// Nothing when the content is not what was asked for.
     pub(super) fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
         let FileRead { staging, hash, bytes, .. } = pieces;
-        let Some(digest) = hash.map(FileDigest::finish).or(file.digest) else { return Ok(None) };
+        let digest =
+            hash.map(FileDigest::finish).transpose().map_err(|error| OpenFailure::internal(&error))?;
+        let Some(digest) = digest.or(file.digest) else { return Ok(None) };
         if file.digest.is_some_and(|wanted| wanted != digest) {
             return Ok(None);
         }
@@ -381,8 +383,8 @@ impl FileRead {
         let failed = |error: StoreError| OpenFailure::internal(&error);
         staging.keep_proven().map_err(failed)?;
         let last = last_piece(&staging);
-        let mut this =
-            Self { hash: Some(FileDigest::new()), bytes: 0, piece_bytes: None, overlap: None, staging };
+        let hash = Some(FileDigest::new(staging.clone()));
+        let mut this = Self { hash, bytes: 0, piece_bytes: None, overlap: None, staging };
         while let Some((chunk, place)) = this.staging.chunk(this.count()) {
             let mut data = vec![0; chunk.bytes() as usize];
             let is_read =
