@@ -10,11 +10,13 @@ use d7y_origin::{FileAccess, Forwarder, OriginError, Parts, Renewal, SignedUrl};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
 use d7y_peer_core::{Await, Delivery, Stall};
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, Priority, TaskId};
-use futures_util::StreamExt;
+use futures_util::future::{self, BoxFuture};
 use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
+use tokio::task::JoinError;
 
 use super::Files;
 use super::reader::Part;
@@ -93,7 +95,7 @@ impl Deliveries {
             has_begun: false,
             origin: None,
             origin_bytes: 0,
-            hash: is_checked.then(|| Context::new(&SHA256)),
+            hash: is_checked.then(|| future::ok(Context::new(&SHA256)).boxed()),
             url: SignedUrl::new(file.url.clone(), renewal),
             file,
             access,
@@ -146,7 +148,8 @@ struct Download {
     has_begun: bool,
     origin: Option<Parts>,
     origin_bytes: u64,
-    hash: Option<Context>,
+    /// The hash of all bytes so far. The latest part is hashed while it is sent and the next one is read.
+    hash: Option<BoxFuture<'static, Result<Context, JoinError>>>,
 }
 
 enum Stir {
@@ -275,17 +278,19 @@ impl Download {
         }
     }
 
+    /// Withholds the last part until the digest is verified.
     async fn check(&mut self, bytes: Bytes) -> io::Result<Bytes> {
-        let Some(mut hash) = self.hash.take() else { return Ok(bytes) };
+        let Some(earlier) = self.hash.take() else { return Ok(bytes) };
+        let (mut hash, part) = (earlier.await?, bytes.clone());
         let hashing = tokio::task::spawn_blocking(move || {
-            hash.update(&bytes);
-            (hash, bytes)
+            hash.update(&part);
+            hash
         });
-        let (hash, bytes) = hashing.await?;
         if self.delivery.rest().length > 0 {
-            self.hash = Some(hash);
+            self.hash = Some(hashing.boxed());
             return Ok(bytes);
         }
+        let hash = hashing.await?;
         if self.file.digest.is_some_and(|wanted| wanted.0 == hash.finish().as_ref()) {
             self.all.spoiled.lock().pop(&self.task);
             return Ok(bytes);
