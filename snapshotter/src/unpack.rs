@@ -53,7 +53,9 @@ impl Snapshotter {
                 Err(SnapshotError::Layer(LayerError::Device(refused))) if refused.is_of_content() => {
                     self.unpack_refused(key, &chain, refused.into(), deadline).await?;
                 }
-                Err(SnapshotError::Layer(refused @ LayerError::Acls { .. })) => {
+                Err(SnapshotError::Layer(
+                    refused @ (LayerError::Acls { .. } | LayerError::HardLinks { .. }),
+                )) => {
                     self.unpack_refused(key, &chain, refused, deadline).await?;
                 }
                 Err(SnapshotError::Layer(LayerError::Device(DeviceError::Peer { layer, source })))
@@ -128,7 +130,9 @@ impl Snapshotter {
             LayerError::Device(DeviceError::Peer { layer, source }) => {
                 (layer, (source.reason(), chain_of(source)))
             }
-            LayerError::Acls { layer, .. } => (layer, (Reason::NotTaken, chain_of(&refused))),
+            LayerError::Acls { layer, .. } | LayerError::HardLinks { layer, .. } => {
+                (layer, (Reason::NotTaken, chain_of(&refused)))
+            }
             _ => return Err(self.stranded(refused)),
         };
         let is_it = |row: &Arc<Snapshot>| {

@@ -29,7 +29,7 @@ pub mod fuzzing {
 
 pub use bootstrap::{
     Bootstrap, FLOAT_SPACING, ImageUuid, NUMBERS_PER_BLOCK, ReadError, SparseImage, WriteError, layer_tree,
-    read_bootstrap, write_bootstrap, write_bootstrap_as, write_image_head,
+    linked_files, read_bootstrap, write_bootstrap, write_bootstrap_as, write_image_head,
 };
 pub use build::{
     BuildError, BuildOptions, CHUNK_BYTES, ChunkSink, Fault, LARGE_CHUNK_BYTES, LARGE_FILE_BYTES, Limit,

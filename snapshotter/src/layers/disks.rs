@@ -21,6 +21,7 @@ use sha2::{Digest, Sha256};
 use crate::layers::disk_file::DiskFile;
 use crate::layers::filesystem::{DISK_FILE, DISKS, LayerFilesystem, TREES};
 use crate::layers::needs::Needs;
+use crate::layers::numbers::write_sparse;
 use crate::layers::reads::Source;
 use crate::layers::registry::{MountId, MountRecord, Registry, RegistryError};
 use crate::layers::session::switch_flush_off;
@@ -201,14 +202,15 @@ impl Disks {
         let (id, record) = (self.parts.registry.reserve()?, DiskRecord { identity, layers, extents });
         let encoded = serde_json::to_vec(&record).expect("a record is plain data");
         DirBuilder::new().recursive(true).mode(0o700).create(place.disk_heads())?;
-        let disk = write_whole(&place.disk_head(id), &head)
+        // A head counts only once its record exists.
+        let disk = write_sparse(&place.disk_head(id), &head)
             .and_then(|()| write_whole(&place.disk_record(id), &encoded))
             .and_then(|()| self.serve(id, record))
             .inspect_err(|_| self.delete(id))?;
         // A hypervisor must be able to close the disk while no snapshotter runs.
         switch_flush_off(&self.path(&disk))?;
         self.parts.metrics.disk_merge_seconds.observe(began.elapsed().as_secs_f64());
-        tracing::info!(%id, metadata_bytes = head.len(), took = ?began.elapsed(), "merged an image's layers into one disk for virtual machines");
+        tracing::info!(%id, metadata_bytes = head.size(), took = ?began.elapsed(), "merged an image's layers into one disk for virtual machines");
         Ok(disk)
     }
 

@@ -27,6 +27,11 @@ pub enum LayerError {
     /// containerd must unpack the layer.
     #[error("the ACLs of layer {layer} are not supported")]
     Acls { layer: Sha256Digest, source: WriteError },
+    /// containerd must unpack the layer.
+    #[error(
+        "layer {layer} has {files} hard-linked files, which is over the limit or too many for the free disk space"
+    )]
+    HardLinks { layer: Sha256Digest, files: usize },
     #[error("cannot prepare the mount of layer {layer}")]
     File { layer: Sha256Digest, source: io::Error },
     #[error(transparent)]

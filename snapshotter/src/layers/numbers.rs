@@ -8,9 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::Path;
 
-use d7y_image::{
-    FLOAT_SPACING, ImageUuid, NUMBERS_PER_BLOCK, NodeId, NodeKind, SparseImage, Tree, WriteError,
-};
+use d7y_image::{FLOAT_SPACING, ImageUuid, NUMBERS_PER_BLOCK, NodeId, SparseImage, Tree, WriteError};
 
 use crate::layers::registry::{Form, MountId, MountKey};
 
@@ -19,10 +17,10 @@ pub(super) const FIRST_NARROW: u32 = 1 << 31;
 /// The loaders of glibc's 32-bit programs on x86 and Arm. Programs that use musl always have large-file support.
 const LOADERS: [&str; 3] = ["ld-linux.so.2", "ld-linux-armhf.so.3", "ld-linux.so.3"];
 const LOADER_DIRECTORIES: [&str; 2] = ["lib", "usr/lib"];
-/// The hard-linked files of a layer get spaced numbers if there are at most this many. Each takes 4 KiB of disk while it is mounted.
-const MAX_SPACED_FILES: usize = 4096;
-/// The same for a layer with Node.js packages, where the numbers matter most.
-const MAX_SPACED_PACKAGE_FILES: usize = 1 << 18;
+/// The most hard-linked files of a layer that containerd could unpack instead. Each takes 4 KiB of disk while it is mounted.
+const MAX_SPACED_FILES: usize = 1 << 18;
+/// So many are spaced on any disk, because unpacking the layer would take more of it.
+const FEW_FILES: usize = 4096;
 
 /// The size of an image's inode numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,67 +66,35 @@ impl Loader {
 ///
 /// Programs match hard links by their numbers, and some keep only part of a wide number. Node.js rounds it to a floating-point number,
 /// and cpio drops the top 32 bits. So linked files are spaced apart, and each layer that has any starts at a number of its own.
-/// The image will be written to `directory`.
 pub(super) fn renumber(
     tree: &Tree,
     uuid: ImageUuid,
     first_number: Option<u32>,
-    directory: &Path,
+    linked: &[NodeId],
 ) -> Result<Option<SparseImage>, WriteError> {
     if let Some(first) = first_number {
         return SparseImage::write(tree, uuid, first / NUMBERS_PER_BLOCK, &[]).map(Some);
     }
-    let (mut linked, has_packages) = linked_files(tree);
     if linked.is_empty() {
         return Ok(None);
-    }
-    if linked.len() > if has_packages { MAX_SPACED_PACKAGE_FILES } else { MAX_SPACED_FILES } {
-        linked.clear();
-    }
-    if linked.len() > MAX_SPACED_FILES && !has_space(directory, linked.len()) {
-        tracing::warn!(
-            files = linked.len(),
-            "the disk is too full to space a layer's hard links; Node.js may take different files for the same one"
-        );
-        linked.clear();
     }
     // Two numbers that are each halfway between floating-point numbers could be rounded to the same one.
     let random = u32::from_le_bytes([uuid.0[0], uuid.0[1], uuid.0[2], uuid.0[3]]) & !(FLOAT_SPACING / 2);
     let first = random % FIRST_NARROW + FLOAT_SPACING * FLOAT_SPACING;
-    SparseImage::write(tree, uuid, first / NUMBERS_PER_BLOCK, &linked).map(Some)
+    SparseImage::write(tree, uuid, first / NUMBERS_PER_BLOCK, linked).map(Some)
 }
 
-/// Whether the blocks of so many spaced files take at most a quarter of the free space.
-fn has_space(directory: &Path, files: usize) -> bool {
+/// Whether so many linked files are within the limit, and their blocks take at most a quarter of the free space in `directory`.
+pub(super) fn can_space(files: usize, directory: &Path) -> bool {
     let free =
-        rustix::fs::statvfs(directory).map_or(0, |found| found.f_bavail.saturating_mul(found.f_frsize));
-    files as u64 * d7y_types::BLOCK_BYTES <= free / 4
+        || rustix::fs::statvfs(directory).map_or(0, |found| found.f_bavail.saturating_mul(found.f_frsize));
+    files <= FEW_FILES || (files <= MAX_SPACED_FILES && files as u64 * d7y_types::BLOCK_BYTES <= free() / 4)
 }
 
 pub(super) fn write_sparse(path: &Path, image: &SparseImage) -> io::Result<()> {
     let file = File::create(path)?;
     file.set_len(image.size())?;
     image.parts().try_for_each(|(position, bytes)| file.write_all_at(bytes, position))
-}
-
-/// The regular files that have several names, in the order of their paths, and whether any directory is `node_modules`.
-fn linked_files(tree: &Tree) -> (Vec<NodeId>, bool) {
-    let (mut linked, mut has_packages) = (Vec::new(), false);
-    let (mut open, mut seen) = (vec![NodeId::ROOT], std::collections::HashSet::new());
-    while let Some(directory) = open.pop() {
-        for (name, id) in tree.children(directory).into_iter().flatten() {
-            let node = tree.node(*id);
-            match node.kind {
-                NodeKind::Directory { .. } => {
-                    has_packages |= name == b"node_modules";
-                    open.push(*id);
-                }
-                NodeKind::Regular { .. } if node.nlink > 1 && seen.insert(*id) => linked.push(*id),
-                _ => {}
-            }
-        }
-    }
-    (linked, has_packages)
 }
 
 /// The inode numbers of a layer that the FUSE driver serves. All layers are one file system there.

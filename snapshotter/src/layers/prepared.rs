@@ -5,14 +5,14 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use d7y_image::{ImageUuid, NUMBERS_PER_BLOCK, SparseImage, layer_tree, write_bootstrap_as};
+use d7y_image::{ImageUuid, NUMBERS_PER_BLOCK, SparseImage, layer_tree, linked_files, write_bootstrap_as};
 use d7y_types::BLOCK_BYTES;
 use sha2::{Digest, Sha256};
 
 use crate::layers::device::{Decoded, Device, DeviceSlot};
 use crate::layers::error::LayerError;
 use crate::layers::inherit::inherit;
-use crate::layers::numbers::{Loader, renumber};
+use crate::layers::numbers::{Loader, can_space, renumber};
 use crate::layers::registry::{Backing, Form, MountKey, MountRecord};
 use crate::layers::session::Driver;
 use crate::layers::whiteouts::drop_idle_whiteouts;
@@ -80,7 +80,13 @@ pub(super) fn prepare(
     }
     let bootstrap = write_bootstrap_as(&tree, uuid).map_err(unwritable)?.bytes;
     let renumbered = match driver {
-        Driver::Erofs => renumber(&tree, uuid, first_number, &place.bootstraps()).map_err(unwritable)?,
+        Driver::Erofs => {
+            let linked = if first_number.is_none() { linked_files(&tree) } else { Vec::new() };
+            if remote.layer.format.unpacks() && !can_space(linked.len(), &place.bootstraps()) {
+                return Err(LayerError::HardLinks { layer, files: linked.len() });
+            }
+            renumber(&tree, uuid, first_number, &linked).map_err(unwritable)?
+        }
         Driver::Fuse => None,
     };
     let loader = Loader::in_tree(&tree);

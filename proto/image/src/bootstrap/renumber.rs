@@ -3,12 +3,12 @@
 //! EROFS derives an inode's number from its position in the image. A [`SparseImage`] therefore holds the usual layout at a later
 //! position, behind a hole. Only the superblock and the root stay at the beginning, because the root's number has 16 bits.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::write::{self, Numbers, WriteError};
 use super::{BLOCK, ImageUuid, NID_BYTES};
-use crate::tree::{NodeId, Tree};
+use crate::tree::{NodeId, NodeKind, Tree};
 
 /// The inode numbers that one block of an image covers.
 pub const NUMBERS_PER_BLOCK: u32 = (BLOCK / NID_BYTES) as u32;
@@ -32,7 +32,28 @@ impl SparseImage {
         first_block: u32,
         spaced: &[NodeId],
     ) -> Result<Self, WriteError> {
-        let plan = write::Plan::external(tree)?;
+        // overlayfs stores a copied file's old number with the UUID, and must not look for it in an image with other numbers.
+        Self::of_plan(
+            write::Plan::external(tree)?,
+            tree,
+            uuid.variant(first_block, spaced.len()),
+            first_block,
+            spaced,
+        )
+    }
+
+    /// Writes the beginning of an image whose files' content follows at [`Self::size`]. Its hard-linked files are spaced.
+    pub fn write_head(tree: &Tree, uuid: ImageUuid) -> Result<Self, WriteError> {
+        Self::of_plan(write::Plan::behind(tree)?, tree, uuid, 0, &linked_files(tree))
+    }
+
+    fn of_plan(
+        plan: write::Plan,
+        tree: &Tree,
+        uuid: ImageUuid,
+        first_block: u32,
+        spaced: &[NodeId],
+    ) -> Result<Self, WriteError> {
         let (start, stride) = (u64::from(first_block) * BLOCK as u64, FLOAT_SPACING as usize * NID_BYTES);
         let length = plan.image_bytes()?;
         let root = plan.inode_bytes(NodeId::ROOT);
@@ -45,10 +66,10 @@ impl SparseImage {
             parts.push((position, inode.clone()));
             position += inode.len().next_multiple_of(stride) as u64;
         }
-        // overlayfs stores a copied file's old number with the UUID, and must not look for it in an image with other numbers.
-        let uuid = uuid.variant(first_block, spaced.len());
-        let bytes = plan.renumbered(Numbers { first_block, moved }).write(tree, uuid)?;
-        Ok(Self { bytes, parts })
+        let mut image = Self { bytes: Vec::new(), parts };
+        let gap_blocks = (image.size() - start) as usize / BLOCK - length / BLOCK;
+        image.bytes = plan.renumbered(Numbers { first_block, gap_blocks, moved }).write(tree, uuid)?;
+        Ok(image)
     }
 
     /// The bytes and their positions. Everything else is zero.
@@ -58,7 +79,23 @@ impl SparseImage {
 
     /// The size of the image, holes included.
     pub fn size(&self) -> u64 {
-        let ends = self.parts().map(|(position, bytes)| position + bytes.len() as u64);
+        let ends = self.parts.iter().map(|(position, range)| position + range.len() as u64);
         ends.max().unwrap_or(0).next_multiple_of(BLOCK as u64)
     }
+}
+
+/// The regular files that have several names, in an order that depends only on their paths.
+pub fn linked_files(tree: &Tree) -> Vec<NodeId> {
+    let (mut linked, mut open, mut seen) = (Vec::new(), vec![NodeId::ROOT], HashSet::new());
+    while let Some(directory) = open.pop() {
+        for id in tree.children(directory).into_iter().flat_map(|children| children.values()) {
+            let node = tree.node(*id);
+            match node.kind {
+                NodeKind::Directory { .. } => open.push(*id),
+                NodeKind::Regular { .. } if node.nlink > 1 && seen.insert(*id) => linked.push(*id),
+                _ => {}
+            }
+        }
+    }
+    linked
 }

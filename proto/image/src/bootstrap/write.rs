@@ -152,6 +152,8 @@ impl Place {
 pub(super) struct Numbers {
     /// The block at which the whole layout will start.
     pub(super) first_block: u32,
+    /// The blocks that will lie between the layout and the files' content, if that is behind it.
+    pub(super) gap_blocks: usize,
     /// The nids of the inodes that will be elsewhere.
     pub(super) moved: HashMap<NodeId, u64>,
 }
@@ -171,6 +173,10 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn external(tree: &Tree) -> Result<Self, WriteError> {
         Self::new(tree, DevicePlace::External)
+    }
+
+    pub(super) fn behind(tree: &Tree) -> Result<Self, WriteError> {
+        Self::new(tree, DevicePlace::Behind)
     }
 
     pub(super) fn renumbered(self, numbers: Numbers) -> Self {
@@ -274,7 +280,9 @@ impl Plan {
             // nydusd refuses an image that has blocks and no device.
             DevicePlace::Blobs(0) => 0,
             DevicePlace::External | DevicePlace::Blobs(_) => self.metadata_blocks(),
-            DevicePlace::Behind => self.metadata_blocks() + self.device_blocks as usize,
+            DevicePlace::Behind => {
+                self.metadata_blocks() + self.numbers.gap_blocks + self.device_blocks as usize
+            }
         }
     }
 
@@ -415,7 +423,8 @@ fn shape(node: &Node, plan: &Plan, place: &Place) -> (u16, u16, u64, u32) {
         NodeKind::Symlink(_) => in_image(TYPE_SYMLINK),
         NodeKind::Regular { size: 0, .. } => (TYPE_REGULAR, LAYOUT_PLAIN, 0, 0),
         NodeKind::Regular { device_offset, size } if plan.device == DevicePlace::Behind => {
-            let block = plan.metadata_blocks() as u64 + device_offset / BLOCK as u64;
+            let block =
+                (plan.metadata_blocks() + plan.numbers.gap_blocks) as u64 + device_offset / BLOCK as u64;
             (TYPE_REGULAR, LAYOUT_PLAIN, *size, block as u32)
         }
         NodeKind::Regular { size, .. } => (

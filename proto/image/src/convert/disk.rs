@@ -7,13 +7,13 @@ use d7y_types::BLOCK_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::flatten::flatten;
-use crate::bootstrap::{ImageUuid, WriteError, write_image_head};
+use crate::bootstrap::{ImageUuid, SparseImage, WriteError};
 use crate::layer::escape_xattrs;
 use crate::tree::{NodeKind, Tree};
 
 /// A disk that begins with `head` and ends with its last extent.
 pub struct MergedDisk {
-    pub head: Vec<u8>,
+    pub head: SparseImage,
     /// Ascending, without overlaps, and in whole blocks.
     pub extents: Vec<DiskExtent>,
 }
@@ -69,8 +69,8 @@ pub fn merge_layers(layers: &[&Tree], uuid: ImageUuid) -> Result<MergedDisk, Wri
             _ => extents.push(file),
         }
     }
-    let head = write_image_head(&tree, uuid)?;
-    extents.iter_mut().for_each(|extent| extent.offset += head.len() as u64);
+    let head = SparseImage::write_head(&tree, uuid)?;
+    extents.iter_mut().for_each(|extent| extent.offset += head.size());
     Ok(MergedDisk { head, extents })
 }
 
@@ -95,8 +95,10 @@ mod tests {
     }
 
     fn read(disk: &MergedDisk) -> Foreign {
+        let mut head = vec![0; disk.head.size() as usize];
+        disk.head.parts().for_each(|(at, bytes)| head[at as usize..][..bytes.len()].copy_from_slice(bytes));
         let read_at = |at: u64, out: &mut [u8]| {
-            disk.head.get(at as usize..at as usize + out.len()).map(|bytes| out.copy_from_slice(bytes))
+            head.get(at as usize..at as usize + out.len()).map(|bytes| out.copy_from_slice(bytes))
         };
         read_foreign(&read_at, TreeLimits { entries: 100, metadata_bytes: 1 << 20 }).unwrap()
     }
@@ -107,7 +109,7 @@ mod tests {
         let (lower, empty) = (layer(&lower), layer(&[]));
         let upper = layer(&[("gone", 0, 0), ("old", 2, 4096)]);
         let disk = merge_layers(&[&lower, &empty, &upper], ImageUuid::NIL).unwrap();
-        let block = |offset: u64| (offset - disk.head.len() as u64) / BLOCK_BYTES;
+        let block = |offset: u64| (offset - disk.head.size()) / BLOCK_BYTES;
         let in_blocks = |extent: &DiskExtent| {
             (block(extent.offset)..block(extent.end()), extent.layer, extent.device_offset / BLOCK_BYTES)
         };
@@ -122,6 +124,20 @@ mod tests {
         };
         let found = ["a", "b", "gone", "c", "same", "old"].map(first_block);
         assert_eq!(found, [Some(0), Some(1), None, Some(4), Some(4), Some(7)]);
+    }
+
+    #[test]
+    fn hard_linked_files_are_spaced_before_the_content() {
+        let mut tree = layer(&[("a", 0, 1), ("b", 1, 1)]);
+        for (name, link) in [(b"a", b"c"), (b"b", b"d")] {
+            tree.link(NodeId::ROOT, link, tree.lookup(name).unwrap()).unwrap();
+        }
+        let disk = merge_layers(&[&tree], ImageUuid::NIL).unwrap();
+        let positions: Vec<_> = disk.head.parts().skip(2).map(|(position, _)| position / 32).collect();
+        assert_eq!((positions, disk.extents[0].offset), (vec![4096, 6144], disk.head.size()));
+        let Foreign { tree, files } = read(&disk);
+        let (content, _) = files.iter().find(|(_, ids)| ids.contains(&tree.lookup(b"d").unwrap())).unwrap();
+        assert_eq!(content[0].place.unwrap().1, disk.head.size() + BLOCK_BYTES);
     }
 
     #[test]

@@ -81,6 +81,19 @@ async fn files_have_distinct_numbers_on_one_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_hard_links_stay_distinct_for_node_js() {
+    let mut entries = vec![directory("a/", 0o755, 0), directory("b/", 0o755, 0)];
+    for number in 0..5000 {
+        let path: &str = format!("a/{number}").leak();
+        entries.extend([file(path, Vec::new()), hard_link(format!("b/{number}").leak(), path)]);
+    }
+    let setting = Setting::with(vec![build(&entries)], DRIVERS[0], &[]).await;
+    let root = setting.run("c1").await.join("a");
+    let rounded = move || HashSet::<_>::from_iter(numbers(&root).values().map(|it| (*it as f64).to_bits()));
+    assert_eq!(blocking(rounded).await.len(), 5000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn numbers_survive_copy_up_links_and_new_mounts() {
     for driver in DRIVERS {
         let mut setting = Setting::with(vec![packages("a"), packages("b")], driver, &[]).await;
