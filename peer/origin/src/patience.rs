@@ -23,6 +23,9 @@ const LONG_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// resumes soon after the link returns.
 const RECONNECT: Duration = Duration::from_secs(1);
 
+/// The slot that a range waits for may be held by the idle first response of its own download.
+const RANGE_QUEUEING: Duration = Duration::from_secs(3);
+
 /// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub(crate) struct Patience {
     pub caller_retries: bool,
     /// The read is for all the rest of a blob. A range or a manifest is one of many requests, which the caller would all repeat.
     pub is_blob_stream: bool,
+    /// A shorter limit than `timeouts.queue` on the wait for a connection slot or a turn in the budget.
+    pub most_queueing: Duration,
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,
@@ -57,6 +62,7 @@ impl Patience {
             bulk_expense: Expense::Download,
             caller_retries: false,
             is_blob_stream: false,
+            most_queueing: Duration::MAX,
             retry,
             no_progress,
             waited: Duration::ZERO,
@@ -77,7 +83,9 @@ impl Patience {
         Self { bulk_expense: self.bulk_expense, ..Self::new(self.retry.clone(), self.no_progress) }
     }
 
-    pub fn with_two_attempts(mut self) -> Self {
+    /// For a range, which its download can do without: two attempts, and a short wait for a slot.
+    pub fn for_range(mut self) -> Self {
+        self.most_queueing = RANGE_QUEUEING;
         self.retry.attempts = self.retry.attempts.min(std::num::NonZeroU32::MIN.saturating_add(1));
         self
     }

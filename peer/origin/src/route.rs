@@ -61,7 +61,7 @@ impl Route {
     pub fn fork_here(&self) -> Self {
         let elsewhere = self.elsewhere.clone().filter(|_| self.is_elsewhere && !self.is_at_mirror());
         let endpoint = elsewhere.unwrap_or_else(|| self.endpoints[self.at].clone());
-        Self::new(vec![endpoint], None, self.patience.renewed().with_two_attempts())
+        Self::new(vec![endpoint], None, self.patience.renewed().for_range())
     }
 
     /// Without the mirrors: what is asked for is the registry's own.

@@ -206,14 +206,14 @@ impl Transport {
             Lane::Quick | Lane::Manifests => &host.quick,
             Lane::Parts => &host.parts,
         };
+        let queue = self.timeouts.queue.min(patience.most_queueing);
         loop {
-            let slot = timeout(self.timeouts.queue, slots.clone().acquire_owned())
+            let slot = timeout(queue, slots.clone().acquire_owned())
                 .await
                 .map_err(|_| OriginError::Timeout { host: host.name.clone(), wait: Wait::Queue })?
                 .expect("the slots of a host are never closed");
             let expense = if ask.lane == Lane::Bulk { patience.bulk_expense } else { Expense::Request };
-            let turn =
-                self.budgets.turn_within(&host_and_port(ask.url), expense, self.timeouts.queue).await?;
+            let turn = self.budgets.turn_within(&host_and_port(ask.url), expense, queue).await?;
             let Some(until) = host.paused() else { return Ok((slot, turn)) };
             drop((slot, turn));
             if ask.if_paused == Paused::Leave || !patience.bears(until) {

@@ -291,7 +291,11 @@ impl OpenStream {
 
     /// The end at which the server's requests for the blob are answered, if it may make any.
     pub fn supply(&self) -> Option<Supply> {
-        Some(Supply { requests: self.supply.as_ref()?.subscribe(), writer: self.writer.clone() })
+        Some(Supply {
+            requests: self.supply.as_ref()?.subscribe(),
+            writer: self.writer.clone(),
+            takes_empty_parts: self.incoming.can_be_joined(),
+        })
     }
 
     /// True when the server says that it gives nothing private without a ticket.

@@ -46,6 +46,8 @@ pub(crate) struct Incoming {
     name: Option<(u32, Channel)>,
     joining: Option<Joining>,
     next_batch: u32,
+    /// The end of the first connection, while the others deliver what the server has written to them.
+    ended: Option<WireError>,
 }
 
 struct Joining {
@@ -81,7 +83,14 @@ enum Item {
 
 impl Incoming {
     pub fn new(reader: Reader, name: Option<(u32, Channel)>) -> Self {
-        Self { only: Some(Metered::new(reader)), members: Vec::new(), name, joining: None, next_batch: 0 }
+        Self {
+            only: Some(Metered::new(reader)),
+            members: Vec::new(),
+            name,
+            joining: None,
+            next_batch: 0,
+            ended: None,
+        }
     }
 
     pub fn can_be_joined(&self) -> bool {
@@ -138,6 +147,7 @@ impl Incoming {
     fn decide(&mut self) {
         let (Some(joining), Some(name)) = (&mut self.joining, self.name) else { return };
         let Some(wanted) = joining.claim.decide() else { return };
+        let wanted = if self.ended.is_some() { 0 } else { wanted };
         let mut staying: Vec<_> = self.members.iter_mut().filter(|member| member.stay.is_some()).collect();
         staying.iter_mut().skip(wanted).for_each(|member| member.stay = None);
         // A server that refuses costs one handshake, because the others wait for the first.
@@ -202,10 +212,19 @@ impl Incoming {
                     }
                     return Poll::Ready(Ok(self.count_joined()));
                 }
+                // Numbered batches have an order, in which this end has its place.
+                Item::Failed(error)
+                    if member.state == MemberState::First
+                        && member.batch.is_none()
+                        && self.next_batch == 0 =>
+                {
+                    self.members.remove(at);
+                    self.ended = Some(error);
+                }
                 Item::Failed(error) => return Poll::Ready(Err(error)),
             }
         }
-        Poll::Pending
+        self.ended.take_if(|_| self.members.is_empty()).map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
     }
 
     fn count_joined(&self) -> Received {

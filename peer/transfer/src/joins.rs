@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use d7y_identity::Party;
 use d7y_width::JOINED_PER_SERVER;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
@@ -32,6 +33,8 @@ struct State {
 
 #[derive(Clone)]
 struct Entry {
+    /// Without TLS anybody can compute the proof, so only the same host may join.
+    party: Party,
     channel: Channel,
     /// Batches are read for one kind of socket.
     is_direct: bool,
@@ -63,6 +66,7 @@ impl Groups {
     /// Registers a connection. Also returns the slots that its members offer, and their count.
     pub fn open(
         &self,
+        party: Party,
         channel: Channel,
         is_direct: bool,
     ) -> (Group, mpsc::UnboundedReceiver<Slot>, watch::Receiver<Members>) {
@@ -74,20 +78,21 @@ impl Groups {
             number = number % MAX_CONNECTION_NUMBER + 1;
         }
         state.last_number = number;
-        state.by_number.insert(number, Entry { channel, is_direct, slots, members });
+        state.by_number.insert(number, Entry { party, channel, is_direct, slots, members });
         (Group { groups: self.clone(), number }, offered, count)
     }
 
     /// Serves a connection whose first request is a Join, until the client leaves or the group ends.
     pub async fn serve(
         &self,
+        party: &Party,
         reader: &mut Reader,
         mut output: Output,
         provider: &impl Provider,
     ) -> Result<(), WireError> {
         let request = tokio::time::timeout(output.stall, read_frame(reader, MAX_REQUEST_BYTES)).await;
         let (header, proof) = request.map_err(|_| WireError::Stalled)??;
-        if let Some(member) = self.admit(header.stream, &proof, output.direct.is_some()) {
+        if let Some(member) = self.admit(party, header.stream, &proof, output.direct.is_some()) {
             output.say(Header::new(Kind::Join, 0, JOINED, 0)).await?;
             member.write_batches(reader, &mut output, provider).await?;
         }
@@ -99,9 +104,11 @@ impl Groups {
         Ok(())
     }
 
-    fn admit(&self, number: u32, proof: &[u8], is_direct: bool) -> Option<Member> {
+    fn admit(&self, party: &Party, number: u32, proof: &[u8], is_direct: bool) -> Option<Member> {
         let entry = self.lock().by_number.get(&number).cloned();
-        let entry = entry.filter(|entry| entry.channel.is(proof) && entry.is_direct == is_direct)?;
+        let entry = entry.filter(|entry| {
+            entry.party == *party && entry.channel.is(proof) && entry.is_direct == is_direct
+        })?;
         let _place = self.places.clone().try_acquire_owned().ok()?;
         entry.members.send_modify(|members| members.count += 1);
         Some(Member { entry, has_left: false, _place })

@@ -26,7 +26,7 @@
 //! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and have not been read from disk yet are answered by Missing |
 //! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
 //! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
-//! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range, or none as a sign of life; 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
+//! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range, or none as a sign of life (only to a server that numbers its connections); 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
 //! | 10 Join | both | see below. `number` 1 asks to join the connection that `stream` numbers, with a proof of 32 bytes, or accepts that. `number` 0, empty, asks to leave, or refuses or ends the join |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read. A chunk that the server skips has only its record |
 //! | 17 Index | server | a part of the sealed index |
@@ -62,7 +62,7 @@
 //! within a lane.
 //!
 //! Joins (`docs/adr/0048`): a connection whose first request is a Join carries no other. The server sends on it batches of the lanes
-//! below demand that belong to the connection which it has joined, and demanded frames of 256 KiB or more. The proof is derived from that
+//! below demand that belong to the connection which it has joined, and the demanded pieces of files. The proof is derived from that
 //! connection's [`Channel`]. After an Open, every batch from the first join on is numbered, and the client takes them in that order. If a
 //! joined connection ends without a Join of number 0, all end.
 //!

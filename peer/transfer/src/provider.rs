@@ -175,6 +175,10 @@ pub trait Provider: Send + Sync + 'static {
         true
     }
 
+    /// False for a layer, whose demanded chunks a container waits for.
+    fn is_file(&self, _pack: PackId) -> bool {
+        false
+    }
     /// The rates that the pieces of a task keep to, besides the server's.
     fn upload_rates(&self, _pack: PackId) -> Throttles {
         Throttles::default()

@@ -36,9 +36,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// connection is cut anyhow.
 const LAST_CALL: Duration = Duration::from_secs(3);
 
-/// A demanded frame of this length is a piece of a file. It travels on the joined connections, and leaves the first one to containers.
-const BULK_FRAME_BYTES: u32 = 256 << 10;
-
 /// Serves until told to stop, in two steps: see [`Stop`].
 pub async fn serve<P: Provider>(
     listener: impl Into<Listener>,
@@ -138,7 +135,7 @@ impl<P: Provider> Server<P> {
         let (Greeted { mut reader, mut writer, hello, channel }, Admitted { party, place: _place, direct }) =
             greeted.map_err(|_| WireError::Protocol("timed out waiting for the handshake"))??;
         let Self { provider, limits, memory, groups, stop: Stop { closing, stopping, under_way }, .. } = self;
-        let (group, slots, members) = groups.open(channel, direct.is_some());
+        let (group, slots, members) = groups.open(party.clone(), channel, direct.is_some());
         // A client of another version learns from the answer why it is not served.
         send_hello(&mut writer, &provider.peer_id(), provider.asks_for_tickets(), group.number()).await?;
         hello.check_version()?;
@@ -148,7 +145,7 @@ impl<P: Provider> Server<P> {
             undecided.map_or(Ok(()), Undecided::for_readers)?;
             drop((group, under_way));
             return tokio::select! {
-                ended = groups.serve(&mut reader, output, &*provider) => ended,
+                ended = groups.serve(&party, &mut reader, output, &*provider) => ended,
                 () = async { stopping.cancelled().await; tokio::time::sleep(LAST_CALL).await } => Ok(()),
             };
         }
@@ -438,6 +435,9 @@ impl<P: Provider> Connection<P> {
         let Some(pack) = self.admitted(stream)? else { return Ok(self.refuse(stream, chunks).await) };
         self.requests += 1;
         let rates = self.provider.upload_rates(pack);
+        // The pieces of a file travel on the joined connections, and leave this one to containers.
+        let is_bulk = self.members.borrow().count > 0 && self.provider.is_file(pack);
+        let lane = if is_bulk { lane.max(Lane::Prefetch) } else { lane };
         let serving = caller.map(|caller| Arc::new(Serving::new(caller, &self.asker, pack, chunks.len())));
         for &number in chunks {
             let sent = match self.provider.frame(pack, number) {
@@ -446,8 +446,6 @@ impl<P: Provider> Connection<P> {
                     let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
                     let (request, serving) = (self.requests, serving.clone());
                     let stored = Stored { header, prefix: Bytes::new(), region, request, serving };
-                    let is_bulk = header.length >= BULK_FRAME_BYTES && self.members.borrow().count > 0;
-                    let lane = if is_bulk { lane.max(Lane::Prefetch) } else { lane };
                     self.paced.send(&self.lanes, (pack, lane), stored, &rates).await
                 }
                 None => {

@@ -80,6 +80,8 @@ impl SupplyRequest {
 pub struct Supply {
     pub(crate) requests: watch::Receiver<(u32, SupplyRequest)>,
     pub(crate) writer: Arc<tokio::sync::Mutex<Writer>>,
+    /// A seed of 0.2.0 takes an empty part for a failure.
+    pub(crate) takes_empty_parts: bool,
 }
 
 impl Supply {
@@ -99,7 +101,8 @@ impl Supply {
                     }
                 }
                 Some(part) = next => {
-                    if send(&mut *self.writer.lock().await, &frames(number, &part)).await.is_err() {
+                    let is_left_out = matches!(&part, Supplied::Bytes(bytes) if bytes.is_empty() && !self.takes_empty_parts);
+                    if !is_left_out && send(&mut *self.writer.lock().await, &frames(number, &part)).await.is_err() {
                         return;
                     }
                 }

@@ -141,7 +141,11 @@ impl Claim {
         };
         self.set_busy(until);
         let busy = self.width().0.busy.load(Ordering::Relaxed).max(1);
-        let share = self.width().lock().connections().div_ceil(busy);
+        let share = {
+            let mut width = self.width().lock();
+            width.set_most(Limits::PARENTS.most.min(busy * JOINED_PER_PARENT));
+            width.connections().div_ceil(busy)
+        };
         Some(if until.is_some() && share > 1 { share.min(JOINED_PER_PARENT) } else { 0 })
     }
 

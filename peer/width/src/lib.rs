@@ -127,6 +127,12 @@ impl Width {
         self.last.bytes_per_second / self.last.busy.max(f64::MIN_POSITIVE)
     }
 
+    /// Sets a limit that changes, such as the connections that the present parents accept.
+    pub fn set_most(&mut self, most: usize) {
+        self.limits.most = most.max(1);
+        self.connections = self.connections.min(self.limits.most);
+    }
+
     /// Sets the time that the other side takes to answer a request.
     pub fn set_response_time(&mut self, time: Duration) {
         self.sample_time = (time * 2).clamp(SAMPLE_TIME.0, SAMPLE_TIME.1);

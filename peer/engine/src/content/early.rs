@@ -1,18 +1,23 @@
 //! The origin as the source of a file's early pieces.
 
-use std::sync::Arc;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
-use d7y_origin::FileAccess;
+use d7y_origin::{FileAccess, FileParts};
 use d7y_peer_core::policy::{EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
 use d7y_store::Staging;
-use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FileRef};
+use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FileRef};
 use futures_util::{StreamExt, stream};
+use tokio::sync::OnceCell;
 
 use super::OriginReads;
 use super::file::piece_bytes;
 use crate::progress::early::{EarlyPieces, Layout, Signed};
+
+/// Less than the shortest piece, so that the range does not begin at 0.
+const PROBE_BYTES: u64 = 16 << 10;
 
 impl OriginReads {
     /// The pieces of a file that is being staged, if some may be fetched before their turn. A task with a rate limit comes in order.
@@ -26,18 +31,21 @@ impl OriginReads {
 
     pub(super) fn early_from_origin(
         &self,
-        staging: &Staging,
+        staging: &Arc<Staging>,
         file: &FileRef,
         access: &FileAccess,
     ) -> Option<Arc<EarlyPieces>> {
         let (layout, parts, task) =
             (self.early_layout(staging)?, self.origin.file_parts(file, access)?, file.task());
-        let (trust, rates) = (self.trust.clone(), self.rates.clone());
+        // The download pays the rate limit for these bytes, and counts them, only when it takes them.
+        if self.rates.back_to_source.portion() != usize::MAX {
+            return None;
+        }
+        let (trust, staged, probe) = (self.trust.clone(), Arc::downgrade(staging), Arc::new(OnceCell::new()));
         let read = move |number: u32| {
-            let (parts, trust, rates) = (parts.clone(), trust.clone(), rates.clone());
+            let (parts, trust, staged, probe) = (parts.clone(), trust.clone(), staged.clone(), probe.clone());
             async move {
-                // The metrics count these bytes when the download takes them.
-                rates.back_to_source.pay(layout.piece_bytes as usize).await;
+                (*probe.get_or_init(|| gives_ranges(&parts, staged)).await)?;
                 let data = parts.read(layout.range(number)).await.ok()?;
                 let sign = move || {
                     let (chunk, data) = piece_of(data);
@@ -54,6 +62,20 @@ impl OriginReads {
         };
         Some(EarlyPieces::new(self.store.clone(), task, layout, staging.len(), Box::new(source)))
     }
+}
+
+/// `None` unless a range has the bytes that the first response had at the end of its first piece.
+async fn gives_ranges(parts: &FileParts, staging: Weak<Staging>) -> Option<()> {
+    let (first, place) = staging.upgrade()?.chunk(0)?;
+    let range = ByteRange::new(first.bytes() - PROBE_BYTES, PROBE_BYTES);
+    let sent = parts.read(range).await.ok()?;
+    let compare = move || {
+        let mut known = vec![0; sent.len()];
+        let is_read =
+            first.codec == Codec::Zero || place.file.read_exact_at(&mut known, range.offset).is_ok();
+        (is_read && known == sent).then_some(())
+    };
+    tokio::task::spawn_blocking(compare).await.ok()?
 }
 
 /// Pads bytes to whole blocks, and makes their record.

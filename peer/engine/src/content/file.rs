@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Codec, LayerIndex};
-use d7y_origin::{FileAccess, RangedBlob, is_resumable};
+use d7y_origin::{FileAccess, RangeUse, RangedBlob, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
@@ -24,7 +24,6 @@ use crate::failure::{self, OpenFailure};
 use crate::fetch::Fetcher;
 use crate::pipeline::{FileDigest, FilePieces, keep_verified};
 use crate::progress::Provenance;
-use crate::progress::early::EarlyPieces;
 use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
 
@@ -117,7 +116,8 @@ impl OriginReads {
             // After a bad reply, the ranges may have been what was wrong.
             let early = (reply == 1).then(|| self.early_from_origin(&staging, file, access)).flatten();
             reporter.fetches_early(early.clone());
-            let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes, early)).await?;
+            let ranges = RangeUse { connections: (reply > 1).then_some(1), fetched: early.map(|it| it as _) };
+            let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes, ranges)).await?;
             let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
             let read = self.pump(content.task(), stream, &reporter.meter, move |body| {
                 this.read_pieces(&mut pieces, &reference, body, &reports)?;
@@ -214,18 +214,18 @@ impl OriginReads {
         file: &FileRef,
         access: &FileAccess,
         from: u64,
-        early: Option<Arc<EarlyPieces>>,
+        ranges: RangeUse,
     ) -> Result<Stream, OpenFailure> {
         if !file.has_origin() {
             return Err(failure::not_held());
         }
         let stream = match file.blob() {
             Some(blob) => {
-                RangedBlob::open(&self.origin, &blob, from, self.layer_connections).await.map(Stream::from)
+                RangedBlob::open(&self.origin, &blob, from, ranges.connections.or(self.layer_connections))
+                    .await
+                    .map(Stream::from)
             }
-            None => {
-                self.origin.download_file(file, access, from, early.map(|it| it as _)).map(Stream::Ranges)
-            }
+            None => self.origin.download_file(file, access, from, ranges).map(Stream::Ranges),
         };
         stream.map_err(|error| failure::of_origin(&error))
     }
@@ -325,7 +325,7 @@ impl OriginReads {
             while let Some(first) = (next..end).find(is_missing) {
                 let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
                 let from = chunks[first as usize].device_range().offset;
-                let stream = self.open_file(file, access, from, None).await?;
+                let stream = self.open_file(file, access, from, RangeUse::default()).await?;
                 let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
                 let fill = move |body| this.fill_pieces(&to, first..end, body, &fetcher);
                 next = self.pump(task.digest(), stream, &Meter::default(), fill).await?;

@@ -2,13 +2,12 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::Chunk;
 use d7y_peer_core::Parent;
-use d7y_peer_core::policy::PARENT_GREETS;
+use d7y_peer_core::policy::{PARENT_GREETS, SILENT_PARENT};
 use d7y_store::Staging;
 use d7y_transfer::{AccessKey, Open, OpenStream, Opened};
 use d7y_types::{BLOCK_BYTES, Content};
@@ -17,9 +16,6 @@ use futures_util::{StreamExt, stream};
 use crate::content::OriginReads;
 use crate::metrics::Source;
 use crate::progress::early::{EarlyPieces, Layout, Signed};
-
-/// The parent may have to get the piece from its own parent, or wait until it is staged.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The way to ask the parent that this peer follows.
 pub(super) struct EarlyParent {
@@ -63,7 +59,7 @@ impl EarlyParent {
         number: u32,
     ) -> Option<(u32, Signed, Bytes)> {
         let mut next = async || loop {
-            match stream.next(PIECE_TIMEOUT).await.ok()? {
+            match stream.next(SILENT_PARENT).await.ok()? {
                 Opened::Working => {}
                 answer => break Some(answer),
             }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Seal};
 use d7y_origin::{Fetched, Run};
-use d7y_peer_core::policy::{EARLY_GROUP_PIECES, EARLY_GROUPS, is_far_ahead};
+use d7y_peer_core::policy::{EARLY_FAILURES, EARLY_GROUP_PIECES, EARLY_GROUPS, is_far_ahead};
 use d7y_store::{FrameLocation, Scratch, Store};
 use d7y_types::{ByteRange, TaskId};
 use futures_util::stream::BoxStream;
@@ -65,8 +65,14 @@ struct State {
     staged_before: u32,
     /// The download has requested the bytes before this offset from the origin.
     claimed: u64,
-    /// After a failure, readers wait for the download or read the origin themselves.
-    has_failed: bool,
+    /// The groups that have failed in a row.
+    failures: u32,
+}
+
+impl State {
+    fn has_failed(&self) -> bool {
+        self.failures >= EARLY_FAILURES
+    }
 }
 
 impl Layout {
@@ -102,18 +108,19 @@ impl EarlyPieces {
     }
 
     pub fn has_failed(&self) -> bool {
-        self.shared.state.borrow().has_failed
+        self.shared.state.borrow().has_failed()
     }
 
     /// Fetches the piece at `offset` and its neighbours, and waits for it. Never ends for a piece that will be staged soon, and returns
-    /// `None` after a failure. Cancelling this loses nothing.
+    /// `None` if its request has failed. Cancelling this loses nothing.
     pub async fn piece_at(&self, offset: u64) -> Option<(Signed, FrameLocation)> {
         let number = self.layout().number(offset);
         // From the middle of a group on, a reader will need the next one.
         for ahead in [0, EARLY_GROUP_PIECES / 2] {
             self.request_group(number.saturating_add(ahead));
         }
-        let signed = self.shared.wait_for(number).await?;
+        let was_requested = self.shared.state.borrow().pieces.contains_key(&number);
+        let signed = self.shared.wait_for(number, was_requested).await?;
         let file = self.shared.scratch.get()?.as_ref()?.file().clone();
         let (offset, length) = (self.layout().range(number).offset, signed.chunk.frame_bytes);
         Some((signed, FrameLocation { file, offset, length, is_compressible: false }))
@@ -143,7 +150,10 @@ impl EarlyPieces {
             let is_wanted = |number: u32| {
                 let (range, staged) = (layout.range(number), layout.range(state.staged).offset);
                 let brought = staged.saturating_sub(layout.range(state.staged_before).offset);
-                !(state.has_failed || range.is_empty() || state.pieces.contains_key(&number))
+                !(state.has_failed()
+                    || state.staged == 0
+                    || range.is_empty()
+                    || state.pieces.contains_key(&number))
                     && range.offset >= state.claimed
                     && is_far_ahead(range.offset.saturating_sub(staged), brought, self.began.elapsed())
             };
@@ -155,7 +165,7 @@ impl EarlyPieces {
         if !wanted.is_empty() {
             let mut groups = self.groups.lock();
             while groups.try_join_next().is_some() {}
-            groups.spawn(self.shared.clone().fetch(wanted.len(), (self.source)(wanted)));
+            groups.spawn(self.shared.clone().fetch(wanted.clone(), (self.source)(wanted)));
         }
     }
 }
@@ -170,12 +180,15 @@ impl Fetched for EarlyPieces {
     fn claim(&self, wanted: Range<u64>) -> Run {
         let (layout, mut run) = (self.layout(), Run::Missing { end: wanted.end });
         self.shared.state.send_if_modified(|state| {
-            let next = state.pieces.range(layout.number(wanted.start)..).next().filter(|_| !state.has_failed);
+            let next = state
+                .pieces
+                .range(layout.number(wanted.start)..)
+                .find(|(_, signed)| signed.is_some() || !state.has_failed());
             let end = match next.map(|(number, _)| (*number, layout.range(*number))) {
                 Some((number, piece)) if piece.offset <= wanted.start => {
                     let (shared, range) = (self.shared.clone(), wanted.start..piece.end());
                     let bytes = async move {
-                        shared.wait_for(number).await?;
+                        shared.wait_for(number, true).await?;
                         shared.read(range).await
                     };
                     run = Run::Fetched { end: piece.end(), bytes: bytes.boxed() };
@@ -202,23 +215,33 @@ impl Drop for EarlyPieces {
 }
 
 impl Shared {
-    async fn wait_for(&self, number: u32) -> Option<Signed> {
-        let (mut state, here) = (self.state.subscribe(), |state: &State| *state.pieces.get(&number)?);
-        let state = state.wait_for(|state| state.has_failed || here(state).is_some()).await.ok()?;
-        here(&state)
+    /// `None` once a piece that was coming is not any more.
+    async fn wait_for(&self, number: u32, was_requested: bool) -> Option<Signed> {
+        let mut state = self.state.subscribe();
+        let is_settled = |state: &State| {
+            state.has_failed() || state.pieces.get(&number).map_or(was_requested, Option::is_some)
+        };
+        *state.wait_for(is_settled).await.ok()?.pieces.get(&number)?
     }
 
-    async fn fetch(self: Arc<Self>, count: usize, pieces: BoxStream<'static, (u32, Signed, Bytes)>) {
-        let _turn = self.turns.acquire().await;
+    async fn fetch(self: Arc<Self>, numbers: Range<u32>, pieces: BoxStream<'static, (u32, Signed, Bytes)>) {
+        let (_turn, count) = (self.turns.acquire().await, numbers.len());
+        if self.state.borrow().has_failed() {
+            return;
+        }
         let keep = |(number, signed, data)| {
             let this = self.clone();
             tokio::task::spawn_blocking(move || this.keep(number, signed, &data))
         };
         let kept = pieces.take(count).then(keep).filter(|kept| std::future::ready(matches!(kept, Ok(true))));
-        if kept.count().await < count {
-            tracing::info!(task = %self.task, "failed to fetch a part of a file before its turn; it will come in order");
-            self.fail();
+        let is_whole = kept.count().await == count;
+        if !is_whole {
+            tracing::info!(task = %self.task, "failed to fetch a part of a file before its turn");
         }
+        self.state.send_modify(|state| {
+            state.failures = if is_whole && !state.has_failed() { 0 } else { state.failures + 1 };
+            state.pieces.extract_if(numbers, |_, signed| signed.is_none()).for_each(drop);
+        });
     }
 
     /// Blocks.
@@ -264,6 +287,6 @@ impl Shared {
     }
 
     fn fail(&self) {
-        self.state.send_modify(|state| state.has_failed = true);
+        self.state.send_modify(|state| state.failures = EARLY_FAILURES);
     }
 }

@@ -121,12 +121,12 @@ impl Reporter {
 
     /// Blocks.
     pub fn staged(&self, chunks: u32) {
-        let mut early = None;
+        let early = self.progress.borrow().early.clone();
+        early.inspect(|early| early.note_staged(chunks));
         self.progress.send_modify(|progress| {
-            (progress.staged_chunks, early) = (chunks, progress.early.clone());
+            progress.staged_chunks = chunks;
             progress.signs += 1;
         });
-        early.inspect(|early| early.note_staged(chunks));
     }
 
     pub fn withhold_chunks(&self, withholds: bool) {

@@ -7,12 +7,13 @@ use d7y_peer_core::policy::EARLY_GROUP_PIECES;
 use d7y_store::FrameLocation;
 use d7y_transfer::{Feeder, Open, Opening};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::follower::region;
 use crate::access::pass::Pass;
 use crate::failure::{stopping, unavailable};
-use crate::progress::Progress;
 use crate::progress::early::{Layout, Signed};
+use crate::progress::{Progress, WORKING_EVERY};
 use crate::trust::Trust;
 
 /// The time that the asker has to take the pieces. The last message would overtake them.
@@ -51,6 +52,7 @@ impl EarlyRequest<'_> {
         progress: &mut watch::Receiver<Progress>,
     ) -> Result<(Signed, FrameLocation), Opening> {
         let declined = || unavailable("this peer cannot send the piece before its turn");
+        let mut every = tokio::time::interval_at(Instant::now() + WORKING_EVERY, WORKING_EVERY);
         loop {
             let now = progress.borrow_and_update().clone();
             if now.outcome.is_some() || now.chain.iter().any(|peer| **peer == *self.asker) {
@@ -70,7 +72,10 @@ impl EarlyRequest<'_> {
             let fetched = async { Some(early?.piece_at(early?.layout().range(number).offset).await) };
             tokio::select! {
                 biased;
-                Some(fetched) = fetched => return fetched.ok_or_else(declined),
+                Some(fetched) = fetched => if fetched.is_some() || early.is_some_and(|it| it.has_failed()) {
+                    return fetched.ok_or_else(declined);
+                },
+                _ = every.tick() => self.send.send(Opening::Working).await.map_err(|_| declined())?,
                 changed = progress.changed() => changed.map_err(|_| stopping())?,
                 () = self.send.closed() => return Err(declined()),
             }

@@ -258,6 +258,10 @@ impl Provider for Uploads {
         is_admitted
     }
 
+    fn is_file(&self, pack: PackId) -> bool {
+        self.known(pack).is_some_and(|known| known.reference().is_verbatim())
+    }
+
     fn upload_rates(&self, pack: PackId) -> Throttles {
         let of = |known: Arc<Layer>| self.rates.of_upload(pack.layer, known.reference().application());
         self.known(pack).map(of).unwrap_or_default()

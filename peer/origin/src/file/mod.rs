@@ -60,7 +60,7 @@ use crate::file::tree_url::TreeUrl;
 use crate::file::webhdfs::HdfsPath;
 use crate::origin::Origin;
 use crate::proxy::{Proxies, decoded};
-use crate::ranged::{Download, Fetched, Response};
+use crate::ranged::{Download, RangeUse, Response};
 use crate::registry::Registries;
 use crate::transport::{Paused, connector, host_and_port};
 
@@ -221,9 +221,10 @@ type FileOrigin = OfOrigin<FileClient, TreeClient>;
 impl FileStream {
     fn new(origin: FileOrigin, version: FileVersion, from: u64) -> Self {
         Self(match origin {
-            OfOrigin::Web(client) => {
-                Reading::Download(WebStream::new(client, version, from).into_download(None), from)
-            }
+            OfOrigin::Web(client) => Reading::Download(
+                WebStream::new(client, version, from).into_download(RangeUse::default()),
+                from,
+            ),
             OfOrigin::Tree(client) => {
                 // No file there is of a version without a length, which the read then finds.
                 let rest = from..version.bytes.unwrap_or(u64::MAX);
@@ -294,7 +295,7 @@ impl Origin {
         }
     }
 
-    /// The same for a reader that can do something with empty parts, and may have `fetched` parts of the file through [`Self::file_parts`].
+    /// The same for a reader that can do something with empty parts, and may have fetched parts of the file through [`Self::file_parts`].
     ///
     /// # Errors
     /// As [`Self::open_file`].
@@ -303,20 +304,21 @@ impl Origin {
         file: &FileRef,
         access: &FileAccess,
         from: u64,
-        fetched: Option<Arc<dyn Fetched>>,
+        ranges: RangeUse,
     ) -> Result<Download, OriginError> {
         let OfOrigin::Web(client) = self.origin_of_file(file, access)? else {
             let next = async |mut file: FileStream| Some((file.next().await?, file));
             return Ok(futures_util::stream::unfold(self.open_file(file, access, from)?, next).boxed());
         };
         let client = FileClient { digest: file.digest, ..client };
-        Ok(WebStream::new(client, file.version.clone(), from).into_download(fetched))
+        Ok(WebStream::new(client, file.version.clone(), from).into_download(ranges))
     }
 
     /// `None` unless the file is at an HTTP origin, and its version shows that two responses have the same content.
     pub fn file_parts(&self, file: &FileRef, access: &FileAccess) -> Option<FileParts> {
         let OfOrigin::Web(client) = self.origin_of_file(file, access).ok()? else { return None };
-        is_resumable(&file.version, None).then(|| FileParts::new(client, file.version.clone()))
+        (file.version.is_named() && is_resumable(&file.version, None))
+            .then(|| FileParts::new(client, file.version.clone()))
     }
 
     /// Reads whatever the URL has now, as a plain GET does. After a lost connection it resumes only if that response had a strong validator.

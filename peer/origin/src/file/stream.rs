@@ -11,7 +11,7 @@ use crate::error::{OriginError, ProtocolFault};
 use crate::file::client::{FileClient, FileReply, Part, rest};
 use crate::file::identity::is_resumable;
 use crate::patience::Patience;
-use crate::ranged::{Download, Fetched, Ranged, Response};
+use crate::ranged::{Download, RangeUse, Ranged, Response};
 use crate::stats::Host;
 use crate::transport::{Body, BodyFault};
 
@@ -86,9 +86,9 @@ impl WebStream {
     }
 
     /// The rest of the file, over several connections if the version allows ranges and they are faster.
-    pub fn into_download(self, fetched: Option<Arc<dyn Fetched>>) -> Download {
+    pub fn into_download(self, ranges: RangeUse) -> Download {
         let size = self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest));
-        Ranged::download(self, size, None, fetched)
+        Ranged::download(self, size, ranges)
     }
 
     /// All of a range that fits in memory.
@@ -231,7 +231,7 @@ impl Response for WebStream {
     }
 
     fn fork(&self, range: Range<u64>) -> Self {
-        let patience = self.client.patience().with_two_attempts();
+        let patience = self.client.patience().for_range();
         Self { patience, ..Self::exactly(self.client.clone(), self.version.clone(), range) }
     }
 

@@ -3,7 +3,7 @@
 use d7y_types::{ByteRange, LayerRef};
 use url::Url;
 
-use super::{Download, Ranged};
+use super::{Download, RangeUse, Ranged};
 use crate::blob::BlobStream;
 use crate::certs::Capability;
 use crate::error::OriginError;
@@ -84,6 +84,6 @@ impl RangedBlob {
     ) -> Result<Self, OriginError> {
         let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         let lead = BlobStream::open(origin.fetcher.clone(), layer.clone(), route, offset, storage).await?;
-        Ok(Self(Ranged::download(lead, Some(layer.size), connections, None)))
+        Ok(Self(Ranged::download(lead, Some(layer.size), RangeUse { connections, fetched: None })))
     }
 }

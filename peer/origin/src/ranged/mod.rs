@@ -57,6 +57,14 @@ pub trait Fetched: Send + Sync {
     fn claim(&self, wanted: Range<u64>) -> Run;
 }
 
+/// The ways in which a download may use ranges.
+#[derive(Default)]
+pub struct RangeUse {
+    /// A fixed number of connections. By default there are as many as raise the rate.
+    pub connections: Option<usize>,
+    pub fetched: Option<Arc<dyn Fetched>>,
+}
+
 /// Each begins where the range does, and is not empty.
 pub enum Run {
     Missing {
@@ -113,18 +121,14 @@ struct Section {
     rest: Range<u64>,
     /// The length of the range bounds the queue.
     parts: mpsc::UnboundedReceiver<Result<Bytes, OriginError>>,
+    is_retry: bool,
     _task: JoinSet<()>,
-    _memory: Option<SemaphorePermit<'static>>,
+    memory: Option<SemaphorePermit<'static>>,
 }
 
 impl<R: Response> Ranged<R> {
     /// Reads on from `response`, which runs to the end. Without a `size` no ranges are used.
-    pub fn download(
-        response: R,
-        size: Option<u64>,
-        connections: Option<usize>,
-        fetched: Option<Arc<dyn Fetched>>,
-    ) -> Download {
+    pub fn download(response: R, size: Option<u64>, RangeUse { connections, fetched }: RangeUse) -> Download {
         let position = response.offset();
         let ranged = Self {
             position,
@@ -152,7 +156,7 @@ impl<R: Response> Ranged<R> {
             && self.position < self.size
             && let run @ Run::Fetched { .. } = self.claim(self.position, NEAR_BYTES)
         {
-            self.queue(self.position, run, None);
+            self.ranges.push_back(self.section(self.position, run, None));
         }
         let part = match self.read_range().await {
             Some(part) => Some(part),
@@ -180,10 +184,17 @@ impl<R: Response> Ranged<R> {
                 return Some(part.slice((position - at) as usize..));
             }
         };
-        tracing::info!(error, "failed to download a range; continuing over one connection");
-        self.ranges.clear();
-        self.widening.note_failure();
-        None
+        let failed = self.ranges.pop_front()?;
+        if failed.is_retry {
+            tracing::info!(error, "failed to download a range; continuing over one connection");
+            self.ranges.clear();
+            self.widening.note_failure();
+            return None;
+        }
+        // The others may have been too many for the server, and have ended by now.
+        let again = self.section(position, Run::Missing { end: failed.rest.end }, failed.memory);
+        self.ranges.push_front(Section { is_retry: true, ..again });
+        Box::pin(self.read_range()).await
     }
 
     /// New bytes from the lead, or an empty part while it catches up.
@@ -223,7 +234,7 @@ impl<R: Response> Ranged<R> {
                 return;
             }
             let Some(memory) = plan.reserve(self.ranges.len()) else { return };
-            self.queue(start, self.claim(start, plan.range_bytes), Some(memory));
+            self.ranges.push_back(self.section(start, self.claim(start, plan.range_bytes), Some(memory)));
         }
     }
 
@@ -232,7 +243,7 @@ impl<R: Response> Ranged<R> {
         self.fetched.as_ref().map_or(Run::Missing { end }, |fetched| fetched.claim(start..end))
     }
 
-    fn queue(&mut self, start: u64, run: Run, _memory: Option<SemaphorePermit<'static>>) {
+    fn section(&self, start: u64, run: Run, memory: Option<SemaphorePermit<'static>>) -> Section {
         let (end, fetched) = match run {
             Run::Missing { end } => (end, None),
             Run::Fetched { end, bytes } => (end, Some(bytes)),
@@ -245,13 +256,16 @@ impl<R: Response> Ranged<R> {
             }
             let mut began = Instant::now();
             while let Some(part) = response.read().await.transpose() {
-                let (bytes, waited) = (part.as_ref().map_or(0, Bytes::len), began.elapsed());
-                host.iter().for_each(|host| host.width.record(bytes, waited));
+                match (&host, &part) {
+                    (Some(host), Ok(part)) => host.width.record(part.len(), began.elapsed()),
+                    (Some(host), Err(_)) => host.width.back_off(),
+                    (None, _) => {}
+                }
                 began = Instant::now();
                 let _ = send.send(part);
             }
         });
-        self.ranges.push_back(Section { rest: start..end, parts, _task: task, _memory });
+        Section { rest: start..end, parts, is_retry: false, _task: task, memory }
     }
 
     /// Keeps a waiting lead alive and near. The old one stays until the new one has answered and the position has reached it.

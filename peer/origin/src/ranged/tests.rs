@@ -121,7 +121,13 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
             assert!(part.first().is_none_or(|byte| u64::from(*byte) == at % PERIOD), "other bytes at {at}");
             Ok(at + part.len() as u64)
         };
-        assert_eq!(Ranged::download(lead, Some(size), None, fetched).try_fold(0, check).await.unwrap(), size);
+        assert_eq!(
+            Ranged::download(lead, Some(size), RangeUse { connections: None, fetched })
+                .try_fold(0, check)
+                .await
+                .unwrap(),
+            size
+        );
     };
     futures_util::future::join_all((0..files).map(read)).await;
     let ((requests, sent, _), all) = (*server.state.lock(), (size * files) as f64);

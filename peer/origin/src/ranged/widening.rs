@@ -21,7 +21,7 @@ const MIN_REST_TIME: Duration = Duration::from_secs(1);
 const WATCH_TIME: Duration = Duration::from_millis(250);
 const WATCH_RESPONSES: u32 = 4;
 const PROBE_BYTES: usize = 16 << 10;
-/// The time on one connection after a probe or a range has failed. It doubles with each failure.
+/// The time on one connection after a probe or a range has failed. It doubles with each failure, unless ranges have worked that long.
 const PAUSE: Duration = Duration::from_secs(15);
 const MAX_FAILURES: u32 = 3;
 
@@ -31,6 +31,8 @@ pub(super) struct Widening {
     /// The host that last sent a part of the lead.
     host: Option<Arc<Host>>,
     failures: u32,
+    /// The moment at which ranges last began.
+    widened: Instant,
 }
 
 enum Stage {
@@ -52,7 +54,7 @@ impl Widening {
     pub fn new(rest_bytes: u64, fixed: Option<usize>) -> Self {
         let is_single = rest_bytes <= MIN_REST_BYTES || fixed == Some(1);
         let stage = if is_single { Stage::Never } else { Stage::Watching(Watch::after(Duration::ZERO)) };
-        Self { fixed, stage, host: None, failures: 0 }
+        Self { fixed, stage, host: None, failures: 0, widened: Instant::now() }
     }
 
     /// Present while the download may use ranges.
@@ -65,6 +67,9 @@ impl Widening {
     }
 
     pub fn note_failure(&mut self) {
+        if self.share().is_some() && self.widened.elapsed() >= PAUSE {
+            self.failures = 0;
+        }
         self.stage = match self.failures + 1 {
             MAX_FAILURES.. => Stage::Never,
             _ => Stage::Watching(Watch::after(PAUSE * (1 << self.failures))),
@@ -100,7 +105,9 @@ impl Widening {
                 }
             }
             Stage::Probing(task) => match task.try_join_next() {
-                Some(Ok(true)) => self.stage = Stage::Wide(Share::new(host, self.fixed)),
+                Some(Ok(true)) => {
+                    (self.stage, self.widened) = (Stage::Wide(Share::new(host, self.fixed)), Instant::now())
+                }
                 Some(_) => self.note_failure(),
                 None => {}
             },

@@ -38,7 +38,7 @@ async fn open_blob(origin: &Origin, server: &Server) -> Download {
 
 fn open_file(origin: &Origin, server: &Server) -> Download {
     let file = FileRef::new(server.url("/file"), version(Some(LARGE.len())));
-    origin.download_file(&file, &FileAccess::default(), 0, None).unwrap()
+    origin.download_file(&file, &FileAccess::default(), 0, Default::default()).unwrap()
 }
 
 /// Checks the bytes, and returns the number of copies that have arrived.
@@ -110,4 +110,16 @@ async fn no_range_is_open_and_a_redirect_within_the_host_is_reused() {
     let asked = server.asked();
     assert!(asked.len() >= 8 && asked[1..].iter().all(|it| it.target == "/signed"), "{asked:?}");
     assert!(server.seen("range")[2..].iter().all(|range| !range.ends_with('-')), "{asked:?}");
+}
+
+#[tokio::test]
+async fn ranges_go_to_the_storage_and_an_expired_url_is_renewed_at_the_registry() {
+    let storage =
+        server(9, |it| if it.target == "/0" && it.number > 3 { Reply::status(403) } else { served(it) });
+    let signed = storage.url("/");
+    let (registry, origin) =
+        (Server::start(move |it| Reply::redirect(307, &format!("{signed}{}", it.number))), origin());
+    assert!(copies(&origin, open_blob(&origin, &registry).await, "expired").await < 1.25);
+    let requests = (registry.asked().len(), storage.asked().len());
+    assert!(requests.0 > 1 && requests.0 + 4 <= requests.1, "{requests:?}");
 }

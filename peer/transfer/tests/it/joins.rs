@@ -171,6 +171,22 @@ async fn a_joined_connection_that_breaks_ends_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_server_that_stops_delivers_what_was_requested() {
+    let (_, server) = serving(Over::Memory, CHUNKS).await;
+    let mut fetching = Network::new(&server, 8.0, 32.0).fetching().await;
+    while !matches!(fetching.event().await, Event::Connections(2..)) {}
+    let receive = async {
+        let mut numbers = Vec::new();
+        while let Some(event) = fetching.events.recv().await {
+            numbers.extend(if let Event::Frame { number, .. } = event { Some(number) } else { None });
+        }
+        numbers
+    };
+    let ((), numbers) = tokio::join!(server.drain(), receive);
+    assert!((CHUNKS - 100..CHUNKS).all(|number| numbers.contains(&number)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_server_accepts_only_so_many_joins() {
     let (_, server) = serving(Over::Memory, CHUNKS).await;
     let follow = async |_| {
