@@ -11,10 +11,11 @@
 
 use std::cell::LazyCell;
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::sync::Arc;
 
 use d7y_types::{ChunkHash, Span};
-use sha2::Digest as _;
+use ring::digest::{SHA256, digest};
 
 use crate::build::gzip::{Gzip, Inlet};
 use crate::fields::Fields;
@@ -103,7 +104,8 @@ impl Algorithm {
     pub fn digest(self, data: &[u8]) -> [u8; 32] {
         match self {
             Self::Blake3 => blake3::hash(data).into(),
-            Self::Sha256 => sha2::Sha256::digest(data).into(),
+            // On processors without SHA instructions, `ring` is faster than `sha2`.
+            Self::Sha256 => digest(&SHA256, data).as_ref().try_into().expect("SHA-256 has 32 bytes"),
         }
     }
 }
@@ -205,16 +207,28 @@ pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> O
         let resume =
             Resume { bit: bit % 8, byte, window: Fields::take(rest, member.u32(15) as usize)?.0.into() };
         work = work.checked_sub(member.u32(11).into())?;
-        decoded.resize(kept + member.u32(11) as usize, 0);
         let coding = Coding::numbered(coding.into())?;
-        coding.decode(stored.0, resume, &mut decoded[kept..]).ok()?;
+        // Most members are one slice of one chunk. Decoding those in place saves a buffer of up to megabytes, and its page faults.
+        let place = (kept == 0 && member.u32(19) == 1).then(|| whole_place(rest, member.u32(11), data.len()));
+        let place = place.flatten();
+        let out = match place.clone() {
+            Some(place) => &mut data[place],
+            None => {
+                decoded.resize(kept + member.u32(11) as usize, 0);
+                &mut decoded[kept..]
+            }
+        };
+        coding.decode(stored.0, resume, out).ok()?;
         kept = if member.u32(19) == 0 { decoded.len() } else { 0 };
         work = work.checked_sub(coding.hashed_bytes(stored.0.len() as u64))?;
         let of_member = LazyCell::new(|| Algorithm::Sha256.digest(stored.0));
         for _ in 0..member.u32(19) {
             let slice = Fields::take(rest, SLICE_BYTES)?;
             work = work.checked_sub(slice.u32(4).into())?;
-            let bytes = Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0;
+            let bytes = match place.clone() {
+                Some(place) => &data[place],
+                None => Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0,
+            };
             let found = match coding {
                 Coding::Checkpoint => *of_member,
                 _ => Algorithm::numbered(slice.0[12].into())?.digest(bytes),
@@ -222,7 +236,11 @@ pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> O
             if found != slice.array(13) {
                 return None;
             }
+            if place.is_some() {
+                continue;
+            }
             let at = slice.u32(8).cast_signed();
+            let bytes = Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0;
             let from = bytes.get(at.min(0).unsigned_abs() as usize..)?;
             let to = data.get_mut(at.max(0) as usize..)?;
             let common = from.len().min(to.len());
@@ -230,4 +248,12 @@ pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> O
         }
     }
     Some(data)
+}
+
+/// The place in a chunk of the first of these slices, if that is all of its member and lies within the chunk.
+fn whole_place(mut slices: &[u8], decoded_bytes: u32, chunk_bytes: usize) -> Option<Range<usize>> {
+    let slice = Fields::take(&mut slices, SLICE_BYTES)?;
+    let at = usize::try_from(slice.u32(8).cast_signed()).ok()?;
+    let end = at.checked_add(decoded_bytes as usize).filter(|end| *end <= chunk_bytes)?;
+    (slice.u32(0) == 0 && slice.u32(4) == decoded_bytes).then_some(at..end)
 }
