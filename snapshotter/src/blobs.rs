@@ -7,6 +7,7 @@
 
 mod keeper;
 mod local;
+mod start;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

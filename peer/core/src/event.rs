@@ -24,6 +24,8 @@ pub enum Event {
     Seeds(Seeds),
     /// The answer to [`TakeStock`](crate::Action::TakeStock), with every task that the core knows.
     Stock(Vec<(TaskId, Stock)>),
+    /// Other processes need this host's CPU or disk. Repeated with each stock for as long as that is so.
+    HostBusy,
     /// These readers have given up.
     Left(Vec<ReaderId>),
     Link(ParentId, LinkEvent),

@@ -24,6 +24,7 @@
 
 mod action;
 mod back_to_source;
+mod background;
 mod bits;
 mod bulk;
 mod by_parent;
@@ -55,11 +56,13 @@ mod runs;
 mod seeds;
 mod shedding;
 mod silence;
+mod span_window;
 mod spans;
 mod streams;
 mod supply;
 mod tasks;
 mod turn;
+mod unheld;
 
 pub use action::{Action, Charge, Errand, Fault, Order};
 pub use bits::Bits;

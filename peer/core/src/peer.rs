@@ -138,6 +138,7 @@ impl Core {
                 waiting.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.go_on(id));
             }
             Event::Stock(stocks) => self.take_stock(stocks),
+            Event::HostBusy => self.planner.note_busy_host(now),
             Event::Left(readers) => self.readers_left(readers),
             Event::Link(link, event) => self.link_event(link, event),
             Event::Task(id, event) => self.task_event(id, event),

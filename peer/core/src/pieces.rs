@@ -12,9 +12,10 @@ use crate::policy::{
     MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES,
 };
 use crate::runs::SequentialRuns;
-use crate::spans::{SpanState, Unheld};
+use crate::spans::SpanState;
 use crate::streams::Streams;
 use crate::turn::Turn;
+use crate::unheld::Unheld;
 use crate::{Bits, ParentId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -336,7 +337,7 @@ impl Pieces {
     /// Takes a piece out of the queues until a holder appears.
     pub fn set_aside(&mut self, piece: u32, lane: Lane) {
         self.replace(piece, PieceState::Unheld(lane));
-        self.unheld[lane as usize].insert(piece);
+        self.unheld.insert(piece, lane);
         self.spans.iter_mut().for_each(|spans| spans.is_unheld([piece]));
     }
 
@@ -350,8 +351,7 @@ impl Pieces {
     /// Pieces that were set aside and that `holder` has, in background order.
     pub fn unheld_of(&self, holder: ParentId) -> Vec<u32> {
         let Some(bits) = self.holders.get(&holder) else { return Vec::new() };
-        let mut held: Vec<u32> =
-            self.unheld.iter().flatten().copied().filter(|piece| bits.get(*piece)).collect();
+        let mut held: Vec<u32> = self.unheld.all().filter(|piece| bits.get(*piece)).collect();
         held.sort_by_cached_key(|piece| self.order.place(*piece));
         held
     }
@@ -435,14 +435,14 @@ impl Pieces {
 
     /// True when a piece that no parent holds is wanted in this lane or a more urgent one.
     pub fn has_unheld(&self, least: Lane) -> bool {
-        self.unheld[..=least as usize].iter().any(|unheld| !unheld.is_empty())
+        self.unheld.has_any(least)
     }
 
     /// The only way in which a piece changes its state.
     pub fn replace(&mut self, piece: u32, state: PieceState) -> PieceState {
         let before = std::mem::replace(&mut self.pieces[piece as usize], state);
         if let PieceState::Unheld(lane) = before {
-            self.unheld[lane as usize].remove(&piece);
+            self.unheld.remove(piece, lane);
         }
         let is_bulk = |state| matches!(state, PieceState::Wanted(Lane::Preheat | Lane::Background));
         match (is_bulk(before), is_bulk(state)) {

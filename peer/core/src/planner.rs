@@ -6,15 +6,15 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use self::choice::{Choice, Terms, choose};
+use crate::background::Background;
 use crate::by_parent::ByParent;
 use crate::hedge::Hedge;
 use crate::link_speed::LinkSpeed;
 use crate::owed::Owed;
 use crate::parent::{Parent, guess};
 use crate::pieces::{PieceState, Pieces};
-use crate::policy::{
-    BEHIND_RELAYS, GROUP_BACKLOG, LONGEST_START, LOOK_PAST, Limits, STALL_LOOKS, WAKE, start_time,
-};
+use crate::policy::{BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
+use crate::span_window::SpanWindow;
 use crate::tasks::{TaskNumber, Tasks, interleave_demands};
 use crate::turn::Turn;
 use crate::{Bits, plan};
@@ -57,8 +57,7 @@ pub struct Planner {
     /// The number of pieces that were requested so far.
     requests: u64,
     last_urgent: Option<Moment>,
-    /// The expected end of the starts whose traces were replayed. The background lane waits for it.
-    starts_end: Moment,
+    background: Background,
     last_preheat: Option<Moment>,
     hanging: BTreeSet<ParentId>,
     /// Parents that were late since any of them said a word, and since when.
@@ -72,6 +71,7 @@ pub struct Planner {
     /// The end of the next wait for relays.
     crowd_until: Option<Moment>,
     speed: LinkSpeed,
+    span_window: SpanWindow,
     hedge: Hedge,
     owed: Owed,
     /// This peer's name: peers fetch different pieces first, so that they have something to trade.
@@ -89,7 +89,7 @@ impl Planner {
             asked: VecDeque::new(),
             requests: 0,
             last_urgent: None,
-            starts_end: Moment::START,
+            background: Background::default(),
             last_preheat: None,
             hanging: BTreeSet::new(),
             unanswered: None,
@@ -98,6 +98,7 @@ impl Planner {
             alone_until: None,
             crowd_until: None,
             speed: LinkSpeed::default(),
+            span_window: SpanWindow::default(),
             hedge: Hedge::default(),
             owed: Owed::default(),
             me,
@@ -200,6 +201,7 @@ impl Planner {
                     self.queues[Lane::Prefetch as usize].push_back((id, piece));
                 }
             }
+            self.guess_around(id, &read);
         }
         if lane == Lane::Demand {
             interleave_demands(&mut self.queues[Lane::Demand as usize], id);
@@ -207,11 +209,6 @@ impl Planner {
         if lane < Lane::Preheat {
             self.last_urgent = Some(now);
         }
-    }
-
-    /// Holds the background lane back for a start that will read this many more pieces.
-    pub fn expect_start(&mut self, pieces: usize, now: Moment) {
-        self.starts_end = (self.starts_end.max(now) + start_time(pieces)).min(now + LONGEST_START);
     }
 
     /// Moves a piece whose readers have given up to the background lane: it is no longer needed, but does no harm.
@@ -352,11 +349,6 @@ impl Planner {
         requests
     }
 
-    /// Whether background pieces may be requested, as far as containers are concerned.
-    fn is_quiet(&self, now: Moment) -> bool {
-        now >= self.starts_end && self.last_urgent.is_none_or(|at| now.since(at) >= self.limits.quiet)
-    }
-
     /// The time after which `next_requests` is to be called again even if nothing happens.
     pub fn next_wake(&self, now: Moment) -> Duration {
         let soon = match self.last_urgent {
@@ -371,6 +363,8 @@ impl Planner {
             self.alone_until.filter(|until| *until > now).map_or(Duration::MAX, |until| until.since(now));
         let stall = if self.parents.values().any(Parent::is_urgent) { STALL_LOOKS } else { Duration::MAX };
         let crowd = self.crowd_until.map_or(Duration::MAX, |until| until.since(now));
+        let paced = Some(self.background.resumes().since(now)).filter(|pause| !pause.is_zero());
+        let soon = paced.map_or(soon, |pause| pause.min(soon));
         soon.min(preheat).min(alone).min(stall).min(crowd).clamp(WAKE.start, WAKE.end)
     }
 
@@ -385,6 +379,9 @@ impl Planner {
         self.asked.push_back(((task, piece), now));
         let chosen = self.parents.get_mut(&parent).expect("chosen from this map");
         chosen.asked(lane, state.weight(piece), now);
+        if lane == Lane::Background {
+            self.background.spend(state.weight(piece), now);
+        }
         append(out, parent, key, lane, piece);
     }
 
@@ -475,9 +472,11 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
     }
 }
 
+mod background;
 mod choice;
 mod crowd;
 mod fairness;
+mod guess;
 mod stalled;
 pub(crate) mod supplied;
 mod trade;

@@ -15,6 +15,7 @@ use crate::policy::{
     ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_GAP_BYTES, SPAN_TIME, SPANS_IDLE,
     TELL_AGAIN, UNANSWERED, UNASKED_BYTES, UNASKED_TRIPS, doubling,
 };
+use crate::unheld::Unheld;
 
 /// The peer that reads a layer's spans for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +39,14 @@ impl Supplier {
     }
 }
 
-/// Pieces that are wanted and unheld, by lane.
-pub(crate) type Unheld = [BTreeSet<u32>; Lane::COUNT];
+/// The pieces from which the next read is chosen.
+#[derive(Clone, Copy)]
+pub(crate) struct SpanTerms<'a> {
+    pub lane: Lane,
+    pub unheld: &'a Unheld,
+    /// The most unwanted bytes that the read may take between two wanted pieces.
+    pub gap_bytes: u64,
+}
 
 #[derive(Debug)]
 pub(crate) struct SpanState {
@@ -69,6 +76,8 @@ pub(crate) struct SpanState {
     advanced: (Moment, bool),
     reading: BTreeSet<u32>,
     pub reads: [usize; Lane::COUNT],
+    /// The bytes of the reads in the prefetch lane.
+    pub prefetching_bytes: u64,
     /// Of pieces that the origin did not give.
     rests: BTreeMap<u32, Rest>,
     /// Of all that no reader waits for, after any read that failed.
@@ -124,6 +133,7 @@ impl SpanState {
             advanced,
             reading,
             reads,
+            prefetching_bytes: 0,
             rests,
             bulk_rest: None,
             pace,
@@ -137,7 +147,7 @@ impl SpanState {
     pub fn set_supplier(&mut self, supplier: Supplier, unheld: &Unheld) {
         if std::mem::replace(&mut self.supplier, supplier) != supplier {
             (self.advanced.1, self.has_complained, self.reminder) = (true, false, None);
-            self.is_unheld(unheld.iter().flatten().copied());
+            self.is_unheld(unheld.all());
         }
     }
 
@@ -157,7 +167,7 @@ impl SpanState {
 
     /// True, ever more seldom, while another peer is to bring the rest and does not: it may have lost the layer, or its token.
     pub fn is_to_remind(&mut self, unheld: &Unheld, now: Moment) -> bool {
-        if !matches!(self.supplier, Supplier::Parent(_)) || unheld.iter().all(BTreeSet::is_empty) {
+        if !matches!(self.supplier, Supplier::Parent(_)) || !unheld.has_any(Lane::Background) {
             return false;
         }
         let due = *self.reminder.get_or_insert(Rest { until: now + SPANS_IDLE, next: SPANS_IDLE * 2 });
@@ -213,14 +223,18 @@ impl SpanState {
     pub fn take_untold(&mut self, unheld: &Unheld, now: Moment) -> [Vec<u32>; Lane::COUNT] {
         let untold = std::mem::take(&mut self.untold);
         Lane::ALL.map(|lane| {
-            let (told, unheld) = (&mut self.told[lane as usize], &unheld[lane as usize]);
+            let told = &mut self.told[lane as usize];
             let again = if lane == Lane::Demand { ASK_AFTER / 4 } else { TELL_AGAIN };
             if now.since(*told) < again {
-                return untold.iter().copied().filter(|piece| unheld.contains(piece)).collect();
+                return untold.iter().copied().filter(|piece| unheld.of(lane).contains(piece)).collect();
             }
             *told = now;
-            unheld.iter().copied().collect()
+            unheld.in_order(lane).collect()
         })
+    }
+
+    pub fn is_reading(&self, piece: u32) -> bool {
+        self.reading.contains(&piece)
     }
 
     pub fn may_read(&self, lane: Lane) -> bool {
@@ -231,11 +245,11 @@ impl SpanState {
     /// also takes what is `nowhere` and not wanted yet, more behind it than before it.
     pub fn begin(
         &mut self,
-        lane: Lane,
-        wanted: &BTreeSet<u32>,
+        terms: SpanTerms<'_>,
         nowhere: impl Fn(u32) -> bool,
         now: Moment,
     ) -> Option<(Span, Vec<u32>)> {
+        let (SpanTerms { lane, unheld, gap_bytes }, wanted) = (terms, terms.unheld.of(terms.lane));
         let is_over = |rest: Option<&Rest>| rest.is_none_or(|rest| rest.until <= now);
         if !self.may_read(lane)
             || (lane > Lane::Demand && (!is_over(self.bulk_rest.as_ref()) || self.is_full(now)))
@@ -244,8 +258,8 @@ impl SpanState {
         }
         let is_free = |piece: &u32| !self.reading.contains(piece) && is_over(self.rests.get(piece));
         // One bad piece is not to stand before all others.
-        let untried = wanted.iter().copied().find(|piece| is_free(piece) && !self.rests.contains_key(piece));
-        let first = untried.or_else(|| wanted.iter().copied().find(is_free))?;
+        let untried = unheld.in_order(lane).find(|piece| is_free(piece) && !self.rests.contains_key(piece));
+        let first = untried.or_else(|| unheld.in_order(lane).find(is_free))?;
         let way = self.pace.quickest.unwrap_or_default();
         let most = self.pace.delivers_in(SPAN_TIME.max(way * 4)).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
         let unasked =
@@ -253,14 +267,24 @@ impl SpanState {
         let unasked = if lane == Lane::Demand { unasked } else { 0 };
         let (mut span, mut pieces) = (self.places[first as usize], vec![first]);
         let mut extend = |neighbours: &mut dyn Iterator<Item = u32>, unasked: u64| {
+            // The pieces of a gap are taken only if a wanted one follows.
+            let (mut reach, mut gap) = (span, Vec::new());
             for piece in neighbours.filter(|piece| !self.places[*piece as usize].range.is_empty()) {
                 let next = self.places[piece as usize];
-                let most = if wanted.contains(&piece) { most.max(unasked) } else { unasked };
-                let most = most.min(span.range.length + next.range.length + SPAN_GAP_BYTES);
-                let joined = span.join(next).filter(|joined| joined.range.length <= most);
+                let follows = |joined: &Span| {
+                    joined.range.length <= reach.range.length + next.range.length + SPAN_GAP_BYTES
+                };
+                let joined = reach.join(next).filter(follows);
                 let Some(joined) = joined.filter(|_| nowhere(piece) && is_free(&piece)) else { break };
-                span = joined;
-                pieces.push(piece);
+                reach = joined;
+                gap.push(piece);
+                let limit = if wanted.contains(&piece) { most.max(unasked) } else { unasked };
+                if reach.range.length <= limit {
+                    span = reach;
+                    pieces.append(&mut gap);
+                } else if wanted.contains(&piece) || reach.range.length - span.range.length > gap_bytes {
+                    break;
+                }
             }
         };
         extend(&mut (first + 1..self.places.len() as u32), unasked * 2 / 3);

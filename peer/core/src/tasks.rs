@@ -73,6 +73,10 @@ impl Tasks {
         self.states.iter().filter(|(_, (_, state))| state.spans.is_some()).map(|(id, _)| *id).collect()
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &Pieces> {
+        self.states.values().map(|(_, state)| state)
+    }
+
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Pieces> {
         self.states.values_mut().map(|(_, state)| state)
     }

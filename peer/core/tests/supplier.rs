@@ -21,6 +21,7 @@ enum Event {
     OriginGives,
     OriginFails,
     DiskIsFull,
+    HostIsBusy,
     Nothing,
 }
 use Event::*;
@@ -59,6 +60,7 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
                 planner.span_read(&read, failed, now);
             }
             DiskIsFull => planner.lacks_room(TASK, now),
+            HostIsBusy => planner.note_busy_host(now),
             Nothing => {}
         }
         let mut said: Vec<_> =
@@ -101,6 +103,18 @@ fn the_rest_waits_for_quiet_and_a_reader_does_not_wait_for_the_rest() {
         (2300, OriginGives, ""),
         (2300, OriginGives, ""),
         (4300, Nothing, "read 24+19, read 43+7, read 50+19"),
+    ];
+    check(Supplier::Myself, &script);
+}
+
+#[test]
+fn the_rest_is_paced_while_the_host_is_busy() {
+    let script = [
+        (0, Wants(Lane::Background, 0..PIECES), ""),
+        (2000, HostIsBusy, "read 0+8, read 8+8, read 16+8"),
+        (2500, HostIsBusy, ""),
+        (2600, OriginGives, ""),
+        (2800, Nothing, "read 24+26"),
     ];
     check(Supplier::Myself, &script);
 }

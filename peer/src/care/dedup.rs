@@ -12,8 +12,9 @@ use d7y_store::{Layer, Store, StoreError};
 use crate::services::Services;
 use d7y_peer_engine::failure::chain;
 
-/// Chunks taken in one turn, some 4 MiB.
+/// Chunks taken in one turn, and their usual size together.
 const TURN_CHUNKS: usize = 64;
+const TURN_BYTES: u64 = 4 << 20;
 /// The pause after a seed had no room for a borrowed chunk.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -55,6 +56,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         if next.urgency == Urgency::AfterStarts && dedup.starts_end() <= began {
             next.yields_until = began + LONGEST_START;
         }
+        let urgency = next.urgency;
         // After a failure readers still find the chunks where they are.
         if take(&store, &layer, next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS))).await {
             match next.left.is_empty() {
@@ -68,6 +70,10 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             continue;
         }
         tokio::time::sleep(began.elapsed()).await;
+        if urgency == Urgency::AfterStarts && line.iter().all(|it| it.urgency == urgency) {
+            // A layer that becomes urgent does not wait for the end of this pause.
+            let _ = tokio::time::timeout(dedup.pause_after(TURN_BYTES), dedup.more_due()).await;
+        }
     }
 }
 

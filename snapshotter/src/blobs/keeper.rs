@@ -18,11 +18,10 @@ use futures_util::{StreamExt, future};
 use parking_lot::Mutex;
 use prost_types::Timestamp;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
 
-use super::{Blobs, BlobsError, Wanted};
+use super::{Blobs, BlobsError, Wanted, start};
 use crate::config::ContainerdConfig;
 use crate::differ::Lease;
 use crate::error::UnpackError;
@@ -41,11 +40,6 @@ const SMALL_BYTES: u64 = 8 << 20;
 const LARGE_AT_ONCE: usize = 6;
 /// Small blobs that are fetched at once. They do not wait behind large ones.
 const SMALL_AT_ONCE: usize = 6;
-/// A start is over when no container has read the image for the first time, or after the second.
-const START_QUIET: Duration = Duration::from_secs(2);
-const LONGEST_START: Duration = Duration::from_secs(30);
-/// A prefetch reads an image ahead of its container, which is taken to work through it at this rate.
-const START_BYTES_PER_SECOND: u64 = 100_000_000;
 /// The pause after a failure doubles within these limits.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(600));
 /// The same after a failure that may have cost the registry a download.
@@ -279,14 +273,7 @@ impl BlobKeeper {
             let _ = self.index_of(layer).await;
         }
         let read_bytes = || layers.iter().map(|(_, layer)| self.layers.read_bytes(layer.task())).sum::<u64>();
-        let (began, at_first, mut before) = (Instant::now(), read_bytes(), None);
-        let is_working =
-            || read_bytes().saturating_sub(at_first) > began.elapsed().as_secs() * START_BYTES_PER_SECOND;
-        while (before.replace(read_bytes()) != Some(read_bytes()) || is_working())
-            && began.elapsed() < LONGEST_START
-        {
-            tokio::time::sleep(START_QUIET).await;
-        }
+        start::end(layers.iter().map(|(_, layer)| layer.size).sum(), read_bytes).await;
     }
 
     /// Waits for a layer's index. The peer that builds it keeps the blob, so an earlier request could cost the registry a second download.

@@ -1,12 +1,14 @@
 //! The planner's side of seekable layers (`spans`): what readers wait for is read first, the rest in what they leave.
 
-use std::ops::Range;
+use std::collections::VecDeque;
 
 use d7y_types::{Lane, Moment, Span, TaskId};
 
 use super::{ParentId, Planner, Request};
-use crate::policy::{BULK_READS, DEMAND_READS, FIRST_READS, Policy, SPANS_IDLE};
-use crate::spans::{SpanState, Supplier};
+use crate::policy::{
+    BULK_READS, DEMAND_READS, FIRST_READS, GAP_PART, MOST_PREFETCH_READS, Policy, SPANS_IDLE,
+};
+use crate::spans::{SpanState, SpanTerms, Supplier};
 use crate::tasks::TaskNumber;
 
 /// One request to an origin.
@@ -29,6 +31,13 @@ pub enum SpanAction {
     Tell(Request),
     /// The parent does not supply the task.
     Complain(TaskId, ParentId),
+}
+
+/// The reads that are under way for all layers together.
+#[derive(Default)]
+struct SpanLoad {
+    reads: [usize; Lane::COUNT],
+    prefetching_bytes: u64,
 }
 
 impl Planner {
@@ -95,14 +104,14 @@ impl Planner {
 
     /// To be asked after [`Self::next_requests`], which finds out what no parent holds.
     pub fn next_span_actions(&mut self, now: Moment) -> Vec<SpanAction> {
-        let (ids, mut actions, mut reads) = (self.tasks.ids_with_spans(), Vec::new(), [0; Lane::COUNT]);
-        let mut urgent = self.last_urgent;
+        let (ids, mut actions) = (self.tasks.ids_with_spans(), Vec::new());
+        let mut load = SpanLoad::default();
         for id in &ids {
             let Some((task, state)) = self.tasks.by_id(*id) else { continue };
             let Some(spans) = &mut state.spans else { continue };
-            reads.iter_mut().zip(spans.reads).for_each(|(all, own)| *all += own);
-            let gives_up = spans.note_waits(&state.unheld[Lane::Demand as usize], now);
-            urgent = urgent.max(Some(spans.urgent));
+            load.reads.iter_mut().zip(spans.reads).for_each(|(all, own)| *all += own);
+            load.prefetching_bytes += spans.prefetching_bytes;
+            let gives_up = spans.note_waits(state.unheld.of(Lane::Demand), now);
             let untold = Lane::ALL.into_iter().zip(spans.take_untold(&state.unheld, now));
             let Supplier::Parent(parent) = spans.supplier else { continue };
             actions.extend(gives_up.then_some(SpanAction::Complain(task, parent)));
@@ -111,42 +120,67 @@ impl Planner {
                 untold.map(|(lane, pieces)| SpanAction::Tell(Request { parent, task, lane, pieces })),
             );
         }
-        let is_quiet = urgent.is_none_or(|at| now.since(at) >= self.limits.quiet);
+        let is_quiet = self.last_read().is_none_or(|at| now.since(at) >= self.limits.quiet);
         for lane in Lane::ALL {
-            let most = match lane {
-                Lane::Demand => usize::MAX,
-                Lane::Prefetch if reads[Lane::Demand as usize] == 0 => BULK_READS,
-                Lane::Background if now < self.starts_end => 0,
-                _ if is_quiet => BULK_READS,
-                _ => 0,
+            let (window_bytes, has_demands) =
+                (self.span_window.bytes(now), load.reads[Lane::Demand as usize] > 0);
+            let (least, most_bytes) = match lane {
+                Lane::Demand => (usize::MAX, 0),
+                Lane::Prefetch if has_demands => (0, window_bytes),
+                // Twice the window shows whether the registry can deliver more.
+                Lane::Prefetch => (BULK_READS, window_bytes * 2),
+                Lane::Background if now < self.background.resumes() => (0, 0),
+                _ if is_quiet => (BULK_READS, 0),
+                _ => (0, 0),
             };
-            for id in &ids {
-                while let Some(read) = self.begin_span(*id, lane, reads[lane as usize]..most, now) {
-                    reads[lane as usize] += 1;
-                    actions.push(SpanAction::Read(read));
+            // Layers take turns, because a start reads all of them at once.
+            let mut turns = VecDeque::from(ids.clone());
+            while let Some(id) = turns.pop_front() {
+                let under_way = load.reads[lane as usize];
+                let has_room = under_way < least
+                    || (under_way < MOST_PREFETCH_READS && load.prefetching_bytes < most_bytes);
+                let is_allowed = |spans: &SpanState| {
+                    let own = spans.reads[lane as usize];
+                    let is_due = lane < Lane::Background || now.since(spans.urgent) >= SPANS_IDLE;
+                    (has_room && (own < DEMAND_READS || lane == Lane::Prefetch))
+                        || (own == 0 && is_due && under_way < FIRST_READS)
+                };
+                let Some(read) = self.begin_span(id, lane, is_allowed, now) else { continue };
+                load.reads[lane as usize] += 1;
+                match lane {
+                    Lane::Demand => self.guess_next(id, read.pieces[0], window_bytes),
+                    Lane::Prefetch => load.prefetching_bytes += read.span.range.length,
+                    Lane::Preheat => {}
+                    Lane::Background => self.background.spend(read.span.range.length, now),
                 }
+                actions.push(SpanAction::Read(read));
+                turns.push_back(id);
             }
         }
         actions
     }
 
-    /// `room` is from the reads that are under way in the lane to the most that there may be.
+    /// The last time that a reader waited, here or at a peer that this one supplies.
+    pub(super) fn last_read(&self) -> Option<Moment> {
+        let supplied = self.tasks.iter().filter_map(|state| Some(state.spans.as_ref()?.urgent));
+        supplied.max().max(self.last_urgent)
+    }
+
     fn begin_span(
         &mut self,
         id: TaskNumber,
         lane: Lane,
-        room: Range<usize>,
+        is_allowed: impl Fn(&SpanState) -> bool,
         now: Moment,
     ) -> Option<SpanRead> {
         let (task, state) = self.tasks.by_id(id)?;
-        let mut spans = state.spans.take_if(|spans| {
-            let (own, is_due) = (
-                spans.reads[lane as usize],
-                lane < Lane::Background || now.since(spans.urgent) >= SPANS_IDLE,
-            );
-            (own < DEMAND_READS && !room.is_empty()) || (own == 0 && is_due && room.start < FIRST_READS)
-        })?;
-        let begun = spans.begin(lane, &state.unheld[lane as usize], |piece| state.is_nowhere(piece), now);
+        let mut spans = state.spans.take_if(|spans| is_allowed(spans))?;
+        let gap_bytes = if lane == Lane::Prefetch { self.span_window.bytes(now) / GAP_PART } else { 0 };
+        let terms = SpanTerms { lane, unheld: &state.unheld, gap_bytes };
+        let begun = spans.begin(terms, |piece| state.is_nowhere(piece), now);
+        if let Some((span, _)) = begun.as_ref().filter(|_| lane == Lane::Prefetch) {
+            spans.prefetching_bytes += span.range.length;
+        }
         state.spans = Some(spans);
         begun.map(|(span, pieces)| SpanRead { task, lane, span, pieces, id, began: now })
     }
@@ -157,7 +191,11 @@ impl Planner {
             return;
         };
         spans.end(read.lane, &read.pieces, failed, now);
+        if read.lane == Lane::Prefetch {
+            spans.prefetching_bytes -= read.span.range.length;
+        }
         if failed.is_empty() {
+            self.span_window.delivered(read.span.range.length, read.began, now);
             spans.delivered(read.span.range.length, now.since(read.began));
         }
     }

@@ -1,5 +1,7 @@
+mod background;
 mod fairness;
 mod groups;
+mod scans;
 
 use d7y_types::Sha256Digest;
 use d7y_types::rendezvous::NameHash;

@@ -26,3 +26,13 @@ pub const PULL_ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// A blob for containerd is kept if it is at most this part of the store. A seed needs three more such parts for the unpacked layer.
 pub const COPIED_PART: u64 = 4;
+
+/// Background work continues at this rate, which takes about a twentieth of a core. Small images so become complete without delay.
+const PACED_BYTES_PER_SECOND: f64 = 4_000_000.0;
+/// A report of a busy host counts for this long, which covers the next two reports.
+pub(crate) const BUSY_LASTS: Duration = Duration::from_millis(600);
+
+/// The time that paced background work takes for this many bytes.
+pub fn paced_time(bytes: u64) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / PACED_BYTES_PER_SECOND)
+}

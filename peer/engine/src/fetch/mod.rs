@@ -14,6 +14,7 @@ use std::time::Duration;
 use d7y_image::Chunk;
 use d7y_peer_core::policy::LINK_COMPRESSION;
 use d7y_peer_core::{Action, Bits, Core, Event, Headway, Layout, Order, Parent, ReaderId, Seeds, TaskEvent};
+use d7y_pressure::Pressure;
 use d7y_store::Layer;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -49,6 +50,7 @@ struct FetchLoop {
     /// Requests to origins; they end with the loop.
     span_reads: JoinSet<()>,
     begin: Box<dyn Fn(Job) + Send>,
+    pressure: Pressure,
 }
 
 struct Entry {
@@ -81,6 +83,7 @@ impl FetchLoop {
             commands: fetcher.commands(),
             span_reads: JoinSet::new(),
             begin: Box::new(begin),
+            pressure: Pressure::default(),
         }
     }
 

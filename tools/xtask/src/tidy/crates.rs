@@ -12,6 +12,7 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/identity", &["chassis"]),
     ("proto", &["identity", "types"]),
     ("proto/chassis", &["types"]),
+    ("proto/pressure", &[]),
     ("proto/image", &["types"]),
     ("proto/kubernetes", &["chassis", "identity"]),
     ("snapshotter/fuse", &["types"]),
@@ -30,6 +31,7 @@ const USES: &[(&str, &[&str])] = &[
             "manager-client",
             "origin",
             "peer-core",
+            "pressure",
             "proto",
             "store",
             "transfer",
@@ -39,7 +41,7 @@ const USES: &[(&str, &[&str])] = &[
     ("scheduler/core", &["types"]),
     ("manager/db", &["types"]),
     ("proto/manager-client", &["chassis", "identity", "proto", "types"]),
-    ("snapshotter", &["chassis", "fuse", "image", "peer-client", "proto", "types"]),
+    ("snapshotter", &["chassis", "fuse", "image", "peer-client", "pressure", "proto", "types"]),
     (
         "peer",
         &[

@@ -46,6 +46,7 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(range).map_err(unreadable)?;
+        self.dedup.note_read();
         self.bring(layer, chunks, async |wanted| self.fetcher.ensure(layer, wanted, caller).await).await
     }
 

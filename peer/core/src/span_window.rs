@@ -1,0 +1,49 @@
+//! Estimates the bytes that a registry delivers in one round trip. So much can be read beside a container's request without delaying it much.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use d7y_types::Moment;
+
+use crate::policy::{LONGEST_ROUND_TRIP, MOST_WINDOW_BYTES, SPANS_IDLE, WINDOW_SAMPLES};
+
+/// One estimate serves all layers, because an image may have many that are each read only a few times.
+#[derive(Debug, Default)]
+pub(crate) struct SpanWindow {
+    recent: VecDeque<SpanSample>,
+    /// Not only of the recent requests, which may all have waited behind others.
+    quickest: Option<Duration>,
+    last_end: Moment,
+}
+
+#[derive(Debug)]
+struct SpanSample {
+    began: Moment,
+    bytes: u64,
+    /// Of all requests that began and ended while this one ran.
+    bytes_per_second: f64,
+}
+
+impl SpanWindow {
+    /// Notes a successful request.
+    pub fn delivered(&mut self, bytes: u64, began: Moment, now: Moment) {
+        if now.since(self.last_end) >= SPANS_IDLE {
+            *self = Self::default();
+        }
+        let took = now.since(began).max(Duration::from_micros(1));
+        let beside: u64 = self.recent.iter().filter(|it| it.began >= began).map(|it| it.bytes).sum();
+        let bytes_per_second = (bytes + beside) as f64 / took.as_secs_f64();
+        self.recent.truncate(WINDOW_SAMPLES - 1);
+        self.recent.push_front(SpanSample { began, bytes, bytes_per_second });
+        (self.quickest, self.last_end) = (Some(self.quickest.unwrap_or(took).min(took)), now);
+    }
+
+    /// Zero while nothing recent is known.
+    pub fn bytes(&self, now: Moment) -> u64 {
+        let Some(quickest) = self.quickest.filter(|_| now.since(self.last_end) < SPANS_IDLE) else {
+            return 0;
+        };
+        let rate = self.recent.iter().map(|it| it.bytes_per_second).fold(0.0, f64::max);
+        ((rate * quickest.min(LONGEST_ROUND_TRIP).as_secs_f64()).round() as u64).min(MOST_WINDOW_BYTES)
+    }
+}
