@@ -32,6 +32,15 @@ pub fn add_round_trip(host: &Host, delay: Duration) -> Result<()> {
     route(host, &format!("{one}.{two}.{three}.0/24"))
 }
 
+/// Delays only the connections to one other machine.
+///
+/// # Errors
+/// As [`add_round_trip`].
+pub fn add_round_trip_to(host: &Host, address: Ipv4Addr, delay: Duration) -> Result<()> {
+    prepare(host, delay)?;
+    apply_to(host, address)
+}
+
 /// Applies the delay that [`prepare`] has set to the connections that the machine opens to one address.
 pub(super) fn apply_to(host: &Host, address: Ipv4Addr) -> Result<()> {
     route(host, &address.to_string())

@@ -17,7 +17,7 @@ pub fn measure(stage: &Stage<'_>, images: &[Image; 3], rows: &[Row], figures: &m
     let [v1, _, v3] = images;
     let mut lacks_warm = rows.iter().any(|row| row.needs_warm_baseline());
     let (has_slow, has_rebuilt) = (rows.contains(&Row::Slow), rows.contains(&Row::Rebuilt));
-    let has_plain = rows.contains(&Row::First) || has_rebuilt || (lacks_warm && !has_slow);
+    let has_plain = rows.iter().any(|row| row.needs_plain_baseline()) || (lacks_warm && !has_slow);
     let steps = [
         (PLAIN, "plain", has_plain),
         (TUNED, "tuned", rows.contains(&Row::Tuned)),

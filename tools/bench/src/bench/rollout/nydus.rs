@@ -11,25 +11,17 @@ use serde_json::json;
 use super::rows::{NYDUS, SECONDS};
 use super::stage::{Stage, Start};
 use crate::bench::figures::Figures;
-use crate::rig::command::{command, run};
-use crate::rig::convert::Converter;
 use crate::rig::image::Image;
 use crate::rig::lab::Lab;
 use crate::rig::node::Snapshotter;
-use crate::rig::registry::Registry;
 
 const READY: Duration = Duration::from_secs(30);
 
 /// Writes the converted image to `layout`. zstd starts faster on a slow link than the converter's default, LZ4.
 pub fn convert(lab: &Lab, image: &Image, layout: &Path) -> Result<Image> {
-    let (registry, converter) = (Registry::start(lab)?, Converter::start(lab)?);
     let builder = tool(lab, "nydus/bin/nydus-image")?;
     let how = format!("--nydus --nydus-compressor=zstd --nydus-builder-path={}", builder.display());
-    let converted = converter.convert(&registry.offer(image, "app")?.reference, "nydus", &how)?;
-    let archive = lab.dir().join("nydus.tar");
-    run(converter.node().ctr(&["images", "export"]).arg(&archive).arg(converted.to_string()))?;
-    run(command("tar", ["--extract", "--file"]).arg(archive).current_dir(layout))?;
-    Image::open(layout, &image.tag)
+    super::lazy::convert(lab, image, &how, layout)
 }
 
 /// Records the faster of two new nodes. Nydus's default prefetch of the whole image helps on some links and hurts on others.

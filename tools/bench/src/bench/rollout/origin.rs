@@ -4,7 +4,7 @@
 //! repository `private` needs Basic authentication and redirects blobs to signed URLs on another host, as Amazon ECR does.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -69,6 +69,10 @@ impl Origin {
         Ok(Self { registry, storage, root })
     }
 
+    pub fn address(&self) -> Ipv4Addr {
+        self.registry.address
+    }
+
     pub fn host(&self) -> String {
         self.registry.address.to_string()
     }
@@ -113,7 +117,7 @@ fn nginx(lab: &Lab, host: &Host, root: &Path, maps: &str, locations: &str) -> Re
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
         http {{ access_log access.log; sendfile on; sendfile_max_chunk 720000; types {{}}
-        default_type application/octet-stream; {maps}
+        default_type application/octet-stream; map_hash_bucket_size 256; {maps}
         server {{ listen 80; root {root}; if (-f {root}/{SLOW}) {{ set $limit_rate 90000000; }}\n{locations} }} }}"
     );
     fs::write(host.dir.join("nginx.conf"), config)?;

@@ -51,6 +51,7 @@ pub fn measure(stage: &Stage<'_>, images: &[Image; 3], rows: &[Row], figures: &m
     for row in rows {
         match row {
             Row::First | Row::Tuned | Row::Slow | Row::Basic => {}
+            Row::Estargz | Row::Published | Row::NydusImage => {}
             Row::Warm => stage.start(&start)?.record(rows::WARM, figures)?,
             Row::NewNode => new_node(rows::NEW_NODE, "new", v1, figures)?,
             Row::Fuse => fuse(stage, &cluster, v1, figures)?,

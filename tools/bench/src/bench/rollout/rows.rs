@@ -24,11 +24,14 @@ pub const NEW_TAG: &str = "changed application, new node";
 pub const REBUILT: &str = "rebuilt dependencies";
 pub const FOLLOWED: &str = "followed tag, new node";
 pub const SLOW: &str = "first start, 90 MB/s per connection";
+pub const ESTARGZ: &str = "first start from eStargz";
+pub const PUBLISHED: &str = "first start with a published index";
+pub const NYDUS_IMAGE: &str = "first start of the Nydus image";
 pub const COPIES: &str = "Basic authentication: copies from the registry";
 pub const SHARE: &str = "Basic authentication: share that a later node needs";
 
-/// Each start of d7y, its baseline, and the target for their ratio on the CUDA image.
-const COMPARED: [(&str, &str, Option<f64>); 13] = [
+/// Each start of d7y, its baseline, and the target for their ratio on the CUDA image. Those of the lazy formats are for other images.
+const COMPARED: [(&str, &str, Option<f64>); 16] = [
     (FIRST, PLAIN, Some(0.55)),
     (FIRST, TUNED, None),
     (REBUILT, PLAIN_REBUILT, Some(0.5)),
@@ -42,6 +45,9 @@ const COMPARED: [(&str, &str, Option<f64>); 13] = [
     (FUSE_WARM, PLAIN_WARM, Some(1.1)),
     (FIRST, NYDUS, None),
     (NEW_NODE, NYDUS, None),
+    (ESTARGZ, PLAIN, Some(0.65)),
+    (PUBLISHED, PLAIN, Some(0.65)),
+    (NYDUS_IMAGE, NYDUS, Some(0.9)),
 ];
 
 /// In the order in which a cluster measures them.
@@ -67,9 +73,24 @@ pub enum Row {
     Followed,
     /// Three nodes with a pull secret for Basic authentication, on an image with 60 MiB of random bytes
     Basic,
+    /// `first` with v1 converted to eStargz
+    Estargz,
+    /// `first` after `d7y image index`
+    Published,
+    /// `first` with v1 converted to Nydus's format; needs --nydus
+    NydusImage,
 }
 
 impl Row {
+    /// True for a row whose image is prepared first. It has its own cluster, and is measured only on request.
+    pub fn is_lazy(self) -> bool {
+        matches!(self, Self::Estargz | Self::Published | Self::NydusImage)
+    }
+
+    pub fn needs_plain_baseline(self) -> bool {
+        matches!(self, Self::First | Self::Rebuilt | Self::Estargz | Self::Published)
+    }
+
     pub fn needs_warm_baseline(self) -> bool {
         matches!(self, Self::Warm | Self::NewNode | Self::Fuse | Self::NewTag | Self::Followed)
     }
@@ -77,8 +98,11 @@ impl Row {
 
 /// Divides the rows among as few clusters as possible. A cluster sees v1 for the first time only once, and so it does v3.
 pub fn clusters(rows: &[Row]) -> Vec<Vec<Row>> {
-    let mut rows: Vec<_> =
-        rows.iter().copied().filter(|row| ![Row::Basic, Row::Tuned].contains(row)).collect();
+    let mut rows: Vec<_> = rows
+        .iter()
+        .copied()
+        .filter(|row| ![Row::Basic, Row::Tuned].contains(row) && !row.is_lazy())
+        .collect();
     rows.sort();
     rows.dedup();
     let is_second = |row: &Row| {
@@ -122,7 +146,7 @@ mod tests {
     #[test]
     fn rows_share_a_cluster_unless_both_need_a_new_release() {
         for (rows, expected) in [
-            (vec![Basic, Tuned], vec![]),
+            (vec![Basic, Tuned, Estargz, Published, NydusImage], vec![]),
             (vec![Followed, NewNode, Slow, NewNode], vec![vec![Slow, NewNode, Followed]]),
             (vec![Followed, Rebuilt], vec![vec![Rebuilt], vec![Followed]]),
             (

@@ -11,7 +11,7 @@ use crate::bench::figures::{Figure, Figures};
 use crate::rig::client::{Client, Cri, Ctr, Started, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra};
 use crate::rig::daemon::Daemon;
-use crate::rig::delay::add_round_trip;
+use crate::rig::delay::{add_round_trip, add_round_trip_to};
 use crate::rig::host::{Host, Link};
 use crate::rig::image::Image;
 use crate::rig::lab::Lab;
@@ -27,6 +27,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(1800);
 pub struct Network {
     pub link: Link,
     pub round_trip: Option<Duration>,
+    /// Applies only to the connections to the registry, and only without `round_trip`.
+    pub registry_round_trip: Option<Duration>,
 }
 
 pub struct Stage<'a> {
@@ -141,7 +143,11 @@ impl<'a> Stage<'a> {
     }
 
     fn delay(&self, host: &Host) -> Result<()> {
-        self.network.round_trip.map_or(Ok(()), |delay| add_round_trip(host, delay))
+        match (self.network.round_trip, self.network.registry_round_trip) {
+            (Some(delay), _) => add_round_trip(host, delay),
+            (None, Some(delay)) => add_round_trip_to(host, self.origin.address(), delay),
+            (None, None) => Ok(()),
+        }
     }
 }
 
@@ -188,7 +194,7 @@ fn record(step: &str, values: &[Figure], cpu: &str, figures: &mut Figures) -> Re
 }
 
 /// The registry shares the disk with the nodes, so it must send from the page cache, whichever system comes first.
-fn cache_blobs(image: &Image) -> Result<()> {
+pub fn cache_blobs(image: &Image) -> Result<()> {
     for (digest, _) in &image.layers {
         let mut blob = std::io::BufReader::with_capacity(1 << 20, File::open(image.blob(digest))?);
         std::io::copy(&mut blob, &mut std::io::sink())?;

@@ -4,9 +4,11 @@ mod app;
 mod build;
 mod cuda;
 mod data;
+mod jvm;
 mod layer;
 mod layout;
 pub mod recipe;
+mod site;
 mod small;
 
 use std::path::{Path, PathBuf};
@@ -17,8 +19,10 @@ use serde_json::Value;
 
 pub use cuda::cuda_layout;
 pub use data::{Data, Files, noise};
+pub use jvm::jvm_layout;
 pub use layer::LayerBlob;
 pub use layout::Layout;
+pub use site::cached_layout;
 pub use small::{Content, assemble, busybox};
 
 use super::command::{command, run};

@@ -105,6 +105,16 @@ pub const NODE: Recipe = Recipe {
 
 const EXPRESS: &[Packages] = &[only(&["node-express", "node-lodash"])];
 
+/// The lower layers of the Spark job. Spark's scripts call `ps`.
+pub const JAVA: Recipe = Recipe {
+    name: "java",
+    packages: &[PYTHON, only(&["default-jre-headless", "procps"])],
+    files: &[],
+    command: &["java", "-version"],
+    versions: &[V1],
+    ..NODE
+};
+
 /// Eight images as people run them, with one base. `/app/start` ends when the application has done its first work.
 pub const REAL: Recipe = Recipe {
     name: "real",
