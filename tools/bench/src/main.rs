@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick, spread,
+    cloud, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick,
+    spread, stages,
 };
 use d7y_bench::rig::interrupt;
 use d7y_bench::rig::places::Places;
@@ -16,6 +17,7 @@ use d7y_bench::{chaos, demo, histories, inside, matrix, upgrade};
 enum Command {
     Demo(demo::Options),
     Chaos(chaos::Options),
+    Cloud(cloud::Options),
     Fast(fast::Options),
     Flood(flood::Options),
     Histories(histories::Options),
@@ -33,6 +35,7 @@ enum Command {
     Sick(sick::Options),
     Soak(chaos::soak::Options),
     Spread(spread::Options),
+    Stages(stages::Options),
     UpgradeTest(upgrade::Options),
 }
 
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
         }),
         Command::Demo(options) => demo::run(&options),
         Command::Chaos(options) => chaos::run(&options),
+        Command::Cloud(options) => Places::find().and_then(|places| cloud::run(&places, &options)).map(drop),
         Command::Fast(options) => fast::run(&options).map(drop),
         Command::Flood(options) => flood::run(&options),
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),
@@ -66,6 +70,7 @@ fn main() -> ExitCode {
         Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),
         Command::Spread(options) => spread::run(&options).map(drop),
+        Command::Stages(options) => stages::run(&options).map(drop),
         Command::UpgradeTest(options) => upgrade::run(&options),
     };
     interrupt::wait_if_interrupted();

@@ -10,8 +10,8 @@ mod privileged {
     use std::time::{Duration, Instant};
 
     use anyhow::{Context, Result};
+    use d7y_bench::bench::cloud;
     use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Wanted};
-    use d7y_bench::rig::compare;
     use d7y_bench::rig::group::{Group, Share};
     use d7y_bench::rig::host::Link;
     use d7y_bench::rig::image::{Content, Image, assemble, busybox};
@@ -20,6 +20,7 @@ mod privileged {
     use d7y_bench::rig::node::{Node, Snapshotter};
     use d7y_bench::rig::places::Places;
     use d7y_bench::rig::registry::Registry;
+    use d7y_bench::rig::{compare, flows};
 
     const FIRST_OUTPUT: Duration = Duration::from_secs(60);
 
@@ -136,6 +137,31 @@ mod privileged {
         // 8 MiB less the burst of 512 kB take 0.63 s at 100 Mbit/s.
         assert_eq!(received, BYTES);
         assert!(start.elapsed() > Duration::from_millis(550), "{:?}", start.elapsed());
+        Ok(())
+    }
+
+    #[test]
+    fn each_connection_of_a_server_is_limited() -> Result<()> {
+        const BYTES: usize = 1 << 20;
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let (address, process) = (listener.local_addr()?, nix::unistd::Pid::this());
+        assert!(flows::limit_each(process, 1, 1_000_000).is_err(), "nothing listens at that port");
+        flows::limit_each(process, address.port(), 1_000_000)?;
+        let sender = std::thread::spawn(move || listener.accept()?.0.write_all(&vec![0; BYTES]));
+        let start = Instant::now();
+        let received = TcpStream::connect(address)?.read_to_end(&mut Vec::new())?;
+        sender.join().expect("the sender does not panic")?;
+        // The first ten segments are not paced, and they are large on loopback.
+        assert_eq!(received, BYTES);
+        assert!(start.elapsed() > Duration::from_millis(250), "{:?}", start.elapsed());
+        Ok(())
+    }
+
+    /// The benchmark itself fails on wrong bytes.
+    #[test]
+    fn the_cloud_benchmark_counts_one_copy_from_its_origin() -> Result<()> {
+        let samples = cloud::run(&Places::find()?, &cloud::Options::small(vec![cloud::Row::Aria2]))?;
+        assert_eq!(samples.median("aria2", cloud::COPIES).map(f64::round), Some(1.0));
         Ok(())
     }
 

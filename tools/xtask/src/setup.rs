@@ -122,6 +122,10 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         Some("soak" | "spread") => packages::ensure(&["iptables"])?,
         _ => {}
     }
+    if command == "cloud" || args.first().is_some_and(|bench| bench == "cloud" || bench == "report") {
+        packages::ensure(&["aria2", "isal", "nginx"])?;
+        containerd();
+    }
     if ["histories", "inside", "matrix"].contains(&command) {
         containerd();
     }

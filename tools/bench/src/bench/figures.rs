@@ -82,6 +82,11 @@ impl Samples {
         Spread::of(&self.values(row, column).collect::<Vec<_>>())
     }
 
+    /// `None` if the figure was not measured.
+    pub fn median(&self, row: &str, column: &str) -> Option<f64> {
+        self.spread(row, column).map(|spread| spread.median)
+    }
+
     /// Divides each round's figure by the baseline of the same round, because a machine's speed drifts.
     pub(super) fn ratio(&self, row: &str, baseline: &str, column: &str) -> Option<Spread> {
         let pairs = self.values(row, column).zip(self.values(baseline, column));

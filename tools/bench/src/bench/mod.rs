@@ -1,5 +1,6 @@
 //! Measurements that are kept: JSON beside a table, with the conditions they were taken under.
 
+pub mod cloud;
 pub mod fast;
 pub mod figures;
 pub mod flood;
@@ -15,6 +16,7 @@ pub mod rollout;
 pub mod scheduler;
 pub mod sick;
 pub mod spread;
+pub mod stages;
 
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

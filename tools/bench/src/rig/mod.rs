@@ -15,6 +15,7 @@ pub mod counter;
 pub mod daemon;
 pub mod delay;
 pub mod disk;
+pub mod flows;
 pub mod group;
 pub mod host;
 pub mod hostile;

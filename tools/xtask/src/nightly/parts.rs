@@ -71,6 +71,7 @@ fn all() -> Vec<Part> {
             "chaos --times 5 --fault stop,drip,partition,corrupt,lie",
         ),
         Part::new("chaos-clock", chaos, 5, "chaos --times 3 --fault clock"),
+        Part::new("cloud", Build::Rig("cloud"), 5, "bench cloud --rounds 1"),
         // The last comparison may start just before the minutes are over.
         Part::new("inside", Build::Rig("inside"), 22, "inside --minutes 20"),
     ];

@@ -1,29 +1,32 @@
-//! Runs the benchmarks of the manual's performance page, and writes that page with its charts.
+//! Runs the benchmarks of the manual's two performance pages, and writes those pages with their charts.
 //!
-//! Each [`Section`] keeps its results in a file of its own. The [`page`] is written from all files that exist.
+//! Each [`Section`] keeps its results in a file of its own. Each [`page`] is written from all files that exist. For a section without
+//! a file, [`sources`] takes the figures from the pages as they are.
 
 mod chart;
+mod cloud;
+mod markdown;
 mod page;
 mod section;
+mod sources;
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
 
 use self::section::{LAYOUT, Measured, Run, Section, Sizes};
+use self::sources::Sources;
 use super::figures::Samples;
-use super::{fast, idle, indexing, rollout, spread};
+use super::{fast, idle, indexing, rollout, spread, stages};
 use crate::rig::command::{command, output};
 use crate::rig::interrupt;
 use crate::rig::places::{Places, make_dir};
 
-const PAGE: &str = "explanation/performance.md";
-
-/// Run all benchmarks of docs/explanation/performance.md, and write that page and its charts
+/// Run all benchmarks of docs/explanation/performance.md, and write that page, benchmarks.md and the charts
 ///
-/// Each section keeps its results in target/bench/report, and the page is written from all that are there. Use an idle machine with 40 GB of free disk.
+/// Each section keeps its results in target/bench/report, and the pages are written from all that are there. A section without results
+/// keeps the figures and the commit that the pages already have. Use an idle machine with 40 GB of free disk.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Sections to run, separated by commas [default: all]
@@ -46,11 +49,13 @@ pub struct Options {
 #[derive(Parser)]
 #[command(no_binary_name = true)]
 enum Bench {
+    Cloud(super::cloud::Options),
     Fast(fast::Options),
     Idle(idle::Options),
     Indexing(indexing::Options),
     Rollout(rollout::Options),
     Spread(spread::Options),
+    Stages(stages::Options),
 }
 
 /// Runs the sections and writes the page.
@@ -79,14 +84,13 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let measured =
         all.iter().filter_map(|section| section.load(&kept).transpose()).collect::<Result<Vec<_>>>()?;
-    ensure!(!measured.is_empty(), "{} has no results, so the page is not written", kept.display());
     write(&measured, docs)?;
     ensure!(failed.is_empty(), "some sections failed; repeat them with --sections {}", failed.join(","));
     Ok(())
 }
 
 fn measure(section: Section, options: &Options, places: &Places) -> Result<Measured> {
-    let (conditions, began) = (conditions(places)?, Instant::now());
+    let conditions = conditions(places)?;
     let run = |command: String| {
         println!("==> bench {command}");
         let layout = options.cuda.as_deref().unwrap_or_default();
@@ -95,28 +99,41 @@ fn measure(section: Section, options: &Options, places: &Places) -> Result<Measu
     };
     let commands = section.commands(if options.cuda.is_some() { LAYOUT } else { "cuda" }, &options.sizes);
     let runs = commands.into_iter().map(run).collect::<Result<_>>()?;
-    Ok(Measured { section, conditions, seconds: began.elapsed().as_secs(), runs })
+    Ok(Measured { section, conditions, runs })
 }
 
 fn bench<'a>(words: impl Iterator<Item = &'a str>) -> Result<Samples> {
     match Bench::try_parse_from(words)? {
+        Bench::Cloud(options) => super::cloud::run(&Places::find()?, &options),
         Bench::Fast(options) => fast::run(&options),
         Bench::Idle(options) => idle::run(&options),
         Bench::Indexing(options) => indexing::run(&options),
         Bench::Rollout(options) => rollout::run(&options),
         Bench::Spread(options) => spread::run(&options),
+        Bench::Stages(options) => stages::run(&options),
     }
 }
 
 fn write(measured: &[Measured], docs: &Path) -> Result<()> {
-    let charts = page::charts(measured).into_iter().map(|(name, svg)| (format!("charts/{name}"), svg));
-    for (name, text) in [(PAGE.to_owned(), page::text(measured)?)].into_iter().chain(charts) {
+    let earlier = earlier_pages(docs)?;
+    let sources = Sources::new(measured, &earlier);
+    let charts = page::charts(sources).into_iter().map(|(name, svg)| (format!("charts/{name}"), svg));
+    for (name, text) in page::PAGES.map(str::to_owned).into_iter().zip(page::texts(sources)?).chain(charts) {
         let path = docs.join(name);
         path.parent().map_or(Ok(()), make_dir)?;
         std::fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
         println!("wrote {}", path.display());
     }
     Ok(())
+}
+
+fn earlier_pages(docs: &Path) -> Result<String> {
+    let paths = page::PAGES.iter().map(|name| docs.join(name)).filter(|path| path.exists());
+    paths
+        .map(|path| {
+            std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
+        })
+        .collect()
 }
 
 /// The programs name their own commits, because the checkout may have moved since they were built.
@@ -156,16 +173,30 @@ mod tests {
 
     #[test]
     fn each_command_is_valid_and_its_results_are_kept() -> Result<()> {
-        let (sizes, kept) = (Sizes { rounds: 1, file_mib: 1, spread_mib: 2 }, tempfile::tempdir()?);
+        let (sizes, kept) = (
+            Sizes { rounds: 1, shard_mib: 5, image_mib: 1, file_mib: 1, spread_mib: 2 },
+            tempfile::tempdir()?,
+        );
         for &section in Section::value_variants() {
             for command in section.commands("cuda", &sizes) {
                 Bench::try_parse_from(command.split(' '))?;
             }
             assert!(section.load(kept.path())?.is_none());
-            Measured { section, conditions: String::new(), seconds: 7, runs: Vec::new() }
-                .save(kept.path())?;
-            assert_eq!(section.load(kept.path())?.map(|it| (it.section, it.seconds)), Some((section, 7)));
+            Measured { section, conditions: "c".into(), runs: Vec::new() }.save(kept.path())?;
+            assert_eq!(
+                section.load(kept.path())?.map(|it| (it.section, it.conditions)),
+                Some((section, "c".into()))
+            );
         }
+        Ok(())
+    }
+
+    /// Otherwise a run of some sections would lose or change the figures of the others.
+    #[test]
+    fn the_manuals_pages_are_rewritten_unchanged_without_results() -> Result<()> {
+        let earlier = earlier_pages(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs"))?;
+        let written = page::texts(Sources::new(&[], &earlier))?.concat();
+        assert_eq!(written, earlier, "run cargo xtask bench report --write-only");
         Ok(())
     }
 }

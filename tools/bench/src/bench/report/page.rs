@@ -1,18 +1,25 @@
-//! The performance page, as a function of the sections' results. Its fixed text is in `page.md`.
+//! The performance pages, as a function of their [`Sources`]. Their fixed text is in `performance.md` and `benchmarks.md`.
 
 use anyhow::{Result, ensure};
+use clap::ValueEnum;
 
 use super::chart::{Bar, svg};
-use super::section::{CLUSTERS, LAYOUT, Measured, RATES, Section};
+use super::cloud;
+use super::markdown::{cells, table};
+use super::section::{CLUSTERS, LAYOUT, RATES, Section};
+use super::sources::{IMAGE_SIZE, MISSING, Sources};
+use crate::bench::cloud::Row;
 use crate::bench::figures::{RATIO, Samples, Spread};
 use crate::bench::indexing::{ALL, BUSIEST, HASH, PARALLEL, PEAK, SERIAL};
 use crate::bench::rollout::rows::{self, SECONDS};
 
-const TEMPLATE: &str = include_str!("page.md");
+/// Relative to the manual's directory.
+pub const PAGES: [&str; 2] = ["explanation/performance.md", "explanation/benchmarks.md"];
+const TEMPLATES: [&str; 2] = [include_str!("performance.md"), include_str!("benchmarks.md")];
+/// Of each page.
 const MAX_BYTES: usize = 10_000;
 /// Smaller differences are within the noise of a machine that runs a whole cluster.
 const SLOWER_FROM: f64 = 1.05;
-const MISSING: &str = "Not measured.";
 const STARTS_CHART: &str = "starts.svg";
 const FILES_CHART: &str = "files.svg";
 
@@ -34,6 +41,9 @@ const STARTS: [(&str, &str, &str, &str); 12] = [
 /// So many of the [`STARTS`] compare equal situations. The others compare a node without the image with one that has it.
 const ALIKE: usize = 8;
 
+/// The names of the first two [`STARTS`] in the table of Nydus.
+const BESIDE_NYDUS: [&str; 2] = ["First start", "New node"];
+
 const NETWORKS: [&str; 2] = ["tls", "tls-2ms"];
 const CURL: &str = "curl, HTTPS";
 /// The steps of `bench fast`, with their names on the page.
@@ -54,41 +64,58 @@ const DAEMONS: [(&str, &str); 5] = [
     ("manager", "Manager"),
 ];
 
+/// The text of each of the [`PAGES`].
+///
 /// # Errors
-/// The page would be too long.
-pub fn text(measured: &[Measured]) -> Result<String> {
-    let of = |section| samples(measured, section, 0);
-    let (large, small) = (of(Section::LargeImage), of(Section::SmallLayers));
-    let charts = charts(measured);
-    let chart = |name, title| match charts.iter().any(|(drawn, _)| *drawn == name) {
-        true => format!("\n![{title}](../charts/{name})\n"),
-        false => String::new(),
+/// A page would be too long.
+pub fn texts(sources: Sources<'_>) -> Result<[String; 2]> {
+    let large = sources.table(Section::LargeImage, "A large image", starts);
+    let files = sources.table(Section::Files, "Files", files);
+    let chart = |table: &str, name, title| match table.ends_with(MISSING) {
+        true => String::new(),
+        false => format!("\n![{title}](../charts/{name})\n"),
     };
     let parts = [
-        ("large-image", starts(large)),
-        ("starts-chart", chart(STARTS_CHART, "The starts of the large image, relative to containerd")),
-        ("round-trip", starts(of(Section::RoundTrip))),
-        ("small-layers", starts(small)),
-        ("private", private(large)),
-        ("indexing", indexing(of(Section::Indexing))),
-        ("slow-links", slow_links(measured)),
-        ("nydus", nydus(measured)),
-        ("files", files(of(Section::Files))),
-        ("files-chart", chart(FILES_CHART, "The time of a download, relative to curl")),
-        ("many-nodes", many_nodes(measured)),
-        ("memory", memory(of(Section::Memory), large)),
-        ("slower", slower(measured)),
-        ("method", method(measured)),
+        ("cloud-files", sources.table(Section::CloudFiles, "A model on one node", cloud::downloads)),
+        ("cloud-nodes", sources.table(Section::CloudNodes, "A model on eight nodes", cloud::downloads)),
+        (
+            "cloud-image",
+            sources.table(Section::CloudImage, "An image whose weights are all read", cloud::downloads),
+        ),
+        ("stages", sources.table(Section::Stages, "Stages of a file's path", cloud::stages)),
+        (
+            "starts-chart",
+            chart(&large, STARTS_CHART, "The starts of the large image, relative to containerd"),
+        ),
+        ("large-image", large),
+        ("round-trip", sources.table(Section::RoundTrip, "The large image with a 2 ms round trip", starts)),
+        ("jvm", sources.table(Section::Jvm, "A JVM job", starts)),
+        ("small-layers", sources.table(Section::SmallLayers, "Node.js with many small layers", starts)),
+        ("private", sources.table(Section::LargeImage, "Basic authentication", private)),
+        ("indexing", sources.table(Section::Indexing, "Indexing", indexing)),
+        ("slow-links", sources.table(Section::SlowLinks, "Slow links", |_| slow_links(sources))),
+        (
+            "nydus",
+            table("Image | d7y | d7y, s | Nydus, s | Ratio | Lowest | Highest", nydus(sources).into_iter()),
+        ),
+        ("files-chart", chart(&files, FILES_CHART, "The time of a download, relative to curl")),
+        ("files", files),
+        ("many-nodes", sources.table(Section::ManyNodes, "Many nodes at once", |_| many_nodes(sources))),
+        ("memory", memory(sources)),
+        ("slower", slower(sources)),
+        ("method", method(sources)),
     ];
-    let page =
-        parts.iter().fold(TEMPLATE.to_owned(), |page, (name, part)| page.replace(&format!("@{name}@"), part));
-    ensure!(page.len() <= MAX_BYTES, "the page would have {} bytes, more than {MAX_BYTES}", page.len());
-    Ok(page)
+    let fill = |page: String, (name, part): &(&str, String)| page.replace(&format!("@{name}@"), part);
+    let texts = TEMPLATES.map(|template| parts.iter().fold(template.to_owned(), fill));
+    for (name, text) in PAGES.iter().zip(&texts) {
+        ensure!(text.len() <= MAX_BYTES, "{name} would have {} bytes, more than {MAX_BYTES}", text.len());
+    }
+    Ok(texts)
 }
 
 /// The name and the SVG of each chart that has results.
-pub fn charts(measured: &[Measured]) -> Vec<(&'static str, String)> {
-    let (large, files) = (samples(measured, Section::LargeImage, 0), samples(measured, Section::Files, 0));
+pub fn charts(sources: Sources<'_>) -> Vec<(&'static str, String)> {
+    let (large, files) = (sources.samples(Section::LargeImage, 0), sources.samples(Section::Files, 0));
     let starts = STARTS.iter().filter_map(|(step, baseline, name, beside)| {
         Some(Bar {
             label: format!("{} / {beside}", capitalised(name)),
@@ -107,13 +134,6 @@ pub fn charts(measured: &[Measured]) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Those of one command of a section. They are empty if it has not run.
-fn samples(measured: &[Measured], section: Section, command: usize) -> &Samples {
-    static NONE: Samples = Samples::new();
-    let run = measured.iter().find(|it| it.section == section).and_then(|it| it.runs.get(command));
-    run.map_or(&NONE, |run| &run.samples)
-}
-
 fn starts(samples: &Samples) -> String {
     let rows = STARTS.iter().filter_map(|(step, baseline, name, beside)| {
         Some(format!("{} | {beside} | {}", capitalised(name), compared(samples, step, baseline)?))
@@ -124,7 +144,7 @@ fn starts(samples: &Samples) -> String {
 fn size(samples: &Samples) -> String {
     let size = samples.spread(rows::IMAGE, "MB").zip(samples.spread(rows::IMAGE, "layers"));
     let sentence = |(size, layers): (Spread, Spread)| {
-        format!("The image has {:.0} MB of gzip in {:.0} layers.\n\n", size.median, layers.median)
+        format!("{IMAGE_SIZE} {:.0} MB of gzip in {:.0} layers.\n\n", size.median, layers.median)
     };
     size.map(sentence).unwrap_or_default()
 }
@@ -170,33 +190,30 @@ fn indexing(samples: &Samples) -> String {
     table("Figure | Median | Lowest | Highest", rows)
 }
 
-fn slow_links(measured: &[Measured]) -> String {
+fn slow_links(sources: Sources<'_>) -> String {
     let rows = RATES.iter().enumerate().flat_map(|(command, rate)| {
-        let samples = samples(measured, Section::SlowLinks, command);
+        let samples = sources.samples(Section::SlowLinks, command);
         STARTS[..2].iter().filter_map(move |(step, baseline, name, _)| {
             Some(format!("{} | {rate} | {}", capitalised(name), compared(samples, step, baseline)?))
         })
     });
-    size(samples(measured, Section::SlowLinks, 0))
+    size(sources.samples(Section::SlowLinks, 0))
         + &table("d7y | Mbit/s | d7y, s | containerd's pull, s | Ratio | Lowest | Highest", rows)
 }
 
-/// The cases that Nydus runs, with their names on the page.
-fn with_nydus(measured: &[Measured]) -> impl Iterator<Item = (String, &Samples)> {
-    let slow = |(at, rate)| (format!("Python, {rate} Mbit/s"), samples(measured, Section::SlowLinks, at));
-    let fast = [("CUDA", Section::LargeImage), ("Node.js", Section::SmallLayers)];
-    fast.map(|(name, section)| (name.to_owned(), samples(measured, section, 0)))
-        .into_iter()
-        .chain(RATES.into_iter().enumerate().map(slow))
-}
-
-fn nydus(measured: &[Measured]) -> String {
-    let rows = with_nydus(measured).flat_map(|(case, samples)| {
-        [(rows::FIRST, "First start"), (rows::NEW_NODE, "New node")].into_iter().filter_map(
-            move |(step, name)| Some(format!("{case} | {name} | {}", compared(samples, step, rows::NYDUS)?)),
-        )
+/// The rows of the table.
+fn nydus(sources: Sources<'_>) -> Vec<String> {
+    let slow = |(at, rate)| (format!("Python, {rate} Mbit/s"), Section::SlowLinks, at);
+    let fast = [("CUDA".to_owned(), Section::LargeImage, 0), ("Node.js".to_owned(), Section::SmallLayers, 0)];
+    let cases = fast.into_iter().chain(RATES.into_iter().enumerate().map(slow));
+    let rows = cases.flat_map(|(case, section, command)| {
+        let samples = sources.samples(section, command);
+        let rows = [rows::FIRST, rows::NEW_NODE].into_iter().zip(BESIDE_NYDUS).filter_map(|(step, name)| {
+            Some(format!("{case} | {name} | {}", compared(samples, step, rows::NYDUS)?))
+        });
+        sources.lines(section, ("Nydus", &format!("{case} |")), rows)
     });
-    table("Image | d7y | d7y, s | Nydus, s | Ratio | Lowest | Highest", rows)
+    rows.collect()
 }
 
 fn files(samples: &Samples) -> String {
@@ -219,11 +236,11 @@ fn downloads() -> impl Iterator<Item = (&'static str, &'static str)> {
     NETWORKS.into_iter().flat_map(|network| CLIENTS.map(|(step, _)| (network, step)))
 }
 
-fn many_nodes(measured: &[Measured]) -> String {
+fn many_nodes(sources: Sources<'_>) -> String {
     let contents =
         [("new image", "New image"), ("seeded image", "Image on the seed"), ("new file", "New file")];
     let rows = CLUSTERS.iter().enumerate().flat_map(|(command, (nodes, rate))| {
-        let samples = samples(measured, Section::ManyNodes, command);
+        let samples = sources.samples(Section::ManyNodes, command);
         contents.iter().filter_map(move |(row, name)| {
             let (ratio, copies) = (samples.spread(row, RATIO)?, samples.spread(row, "copies")?);
             Some(format!("{name} | {nodes} | {rate} | {} | {:.2}", cells(ratio, 2), copies.highest))
@@ -232,90 +249,89 @@ fn many_nodes(measured: &[Measured]) -> String {
     table("Content | Nodes | Mbit/s | Ratio | Lowest | Highest | Most copies from the origin", rows)
 }
 
-fn memory(idle: &Samples, large: &Samples) -> String {
+fn memory(sources: Sources<'_>) -> String {
     let idle = DAEMONS.map(|(daemon, name)| {
-        (format!("{name}, idle"), idle.spread(&format!("{daemon}, after an image"), "RSS MiB"))
+        (Section::Memory, format!("{name}, idle"), format!("{daemon}, after an image"), "RSS MiB")
     });
     let busy = [
         (rows::FIRST, "Peak in the large image's first start"),
         (rows::SLOW, "The same from a slow registry"),
     ]
-    .map(|(step, name)| (name.to_owned(), large.spread(step, "peak MiB")));
-    let rows =
-        idle.into_iter().chain(busy).filter_map(|(name, mib)| Some(format!("{name} | {}", cells(mib?, 0))));
+    .map(|(step, name)| (Section::LargeImage, name.to_owned(), step.to_owned(), "peak MiB"));
+    let rows = idle.into_iter().chain(busy).flat_map(|(section, name, step, column)| {
+        let row = sources
+            .samples(section, 0)
+            .spread(&step, column)
+            .map(|mib| format!("{name} | {}", cells(mib, 0)));
+        sources.lines(section, ("Memory", &format!("{name} |")), row)
+    });
     table("Daemon | MiB | Lowest | Highest", rows)
 }
 
-fn slower(measured: &[Measured]) -> String {
-    let of = |section, command| samples(measured, section, command);
-    let mut cases = vec![
-        ("With the large image".to_owned(), of(Section::LargeImage, 0)),
-        ("With a 2 ms round trip".to_owned(), of(Section::RoundTrip, 0)),
-        ("With the Node.js image".to_owned(), of(Section::SmallLayers, 0)),
+fn slower(sources: Sources<'_>) -> String {
+    let fact = |section, prefix: &str, rest: Option<String>| {
+        sources.lines(section, ("Where d7y is slower", prefix), rest.map(|rest| format!("{prefix} {rest}.")))
+    };
+    let up_to = |most: Option<f64>, baseline| {
+        most.filter(|most| *most >= SLOWER_FROM)
+            .map(|most| format!("up to {most:.2} times as long as with {baseline}"))
+    };
+    let mut facts = Vec::new();
+    for (section, what, baseline, name) in [
+        (Section::CloudFiles, "a model", Row::Aria2, "aria2"),
+        (Section::CloudImage, "a start", Row::Containerd, "containerd"),
+    ] {
+        let most = cloud::slowest_ratio(sources.samples(section, 0), baseline);
+        facts.extend(fact(section, &format!("- On the cloud network, {what} takes"), up_to(most, name)));
+    }
+    let fast = [
+        ("- With the large image:".to_owned(), Section::LargeImage, 0),
+        ("- With a 2 ms round trip:".to_owned(), Section::RoundTrip, 0),
+        ("- With the JVM job:".to_owned(), Section::Jvm, 0),
+        ("- With the Node.js image:".to_owned(), Section::SmallLayers, 0),
     ];
-    cases.extend(
-        RATES.iter().enumerate().map(|(at, rate)| (format!("At {rate} Mbit/s"), of(Section::SlowLinks, at))),
-    );
-    let starts = cases.iter().filter_map(|(case, samples)| {
-        let slower = STARTS[..ALIKE].iter().filter_map(|(step, baseline, name, beside)| {
-            let ratio = samples.ratio(step, baseline, SECONDS).filter(|it| it.median >= SLOWER_FROM)?.median;
-            Some(format!("a {name} ({ratio:.2} times a {beside})"))
-        });
-        let slower: Vec<_> = slower.collect();
-        (!slower.is_empty()).then(|| format!("- {case}: {}.", slower.join(", ")))
-    });
-    let ratios = downloads()
-        .filter_map(|(network, step)| Some(file_ratio(of(Section::Files, 0), network, step)?.median));
-    let files = ratios.reduce(f64::max).filter(|most| *most >= SLOWER_FROM).map(|most| {
-        format!("- A file takes up to {most:.2} times as long as with curl, depending on the client.")
-    });
-    let nydus = STARTS[..2].iter().filter_map(|(step, _, name, _)| {
-        let ratios = with_nydus(measured).filter_map(|(_, it)| it.ratio(step, rows::NYDUS, SECONDS));
-        let most = ratios.map(|it| it.median).reduce(f64::max).filter(|most| *most >= SLOWER_FROM)?;
-        Some(format!("- A {name} takes up to {most:.2} times as long as with Nydus's converted image."))
-    });
-    let facts: Vec<_> = starts.chain(nydus).chain(files).collect();
+    let slow =
+        RATES.iter().enumerate().map(|(at, rate)| (format!("- At {rate} Mbit/s:"), Section::SlowLinks, at));
+    for (case, section, command) in fast.into_iter().chain(slow) {
+        facts.extend(fact(section, &case, slower_starts(sources.samples(section, command))));
+    }
+    // Some of these rows may be kept from an earlier run, which has left no samples.
+    let nydus = nydus(sources);
+    for ((_, _, name, _), start) in STARTS.iter().zip(BESIDE_NYDUS) {
+        let rows = nydus.iter().filter(|row| row.split(" | ").nth(1) == Some(start));
+        let most = rows.filter_map(|row| row.split(" | ").nth(4)?.parse().ok()).reduce(f64::max);
+        facts.extend(up_to(most, "Nydus's converted image").map(|rest| format!("- A {name} takes {rest}.")));
+    }
+    let files = sources.samples(Section::Files, 0);
+    let most = downloads()
+        .filter_map(|(network, step)| Some(file_ratio(files, network, step)?.median))
+        .reduce(f64::max);
+    facts.extend(fact(Section::Files, "- A file takes", up_to(most, "curl, depending on the client")));
     if facts.is_empty() { "None of the measured cases is slower.".into() } else { facts.join("\n") }
 }
 
-fn method(measured: &[Measured]) -> String {
-    let runs = measured.iter().flat_map(|it| &it.runs);
-    let mut text = runs.fold(String::new(), |text, run| text + "    " + &run.command + "\n");
+fn slower_starts(samples: &Samples) -> Option<String> {
+    let slower = STARTS[..ALIKE].iter().filter_map(|(step, baseline, name, beside)| {
+        let ratio = samples.ratio(step, baseline, SECONDS).filter(|it| it.median >= SLOWER_FROM)?.median;
+        Some(format!("a {name} ({ratio:.2} times a {beside})"))
+    });
+    Some(slower.collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
+}
+
+fn method(sources: Sources<'_>) -> String {
+    let rows = Section::value_variants().iter().flat_map(|&section| {
+        let prefix = format!("{} |", section.name());
+        let row = sources.results(section).map(|measured| {
+            let commands: Vec<_> = measured.runs.iter().map(|run| format!("`{}`", run.command)).collect();
+            format!("{prefix} {} | {}", commands.join(" and "), measured.conditions)
+        });
+        sources.lines(section, ("Method", &prefix), row)
+    });
+    let mut text = table("Section | Arguments | Programs and machine", rows);
     if text.contains(LAYOUT) {
-        text += &format!("\n`{LAYOUT}` is the directory that `--cuda` names.\n");
-    }
-    for (at, Measured { conditions, .. }) in measured.iter().enumerate() {
-        let is_alike = |other: &&Measured| other.conditions == *conditions;
-        if !measured[..at].iter().any(|other| is_alike(&other)) {
-            let alike: Vec<_> = measured.iter().filter(is_alike).collect();
-            let names: Vec<_> = alike.iter().map(|it| it.section.name()).collect();
-            let names = if alike.len() == measured.len() {
-                "These sections".into()
-            } else {
-                format!("The results of {}", names.join(", "))
-            };
-            let minutes = alike.iter().map(|it| it.seconds).sum::<u64>().div_ceil(60);
-            text += &format!("\n{names} took {minutes} min with {conditions}.");
-        }
+        text += &format!("\n\n`{LAYOUT}` is the directory that `--cuda` names.");
     }
     text
-}
-
-/// The median, the lowest and the highest value. A single round has no spread.
-fn cells(Spread { median, lowest, highest, count }: Spread, decimals: usize) -> String {
-    match count {
-        1 => format!("{median:.decimals$} | - | -"),
-        _ => format!("{median:.decimals$} | {lowest:.decimals$} | {highest:.decimals$}"),
-    }
-}
-
-/// Cells are separated by ` | `, and are not padded, to keep the page short.
-fn table(titles: &str, rows: impl Iterator<Item = String>) -> String {
-    let rows: Vec<_> = rows.map(|row| format!("| {row} |")).collect();
-    if rows.is_empty() {
-        return MISSING.into();
-    }
-    format!("| {titles} |\n{}|\n{}", "|---".repeat(titles.split(" | ").count()), rows.join("\n"))
 }
 
 fn capitalised(name: &str) -> String {
@@ -323,136 +339,4 @@ fn capitalised(name: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::ValueEnum;
-
-    use super::super::section::{Run, Sizes};
-    use super::*;
-
-    fn section(section: Section, samples: &Samples) -> Measured {
-        let commands = section.commands(LAYOUT, &Sizes { rounds: 3, file_mib: 512, spread_mib: 200 });
-        let runs = commands.into_iter().map(|command| Run { command, samples: samples.clone() }).collect();
-        Measured { section, conditions: "d7y 1.2.3 (abc)".into(), seconds: 90, runs }
-    }
-
-    /// One round of these starts, in which d7y is slower than containerd.
-    fn slow_starts(starts: &[(&str, &str, &str, &str)]) -> Samples {
-        let mut samples = Samples::new();
-        samples.add(rows::IMAGE, &[("MB", 3700.0), ("layers", 5.0)]);
-        samples.add(rows::NYDUS, &[(SECONDS, 60.0)]);
-        for (step, baseline, ..) in starts {
-            samples.add(*step, &[(SECONDS, 120.0), ("peak MiB", 100.0)]);
-            samples.add(*baseline, &[(SECONDS, 100.0)]);
-        }
-        samples
-    }
-
-    #[test]
-    fn page_has_medians_with_their_spread_and_only_fair_comparisons_as_slower() -> Result<()> {
-        let mut samples = Samples::new();
-        for (first, warm) in [(30.0, 6.0), (20.0, 5.5), (40.0, 7.0)] {
-            let steps = [
-                (rows::PLAIN, 50.0),
-                (rows::PLAIN_WARM, 5.0),
-                (rows::FIRST, first),
-                (rows::WARM, warm),
-                (rows::NEW_NODE, 9.0),
-            ];
-            steps.into_iter().for_each(|(step, seconds)| samples.add(step, &[(SECONDS, seconds)]));
-        }
-        let other =
-            Measured { conditions: "another commit".into(), ..section(Section::Files, &Samples::new()) };
-        let measured = [section(Section::LargeImage, &samples), other];
-        let page = text(&measured)?;
-        for part in [
-            "| First start in the cluster | pull | 30.0 | 50.0 | 0.60 | 0.40 | 0.80 |\n",
-            "| Start on a new node | warm start | 9.0 | 5.0 | 1.80 | 1.80 | 1.80 |\n",
-            "\n\n- With the large image: a first warm start (1.20 times a warm start).\n\n",
-            "The results of large-image took 2 min with d7y 1.2.3 (abc).\nThe results of files took 2 min with another commit.",
-            MISSING,
-            STARTS_CHART,
-        ] {
-            assert!(page.contains(part), "{part:?} is not in {page}");
-        }
-        assert!(!page.contains('@') && !page.contains(FILES_CHART), "{page}");
-        assert_eq!(charts(&measured).iter().map(|(name, _)| *name).collect::<Vec<_>>(), [STARTS_CHART]);
-        Ok(())
-    }
-
-    #[test]
-    fn file_ratios_agree_with_the_table_although_curl_has_slow_runs() -> Result<()> {
-        let mut samples = Samples::new();
-        for (curl, mount) in [(400.0, 100.0), (900.0, 80.0), (300.0, 125.0)] {
-            for (step, speed) in
-                [(CURL, 800.0), ("d7y get, no peer has it", 400.0), (CURL, curl), ("d7y mount", mount)]
-            {
-                for network in NETWORKS {
-                    samples.add(format!("{network}: {step}"), &[("MB/s", speed)]);
-                }
-            }
-        }
-        let measured = [section(Section::Files, &samples)];
-        let (page, chart) = (text(&measured)?, charts(&measured).remove(0).1);
-        for part in ["| curl | 800 |", "| `d7y mount` | 100 |", "A file takes up to 8.00 times"] {
-            assert!(page.contains(part), "{part:?} is not in {page}");
-        }
-        assert!(chart.contains(">2.00<") && chart.contains(">8.00<") && !chart.contains(">1.00<"), "{chart}");
-        Ok(())
-    }
-
-    /// Three rounds on a machine whose speed drifts.
-    fn indexing_rounds() -> Samples {
-        let mut samples = Samples::new();
-        for (hash, busiest, all) in [(4.0, 4.4, 24.0), (5.0, 5.0, 35.0), (8.0, 9.6, 52.0)] {
-            samples.add(SERIAL.0, &[(ALL, 5.0 * hash), (BUSIEST, 3.0 * hash)]);
-            samples.add(HASH, &[(ALL, hash), (BUSIEST, hash)]);
-            samples.add(PARALLEL.0, &[(ALL, all), (BUSIEST, busiest), (PEAK, 200.0)]);
-        }
-        samples
-    }
-
-    #[test]
-    fn indexing_has_the_ratios_of_each_round_and_the_memory_target() -> Result<()> {
-        let page = text(&[section(Section::Indexing, &indexing_rounds())])?;
-        for row in [
-            "| Busiest thread with 16 workers / SHA-256 of the tar alone | 1.10 | 1.00 | 1.20 |",
-            "| All threads with 16 workers / with 2 workers | 1.30 | 1.20 | 1.40 |",
-            "| Busiest thread with 2 workers, s | 15.0 | 12.0 | 24.0 |",
-            "| Peak MiB with 16 workers (target 640) | 200 | 200 | 200 |",
-        ] {
-            assert!(page.contains(row), "{row:?} is not in {page}");
-        }
-        Ok(())
-    }
-
-    #[test]
-    fn page_fits_even_if_d7y_is_always_slower() -> Result<()> {
-        let mut all = slow_starts(&STARTS);
-        let others = [rows::COPIES, rows::SHARE, "new image", "seeded image", "new file"].map(String::from);
-        for row in others.into_iter().chain(DAEMONS.map(|(daemon, _)| format!("{daemon}, after an image"))) {
-            all.add(row, &[(RATIO, 2.0), ("copies", 1.0), ("RSS MiB", 100.0)]);
-        }
-        for (network, step) in downloads() {
-            all.add(format!("{network}: {step}"), &[("MB/s", if step == CURL { 2000.0 } else { 1000.0 })]);
-        }
-        let measured = Section::value_variants().iter().map(|&name| {
-            let samples = match name {
-                Section::RoundTrip | Section::SlowLinks => slow_starts(&[STARTS[0], STARTS[1], STARTS[8]]),
-                Section::SmallLayers => slow_starts(&[&STARTS[..4], &STARTS[6..11]].concat()),
-                Section::Indexing => indexing_rounds(),
-                _ => all.clone(),
-            };
-            Measured { conditions: "c".repeat(160), ..section(name, &samples) }
-        });
-        let page = text(&measured.collect::<Vec<_>>())?;
-        assert!(!page.contains(MISSING) && page.contains("These sections took 12 min"), "{page}");
-        assert!(page.contains("| Python, 500 Mbit/s | New node | 120.0 | 60.0 | 2.00 | - | - |"), "{page}");
-        for part in
-            ["| CUDA | New node |", "| First start in the cluster | tuned pull |", "A file takes up to 2.00"]
-        {
-            assert!(page.contains(part), "{part:?} is not in {page}");
-        }
-        assert!(page.contains("- A first start in the cluster takes up to 2.00 times as long"), "{page}");
-        Ok(())
-    }
-}
+mod tests;

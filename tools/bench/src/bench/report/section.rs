@@ -21,10 +21,20 @@ pub enum Section {
     // It runs first, because memory that other sections leave in this process would count in its peak.
     /// The CPU time and memory for indexing the CUDA image's largest layer
     Indexing,
+    /// A model on the cloud network, beside aria2
+    CloudFiles,
+    /// The same on eight nodes at once
+    CloudNodes,
+    /// An image whose weights are all read, on the cloud network
+    CloudImage,
+    /// The CPU time of each stage of a file's path
+    Stages,
     /// All rollouts of the CUDA image
     LargeImage,
     /// Starts of the CUDA image with a 2 ms round trip
     RoundTrip,
+    /// Starts of a JVM job
+    Jvm,
     /// Rollouts of a Node.js image
     SmallLayers,
     /// Starts of the demo's image at 100 and 500 Mbit/s
@@ -43,6 +53,12 @@ pub struct Sizes {
     /// Number of rounds of each benchmark
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: u32,
+    /// Size in MiB of each of the model's eight shards on the cloud network. With eight nodes, a shard has a fifth of that
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(5..))]
+    pub shard_mib: u32,
+    /// Size in MiB of the image's weights on the cloud network
+    #[arg(long, default_value_t = 768, value_parser = clap::value_parser!(u32).range(1..))]
+    pub image_mib: u32,
     /// Size of the file in MiB
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..))]
     pub file_mib: u32,
@@ -57,7 +73,6 @@ pub struct Measured {
     pub section: Section,
     /// The versions of the programs, and the machine.
     pub conditions: String,
-    pub seconds: u64,
     /// In the order of [`Section::commands`].
     pub runs: Vec<Run>,
 }
@@ -76,14 +91,24 @@ impl Section {
 
     /// The arguments of `cargo xtask bench`. `cuda` names the large image.
     pub fn commands(self, cuda: &str, sizes: &Sizes) -> Vec<String> {
-        let Sizes { rounds, file_mib, spread_mib } = sizes;
+        let Sizes { rounds, shard_mib, image_mib, file_mib, spread_mib } = sizes;
+        let models = "get-new,get-seeded,get-file,mount-new,mount-seeded";
         let slow = |rate| format!("rollout --image service --rows first,new-node --rate {rate} --nydus");
         let spread =
             |(nodes, rate)| format!("spread --nodes {nodes} --rate {rate} --mib {}", spread_mib * 8 / nodes);
         let commands = match self {
             Self::Indexing => vec![format!("indexing --image {cuda}")],
+            Self::CloudFiles => vec![format!("cloud --rows aria2,{models} --shard-mib {shard_mib}")],
+            Self::CloudNodes => {
+                vec![format!("cloud --rows {models} --nodes 8 --slowdown 100 --shard-mib {}", shard_mib / 5)]
+            }
+            Self::CloudImage => {
+                vec![format!("cloud --rows containerd,first-start,new-node --image-mib {image_mib}")]
+            }
+            Self::Stages => vec!["stages".into()],
             Self::LargeImage => vec![format!("rollout --image {cuda} --nydus")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
+            Self::Jvm => vec!["rollout --image jvm --rows first,new-node".into()],
             Self::SmallLayers => {
                 vec![
                     "rollout --image node --rows first,tuned,warm,new-node,fuse,new-tag,rebuilt --nydus"

@@ -1,0 +1,124 @@
+//! The rows of `bench cloud` that start an image whose program reads all of its weights.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::site::{Site, compare, write_random};
+use crate::bench::figures::Figure;
+use crate::rig::client::{Client, Cri, Ctr, Reference, Started, Wanted};
+use crate::rig::cluster::{Cluster, D7yNode, Extra};
+use crate::rig::command::{command, run};
+use crate::rig::image::{Content, Image, assemble, busybox};
+use crate::rig::lab::Lab;
+use crate::rig::metrics::Samples;
+use crate::rig::node::{Containerd, Node, Snapshotter};
+use crate::rig::places::make_dir;
+
+const REPOSITORY: &str = "app";
+const WEIGHTS: &str = "weights";
+const READY: &str = "ready";
+const RANGES: &str = r#"[plugins."io.containerd.transfer.v1.local"]
+  max_concurrent_downloads = 10
+  concurrent_layer_fetch_buffer = 16777216
+"#;
+const TRACES: &str = "d7y_scheduler_traces";
+const TIMEOUT: Duration = Duration::from_secs(1800);
+/// A trace is sent at most 2 s after the last new read.
+const RECORDED: Duration = Duration::from_secs(4);
+
+/// An image of one gzip layer, with a shell and a file that does not compress.
+pub struct Weights {
+    image: Image,
+    original: PathBuf,
+    containerd: Containerd,
+}
+
+impl Weights {
+    /// Also lays the image out below `v2`, so that a web server is its registry.
+    pub fn make(stock: &Lab, bytes: u64) -> Result<Self> {
+        let containerd = stock.places.containerd_2().context("containerd 2 is not built; it needs Go")?;
+        run(&mut command("igzip", ["--version"])).context("containerd needs igzip, from the package isal")?;
+        let tree = busybox(stock, WEIGHTS)?;
+        write_random(&tree.join(WEIGHTS), bytes)?;
+        let script =
+            format!("busybox dd if=/{WEIGHTS} of=/dev/null bs=8M && echo {READY} && exec sleep 3600");
+        let image = assemble(stock, "v1", &["sh", "-c", &script], &[Content::StoredTree(&tree)])?;
+        let repository = stock.dir().join("v2").join(REPOSITORY);
+        let manifests = [&image.tag, &image.digest].map(|name| ("manifests", name, &image.digest));
+        let config = image.id()?;
+        let blobs = [&config, &image.layers[0].0].map(|digest| ("blobs", digest, digest));
+        for (kind, name, digest) in manifests.into_iter().chain(blobs) {
+            make_dir(repository.join(kind))?;
+            symlink(image.blob(digest), repository.join(kind).join(name))?;
+        }
+        Ok(Self { image, original: tree.join(WEIGHTS), containerd })
+    }
+
+    pub fn with_containerd(&self, site: &Site<'_>) -> Result<Vec<Figure>> {
+        let nodes = site.nodes("node", |name, link| {
+            let mut node =
+                Node::plain(site.lab, site.lab.host(name, link)?, &self.containerd, &site.origin())?;
+            node.restart_with(site.lab, RANGES).map(|()| node)
+        })?;
+        Ok(self.start(site, &Vec::from_iter(&nodes), Snapshotter::Overlayfs)?.0)
+    }
+
+    /// Measures nodes in a new cluster. With `again`, they then leave, and other nodes are measured too.
+    pub fn with_d7y(&self, site: &Site<'_>, again: bool) -> Result<Vec<Vec<Figure>>> {
+        let cluster = site.cluster()?;
+        let start = |nodes: &[D7yNode]| {
+            self.start(site, &Vec::from_iter(nodes.iter().map(|node| &node.node)), Snapshotter::D7y)
+        };
+        let first = self.d7y_nodes(site, &cluster, "first")?;
+        let (figures, containers) = start(&first)?;
+        if !again {
+            return Ok(vec![figures]);
+        }
+        let has_trace = || Samples::of(cluster.scheduler.address()).is_ok_and(|it| it.sum(TRACES, &[]) > 0.0);
+        // A start that finds the image complete may record none, and the later nodes then have to do without.
+        if cluster.scheduler.daemon.wait_ready(RECORDED, has_trace).is_err() {
+            println!("The first start has left no access trace.");
+        }
+        first.iter().try_for_each(|node| node.peer.wait_complete(&self.image, TIMEOUT))?;
+        drop(containers);
+        for node in first {
+            node.node.discard(&[&node.snapshotter.daemon, &node.peer.service.daemon])?;
+        }
+        Ok(vec![figures, start(&self.d7y_nodes(site, &cluster, "later")?)?.0])
+    }
+
+    fn d7y_nodes(&self, site: &Site<'_>, cluster: &Cluster<()>, prefix: &str) -> Result<Vec<D7yNode>> {
+        let extra = Extra { containerd: self.containerd.clone(), ..Extra::default() };
+        site.nodes(prefix, |name, link| {
+            let node = cluster.node(site.lab, name, link, &extra)?;
+            site.limit(&node.peer).map(|()| node)
+        })
+    }
+
+    /// Times from the pull to the program's first output. Returns the running containers too.
+    fn start(
+        &self,
+        site: &Site<'_>,
+        nodes: &[&Node],
+        snapshotter: Snapshotter,
+    ) -> Result<(Vec<Figure>, Vec<Started>)> {
+        let reference =
+            Reference { registry: site.origin(), repository: REPOSITORY.into(), tag: self.image.tag.clone() };
+        let (wanted, mut containers) = (Wanted { reference, snapshotter }, Vec::new());
+        // This call waits for a containerd that has just started.
+        nodes.iter().try_for_each(|node| Cri::default().images(node).map(drop))?;
+        let start = |node: &&Node| {
+            let container = Ctr.start(node, &wanted, WEIGHTS)?;
+            let line = container.first_output(TIMEOUT)?.line;
+            ensure!(line.trim() == READY, "the program printed {line:?}");
+            Ok(container)
+        };
+        let figures = site.measure(nodes, self.image.blob_bytes(), start, |container| {
+            compare(&container.rootfs.join(WEIGHTS), &self.original).map(|()| containers.push(container))
+        })?;
+        Ok((figures, containers))
+    }
+}

@@ -1,0 +1,176 @@
+//! One lab of `bench cloud`: its origin, its limited hosts, and the measurement of one row.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::limits::Limits;
+use crate::bench::figures::Figure;
+use crate::rig::cluster::{Cluster, Peer};
+use crate::rig::config::TRANSFER_PORT;
+use crate::rig::flows;
+use crate::rig::host::{Host, Link};
+use crate::rig::lab::Lab;
+use crate::rig::usage::Ticks;
+
+/// The size of the content.
+pub const MEGABYTES: &str = "MB";
+/// The time of the last node.
+pub const SECONDS: &str = "s";
+/// The content's bytes in that time, divided by the rate of one link.
+pub const SHARE: &str = "share of the link";
+/// The bytes that have left the origin's host, with headers and repeated packets, divided by the content's.
+pub const COPIES: &str = "copies from the origin";
+
+/// The default of the usual cloud images. BBR would also stay below a pacing limit.
+const CONGESTION_CONTROL: &str = "cubic";
+const ORIGIN_PORT: u16 = 80;
+const READY: Duration = Duration::from_secs(30);
+/// The size of a read, as model loaders and `dd` use it.
+const READ_BYTES: usize = 1 << 20;
+
+pub struct Site<'a> {
+    pub lab: &'a Lab,
+    limits: Limits,
+    origin: Host,
+    nodes: u8,
+}
+
+impl<'a> Site<'a> {
+    /// Starts nginx as the origin and registry, with the files below `root`. Its own link has no limit.
+    pub fn start(lab: &'a Lab, root: &Path, limits: Limits, nodes: u8) -> Result<Self> {
+        let origin = lab.host("origin", Link(None))?;
+        origin.use_congestion_control(CONGESTION_CONTROL)?;
+        let (root, delay) = (root.display(), limits.first_byte().as_millis());
+        // nginx can delay only a refusal. So each request is refused first, and then served in place of the error page.
+        let config = format!(
+            r#"daemon off; master_process off; pid nginx.pid; events {{ worker_connections 8192; }} worker_rlimit_nofile 16384;
+            http {{ access_log access.log; sendfile on; autoindex on; keepalive_requests 1000000;
+            types {{}} default_type application/octet-stream;
+            server {{ listen {ORIGIN_PORT} backlog=4096; root {root}; auth_delay {delay}ms;
+                location = /refusal {{ internal; return 401; }}
+                location / {{ auth_request /refusal; error_page 401 = @file; }}
+                location ~ /manifests/ {{ auth_request /refusal; error_page 401 = @manifest; }}
+                location @file {{}}
+                location @manifest {{ default_type application/vnd.oci.image.manifest.v1+json; }} }} }}"#
+        );
+        fs::write(origin.dir.join("nginx.conf"), config)?;
+        let mut nginx = origin.command("nginx");
+        let nginx =
+            lab.start("origin", nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&origin.dir))?;
+        nginx.wait_ready(READY, || TcpStream::connect((origin.address, ORIGIN_PORT)).is_ok())?;
+        flows::limit_each(nginx.pid(), ORIGIN_PORT, limits.origin_connection())?;
+        Ok(Self { lab, limits, origin, nodes })
+    }
+
+    /// The origin's host, as URLs and image references have it.
+    pub fn origin(&self) -> String {
+        self.origin.address.to_string()
+    }
+
+    /// Starts a scheduler and a seed.
+    pub fn cluster(&self) -> Result<Cluster<()>> {
+        let cluster = Cluster::around(self.lab, ((), self.origin()), None, self.limits.link())?;
+        self.limit(&cluster.seed).map(|()| cluster)
+    }
+
+    /// Limits each connection to the peer, and waits until the scheduler knows it.
+    pub fn limit(&self, peer: &Peer) -> Result<()> {
+        peer.host.use_congestion_control(CONGESTION_CONTROL)?;
+        flows::limit_each(peer.service.daemon.pid(), TRANSFER_PORT, self.limits.flow())?;
+        peer.wait_connected()
+    }
+
+    /// Calls `start` with the name and the link of each node that fetches at once.
+    pub fn nodes<N>(&self, prefix: &str, start: impl Fn(&str, Link) -> Result<N>) -> Result<Vec<N>> {
+        (1..=self.nodes).map(|number| start(&format!("{prefix}{number}"), self.limits.link())).collect()
+    }
+
+    /// Times `fetch` on all nodes at once, and then passes each result to `check`. The content has `bytes`.
+    pub fn measure<N: Sync, T: Send>(
+        &self,
+        nodes: &[N],
+        bytes: u64,
+        fetch: impl Fn(&N) -> Result<T> + Sync,
+        mut check: impl FnMut(T) -> Result<()>,
+    ) -> Result<Vec<Figure>> {
+        nix::unistd::sync();
+        let (sent, requests) = (self.origin.sent_bytes()?, self.requests()?);
+        let (ticks, began, fetch) = (Ticks::now()?, Instant::now(), &fetch);
+        let fetched = std::thread::scope(|scope| {
+            let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(move || fetch(node))).collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().expect("it does not panic"))
+                .collect::<Result<Vec<_>>>()
+        })?;
+        let (seconds, cpu_busy) = (began.elapsed().as_secs_f64(), Ticks::now()?.busy_since(ticks));
+        fetched.into_iter().try_for_each(&mut check)?;
+        let rate = bytes as f64 / seconds;
+        Ok(vec![
+            (MEGABYTES, bytes as f64 / 1e6),
+            (SECONDS, seconds),
+            ("MB/s", rate / 1e6),
+            (SHARE, rate / self.limits.link_rate()),
+            (COPIES, (self.origin.sent_bytes()? - sent) as f64 / bytes as f64),
+            ("requests", (self.requests()? - requests) as f64),
+            ("CPU busy", cpu_busy),
+        ])
+    }
+
+    fn requests(&self) -> Result<usize> {
+        Ok(fs::read_to_string(self.origin.dir.join("access.log"))?.lines().count())
+    }
+}
+
+/// Writes bytes that neither compress nor repeat.
+pub fn write_random(path: &Path, bytes: u64) -> Result<File> {
+    let mut file = File::create(path).with_context(|| format!("failed to create {}", path.display()))?;
+    std::io::copy(&mut File::open("/dev/urandom")?.take(bytes), &mut file)?;
+    Ok(file)
+}
+
+/// Reads `copy` from its beginning to its end, and fails unless it has the bytes of `original`.
+pub fn compare(copy: &Path, original: &Path) -> Result<()> {
+    let open = |path: &Path| File::open(path).with_context(|| format!("failed to open {}", path.display()));
+    let (mut reader, mut expected) = (BufReader::with_capacity(READ_BYTES, open(copy)?), open(original)?);
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let bytes = reader.fill_buf().with_context(|| format!("failed to read {}", copy.display()))?;
+        let length = bytes.len();
+        let is_same = match length {
+            0 => expected.read(&mut buffer)? == 0,
+            _ => expected.read_exact(&mut buffer[..length]).is_ok() && buffer[..length] == *bytes,
+        };
+        ensure!(is_same, "{} differs from {}", copy.display(), original.display());
+        if length == 0 {
+            return Ok(());
+        }
+        reader.consume(length);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compare_rejects_changed_short_and_long_copies() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let [original, copy] = ["original", "copy"].map(|name| directory.path().join(name));
+        write_random(&original, READ_BYTES as u64 + 2)?;
+        let bytes = fs::read(&original)?;
+        let mut changed = bytes.clone();
+        changed[READ_BYTES + 1] ^= 1;
+        let (short, long) = (bytes[..READ_BYTES].to_vec(), [&bytes[..], &[0]].concat());
+        for (content, is_same) in [(bytes, true), (changed, false), (short, false), (long, false)] {
+            fs::write(&copy, content)?;
+            assert_eq!(compare(&copy, &original).is_ok(), is_same);
+        }
+        Ok(())
+    }
+}
