@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use d7y_sim::{Incident, Labels, Reading, Settings, run, time_to_start};
 
 const USAGE: &str = "usage: distribute [OPTION]... NODES...
+  --cloud           1 GiB on the network of `cargo xtask bench cloud`, with its limits per connection; give it first
   --zones N         Zones, with round trips between them 1 ms longer (default 1)
   --racks N         Racks per zone (default 1)
   --labels WHICH    all, none, half, upgrading (a quarter of the peers lack zone support) or unsupported (default)
@@ -16,6 +17,7 @@ const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --cold            Start with the content at the origin only
   --mbit N          Rate of each seed's and node's link in Mbit/s (default 1000)
   --origin-mbit N   Rate of the origin in Mbit/s (default 1000)
+  --flow-mbit N     Limit of each flow between peers in Mbit/s; only with one do peers try more connections
   --download        Fetch a file in order, instead of preheating a layer
   --reads N         Pieces that a container on each node reads first (default 0)
   --until-started   Print the time until the last container has had these reads, and stop there
@@ -47,6 +49,10 @@ fn main() -> ExitCode {
         print!("{nodes} nodes: {:.3} of the bound ({:.2?})", report.ratio(), report.makespan);
         print!("; copies: seeds {:.2}, origin {:.2}", copies(report.seed_bytes), copies(report.origin_bytes));
         print!(" in {} requests", report.origin_requests);
+        print!(
+            "; at most {} connections at a seed, and {} queued pieces",
+            report.most_seed_connections, report.most_queued
+        );
         if let Some(last) = report.last_failure {
             print!("; {} nodes failed, the last after {last:.1?}", report.failed);
         }
@@ -67,6 +73,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<u
     let positive = |text: String| text.parse::<usize>().ok().filter(|number| *number > 0);
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
+            "--cloud" => settings = Settings { streams_ahead: true, ..Settings::cloud(0) },
             "--zones" => settings.sites.zones = positive(arguments.next()?)?,
             "--racks" => settings.sites.racks = positive(arguments.next()?)?,
             "--labels" => settings.sites.labels = labels(&arguments.next()?)?,
@@ -75,6 +82,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<u
             "--on-peers" => settings.schedulers_on_peers = true,
             "--cold" => settings.is_seeded = false,
             "--origin-mbit" => settings.origin_rate = positive(arguments.next()?)? as f64 * 125e3,
+            "--flow-mbit" => settings.flow_rate = positive(arguments.next()?)? as f64 * 125e3,
             "--mbit" => {
                 [settings.node_rate, settings.seed_rate] = [positive(arguments.next()?)? as f64 * 125e3; 2]
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use d7y_peer_core::{Bits, Core, ParentId, Policy, Relay, Signs, Stock};
 use d7y_scheduler_core::{HoldState, PeerInfo};
 use d7y_types::{Moment, OpenFailure, Role};
+use d7y_width::{Limits, Width};
 
 use crate::incident::Condition;
 use crate::network::Pipe;
@@ -65,6 +66,13 @@ pub struct Process {
     /// The core wants the scheduler's word.
     pub wants: bool,
     pub uplinks: BTreeMap<ParentId, Uplink>,
+    /// The pipe from the peer before this one in the line.
+    pub line: Option<Pipe>,
+    pub origin_width: Box<Width>,
+    /// One width covers all parents.
+    pub parents_width: Box<Width>,
+    /// When that width was last divided among the parents.
+    pub decided_at: Moment,
     /// The peers that have a connection to this one, with their numbers for it.
     pub children: Vec<(usize, ParentId)>,
     /// Those of them that have bound the task.
@@ -129,6 +137,10 @@ impl Process {
             is_known: false,
             wants: false,
             uplinks: BTreeMap::new(),
+            line: None,
+            origin_width: Box::new(Width::new(Limits::ORIGIN)),
+            parents_width: Box::new(Width::new(Limits::PARENTS)),
+            decided_at: Moment::START,
             children: Vec::new(),
             followers: Vec::new(),
             haves: Vec::new(),

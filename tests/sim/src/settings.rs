@@ -25,7 +25,13 @@ pub struct Settings {
     /// Bytes per second, in each direction.
     pub node_rate: f64,
     pub seed_rate: f64,
+    /// Bytes per second that one peer gets from the origin over all its connections.
     pub origin_rate: f64,
+    /// Bytes per second of one connection to the origin, and of one between peers. They may be infinite.
+    pub origin_connection_rate: f64,
+    pub flow_rate: f64,
+    /// The origin's time before the first byte of each response.
+    pub origin_delay: Duration,
     /// A peer announces together the pieces that have come in this time. Daemons announce each at once, which takes longer to simulate.
     pub haves_every: Duration,
     /// `fetch.originFallbackAfter`.
@@ -63,10 +69,29 @@ impl Settings {
             node_rate: GIGABIT,
             seed_rate: GIGABIT,
             origin_rate: GIGABIT,
+            origin_connection_rate: f64::INFINITY,
+            flow_rate: f64::INFINITY,
+            origin_delay: Duration::ZERO,
             haves_every: Duration::from_millis(5),
             patience: Duration::from_secs(10),
             client_waits: None,
             incidents: Vec::new(),
+        }
+    }
+
+    /// 1 GiB in pieces of 1 MiB that one seed has, on the network of `cargo xtask bench cloud`: a cloud's rates divided by twenty.
+    pub fn cloud(nodes: usize) -> Self {
+        const LINK: f64 = 156.25e6;
+        Self {
+            pieces: 1024,
+            piece_bytes: 1 << 20,
+            node_rate: LINK,
+            seed_rate: LINK,
+            origin_rate: LINK,
+            origin_connection_rate: 4.5e6,
+            flow_rate: 30e6,
+            origin_delay: Duration::from_millis(30),
+            ..Self::gigabit(nodes)
         }
     }
 
@@ -105,6 +130,10 @@ pub struct Report {
     /// Of the process that has read the most of it.
     pub most_origin_bytes: u64,
     pub seed_bytes: u64,
+    /// The most that one peer has had at a time.
+    pub most_origin_connections: usize,
+    /// The most that one seed has had at a time for sending pieces. Peers that only wait for its table are not counted.
+    pub most_seed_connections: usize,
     /// Of pieces that one peer has received from another.
     pub cross_zone_bytes: u64,
     pub cross_rack_bytes: u64,

@@ -10,6 +10,7 @@ mod orders;
 mod origin;
 mod schedulers;
 mod session;
+mod widths;
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -146,7 +147,7 @@ impl Swarm {
             numbers: HashMap::new(),
             unfinished: 0,
             incidents_left: settings.incidents.len(),
-            network: Network::new(),
+            network: Network::new(settings.flow_rate),
             tally: Report::default(),
             last_progress: Moment::START,
             trace: Trace::default(),
@@ -221,10 +222,10 @@ impl Swarm {
             Happening::Joined(number) => self.end_joining(number),
             Happening::Incident(number) => self.befall(number),
             Happening::Part(part) => {
-                let load = self.network.passed(part, at);
+                let delivery = self.network.passed(part, at);
                 self.expect_parts();
-                if let Some(load) = load {
-                    self.hand(load.child, Task::Receive(load));
+                if let Some(delivery) = delivery {
+                    self.hand(delivery.load.child, Task::Receive(Box::new(delivery)));
                 }
             }
             Happening::To(peer, life, task) if self.peers[peer].life == life => self.hand(peer, task),
@@ -248,6 +249,7 @@ impl Swarm {
             Task::Wake(at) => {
                 let process = &mut self.peers[peer].process;
                 process.is_to_tick |= process.wake_at.take_if(|due| *due == at).is_some();
+                self.divide_width(peer);
             }
             Task::SpreadHaves => self.spread_haves(peer),
             Task::Announce => self.announce(peer),
@@ -256,7 +258,10 @@ impl Swarm {
             Task::LineUp(child) => self.line_up(peer, child),
             Task::Dialled { id, parent, tries } => self.dialled(peer, id, parent, tries),
             Task::Serve { child, id, wish } => self.serve(child, id, wish),
-            Task::Receive(load) => self.receive(&load),
+            Task::Receive(delivery) => {
+                self.measure_parent(&delivery);
+                self.receive(&delivery.load);
+            }
             Task::Hear(id, pieces) => self.hear(peer, id, &pieces),
             Task::OpenFor(asker) => self.open_for(peer, asker),
             Task::Opened(number, headway) => self.opened(peer, number, headway.map(|headway| *headway)),

@@ -3,6 +3,8 @@ use std::rc::Rc;
 use d7y_peer_core::{Event, Headway, ParentId};
 use d7y_types::Moment;
 
+use crate::network::Delivery;
+
 /// A thing that a peer has to do.
 #[derive(Debug)]
 pub enum Task {
@@ -31,7 +33,7 @@ pub enum Task {
         id: ParentId,
         wish: Wish,
     },
-    Receive(Load),
+    Receive(Box<Delivery<Load>>),
     /// A parent has more.
     Hear(ParentId, Rc<[u32]>),
     /// Another peer opens the task here.

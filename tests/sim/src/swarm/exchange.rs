@@ -32,6 +32,7 @@ impl Swarm {
         let pipe = self.network.pipe(parent, child);
         self.peers[child].process.uplinks.insert(id, Uplink { parent, pipe });
         self.peers[parent].process.children.push((child, id));
+        self.count_connections(parent);
         self.feed(child, Event::Link(id, LinkEvent::Connected(self.peers[parent].info.id.as_str().into())));
     }
 
@@ -39,6 +40,7 @@ impl Swarm {
     pub(super) fn hang_up(&mut self, child: usize, id: ParentId) {
         let Some(uplink) = self.peers[child].process.uplinks.remove(&id) else { return };
         self.network.cut(uplink.pipe);
+        self.network.set_connections(uplink.pipe, 1);
         let process = &mut self.peers[uplink.parent].process;
         process.children.retain(|known| *known != (child, id));
         process.followers.retain(|known| *known != (child, id));
@@ -125,6 +127,7 @@ impl Swarm {
             // An incident that wakes a peer counts again afterwards.
             self.unfinished = self.unfinished.saturating_sub(self.peers[number].is_at_work().into());
             self.peers[number].complete_at = Some(self.now);
+            self.close_joined(number);
         }
         if is_first {
             self.to(number, self.settings.haves_every, Task::SpreadHaves);

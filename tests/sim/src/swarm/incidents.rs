@@ -79,6 +79,7 @@ impl Swarm {
     }
 
     fn die(&mut self, number: usize) {
+        self.close_joined(number);
         for (child, id) in self.peers[number].process.children.clone() {
             self.hang_up(child, id);
             self.to(child, LATENCY, Task::feed(Event::Link(id, LinkEvent::Lost)));

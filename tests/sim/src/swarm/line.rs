@@ -14,7 +14,7 @@ use crate::task::{Load, Task};
 
 /// The link of a piece that comes ahead of the table. Cores number their links from 1.
 pub(super) const LINE: ParentId = ParentId(0);
-/// Pieces that are under way to one follower.
+/// Pieces that are under way on each connection to a follower.
 const WINDOW: usize = 2;
 
 impl Swarm {
@@ -41,6 +41,8 @@ impl Swarm {
         let parent = before.map_or(reader, |address| address.parse().expect("addresses are numbers"));
         let pipe = self.network.pipe(parent, child);
         self.peers[parent].process.feeds.push(Feed { child, pipe, next: 0 });
+        self.peers[child].process.line = Some(pipe);
+        self.count_connections(parent);
         self.pass_on(parent);
     }
 
@@ -55,7 +57,9 @@ impl Swarm {
         let mut feeds = std::mem::take(&mut self.peers[parent].process.feeds);
         feeds.retain(|feed| !self.peers[feed.child].has_table && self.peers[feed.child].is_there());
         for Feed { child, pipe, next } in &mut feeds {
-            while *next < self.peers[parent].process.staged && self.network.queued(*pipe) < WINDOW {
+            while *next < self.peers[parent].process.staged
+                && self.network.queued(*pipe) < WINDOW * self.network.connections(*pipe)
+            {
                 let load = Load { parent, child: *child, id: LINE, piece: *next, is_right: true };
                 self.send(*pipe, load);
                 *next += 1;

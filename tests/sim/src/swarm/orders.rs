@@ -87,6 +87,9 @@ impl Swarm {
     pub(super) fn has_table(&mut self, peer: usize) {
         (0..self.peers[peer].process.staged).for_each(|piece| self.keep(peer, piece));
         self.peers[peer].has_table = true;
+        if let Some(pipe) = self.peers[peer].process.line.take() {
+            self.network.set_connections(pipe, 1);
+        }
         let opening = self.peers[peer].process.opening.take().unwrap_or_default();
         self.say_state(peer);
         self.engage(peer);

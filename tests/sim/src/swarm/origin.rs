@@ -128,8 +128,7 @@ impl Swarm {
             None => self.arrive(number, pieces.start, None, Arrival::Kept),
         }
         if pieces.len() > 1 && self.peers[number].complete_at.is_none() {
-            let time =
-                Duration::from_secs_f64(f64::from(self.settings.piece_bytes) / self.origin_rate(number));
+            let time = self.time_of_origin_piece(number, self.origin_rate(number));
             return self.expect_piece(number, time, pieces.start + 1..pieces.end, 0);
         }
         if self.peers[number].has_table {
@@ -141,6 +140,7 @@ impl Swarm {
 
     pub(super) fn expect_piece(&mut self, peer: usize, after: Duration, pieces: Range<u32>, attempt: u32) {
         let read = self.peers[peer].process.ended_reads;
+        let after = if attempt > 0 { after + self.settings.origin_delay } else { after };
         self.to(peer, after, Task::Read { piece: pieces.start, end: pieces.end, attempt, read });
     }
 
@@ -162,7 +162,8 @@ impl Swarm {
     }
 
     pub(super) fn report_intake(&mut self, peer: usize, bytes: u64) {
-        let more = (INTAKE_EVERY.as_secs_f64() * self.origin_rate(peer)) as u64;
+        let more = (INTAKE_EVERY.as_secs_f64()
+            * self.origin_rate(peer).min(self.rate_of_origin_connections(peer))) as u64;
         let process = &mut self.peers[peer].process;
         let Some(opening) = &mut process.opening else { return };
         opening.signs += 1;

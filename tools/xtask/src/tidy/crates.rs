@@ -90,7 +90,7 @@ const USES: &[(&str, &[&str])] = &[
     ("tools/xtask", &["skip"]),
     ("tests", &["bench"]),
     ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin"]),
-    ("tests/sim", &["peer-core", "scheduler-core", "types"]),
+    ("tests/sim", &["peer-core", "scheduler-core", "types", "width"]),
     (
         "tests/fuzz",
         &[
