@@ -7,10 +7,13 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_proto::local::FileProgress;
 use rustix::fs::FallocateFlags;
+
+use super::copy::{self, STEP_BYTES};
 
 /// Then the command can be ended, and takes the next progress report.
 const STEP: Duration = Duration::from_millis(200);
@@ -86,14 +89,17 @@ impl Ahead {
             true => (progress.piece_hashes.len() / blake3::OUT_LEN) as u64,
             false => 0,
         };
-        for number in 0..progress.bytes_total.div_ceil(length) {
-            if number >= unchanged || !self.copied.contains(&number) {
-                let at = number * length;
-                self.copy(&whole, at, length.min(progress.bytes_total - at))?;
-                tokio::task::yield_now().await;
-            }
+        let total = progress.bytes_total;
+        let is_missing = |number: &u64| *number >= unchanged || !self.copied.contains(number);
+        let offsets: Vec<_> =
+            (0..total.div_ceil(length)).filter(is_missing).map(|number| number * length).collect();
+        let files = Arc::new((self, whole));
+        for offsets in offsets.chunks((STEP_BYTES / length) as usize).map(<[u64]>::to_vec) {
+            let files = files.clone();
+            let copy_piece = move |at| files.0.copy(&files.1, at, length.min(total - at));
+            copy::step(move || offsets.into_iter().try_for_each(copy_piece)).await?;
         }
-        self.to.set_len(progress.bytes_total)
+        files.0.to.set_len(total)
     }
 
     fn copy(&self, mut from: &File, at: u64, bytes: u64) -> io::Result<()> {

@@ -6,6 +6,7 @@
 mod ahead;
 mod args;
 mod checksum;
+mod copy;
 mod dfget;
 mod direct;
 mod draft;
@@ -345,9 +346,9 @@ async fn from_peer(
         let copying = async {
             let (from, progress) = so_far.take()?;
             let (draft, mut ahead) = begun.take()?;
-            let step = tokio::task::spawn_blocking(move || {
+            let step = copy::step(move || {
                 ahead.step(&from, &progress);
-                ahead
+                Ok(ahead)
             });
             begun = Some((draft, step.await.ok()?));
             Some(())

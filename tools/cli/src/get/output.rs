@@ -9,11 +9,10 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::copy::{STEP_BYTES, step};
 use super::draft::Draft;
 use crate::source::found::file_name_of;
 
-/// Copied between two looks at whether somebody has ended the command.
-const STEP_BYTES: u64 = 16 << 20;
 /// As many symbolic links as Linux follows.
 const MAX_LINKS: usize = 40;
 
@@ -123,7 +122,7 @@ impl Target {
         let draft = self.begin()?;
         let copied = match rustix::fs::ioctl_ficlone(&draft.file, &from) {
             Ok(()) => draft.file.set_len(bytes),
-            Err(_) => copy(from, bytes, &draft.file).await,
+            Err(_) => copy(from, bytes, draft.file.try_clone()?).await,
         };
         copied.context("cannot write the file")?;
         self.finish(draft).await
@@ -226,16 +225,14 @@ pub fn make_executable(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode | (mode & 0o444) >> 2))
 }
 
-/// In steps: between them the command can be ended, and what it has begun deleted.
-async fn copy(mut from: File, bytes: u64, mut to: impl Write) -> io::Result<()> {
-    let mut left = bytes;
-    while left > 0 {
-        let copied = io::copy(&mut (&mut from).take(left.min(STEP_BYTES)), &mut to)?;
-        if copied == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        left -= copied;
-        tokio::task::yield_now().await;
+async fn copy(from: File, bytes: u64, mut to: impl Write + Send + 'static) -> io::Result<()> {
+    let mut from = from.take(bytes);
+    while from.limit() > 0 {
+        (from, to) = step(move || match io::copy(&mut (&mut from).take(STEP_BYTES), &mut to)? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok((from, to)),
+        })
+        .await?;
     }
     to.flush()
 }
