@@ -49,7 +49,7 @@ pub use filesystem::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, Statistics,
     Timestamp, XattrNames,
 };
-pub use passthrough::Opens;
+pub use passthrough::{OpenKind, Opens};
 pub use protocol::MAX_READ_BYTES;
 pub use reply::{OpenReply, ReadReply, Unread};
 pub use session::{Counters, Session, SessionEnd, SessionError, Start, Stopped};

@@ -36,6 +36,11 @@ fn no_reader_of_a_mount_notices_a_killed_process() {
 }
 
 #[test]
+fn a_mount_fetches_the_next_shards_and_passes_complete_ones_through() {
+    check("mount-shards", &[]);
+}
+
+#[test]
 fn a_mount_gives_one_version_or_an_error_and_needs_neither_room_nor_peer() {
     check("mount-faults", &[]);
 }

@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 
 /// Reads are sequential once this many bytes were read in a row.
 const SEQUENTIAL_BYTES: u64 = 256 << 10;
-/// A read continues a run if it starts this close to the run's end: the kernel sends its read-ahead as parallel requests.
-const SLACK_BYTES: u64 = 2 << 20;
+/// A read continues a run if it starts this close to the run's end: the kernel sends its read-ahead as parallel requests. A mount has
+/// two windows of 4 MiB under way.
+const SLACK_BYTES: u64 = 8 << 20;
 /// A sequential run is fetched ahead by this many times its length, up to a limit. Nodes can trade only what is wanted, and need a few
 /// pieces for each of them.
 const AHEAD_FACTOR: u64 = 8;
@@ -66,6 +67,13 @@ mod tests {
     #[test]
     fn a_run_is_sequential_after_its_first_bytes_in_any_local_order() {
         assert_eq!(sequential(&[0, 2, 1, 3, 5, 4]), [false, false, false, false, true, true]);
+    }
+
+    #[test]
+    fn a_run_survives_the_reordering_of_two_read_ahead_windows() {
+        let reads = SequentialReads::default();
+        let ahead = [0, 1, 7, 2, 6, 3].map(|mib| reads.note(TASK, ByteRange::new(mib << 20, 1 << 20)));
+        assert!(ahead[1..].iter().all(Option::is_some) && ahead.is_sorted());
     }
 
     #[test]

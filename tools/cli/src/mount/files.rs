@@ -1,9 +1,14 @@
 //! The bytes of a mount's files.
 //!
 //! The first read of a file has the peer bring all of it, as `d7y get` does. Until it is whole each read asks the peer, or the origin where
-//! [`Detours`] says so. Then it is read from the store without the peer.
+//! [`Detours`] says so. Then it is read from the store without the peer. [`ReadAhead`] names the files that are
+//! downloaded before their first read.
 
+mod ahead;
 mod copy;
+mod opens;
+
+pub use opens::node_of;
 
 use std::fs::File;
 use std::io::Write;
@@ -12,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use d7y_fuse::{Errno, ReadReply};
+use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
 use d7y_peer_client::{ClientError, LinkState, LocalClient};
@@ -23,9 +28,11 @@ use d7y_types::ByteRange;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use self::ahead::{MOST_FILES, ReadAhead};
+use self::opens::Reads;
 use super::plan::Plan;
 use crate::source::args::Choice;
 use crate::source::found::Found;
@@ -43,8 +50,6 @@ const VERIFIED_FIRST_BYTES: u64 = 16 << 20;
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Of one file, in the log.
 const SAY_EVERY: Duration = Duration::from_secs(600);
-/// The second covers the gap between two files, and takes little from the first.
-const PREFETCHED_AT_ONCE: usize = 2;
 /// Each is in memory while it comes.
 const OWN_COPIES_AT_ONCE: usize = 4;
 /// Of those that are held for long, in temporary files.
@@ -66,10 +71,12 @@ pub struct Files {
     patience: Duration,
     /// The connection on which the peer has not answered, and when.
     mute: Mutex<Option<(LinkState, Instant)>>,
-    spoiled: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
+    opens: Opens,
+    ahead: Mutex<ReadAhead>,
+    unwanted_pages: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
     own_copies: Semaphore,
     own_room: Semaphore,
-    pub runtime: tokio::runtime::Handle,
+    runtime: tokio::runtime::Handle,
 }
 
 struct Mounted {
@@ -77,6 +84,11 @@ struct Mounted {
     located: tokio::sync::Mutex<Option<(SystemTime, Arc<Admitted>)>>,
     state: watch::Sender<State>,
     detours: Mutex<Detours>,
+    /// Notified when the file's download becomes urgent.
+    wanted: Notify,
+    /// Notified when the file's last open ends.
+    closed: Notify,
+    reads: Mutex<Reads>,
     /// The last line in the log on a detour, and on a failure.
     said: [Mutex<Option<Instant>>; 2],
 }
@@ -127,6 +139,15 @@ impl Admitted {
 }
 
 impl Mounted {
+    fn has_read(&self, bytes: u64) {
+        let mut detours = self.detours.lock();
+        let wanted_all = detours.wants_all();
+        detours.has_read(bytes);
+        if detours.wants_all() && !wanted_all {
+            self.wanted.notify_one();
+        }
+    }
+
     fn is_small(&self) -> bool {
         self.found.version.bytes <= Some(VERIFIED_FIRST_BYTES)
     }
@@ -137,12 +158,15 @@ impl Files {
         Plan { files, admitted, .. }: Plan,
         source: Source,
         policy: Policy,
+        opens: Opens,
         config: &Config,
     ) -> Result<Arc<Self>> {
         let (tell, told) = mpsc::channel(files.len().max(1));
+        let sizes = files.iter().map(|file| (file.path.as_path(), file.version.bytes.unwrap_or_default()));
+        let ahead = Mutex::new(ReadAhead::new(sizes, cache_bytes(config, &policy.choice.application)));
         let mounted = |found| {
-            let (located, state, detours, said) = Default::default();
-            Mounted { found, located, state, detours, said }
+            let (located, state, detours, wanted, closed, reads, said) = Default::default();
+            Mounted { found, located, state, detours, wanted, closed, reads, said }
         };
         let mut all: Vec<_> = files.into_iter().map(mounted).collect();
         let (source, origin) = (Arc::new(source), source::origin(config)?);
@@ -161,16 +185,21 @@ impl Files {
             mute: Mutex::new((!config.local.socket.exists()).then(|| (LinkState::Down, Instant::now()))),
             own_copies: Semaphore::new(OWN_COPIES_AT_ONCE),
             own_room: Semaphore::new(OWN_COPIES_BYTES),
-            spoiled: (tell, told.into()),
+            opens,
+            ahead,
+            unwanted_pages: (tell, told.into()),
             runtime: tokio::runtime::Handle::current(),
         }))
     }
 
     /// Answers now, or from a task that ends with its read.
     pub fn read(self: &Arc<Self>, number: usize, range: ByteRange, mut reply: ReadReply) {
+        self.note_read(number, range);
         let copy = self.all[number].state.borrow().copy.clone();
         if let Copy::Whole(whole) = copy {
-            let Err(unread) = reply.file(&whole, range) else { return };
+            let Err(unread) = reply.file(&whole, range) else {
+                return self.all[number].copied(&whole, range);
+            };
             reply = unread.reply;
         }
         let this = self.clone();
@@ -217,16 +246,25 @@ impl Files {
     pub async fn prefetch(self: &Arc<Self>) {
         let numbers = (0..self.all.len()).filter(|number| self.all[*number].found.version.bytes > Some(0));
         stream::iter(numbers)
-            .for_each_concurrent(PREFETCHED_AT_ONCE, async |number| drop(self.whole(number).await))
+            .for_each_concurrent(MOST_FILES, async |number| drop(self.whole(number).await))
             .await;
     }
 
-    /// The whole file, unless that takes waiting.
-    pub async fn if_here(self: &Arc<Self>, number: usize) -> Option<Arc<File>> {
+    /// The whole file at its exact length, unless that takes waiting. Peers up to f4b37489 keep it padded to a whole block.
+    async fn if_here(&self, number: usize) -> Option<Arc<File>> {
         let file = &self.all[number];
-        if let Copy::Whole(whole) = &file.state.borrow().copy {
+        let is_exact =
+            |whole: &File| whole.metadata().ok().map(|found| found.len()) == file.found.version.bytes;
+        if let Copy::Whole(whole) = &file.state.borrow().copy
+            && is_exact(whole)
+        {
             return Some(whole.clone());
         }
+        self.stored(file).await.filter(is_exact).map(Arc::new)
+    }
+
+    /// Asks the peer for a file that it has completely. The peer removes the padding, and counts the request as a use.
+    async fn stored(&self, file: &Mounted) -> Option<File> {
         let asking = async {
             let download = self.locate(file).await.ok()?.located.download();
             let wanted = GetFile {
@@ -235,14 +273,14 @@ impl Files {
             };
             // The peer hashes a file first whose table no key of the cluster has signed.
             let (progress, whole) = self.peer.get_file(wanted, self.patience, self.patience).await.ok()?;
-            whole.filter(|_| Some(progress.bytes_total) == file.found.version.bytes).map(Arc::new)
+            whole.filter(|_| Some(progress.bytes_total) == file.found.version.bytes)
         };
         if self.is_mute() { None } else { timeout(self.patience, asking).await.ok()? }
     }
 
-    /// A file that has turned out not to have its digest: the kernel is to forget its pages.
-    pub async fn next_spoiled(&self) -> usize {
-        self.spoiled.1.lock().await.recv().await.expect("the sender lives as long")
+    /// A file whose pages the kernel is to forget, because it does not match its digest or will be passed through.
+    pub async fn next_to_uncache(&self) -> usize {
+        self.unwanted_pages.1.lock().await.recv().await.expect("the sender lives as long")
     }
 
     async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Got> {
@@ -259,7 +297,7 @@ impl Files {
                 () = async { drop(state.wait_for(|state| state.is_doubted).await) } => {}
                 got = self.part(file, range) => {
                     // Only now: the rest is not to stand before the first read.
-                    file.detours.lock().has_read(range.length);
+                    file.has_read(range.length);
                     self.begin_copy(number);
                     return got;
                 }
@@ -390,6 +428,12 @@ impl Files {
             let _ = std::io::stderr().write_all(format!("{time} {path:?} {what}\n").as_bytes());
         }
     }
+}
+
+/// The most bytes that the peer's store keeps of an application's files.
+fn cache_bytes(config: &Config, application: &str) -> u64 {
+    let quotas = config.applications.iter().filter(|it| it.name == application).map(|it| it.quota.as_u64());
+    quotas.filter(|quota| *quota > 0).fold(config.store.limit_bytes(), u64::min)
 }
 
 /// Classifies the failure of a read from the peer, and gives its message.

@@ -28,6 +28,9 @@ use crate::source::args::Choice;
 /// Each copies from the store to the kernel.
 const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
 const MIN_THREADS: NonZeroUsize = NonZeroUsize::new(4).expect("not zero");
+/// A sequential reader has up to two such windows under way, in requests of 1 MiB. A page fault reads one whole window, so a larger
+/// one would slow down headers and single tensors. The peer fetches much further ahead.
+const READ_AHEAD_KB: u32 = 4096;
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct Args {
@@ -86,8 +89,8 @@ async fn mount(args: &Args) -> Result<()> {
 
 async fn serve(args: &Args, start: Start) -> Result<()> {
     let Mount { device, place, plan, written } = Mount::inherited()?;
-    let opens = Arc::new(Opens::new(device.try_clone()?, written, keeper::FREE_FROM));
-    // One for each file that was read in the last seconds.
+    let opens = Opens::new(device.try_clone()?, written, keeper::FREE_FROM);
+    // One for each file that is open, or was read in the last seconds.
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
         .context("cannot raise the limit of open files")?;
@@ -99,9 +102,8 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
         directory: place.directory.clone(),
         planned: SystemTime::UNIX_EPOCH + Duration::from_secs(place.mounted.unsigned_abs()),
     };
-    let (tree, files) = (Tree::new(&plan.files)?, Files::new(plan, source, policy, &config)?);
-    let served =
-        Arc::new(Served { tree, opens, files: files.clone(), mounted: place.mounted, owner: args.owner });
+    let (tree, files) = (Tree::new(&plan.files)?, Files::new(plan, source, policy, opens, &config)?);
+    let served = Arc::new(Served { tree, files: files.clone(), mounted: place.mounted, owner: args.owner });
     let threads = std::thread::available_parallelism().unwrap_or(MIN_THREADS).clamp(MIN_THREADS, MAX_THREADS);
     let session = Arc::new(Session::start(
         FuseDevice::from_fd(device)?.with_ledger(place.ledger()),
@@ -110,7 +112,7 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
         threads,
     )?);
     if start == Start::Fresh
-        && let Err(error) = mounts::set_read_ahead_kb(&place.directory, mounts::READ_AHEAD_KB)
+        && let Err(error) = mounts::set_read_ahead_kb(&place.directory, READ_AHEAD_KB)
     {
         eprintln!("d7y: {error}: reads will be slower");
     }
@@ -120,7 +122,7 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     });
     let forget = async {
         loop {
-            let (node, session) = (tree::node_of(files.next_spoiled().await), session.clone());
+            let (node, session) = (files::node_of(files.next_to_uncache().await), session.clone());
             // It fails where the kernel has no pages of the file.
             let _ = tokio::task::spawn_blocking(move || session.invalidate_node(node)).await;
         }

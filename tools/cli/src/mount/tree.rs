@@ -6,17 +6,15 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use d7y_fuse::{
-    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply, Opens,
+    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
     ReadReply, Statistics, Timestamp,
 };
 use d7y_types::ByteRange;
 
-use super::files::Files;
+use super::files::{Files, node_of};
 use crate::source::found::Found;
 use crate::status::table::amount;
 
-/// Smaller files are rather read than mapped, in small steps: the kernel's cache serves that better.
-const PASSED_THROUGH_BYTES: u64 = 32 << 20;
 const MAX_NAME_BYTES: usize = 255;
 
 pub struct Tree {
@@ -34,15 +32,10 @@ struct Directory {
 pub struct Served {
     pub tree: Tree,
     pub files: Arc<Files>,
-    pub opens: Arc<Opens>,
     /// The time of all files, in seconds since 1970: model servers load again what is newer.
     pub mounted: i64,
     /// The only user who may read.
     pub owner: Option<u32>,
-}
-
-pub fn node_of(file: usize) -> NodeId {
-    NodeId(file as u64 * 2 + 2)
 }
 
 fn kind(node: NodeId) -> FileKind {
@@ -142,17 +135,12 @@ impl Filesystem for Served {
     }
 
     fn open(&self, node: NodeId, reply: OpenReply) {
-        if self.tree.size(node) < Some(PASSED_THROUGH_BYTES) {
-            return self.opens.open(node, None, reply);
-        }
-        let (files, opens) = (self.files.clone(), self.opens.clone());
-        self.files
-            .runtime
-            .spawn(async move { opens.open(node, files.if_here(number(node)).await.as_deref(), reply) });
+        // The kernel opens only regular files this way.
+        self.files.open(number(node), reply);
     }
 
     fn released(&self, node: NodeId) {
-        self.opens.released(node);
+        self.files.released(number(node));
     }
 
     fn read(&self, node: NodeId, range: ByteRange, reply: ReadReply) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use d7y_fuse::OpenKind;
 use d7y_peer_client::{ClientError, LinkState};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
 use d7y_proto::local::{GetFile, Priority, Reason};
@@ -13,9 +14,9 @@ use d7y_types::ByteRange;
 use sha2::{Digest, Sha256};
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State};
+use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State, node_of};
 
-/// A whole file's descriptor is held this long. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
+/// A whole file's descriptor is held this long after its last open. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
 const HOLD: Duration = Duration::from_secs(10);
 /// The same of a copy outside of the store, which would have to come from the origin again.
 const HOLD_OWN: Duration = Duration::from_secs(3600);
@@ -25,7 +26,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 impl Files {
     pub(super) async fn whole(self: &Arc<Self>, number: usize) -> Result<Arc<File>> {
         let mut state = self.all[number].state.subscribe();
-        self.all[number].detours.lock().has_read(u64::MAX);
+        self.all[number].has_read(u64::MAX);
         let mut failing_since = None;
         loop {
             self.begin_copy(number);
@@ -43,6 +44,12 @@ impl Files {
                 Copy::Unknown | Copy::Coming => {}
             }
         }
+    }
+
+    /// Starts to download a file with the priority of `d7y get`.
+    pub(super) fn want_all(self: &Arc<Self>, number: usize) {
+        self.all[number].has_read(u64::MAX);
+        self.begin_copy(number);
     }
 
     pub(super) fn begin_copy(self: &Arc<Self>, number: usize) {
@@ -73,17 +80,26 @@ impl Files {
         } else {
             HOLD
         };
-        file.state.send_modify(|state| {
-            state.copy =
-                brought.map_or_else(|error| Copy::Failed(error.into()), |whole| Copy::Whole(whole.into()))
-        });
+        let copy = brought.map_or_else(|error| Copy::Failed(error.into()), |whole| Copy::Whole(whole.into()));
+        file.state.send_modify(|state| state.copy = copy.clone());
         let bytes = file.found.version.bytes.unwrap_or_default() as u32;
         let room = is_own.then(|| self.own_room.try_acquire_many(bytes).ok()).flatten();
-        sleep(if room.is_some() { HOLD_OWN } else { stands }).await;
-        if is_of_store {
-            let _ = self.peer.link().wait_for(|link| *link != LinkState::Down).await;
+        match copy {
+            Copy::Whole(whole) if is_of_store => self.hold_stored(number, &whole).await,
+            _ => sleep(if room.is_some() { HOLD_OWN } else { stands }).await,
         }
         file.state.send_modify(|state| state.copy = Copy::Unknown);
+    }
+
+    async fn hold_stored(&self, number: usize, whole: &Arc<File>) {
+        loop {
+            self.hold_while_open(number, whole).await;
+            sleep(HOLD).await;
+            let _ = self.peer.link().wait_for(|link| *link != LinkState::Down).await;
+            if self.opens.kind(node_of(number)) != OpenKind::Cached {
+                return;
+            }
+        }
     }
 
     async fn bring(&self, number: usize) -> Result<File> {
@@ -100,10 +116,12 @@ impl Files {
                 return Err(Mute.into());
             }
             let before = *self.peer.link().borrow();
-            match reports
-                .next(wanted, REPORT_EVERY, if file.is_small() { self.patience } else { ANSWER_TIMEOUT })
-                .await
-            {
+            let within = if file.is_small() { self.patience } else { ANSWER_TIMEOUT };
+            let report = tokio::select! {
+                report = reports.next(wanted, REPORT_EVERY, within) => report,
+                () = file.wanted.notified(), if priority == Priority::Low => continue,
+            };
+            match report {
                 Ok((progress, None)) => {
                     if progress.bytes_done > bytes_done {
                         bytes_done = progress.bytes_done;
@@ -124,7 +142,7 @@ impl Files {
                         )
                     {
                         file.state.send_modify(|state| state.is_doubted = true);
-                        self.spoiled.0.send(number).await?;
+                        self.unwanted_pages.0.send(number).await?;
                     }
                     self.note_silence(&error, before);
                     return Err(error.into());
