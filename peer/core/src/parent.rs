@@ -104,6 +104,11 @@ impl Parent {
         self.connections = count.max(1);
     }
 
+    /// The pieces that are requested in a lane, if several connections carry them.
+    pub fn pieces_on_joined(&self, lane: Lane) -> u32 {
+        if self.connections > 1 { self.outstanding_pieces[lane as usize] } else { 0 }
+    }
+
     /// One request is always allowed, however small the window. Several connections get one each, and half of them a second one,
     /// which the parent sends on the first that becomes free.
     pub fn has_room(&self, lane: Lane, bytes: u64, window: Window) -> bool {

@@ -20,14 +20,17 @@ pub(crate) struct Streams(VecDeque<(Range<u32>, Lane)>);
 pub(crate) struct Seat {
     pub place: u32,
     pub peers: u32,
+    /// The rounds by which this peer's requests are ahead of its pieces. The others have as many on their way.
+    pub lead: u32,
 }
 
 impl Seat {
     /// This peer's next piece of those that are new. The pieces of peers who are far behind, or fetch nothing, are dealt to the others.
     fn next(self, window: Range<u32>, is_new: impl Fn(u32) -> bool) -> Option<u32> {
-        let Self { place, peers } = self;
+        let Self { place, peers, lead } = self;
         let own = window.clone().find(|piece| piece % peers == place && is_new(*piece));
-        let overtaken = window.start..own.unwrap_or(window.end).saturating_sub(ROUNDS_BEHIND * peers);
+        let behind = (ROUNDS_BEHIND + lead) * peers;
+        let overtaken = window.start..own.unwrap_or(window.end).saturating_sub(behind);
         let overtaken: Vec<u32> = overtaken.filter(|piece| is_new(*piece)).collect();
         let keeps_up = |other: &u32| overtaken.iter().all(|piece| piece % peers != *other);
         let present: Vec<u32> = (0..peers).filter(keeps_up).collect();
@@ -122,8 +125,9 @@ mod tests {
     fn each_piece_is_dealt_to_one_of_the_peers_that_keep_up() {
         // Of three peers the last has fetched nothing, the others their first 30 pieces.
         let is_new = |piece| piece >= 90 || piece % 3 == 2;
-        let next =
-            |window: Range<u32>| [0, 1].map(|place| Seat { place, peers: 3 }.next(window.clone(), is_new));
+        let next = |window: Range<u32>| {
+            [0, 1].map(|place| Seat { place, peers: 3, lead: 0 }.next(window.clone(), is_new))
+        };
         assert_eq!(next(0..128), [Some(2), Some(5)]);
         assert_eq!(next(83..128), [Some(90), Some(91)], "it may be on its way");
         assert_eq!(next(83..90), [None, None]);
@@ -133,7 +137,7 @@ mod tests {
     fn the_pieces_of_others_are_left_to_them_when_little_is_wanted_ahead() {
         let mut streams = Streams::default();
         streams.note(0..1000, Lane::Preheat);
-        let (seat, is_others) = (Seat { place: 0, peers: 8 }, |piece| piece < 24 && piece % 8 != 0);
+        let (seat, is_others) = (Seat { place: 0, peers: 8, lead: 0 }, |piece| piece < 24 && piece % 8 != 0);
         assert_eq!(streams.dealt(seat, |piece| piece < 24, is_others), None);
         assert_eq!(streams.dealt(seat, |_| true, is_others), Some(1));
     }

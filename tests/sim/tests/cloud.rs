@@ -33,8 +33,9 @@ fn one_node_fills_its_link_from_the_seed_and_from_the_origin() {
 
 #[test]
 fn eight_nodes_fill_their_links() {
-    for settings in [Settings::cloud(8), cold(Settings::cloud(8)), download(cold(Settings::cloud(8)))] {
+    for settings in [Settings::cloud(8), cold(Settings::cloud(8))] {
         check(&settings, 0.7);
+        check(&download(settings), 0.7);
     }
 }
 

@@ -204,18 +204,18 @@ impl Planner {
 
     /// The next of a download's pieces that no node has. Those of other peers are mostly on their way, and are taken only when they are slow.
     fn new_in_order(&mut self, task: TaskNumber, seed: ParentId, lane: Lane, now: Moment) -> Option<u32> {
-        let slow = slow_after(self.flight_time);
+        let (slow, lead) = (slow_after(self.flight_time), self.parents[&seed].pieces_on_joined(lane));
         let (_, state) = self.tasks.by_id(task)?;
         let (began, others) = (state.planned_since.unwrap_or(now), nodes_with(state, &self.parents));
         let seat = match state.turn {
-            Turn::Relay(place) => Seat { place, peers: RELAYS as u32 },
+            Turn::Relay(place) => Seat { place, peers: RELAYS as u32, lead },
             Turn::WithAll if others.len() < state.named_nodes && now < began + GATHERING => {
                 self.alone_until = Some(began + GATHERING);
                 return None;
             }
             _ => {
                 let before = others.iter().filter(|other| other.raw() < self.me.raw());
-                Seat { place: before.count() as u32, peers: others.len() as u32 + 1 }
+                Seat { place: before.count() as u32, peers: others.len() as u32 + 1, lead }
             }
         };
         let bits = state.holders.get(&seed)?;
