@@ -89,7 +89,7 @@ pub use passing::PassedOn;
 pub use ping::{Diagnosis, Place, Pong, Way};
 pub use public::has_mirror;
 pub use push::{Publisher, Push, Pushed};
-pub use ranged::{Download, Fetched, RangeUse, RangedBlob, Run, cost_of};
+pub use ranged::{BodyStream, Fetched, RangeUse, RangedBlob, Run, cost_of};
 pub use registry::is_registry;
 pub use stats::{HostStats, OriginStats};
 pub use tls::CaFileError;

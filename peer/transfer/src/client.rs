@@ -15,7 +15,7 @@ use crate::compression::decode;
 use crate::connection::send;
 use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
 use crate::greeting::{ClientError, Server, greet};
-use crate::incoming::{Incoming, Received};
+use crate::incoming::{Arrival, Incoming};
 use crate::provider::Opened;
 use crate::request::Open;
 use crate::supplier::SupplyRequest;
@@ -195,14 +195,14 @@ impl Connection {
         let receiving = async {
             loop {
                 let event = match incoming.next(Duration::MAX).await? {
-                    Received::Frame(header, payload) => {
+                    Arrival::Frame(header, payload) => {
                         download.pay(payload.len()).await;
                         let (_, payload) = decode(header, payload)?;
                         let Some(event) = lock(&questions).answer(header, payload)? else { continue };
                         count_open();
                         event
                     }
-                    Received::Joined(count) => Event::Connections(count.max(1) as u32),
+                    Arrival::Joined(count) => Event::Connections(count.max(1) as u32),
                 };
                 let bytes = (size_of::<T>() + event.heap_bytes()).min(BACKLOG_BYTES) as u32;
                 let _bytes = backlog.clone().acquire_many_owned(bytes).await.expect("it is never closed");
@@ -346,7 +346,7 @@ impl OpenStream {
     /// Grants before the caller works on a piece: the next one travels meanwhile.
     async fn take_frame(&mut self) -> Result<(Header, Bytes), WireError> {
         let (header, payload) = loop {
-            if let Received::Frame(header, payload) = self.incoming.next(self.silence).await? {
+            if let Arrival::Frame(header, payload) = self.incoming.next(self.silence).await? {
                 break (header, payload);
             }
         };

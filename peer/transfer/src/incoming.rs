@@ -21,7 +21,7 @@ use crate::codec::{HEADER_BYTES, Header, JOINED, Kind, LEFT, WireError, frame};
 use crate::connection::send;
 use crate::greeting::greet;
 use crate::ticket::Channel;
-use crate::widening::{Claim, DECIDE_EVERY, Metered, ParentWidth, Traffic};
+use crate::widening::{DECIDE_EVERY, Metered, ParentWidth, Traffic, WidthShare};
 use crate::wire::{Address, Reader};
 
 /// The frames of one connection that wait for the caller. The kernel holds more, and TCP holds the server back.
@@ -32,7 +32,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time without joins after one has failed or was refused.
 const REFUSED_FOR: Duration = Duration::from_secs(30);
 
-pub(crate) enum Received {
+pub(crate) enum Arrival {
     Frame(Header, Bytes),
     /// The number of joined connections has changed.
     Joined(usize),
@@ -51,7 +51,7 @@ pub(crate) struct Incoming {
 }
 
 struct Joining {
-    claim: Claim,
+    claim: WidthShare,
     address: Arc<dyn Address>,
     not_before: Instant,
 }
@@ -99,7 +99,7 @@ impl Incoming {
 
     /// Joins connections to the server at `address` while they raise the rate. Call it before the first frame is read.
     pub fn widen(&mut self, width: &ParentWidth, address: Arc<dyn Address>) -> Arc<Traffic> {
-        let claim = Claim::new(width);
+        let claim = WidthShare::new(width);
         let traffic = claim.traffic().clone();
         self.only.iter_mut().for_each(|only| only.report_to(traffic.clone()));
         self.joining = self.name.map(|_| Joining { claim, address, not_before: Instant::now() });
@@ -107,7 +107,7 @@ impl Incoming {
     }
 
     /// Fails if no byte comes for `silence`. After an error, or when it is cancelled, the stream is of no more use.
-    pub async fn next(&mut self, silence: Duration) -> Result<Received, WireError> {
+    pub async fn next(&mut self, silence: Duration) -> Result<Arrival, WireError> {
         self.decide();
         if let Some(only) = &mut self.only {
             let mut reading = std::pin::pin!(only.read_frame(silence));
@@ -116,11 +116,11 @@ impl Incoming {
             {
                 tokio::select! {
                     biased;
-                    read = &mut reading => return read.map(|(header, payload)| Received::Frame(header, payload)),
+                    read = &mut reading => return read.map(|(header, payload)| Arrival::Frame(header, payload)),
                     () = sleep_until(until) => claim.pause(),
                 }
             }
-            return reading.await.map(|(header, payload)| Received::Frame(header, payload));
+            return reading.await.map(|(header, payload)| Arrival::Frame(header, payload));
         }
         let mut heard = (self.bytes(), Instant::now());
         loop {
@@ -175,7 +175,7 @@ impl Incoming {
     }
 
     /// The first connection comes first, because it carries what readers wait for. The server spreads batches evenly over the others.
-    fn poll_members(&mut self, cx: &mut Context<'_>) -> Poll<Result<Received, WireError>> {
+    fn poll_members(&mut self, cx: &mut Context<'_>) -> Poll<Result<Arrival, WireError>> {
         let mut at = 0;
         while let Some(member) = self.members.get_mut(at) {
             let is_due = member.batch.is_none_or(|(number, _)| number == self.next_batch);
@@ -199,7 +199,7 @@ impl Incoming {
                     if at > 0 {
                         self.members[at..].rotate_left(1);
                     }
-                    return Poll::Ready(Ok(Received::Frame(header, payload)));
+                    return Poll::Ready(Ok(Arrival::Frame(header, payload)));
                 }
                 Item::Joined => {
                     member.state = MemberState::Joined;
@@ -227,10 +227,10 @@ impl Incoming {
         self.ended.take_if(|_| self.members.is_empty()).map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
     }
 
-    fn count_joined(&self) -> Received {
+    fn count_joined(&self) -> Arrival {
         let count = self.members.iter().filter(|member| member.state == MemberState::Joined).count();
         self.joining.iter().for_each(|joining| joining.claim.traffic().set_joined(count));
-        Received::Joined(count)
+        Arrival::Joined(count)
     }
 }
 

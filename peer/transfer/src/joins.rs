@@ -1,6 +1,6 @@
 //! The server's side of joined connections, which carry batches for another connection of the same client.
 //!
-//! Each connection has a [`Group`]. A joined connection offers a [`Slot`] to it whenever its socket is free, and writes the batch that
+//! Each connection has a [`Group`]. A joined connection offers a [`FreeSocket`] to it whenever its socket is free, and writes the batch that
 //! it gets in its own task. So a slow flow gets fewer batches, and encryption spreads over the cores.
 
 use std::collections::HashMap;
@@ -15,31 +15,31 @@ use crate::codec::{
 };
 use crate::provider::Provider;
 use crate::ticket::Channel;
-use crate::upload::{Batch, Members, Output, Slot};
+use crate::upload::{Batch, FreeSocket, Members, Output};
 use crate::wire::Reader;
 
 /// The connections of one server that others may join.
 #[derive(Clone)]
 pub(crate) struct Groups {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<GroupTable>>,
     places: Arc<Semaphore>,
 }
 
 #[derive(Default)]
-struct State {
+struct GroupTable {
     last_number: u32,
-    by_number: HashMap<u32, Entry>,
+    by_number: HashMap<u32, OpenGroup>,
 }
 
 #[derive(Clone)]
-struct Entry {
+struct OpenGroup {
     /// Without TLS anybody can compute the proof, so only the same host may join.
     party: Party,
     channel: Channel,
     /// Batches are read for one kind of socket.
     is_direct: bool,
     /// Bounded by the places, because each joined connection offers one slot at a time.
-    slots: mpsc::UnboundedSender<Slot>,
+    slots: mpsc::UnboundedSender<FreeSocket>,
     members: watch::Sender<Members>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Group {
 
 /// A joined connection's part in a group. Unless it has ended in order, dropping it fails the group, because a batch may be lost.
 struct Member {
-    entry: Entry,
+    entry: OpenGroup,
     has_left: bool,
     _place: OwnedSemaphorePermit,
 }
@@ -69,7 +69,7 @@ impl Groups {
         party: Party,
         channel: Channel,
         is_direct: bool,
-    ) -> (Group, mpsc::UnboundedReceiver<Slot>, watch::Receiver<Members>) {
+    ) -> (Group, mpsc::UnboundedReceiver<FreeSocket>, watch::Receiver<Members>) {
         let ((slots, offered), (members, count)) =
             (mpsc::unbounded_channel(), watch::channel(Members::default()));
         let mut state = self.lock();
@@ -78,7 +78,7 @@ impl Groups {
             number = number % MAX_CONNECTION_NUMBER + 1;
         }
         state.last_number = number;
-        state.by_number.insert(number, Entry { party, channel, is_direct, slots, members });
+        state.by_number.insert(number, OpenGroup { party, channel, is_direct, slots, members });
         (Group { groups: self.clone(), number }, offered, count)
     }
 
@@ -114,7 +114,7 @@ impl Groups {
         Some(Member { entry, has_left: false, _place })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, GroupTable> {
         self.state.lock().expect("no code panics with the lock held")
     }
 }

@@ -102,7 +102,7 @@ pub(crate) struct LaneReceivers {
     /// The frames of each lane's next batch, which have left the queue.
     chosen: [Vec<Queued>; Lane::COUNT],
     /// Batches with their lanes, in the order in which they will be sent.
-    started: Vec<(usize, Reading)>,
+    started: Vec<(usize, BatchRead)>,
     batches: Share,
     demanded: Share,
     cancelled: Cancelled,
@@ -110,7 +110,7 @@ pub(crate) struct LaneReceivers {
 }
 
 /// A batch that is read from disk and compressed on the blocking pool, unless all its frames are in memory.
-enum Reading {
+enum BatchRead {
     Done(Filled),
     Running(JoinHandle<Filled>),
 }
@@ -198,10 +198,10 @@ impl LaneReceivers {
             }
             self.start(lane, Filled::new(bytes, takes_regions(), quota));
         }
-        if let Reading::Running(reading) = &mut self.started[0].1 {
-            self.started[0].1 = Reading::Done(reading.await.map_err(std::io::Error::from)?);
+        if let BatchRead::Running(reading) = &mut self.started[0].1 {
+            self.started[0].1 = BatchRead::Done(reading.await.map_err(std::io::Error::from)?);
         }
-        let (lane, Reading::Done(filled)) = self.started.remove(0) else {
+        let (lane, BatchRead::Done(filled)) = self.started.remove(0) else {
             unreachable!("it was awaited above")
         };
         filled.refunds.iter().for_each(|bytes| self.credit.grant(*bytes));
@@ -258,8 +258,8 @@ impl LaneReceivers {
     fn start(&mut self, lane: usize, filled: Filled) {
         let (batch, cancelled) = (std::mem::take(&mut self.chosen[lane]), self.cancelled.clone());
         let reading = match batch.iter().any(|(outgoing, _)| matches!(outgoing, Outgoing::Stored(_))) {
-            true => Reading::Running(tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled))),
-            false => Reading::Done(fill(batch, filled, &cancelled)),
+            true => BatchRead::Running(tokio::task::spawn_blocking(move || fill(batch, filled, &cancelled))),
+            false => BatchRead::Done(fill(batch, filled, &cancelled)),
         };
         self.started.insert(self.place(lane), (lane, reading));
     }

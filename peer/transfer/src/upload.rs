@@ -27,7 +27,7 @@ const FAST_BYTES_PER_SECOND: f64 = 250e6;
 const SAMPLE_BYTES: usize = 1 << 20;
 
 /// A joined connection's offer to write one batch.
-pub(crate) type Slot = oneshot::Sender<Batch>;
+pub(crate) type FreeSocket = oneshot::Sender<Batch>;
 
 pub(crate) struct Batch {
     filled: Filled,
@@ -44,7 +44,7 @@ pub(crate) struct Members {
 }
 
 pub(crate) struct Joined {
-    pub slots: mpsc::UnboundedReceiver<Slot>,
+    pub slots: mpsc::UnboundedReceiver<FreeSocket>,
     pub members: watch::Receiver<Members>,
     /// The connection opens a task, whose pieces have an order.
     pub is_ordered: bool,
@@ -61,7 +61,7 @@ pub(crate) async fn write_lanes(
     let (is_direct, upload, mut batches) = (output.direct.is_some(), output.upload.clone(), 1);
     // Under an upload limit frames are copied, so that they can be paid for in portions.
     let takes_regions = || is_direct && upload.portion() == usize::MAX;
-    let (mut bytes, mut sending, mut slot, mut numbered) = (0, Duration::ZERO, None::<Slot>, 0_u64);
+    let (mut bytes, mut sending, mut slot, mut numbered) = (0, Duration::ZERO, None::<FreeSocket>, 0_u64);
     loop {
         let Members { count, has_failed } = *members.borrow_and_update();
         if has_failed {

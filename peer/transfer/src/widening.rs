@@ -30,10 +30,10 @@ const MIN_BYTES: u64 = 4 << 20;
 
 /// The connections that a peer may have to its parents for bulk data. Clones share them.
 #[derive(Debug, Clone)]
-pub struct ParentWidth(Arc<Shared>);
+pub struct ParentWidth(Arc<BusyParents>);
 
 #[derive(Debug)]
-struct Shared {
+struct BusyParents {
     me: Identity,
     width: Mutex<Width>,
     began: Instant,
@@ -53,7 +53,7 @@ pub(crate) struct Traffic {
 
 /// One connection's claim on the width.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct WidthShare {
     traffic: Arc<Traffic>,
     decided: Instant,
     busy_until: Option<Instant>,
@@ -76,7 +76,7 @@ impl ParentWidth {
     pub fn new(me: Identity) -> Self {
         let (width, began, busy) =
             (Mutex::new(Width::new(Limits::PARENTS)), Instant::now(), AtomicUsize::new(0));
-        Self(Arc::new(Shared { me, width, began, busy }))
+        Self(Arc::new(BusyParents { me, width, began, busy }))
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -114,7 +114,7 @@ impl Traffic {
     }
 }
 
-impl Claim {
+impl WidthShare {
     pub fn new(width: &ParentWidth) -> Self {
         let (bytes, waited_us, open_chunks, joined) = Default::default();
         let traffic = Arc::new(Traffic { width: width.clone(), bytes, waited_us, open_chunks, joined });
@@ -169,7 +169,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for WidthShare {
     fn drop(&mut self) {
         self.set_busy(None);
     }

@@ -36,6 +36,12 @@ pub(super) struct Link {
     pub client: Client,
 }
 
+/// What all of this peer's links share.
+struct LinkLimits {
+    download: Throttle,
+    width: ParentWidth,
+}
+
 impl Links {
     pub fn new(context: &FetchContext, commands: mpsc::Sender<Command>) -> Self {
         let (dialling, connected, tasks) = Default::default();
@@ -54,13 +60,8 @@ impl Links {
 
     pub fn dial(&mut self, link: ParentId, parent: Parent) {
         let (me, commands) = (self.me.clone(), self.commands.clone());
-        self.tasks.spawn(attend(
-            link,
-            parent.address.clone(),
-            me,
-            (self.download.clone(), self.width.clone()),
-            commands,
-        ));
+        let limits = LinkLimits { download: self.download.clone(), width: self.width.clone() };
+        self.tasks.spawn(attend(link, parent.address.clone(), me, limits, commands));
         self.dialling.insert(link, parent);
     }
 
@@ -114,14 +115,14 @@ async fn attend(
     link: ParentId,
     address: Arc<str>,
     me: Identity,
-    (download, width): (Throttle, ParentWidth),
+    limits: LinkLimits,
     commands: mpsc::Sender<Command>,
 ) {
     let (client, connection) = dial(&address, &me).await.unzip();
     let _ = commands.send(Command::Dialled { link, client }).await;
     let Some(connection) = connection else { return };
     let wrap = |said, reservation| Command::Said { link, said, reservation };
-    let connection = connection.within(download).widened(&width, address.to_string());
+    let connection = connection.within(limits.download).widened(&limits.width, address.to_string());
     if let Err(error) = connection.run(&commands, wrap).await {
         tracing::debug!(%address, error = chain(&error), "the connection to a parent peer ended");
     }

@@ -24,7 +24,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 /// Returns the verified pieces of these numbers. A piece that it leaves out has failed.
-pub type Source = Box<dyn Fn(Range<u32>) -> BoxStream<'static, (u32, Signed, Bytes)> + Send + Sync>;
+pub type EarlySource = Box<dyn Fn(Range<u32>) -> BoxStream<'static, (u32, Signed, Bytes)> + Send + Sync>;
 
 /// A piece's record, and the signature of the record and its offset.
 #[derive(Clone, Copy)]
@@ -41,23 +41,23 @@ pub struct Layout {
 }
 
 pub struct EarlyPieces {
-    shared: Arc<Shared>,
-    source: Source,
+    shared: Arc<EarlyStore>,
+    source: EarlySource,
     began: Instant,
     groups: Mutex<JoinSet<()>>,
 }
 
-struct Shared {
+struct EarlyStore {
     store: Arc<Store>,
     task: TaskId,
     layout: Layout,
     scratch: OnceLock<Option<Scratch<Arc<Store>>>>,
     turns: Semaphore,
-    state: watch::Sender<State>,
+    state: watch::Sender<EarlyState>,
 }
 
 #[derive(Default)]
-struct State {
+struct EarlyState {
     /// `None` while the piece is coming.
     pieces: BTreeMap<u32, Option<Signed>>,
     /// The number of staged pieces: now, and when this download began.
@@ -69,7 +69,7 @@ struct State {
     failures: u32,
 }
 
-impl State {
+impl EarlyState {
     fn has_failed(&self) -> bool {
         self.failures >= EARLY_FAILURES
     }
@@ -96,10 +96,16 @@ impl Layout {
 
 impl EarlyPieces {
     /// `staged` is the number of pieces that are there already.
-    pub fn new(store: Arc<Store>, task: TaskId, layout: Layout, staged: u32, source: Source) -> Arc<Self> {
-        let state = watch::Sender::new(State { staged, staged_before: staged, ..State::default() });
+    pub fn new(
+        store: Arc<Store>,
+        task: TaskId,
+        layout: Layout,
+        staged: u32,
+        source: EarlySource,
+    ) -> Arc<Self> {
+        let state = watch::Sender::new(EarlyState { staged, staged_before: staged, ..EarlyState::default() });
         let (scratch, turns) = (OnceLock::new(), Semaphore::new(EARLY_GROUPS));
-        let shared = Arc::new(Shared { store, task, layout, scratch, turns, state });
+        let shared = Arc::new(EarlyStore { store, task, layout, scratch, turns, state });
         Arc::new(Self { shared, source, began: Instant::now(), groups: Mutex::default() })
     }
 
@@ -214,11 +220,11 @@ impl Drop for EarlyPieces {
     }
 }
 
-impl Shared {
+impl EarlyStore {
     /// `None` once a piece that was coming is not any more.
     async fn wait_for(&self, number: u32, was_requested: bool) -> Option<Signed> {
         let mut state = self.state.subscribe();
-        let is_settled = |state: &State| {
+        let is_settled = |state: &EarlyState| {
             state.has_failed() || state.pieces.get(&number).map_or(was_requested, Option::is_some)
         };
         *state.wait_for(is_settled).await.ok()?.pieces.get(&number)?
@@ -251,7 +257,8 @@ impl Shared {
         if scratch.as_ref().is_none_or(|scratch| scratch.write_all_at(data, offset).is_err()) {
             return false;
         }
-        let place = |state: &mut State| state.pieces.get_mut(&number).map(|it| *it = Some(signed)).is_some();
+        let place =
+            |state: &mut EarlyState| state.pieces.get_mut(&number).map(|it| *it = Some(signed)).is_some();
         // It may have been staged meanwhile.
         if !self.state.send_if_modified(place) {
             self.free(number, Some(signed));

@@ -19,6 +19,7 @@ mod signed_url;
 mod stream;
 mod tree;
 mod tree_url;
+mod urls;
 mod webhdfs;
 
 pub use client::keeps_credentials;
@@ -34,6 +35,7 @@ pub use sftp::SshSocket;
 pub use signed_url::{Renewal, SignedUrl};
 pub use tree::{Listed, ListedKind};
 pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};
+pub use urls::{file_url, origin_url};
 pub use webhdfs::HDFS_TOKEN;
 
 use std::sync::Arc;
@@ -56,11 +58,11 @@ use crate::file::ftp::FtpPath;
 use crate::file::sftp::SftpPath;
 use crate::file::stream::WebStream;
 use crate::file::tree::{TreeClient, TreePath, TreeStream, not_seen};
-use crate::file::tree_url::TreeUrl;
+use crate::file::urls::tree_url;
 use crate::file::webhdfs::HdfsPath;
 use crate::origin::Origin;
-use crate::proxy::{Proxies, decoded};
-use crate::ranged::{Download, RangeUse, Response};
+use crate::proxy::Proxies;
+use crate::ranged::{BodyStream, RangeUse, Response};
 use crate::registry::Registries;
 use crate::transport::{Paused, connector, host_and_port};
 
@@ -155,58 +157,12 @@ impl std::fmt::Debug for FileAccess {
     }
 }
 
-/// As it is sent and named: http or https, without fragment, user and password, which come back as a header.
-///
-/// # Errors
-/// The text is not an http or https URL with a host.
-pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
-    // Neither a query nor a login is shown.
-    let shown = text.split('?').next().unwrap_or_default().rsplit('@').next().unwrap_or_default();
-    let bad = || OriginError::Url(shown.chars().take(256).collect());
-    let mut url = Url::parse(text).map_err(|_| bad())?;
-    if !matches!(url.scheme(), "http" | "https") || !url.has_host() {
-        return Err(bad());
-    }
-    url.set_fragment(None);
-    let login = login_of(&url);
-    let cleared = url.set_username("").and_then(|()| url.set_password(None));
-    cleared.map_err(|()| bad())?;
-    Ok((url.into(), login))
-}
-
-/// As [`file_url`], and of any origin that files are read from. Not for URLs that the clients of a door or of the manager name.
-///
-/// # Errors
-/// The text is no URL of such an origin.
-pub fn origin_url(text: &str) -> Result<(String, Option<String>), OriginError> {
-    match TreeProtocol::of(text) {
-        Some(protocol) => tree_url(protocol, text).map(|(url, login)| (url.with_query(), login)),
-        None => file_url(text),
-    }
-}
-
-fn tree_url(protocol: TreeProtocol, text: &str) -> Result<(TreeUrl, Option<String>), OriginError> {
-    let bad = |problem: String| TreeFault::Absent.at(&"the URL", problem);
-    let url = Url::parse(text).map_err(|error| bad(error.to_string()))?;
-    Ok((TreeUrl::parse(protocol, &url).map_err(|problem| bad(problem.into()))?, login_of(&url)))
-}
-
-/// As the value of `Authorization`.
-fn login_of(url: &Url) -> Option<String> {
-    (!url.username().is_empty() || url.password().is_some()).then(|| {
-        use base64::Engine;
-        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let login = decoded(&login).unwrap_or(login);
-        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
-    })
-}
-
 /// The bytes of one version of a file, in order.
 pub struct FileStream(Reading);
 
 enum Reading {
     /// With the offset of its next bytes.
-    Download(Download, u64),
+    Whole(BodyStream, u64),
     Range(Box<WebStream>),
     Tree(Box<TreeStream>),
 }
@@ -221,10 +177,9 @@ type FileOrigin = OfOrigin<FileClient, TreeClient>;
 impl FileStream {
     fn new(origin: FileOrigin, version: FileVersion, from: u64) -> Self {
         Self(match origin {
-            OfOrigin::Web(client) => Reading::Download(
-                WebStream::new(client, version, from).into_download(RangeUse::default()),
-                from,
-            ),
+            OfOrigin::Web(client) => {
+                Reading::Whole(WebStream::new(client, version, from).into_download(RangeUse::default()), from)
+            }
             OfOrigin::Tree(client) => {
                 // No file there is of a version without a length, which the read then finds.
                 let rest = from..version.bytes.unwrap_or(u64::MAX);
@@ -236,7 +191,7 @@ impl FileStream {
     /// The offset of the next bytes in the file.
     pub fn position(&self) -> u64 {
         match &self.0 {
-            Reading::Download(_, position) => *position,
+            Reading::Whole(_, position) => *position,
             Reading::Range(stream) => stream.offset(),
             Reading::Tree(stream) => stream.missing.start,
         }
@@ -248,7 +203,7 @@ impl FileStream {
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         match &mut self.0 {
-            Reading::Download(parts, position) => loop {
+            Reading::Whole(parts, position) => loop {
                 match parts.next().await? {
                     Ok(part) if part.is_empty() => {}
                     part => return Some(part.inspect(|part| *position += part.len() as u64)),
@@ -305,7 +260,7 @@ impl Origin {
         access: &FileAccess,
         from: u64,
         ranges: RangeUse,
-    ) -> Result<Download, OriginError> {
+    ) -> Result<BodyStream, OriginError> {
         let OfOrigin::Web(client) = self.origin_of_file(file, access)? else {
             let next = async |mut file: FileStream| Some((file.next().await?, file));
             return Ok(futures_util::stream::unfold(self.open_file(file, access, from)?, next).boxed());
@@ -468,23 +423,6 @@ pub(crate) fn exercise(text: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn urls_are_named_alike_and_logins_are_no_part_of_them() {
-        let cases = [
-            ("HTTPS://Files.Example:443/a b?x=1#part", Some(("https://files.example/a%20b?x=1", None))),
-            ("http://me:secret@h:81/", Some(("http://h:81/", Some("Basic bWU6c2VjcmV0")))),
-            ("ftp://h/a", None),
-            ("h/a", None),
-            ("http://", None),
-            ("", None),
-        ];
-        for (text, expected) in cases {
-            let found = file_url(text).ok();
-            let found = found.as_ref().map(|(url, login)| (url.as_str(), login.as_deref()));
-            assert_eq!(found, expected, "{text}");
-        }
-    }
 
     #[test]
     fn headers_of_the_connection_are_not_the_callers() {

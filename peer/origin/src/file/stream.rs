@@ -11,7 +11,7 @@ use crate::error::{OriginError, ProtocolFault};
 use crate::file::client::{FileClient, FileReply, Part, rest};
 use crate::file::identity::is_resumable;
 use crate::patience::Patience;
-use crate::ranged::{Download, RangeUse, Ranged, Response};
+use crate::ranged::{BodyStream, RangeUse, Ranged, Response};
 use crate::stats::Host;
 use crate::transport::{Body, BodyFault};
 
@@ -86,7 +86,7 @@ impl WebStream {
     }
 
     /// The rest of the file, over several connections if the version allows ranges and they are faster.
-    pub fn into_download(self, ranges: RangeUse) -> Download {
+    pub fn into_download(self, ranges: RangeUse) -> BodyStream {
         let size = self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest));
         Ranged::download(self, size, ranges)
     }

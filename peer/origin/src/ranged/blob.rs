@@ -1,9 +1,9 @@
-//! Opens a registry's blob as a [`Download`]. Ranges go to the URL that the registry redirected to, and cost the registry nothing then.
+//! Opens a registry's blob as a [`BodyStream`]. Ranges go to the URL that the registry redirected to, and cost the registry nothing then.
 
 use d7y_types::{ByteRange, LayerRef};
 use url::Url;
 
-use super::{Download, RangeUse, Ranged};
+use super::{BodyStream, RangeUse, Ranged};
 use crate::blob::BlobStream;
 use crate::certs::Capability;
 use crate::error::OriginError;
@@ -13,7 +13,7 @@ use crate::storage::Storage;
 use crate::token::Target;
 
 /// A blob whose first response has begun.
-pub struct RangedBlob(Download);
+pub struct RangedBlob(BodyStream);
 
 impl RangedBlob {
     /// Starts to read the blob at `offset`, over a fixed number of `connections` or as many as help.
@@ -71,7 +71,7 @@ impl RangedBlob {
         }
     }
 
-    pub fn into_stream(self) -> Download {
+    pub fn into_stream(self) -> BodyStream {
         self.0
     }
 

@@ -44,9 +44,9 @@ const RENEW_AFTER: Duration = Duration::from_secs(15);
 /// The bytes of a download in order, unverified. It ends after the last byte, or after an error.
 ///
 /// An empty part shows that the origin is sending bytes that were received before: see [`cost_of`].
-pub type Download = BoxStream<'static, Result<Bytes, OriginError>>;
+pub type BodyStream = BoxStream<'static, Result<Bytes, OriginError>>;
 
-/// The bytes that a part of a [`Download`] has cost its origin.
+/// The bytes that a part of a [`BodyStream`] has cost its origin.
 pub fn cost_of(part: &[u8]) -> usize {
     if part.is_empty() { SKIPPED_BYTES } else { part.len() }
 }
@@ -128,7 +128,11 @@ struct Section {
 
 impl<R: Response> Ranged<R> {
     /// Reads on from `response`, which runs to the end. Without a `size` no ranges are used.
-    pub fn download(response: R, size: Option<u64>, RangeUse { connections, fetched }: RangeUse) -> Download {
+    pub fn download(
+        response: R,
+        size: Option<u64>,
+        RangeUse { connections, fetched }: RangeUse,
+    ) -> BodyStream {
         let position = response.offset();
         let ranged = Self {
             position,

@@ -27,7 +27,7 @@ const MAX_FAILURES: u32 = 3;
 
 pub(super) struct Widening {
     fixed: Option<usize>,
-    stage: Stage,
+    stage: RangeStage,
     /// The host that last sent a part of the lead.
     host: Option<Arc<Host>>,
     failures: u32,
@@ -35,7 +35,7 @@ pub(super) struct Widening {
     widened: Instant,
 }
 
-enum Stage {
+enum RangeStage {
     Never,
     Watching(Watch),
     /// The task returns true if ranges work.
@@ -53,13 +53,14 @@ struct Watch {
 impl Widening {
     pub fn new(rest_bytes: u64, fixed: Option<usize>) -> Self {
         let is_single = rest_bytes <= MIN_REST_BYTES || fixed == Some(1);
-        let stage = if is_single { Stage::Never } else { Stage::Watching(Watch::after(Duration::ZERO)) };
+        let stage =
+            if is_single { RangeStage::Never } else { RangeStage::Watching(Watch::after(Duration::ZERO)) };
         Self { fixed, stage, host: None, failures: 0, widened: Instant::now() }
     }
 
     /// Present while the download may use ranges.
     pub fn share(&self) -> Option<&Share> {
-        if let Stage::Wide(share) = &self.stage { Some(share) } else { None }
+        if let RangeStage::Wide(share) = &self.stage { Some(share) } else { None }
     }
 
     pub fn host(&self) -> Option<Arc<Host>> {
@@ -71,22 +72,22 @@ impl Widening {
             self.failures = 0;
         }
         self.stage = match self.failures + 1 {
-            MAX_FAILURES.. => Stage::Never,
-            _ => Stage::Watching(Watch::after(PAUSE * (1 << self.failures))),
+            MAX_FAILURES.. => RangeStage::Never,
+            _ => RangeStage::Watching(Watch::after(PAUSE * (1 << self.failures))),
         };
         self.failures += 1;
     }
 
     /// Notes the `part` that the lead has just delivered, after the reader `waited` for it.
     pub fn note_part(&mut self, lead: &impl Response, part: &Bytes, waited: Duration, size: u64) {
-        if matches!(self.stage, Stage::Never) {
+        if matches!(self.stage, RangeStage::Never) {
             return;
         }
         self.host = lead.host().or(self.host.take());
         let Some(host) = self.host.clone() else { return };
         host.width.record(part.len(), waited);
         match &mut self.stage {
-            Stage::Watching(watch) => {
+            RangeStage::Watching(watch) => {
                 let (end, response_time) = (lead.offset(), host.bulk_heads.slowest());
                 let is_limited = watch.is_limited(part.len(), waited, size - end, response_time);
                 let is_due = match self.fixed {
@@ -101,17 +102,18 @@ impl Widening {
                     let limit = if self.fixed.is_some() { Duration::MAX } else { limit };
                     let mut task = JoinSet::new();
                     task.spawn(probe(lead.fork(end - known.len() as u64..end), known, limit));
-                    self.stage = Stage::Probing(task);
+                    self.stage = RangeStage::Probing(task);
                 }
             }
-            Stage::Probing(task) => match task.try_join_next() {
+            RangeStage::Probing(task) => match task.try_join_next() {
                 Some(Ok(true)) => {
-                    (self.stage, self.widened) = (Stage::Wide(Share::new(host, self.fixed)), Instant::now())
+                    (self.stage, self.widened) =
+                        (RangeStage::Wide(Share::new(host, self.fixed)), Instant::now())
                 }
                 Some(_) => self.note_failure(),
                 None => {}
             },
-            Stage::Never | Stage::Wide(_) => {}
+            RangeStage::Never | RangeStage::Wide(_) => {}
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use d7y_origin::{Download, FileAccess, RangedBlob};
+use d7y_origin::{BodyStream, FileAccess, RangedBlob};
 use d7y_types::{FileRef, Sha256Digest};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
@@ -22,7 +22,7 @@ fn server(requests: usize, script: impl Fn(&Asked) -> Reply + Send + Sync + 'sta
     Server::start(move |it| if it.number == 0 { served(it).slow_until(requests) } else { script(it) })
 }
 
-async fn open_blob(origin: &Origin, server: &Server) -> Download {
+async fn open_blob(origin: &Origin, server: &Server) -> BodyStream {
     let digest = Sha256Digest([1; 32]);
     let layer = LayerRef {
         registry: server.host.clone(),
@@ -36,13 +36,13 @@ async fn open_blob(origin: &Origin, server: &Server) -> Download {
     RangedBlob::open(origin, &layer, 0, None).await.unwrap().into_stream()
 }
 
-fn open_file(origin: &Origin, server: &Server) -> Download {
+fn open_file(origin: &Origin, server: &Server) -> BodyStream {
     let file = FileRef::new(server.url("/file"), version(Some(LARGE.len())));
     origin.download_file(&file, &FileAccess::default(), 0, Default::default()).unwrap()
 }
 
 /// Checks the bytes, and returns the number of copies that have arrived.
-async fn copies(origin: &Origin, download: Download, what: &str) -> f64 {
+async fn copies(origin: &Origin, download: BodyStream, what: &str) -> f64 {
     let check = async |at: usize, part: Bytes| {
         assert!(LARGE[at..].starts_with(&part), "{what}: other bytes at {at}");
         Ok(at + part.len())
