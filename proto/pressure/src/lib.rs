@@ -1,4 +1,4 @@
-//! Tells a daemon whether its background work would take the CPU or the disk from other processes (`docs/adr/0060`).
+//! Tells a daemon whether its background work would take the CPU or the disk from other processes (`docs/adr/0058`).
 //!
 //! [`Pressure`] compares two readings of the kernel's counters for the whole host, so it also sees containers in other cgroups.
 

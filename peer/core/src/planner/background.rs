@@ -1,4 +1,4 @@
-//! Decides when the background lane may run (`docs/adr/0060`).
+//! Decides when the background lane may run (`docs/adr/0058`).
 //!
 //! It pauses while containers read. After their last read it is paced for as long as the host is busy, because a program may compute for
 //! seconds before it has started.
