@@ -42,9 +42,10 @@ impl Layer {
         chunk.device_range().end() > self.content_bytes
     }
 
-    /// Replaces a frame that ends past a shortened device by a copy in memory, which concurrent uploads share.
+    /// Replaces a file's padded frame by a copy in memory, which concurrent uploads share. The device can be shortened while an upload waits.
     pub(super) fn with_padding(&self, frame: FrameLocation) -> Option<FrameLocation> {
-        if frame.length == 0 || frame.offset + u64::from(frame.length) <= self.device.end() {
+        let is_in_device = self.pack.is_none() && !self.is_small() && frame.length > 0;
+        if !is_in_device || frame.offset + u64::from(frame.length) <= self.content_bytes {
             return Some(frame);
         }
         let mut shared = self.last_frame.lock();

@@ -56,7 +56,11 @@ fn padding_is_not_missed_by_uploads_the_scrub_or_a_reboot() {
         let ((directory, store), file) = (new_store(1 << 30), file(1, last_byte));
         let (layer, store) = (commit(&store, &file, 5), Arc::new(store));
         check(&store, &file, 5 * PIECE_BYTES);
+        let queued = layer.frame(4).unwrap();
         layer.remove_padding().unwrap();
+        let mut frame = vec![9; queued.length as usize];
+        queued.file.read_exact_at(&mut frame, queued.offset).unwrap();
+        assert!(frame == file.pieces[4].frame);
         check(&store, &file, BYTES);
         assert_eq!(store.usage().damaged_chunks, 0);
         fs::write(layer.paths().device.with_file_name("boot"), "another boot").unwrap();
