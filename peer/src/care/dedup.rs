@@ -26,6 +26,14 @@ struct Copying {
     urgency: Urgency,
     /// The moment from which it no longer yields to starts. Each turn without a start postpones it.
     yields_until: Instant,
+    /// The moment from which a busy host no longer slows it.
+    paced_until: Instant,
+}
+
+impl Copying {
+    fn is_paced(&self, now: Instant) -> bool {
+        self.urgency == Urgency::AfterStarts && now < self.paced_until
+    }
 }
 
 /// Runs for as long as the peer does.
@@ -36,12 +44,14 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             let known =
                 line.iter().position(|known| known.layer.ptr_eq(&layer)).and_then(|at| line.remove(at));
             let urgency = known.as_ref().map_or(urgency, |it| it.urgency.max(urgency));
+            let paced_until = known.as_ref().map_or(Instant::now() + LONGEST_START, |it| it.paced_until);
             let yields_until = match urgency {
                 Urgency::Now => Instant::now(),
                 Urgency::AfterStarts => known.map_or(Instant::now() + LONGEST_START, |it| it.yields_until),
             };
             let left = layer.upgrade().map(|layer| layer.with_duplicates()).unwrap_or_default();
-            line.push_back(Copying { layer, left: left.into_iter().rev().collect(), urgency, yields_until });
+            let left = left.into_iter().rev().collect();
+            line.push_back(Copying { layer, left, urgency, yields_until, paced_until });
         }
         let (began, turn_of) = (Instant::now(), |it: &Copying| it.yields_until.min(dedup.starts_end()));
         let Some(mut next) = line.iter().position(|it| turn_of(it) <= began).and_then(|at| line.remove(at))
@@ -56,7 +66,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         if next.urgency == Urgency::AfterStarts && dedup.starts_end() <= began {
             next.yields_until = began + LONGEST_START;
         }
-        let urgency = next.urgency;
+        let is_paced = next.is_paced(began);
         // After a failure readers still find the chunks where they are.
         if take(&store, &layer, next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS))).await {
             match next.left.is_empty() {
@@ -70,7 +80,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             continue;
         }
         tokio::time::sleep(began.elapsed()).await;
-        if urgency == Urgency::AfterStarts && line.iter().all(|it| it.urgency == urgency) {
+        if is_paced && line.iter().all(|it| it.is_paced(began)) {
             // A layer that becomes urgent does not wait for the end of this pause.
             let _ = tokio::time::timeout(dedup.pause_after(TURN_BYTES), dedup.more_due()).await;
         }
