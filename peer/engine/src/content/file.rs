@@ -252,7 +252,13 @@ impl OriginReads {
             }
         });
         let read = Self::cut_pieces(pieces, file, body, reporter, &mut writes);
-        writes.flush().map_err(kept_not).and(read)
+        writes.flush().map_err(kept_not).and(read)?;
+        // Followers need not wait for the index, which waits for the file's digest.
+        let (count, task) = (pieces.staging.len(), pieces.staging.reference().task());
+        if count > 1 && pieces.overlap.is_none() {
+            reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.hash_of_records(count)));
+        }
+        Ok(())
     }
 
     fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {

@@ -34,7 +34,8 @@ impl Opener {
         let (_ends_with_caller, this) = (reporter.given_up.clone().drop_guard(), self.clone());
         background::finish(&self.tasks, "import a file", async move {
             let (opener, reports) = (this.clone(), reporter.clone());
-            let kept = tokio::task::spawn_blocking(move || opener.keep_import(&file, &from, &reports)).await;
+            let keep = tokio::task::spawn_blocking(move || opener.keep_import(&file, &from, &reports));
+            let kept = reporter.while_working(keep).await;
             let kept = kept.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)));
             if let Ok(ready) = &kept {
                 tracing::info!(%task, bytes = ready.content_bytes(), "imported a file");
