@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use self::ahead::{MOST_FILES, ReadAhead};
+use self::ahead::ReadAhead;
 use self::opens::Reads;
 use super::plan::Plan;
 use crate::source::args::Choice;
@@ -245,8 +245,9 @@ impl Files {
 
     pub async fn prefetch(self: &Arc<Self>) {
         let numbers = (0..self.all.len()).filter(|number| self.all[*number].found.version.bytes > Some(0));
+        let at_once = self.ahead.lock().files_at_once();
         stream::iter(numbers)
-            .for_each_concurrent(MOST_FILES, async |number| drop(self.whole(number).await))
+            .for_each_concurrent(at_once, async |number| drop(self.whole(number).await))
             .await;
     }
 

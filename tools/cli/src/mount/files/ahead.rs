@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The most files that are downloaded ahead of one reader.
-pub const MOST_FILES: usize = 16;
+const MOST_FILES: usize = 16;
 /// Smaller files take no part, because the kernel's read-ahead for a header can cover them.
 const LEAST_FILE_BYTES: u64 = 8 << 20;
 /// A file counts as read after this many bytes, or after all of it. The largest headers, those of GGUF, have about 10 MiB.
@@ -56,6 +56,12 @@ impl ReadAhead {
         }
         let (open, expected) = Default::default();
         Self { shards, window_bytes: cache_bytes / CACHE_DIVISOR, open, expected }
+    }
+
+    /// The number of files that `--prefetch` downloads at once, so that they fit in the window.
+    pub fn files_at_once(&self) -> usize {
+        let largest = self.shards.values().map(|shard| shard.bytes).max().unwrap_or(1);
+        (self.window_bytes / largest).clamp(2, MOST_FILES as u64) as usize
     }
 
     /// Returns the files to download. The mount sees no reads of a file that is passed through, so its open stands for them.
@@ -148,6 +154,11 @@ mod tests {
         for (number, expected) in [1..3, 3..6, 6..11, 11..20, 20..21].into_iter().enumerate() {
             assert_eq!(load(&mut ahead, number, SHARD), Vec::from_iter(expected));
         }
+    }
+
+    #[test]
+    fn prefetch_keeps_to_the_window() {
+        assert_eq!([3, 15, 1000].map(|cache_shards| model(cache_shards).files_at_once()), [2, 5, 16]);
     }
 
     #[test]
