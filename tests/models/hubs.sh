@@ -4,8 +4,11 @@ bytes=70000001 && random www/signed/weights $bytes && digest=$(sha256 www/signed
 web; peer seed; HUB='listen: 127.0.0.1:4201, xetFrom: 1MiB' peer one; peer two
 eval "$(at one proxy env)"
 status() { curl -s -o /dev/null -w '%{http_code}' "$@"; }
-# copies N: so often the weights have left the hub, but for single bytes that ask what is there.
-copies() { is "$(received seed origin) $(received one origin) $(received two origin) $(($(sent /signed/) / 100))" = "$(($1 * bytes)) 0 0 $(($1 * bytes / 100))"; }
+# copies N: the weights have left the hub N times. A test of ranges, and the socket buffers of a response that they replace, come on top.
+copies() {
+    is "$(received seed origin) $(received one origin) $(received two origin)" = "$(($1 * bytes)) 0 0"
+    is "$(sent /signed/)" -lt $(($1 * bytes + (41 << 20)))
+}
 
 echo '{"Code": 200, "Success": true, "Data": {"Files": [{"Type": "tree", "Path": "sub"},
   {"Type": "blob", "Path": "sub/w", "Size": '$bytes', "Revision": "0123abc", "Sha256": "'"$digest"'"}]}}' >www/files.json
