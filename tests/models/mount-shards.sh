@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Shards are downloaded ahead of their reader, complete files are read without the server, and an open file outlives its eviction.
 . "$(dirname "$0")/lab.sh"
 bytes=$(((32 << 20) + 1001))
