@@ -80,7 +80,7 @@ impl Deliveries {
         range: ByteRange,
         priority: Priority,
     ) -> BoxStream<'static, io::Result<Bytes>> {
-        if range.offset == 0 && range.length >= GLANCE_BYTES && Some(range.length) < file.version.bytes {
+        if is_first_of_many(range, file.version.bytes) {
             self.expect_all(file.task());
         }
         let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
@@ -131,6 +131,11 @@ impl Deliveries {
     pub fn is_spoiled(&self, task: TaskId) -> bool {
         self.spoiled.lock().contains(&task)
     }
+}
+
+/// True for a large part near a file's beginning. A model loader's first one follows the header, and does not begin at byte 0.
+fn is_first_of_many(range: ByteRange, file_bytes: Option<u64>) -> bool {
+    range.offset < FAR_AHEAD_BYTES && range.length >= GLANCE_BYTES && Some(range.end()) < file_bytes
 }
 
 struct Download {
@@ -307,5 +312,26 @@ impl Download {
             io::ErrorKind::InvalidData,
             "the file does not match the digest that its origin reported",
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_part_after_a_header_announces_the_other_parts() {
+        const MIB: u64 = 1 << 20;
+        for (offset, length, expected) in [
+            (0, 8 * MIB, true),
+            (30_000, 8 * MIB, true),
+            (8, 30_000, false),
+            (100 * MIB, 8 * MIB, false),
+            (0, 192 * MIB, false),
+            (MIB, 191 * MIB, false),
+        ] {
+            let range = ByteRange::new(offset, length);
+            assert_eq!(is_first_of_many(range, Some(192 * MIB)), expected, "{range:?}");
+        }
     }
 }
