@@ -16,7 +16,7 @@ use clap::ValueEnum;
 use self::files::Reader;
 use self::limits::Limits;
 use self::site::Site;
-pub use self::site::{COPIES, MEGABYTES, SECONDS, SHARE};
+pub use self::site::{COPIES, CPU_BUSY, MEGABYTES, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};
 use crate::demo::step;
 use crate::rig::lab::Lab;

@@ -25,6 +25,8 @@ pub const SECONDS: &str = "s";
 pub const SHARE: &str = "share of the link";
 /// The bytes that have left the origin's host, with headers and repeated packets, divided by the content's.
 pub const COPIES: &str = "copies from the origin";
+/// The share of the time in which the machine's cores were busy.
+pub const CPU_BUSY: &str = "CPU busy";
 
 /// The default of the usual cloud images. BBR would also stay below a pacing limit.
 const CONGESTION_CONTROL: &str = "cubic";
@@ -118,7 +120,7 @@ impl<'a> Site<'a> {
             (SHARE, rate / self.limits.link_rate()),
             (COPIES, (self.origin.sent_bytes()? - sent) as f64 / bytes as f64),
             ("requests", (self.requests()? - requests) as f64),
-            ("CPU busy", cpu_busy),
+            (CPU_BUSY, cpu_busy),
         ])
     }
 

@@ -2,7 +2,7 @@
 
 use super::markdown::{cells, table};
 use super::sources::FETCHED_SIZE;
-use crate::bench::cloud::{COPIES, MEGABYTES, Row, SECONDS, SHARE};
+use crate::bench::cloud::{COPIES, CPU_BUSY, MEGABYTES, Row, SECONDS, SHARE};
 use crate::bench::figures::Samples;
 use crate::bench::stages::{RATE, STAGES};
 
@@ -23,15 +23,19 @@ pub fn downloads(samples: &Samples) -> String {
     let rows = ROWS.iter().filter_map(|(row, name)| {
         let of = |column| samples.spread(&row.name(), column);
         Some(format!(
-            "{name} | {:.1} | {} | {:.2}",
+            "{name} | {:.1} | {} | {:.2} | {:.2}",
             of(SECONDS)?.median,
             cells(of(SHARE)?, 2),
-            of(COPIES)?.highest
+            of(COPIES)?.highest,
+            of(CPU_BUSY)?.median
         ))
     });
     let size = ROWS.iter().find_map(|(row, _)| samples.spread(&row.name(), MEGABYTES));
     size.map(|size| format!("{FETCHED_SIZE} {:.0} MB.\n\n", size.median)).unwrap_or_default()
-        + &table("Client | s | Share of the link | Lowest | Highest | Most copies from the origin", rows)
+        + &table(
+            "Client | s | Share of the link | Lowest | Highest | Most copies from the origin | CPU busy",
+            rows,
+        )
 }
 
 /// The largest median ratio of any row's time to that of `baseline`.

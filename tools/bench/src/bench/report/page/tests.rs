@@ -1,6 +1,6 @@
 use super::super::section::{Measured, Run, Sizes};
 use super::*;
-use crate::bench::cloud::{COPIES, MEGABYTES, SHARE};
+use crate::bench::cloud::{COPIES, CPU_BUSY, MEGABYTES, SHARE};
 use crate::bench::stages::{RATE, STAGES};
 
 /// Both pages, written without earlier ones.
@@ -118,7 +118,7 @@ fn cloud_rounds(rows: &[(Row, &str)]) -> Samples {
             let seconds = if at == 0 { 10.0 } else { 20.0 };
             samples.add(
                 row.name(),
-                &[(MEGABYTES, 1074.0), (SECONDS, seconds), (SHARE, share), (COPIES, copies)],
+                &[(MEGABYTES, 1074.0), (SECONDS, seconds), (SHARE, share), (COPIES, copies), (CPU_BUSY, 0.5)],
             );
         }
     }
@@ -159,7 +159,7 @@ fn page_leads_with_the_cloud_network() -> Result<()> {
     assert_eq!(page.lines().find(|line| line.starts_with("## ")), Some("## A cloud's network"));
     for part in [
         "Each node fetches 1074 MB.\n",
-        "| Mount, new shards | 20.0 | 0.80 | 0.70 | 0.90 | 1.02 |\n",
+        "| Mount, new shards | 20.0 | 0.80 | 0.70 | 0.90 | 1.02 | 0.50 |\n",
         "- On the cloud network, a model takes up to 2.00 times as long as with aria2.\n",
         "- On the cloud network, a start takes up to 2.00 times as long as with containerd.\n",
     ] {
