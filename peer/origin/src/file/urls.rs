@@ -25,7 +25,7 @@ pub fn file_url(text: &str) -> Result<(String, Option<String>), OriginError> {
     Ok((url.into(), login))
 }
 
-/// As [`file_url`], and of any origin that files are read from. Not for URLs that the clients of a door or of the manager name.
+/// As [`file_url`], but for every supported protocol. Not for URLs from clients of the peer's endpoints or of the manager.
 ///
 /// # Errors
 /// The text is no URL of such an origin.
