@@ -52,6 +52,17 @@ impl HostWidth {
         self.width.lock().back_off(self.began.elapsed());
     }
 
+    pub fn is_first_trial(&self) -> bool {
+        self.width.lock().is_first_trial()
+    }
+
+    /// Notes that a second connection has not raised a download's rate. Downloads that already use ranges give a better measure.
+    pub fn note_no_gain(&self) {
+        if self.downloads.load(Ordering::Relaxed) == 0 {
+            self.width.lock().end_first_trial(self.began.elapsed());
+        }
+    }
+
     pub fn add_download(&self) {
         self.downloads.fetch_add(1, Ordering::Relaxed);
     }

@@ -26,7 +26,7 @@ pub(crate) const DECIDE_EVERY: Duration = Duration::from_millis(50);
 /// A connection is busy for this long after it has waited for a third of such an interval.
 const BUSY_FOR: Duration = Duration::from_secs(2);
 /// No connection is joined before this many bytes have come. A short transfer ends before the handshakes would pay.
-const MIN_BYTES: u64 = 4 << 20;
+const MIN_BYTES: u64 = 1 << 20;
 
 /// The connections that a peer may have to its parents for bulk data. Clones share them.
 #[derive(Debug, Clone)]

@@ -31,8 +31,14 @@ const UNUSED_FOR: Duration = Duration::from_secs(10);
 const GAIN: f64 = 1.2;
 /// When each connection keeps this share of its rate, the next step follows at once.
 const LINEAR: f64 = 0.7;
-/// Fewer connections have to keep this share of the rate.
-const KEPT: f64 = 0.92;
+/// Fewer connections have to keep this share of the rate in each sample, and the second share on average.
+const KEPT: (f64, f64) = (0.92, 0.98);
+/// A trial of fewer connections waits this long for the others to end their requests.
+const DRAIN_FOR: Duration = Duration::from_secs(3);
+/// They have ended when the busy ones are at most this multiple of the new number.
+const DRAINED: f64 = 1.1;
+/// Fewer connections are not tried in a dip: below this share of the recent peak, which loses the second share with each sample.
+const NEAR_PEAK: (f64, f64) = (0.8, 0.02);
 /// The connections that stay, as a multiple of those that carry the rate. The others wait for a response meanwhile.
 const HEADROOM: f64 = 1.5;
 /// The pause after a trial grows fourfold within these limits.
@@ -51,7 +57,7 @@ pub struct Limits {
 
 impl Limits {
     pub const ORIGIN: Self = Self { most: 64, least_bytes_per_second: 256e3 };
-    pub const PARENTS: Self = Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 2e6 };
+    pub const PARENTS: Self = Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 1e6 };
 }
 
 /// Times are durations since any fixed moment.
@@ -65,6 +71,7 @@ pub struct Width {
     bytes: u64,
     waited: Duration,
     last: Sample,
+    peak_bytes_per_second: f64,
     phase: Phase,
     rest: Duration,
     backed_off: Option<Duration>,
@@ -98,6 +105,7 @@ struct Trial {
     before: Sample,
     samples: u8,
     best_gain: f64,
+    sum_of_gains: f64,
 }
 
 impl Width {
@@ -111,6 +119,7 @@ impl Width {
             bytes: 0,
             waited: now,
             last: Sample::default(),
+            peak_bytes_per_second: 0.0,
             phase: Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider },
             rest: REST.0,
             backed_off: None,
@@ -159,6 +168,8 @@ impl Width {
             return;
         }
         self.last = sample;
+        self.peak_bytes_per_second =
+            sample.bytes_per_second.max(self.peak_bytes_per_second * (1.0 - NEAR_PEAK.1));
         match self.phase {
             Phase::Trying(trial) if trial.direction == Direction::Wider => self.judge_wider(trial, now),
             Phase::Trying(trial) => self.judge_narrower(trial, now),
@@ -187,6 +198,18 @@ impl Width {
         };
     }
 
+    /// True while more connections are tried, and none has been of use so far.
+    pub fn is_first_trial(&self) -> bool {
+        matches!(self.phase, Phase::Trying(Trial { connections: 1, .. }))
+    }
+
+    /// Ends a [first trial](Self::is_first_trial), because the caller has found that the connections share one limit.
+    pub fn end_first_trial(&mut self, now: Duration) {
+        if self.is_first_trial() {
+            self.settle(1, Direction::Wider, now);
+        }
+    }
+
     /// Begins a trial, if the connections are the limit.
     fn begin(&mut self, direction: Direction, now: Duration) {
         let (connections, before) = (self.connections, self.last);
@@ -198,6 +221,9 @@ impl Width {
         let is_promising = in_use == 1 || self.rest == REST.0;
         self.connections = match direction {
             Direction::Narrower if connections == 1 => return self.begin(Direction::Wider, now),
+            Direction::Narrower if before.bytes_per_second < self.peak_bytes_per_second * NEAR_PEAK.0 => {
+                return;
+            }
             Direction::Narrower => connections / 2,
             Direction::Wider if is_slow && connections > 1 => return self.begin(Direction::Narrower, now),
             Direction::Wider if is_slow => return,
@@ -206,8 +232,16 @@ impl Width {
             }
             Direction::Wider => (in_use * if is_promising { 4 } else { 2 }).min(self.limits.most),
         };
-        self.phase =
-            Phase::Trying(Trial { direction, began: now, connections, before, samples: 0, best_gain: 0.0 });
+        let (samples, best_gain, sum_of_gains) = Default::default();
+        self.phase = Phase::Trying(Trial {
+            direction,
+            began: now,
+            connections,
+            before,
+            samples,
+            best_gain,
+            sum_of_gains,
+        });
     }
 
     fn judge_wider(&mut self, mut trial: Trial, now: Duration) {
@@ -236,13 +270,21 @@ impl Width {
     }
 
     fn judge_narrower(&mut self, mut trial: Trial, now: Duration) {
-        trial.samples += 1;
+        if self.last.busy > self.connections as f64 * DRAINED && now < trial.began + DRAIN_FOR {
+            return;
+        }
+        let gain = self.last.bytes_per_second / trial.before.bytes_per_second;
+        (trial.samples, trial.sum_of_gains) = (trial.samples + 1, trial.sum_of_gains + gain);
         self.phase = Phase::Trying(trial);
-        if self.last.bytes_per_second < trial.before.bytes_per_second * KEPT {
+        let is_over = trial.samples == TRIAL_SAMPLES;
+        if gain < KEPT.0 || (is_over && trial.sum_of_gains < KEPT.1 * f64::from(TRIAL_SAMPLES)) {
             self.settle(trial.connections, Direction::Narrower, now);
-        } else if trial.samples == TRIAL_SAMPLES {
+        } else if is_over {
+            let rest = self.rest;
             self.settle(self.connections, Direction::Narrower, now);
             if self.connections > 1 {
+                // A series of steps counts as one trial.
+                self.rest = rest;
                 self.begin(Direction::Narrower, now);
             }
         }
@@ -312,6 +354,25 @@ mod tests {
             let (got, busy) = run.pass(120, network);
             assert!(got >= rate * 0.98 && busy <= most_busy, "{limit}: {got} MB/s over {busy} connections");
         }
+    }
+
+    /// A range runs to its end, so the rate falls only a second after the number of connections.
+    #[test]
+    fn requests_that_are_still_running_do_not_speak_for_fewer_connections() {
+        let (mut width, mut now) = (Width::new(Limits::ORIGIN), Duration::ZERO);
+        let mut recent = std::collections::VecDeque::from([1; 100]);
+        let mut rates = Vec::new();
+        for _ in 0..6000 {
+            recent.pop_front();
+            recent.push_back(width.connections());
+            let busy = *recent.iter().max().unwrap() as f64;
+            let rate = (busy * 1.5).min(52.0);
+            now += STEP;
+            width.record((rate * 1e4) as u64, STEP.mul_f64(busy), now);
+            rates.push(rate);
+        }
+        let mean = rates[300..].iter().sum::<f64>() / 5700.0;
+        assert!(mean > 51.0, "{mean} MB/s");
     }
 
     #[test]

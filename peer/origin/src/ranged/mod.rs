@@ -4,10 +4,11 @@
 //! content, stays open while ranges are read. If the origin stops answering requests, for example because a password has expired, the
 //! download goes on with the lead.
 //!
-//! [`Ranged`] joins the lead and the ranges. `widening` decides when ranges begin, `share` divides a host's connections and the memory
-//! among downloads, and `blob` opens a registry's blob.
+//! [`Ranged`] joins the lead and the ranges. `widening` decides when ranges begin, `probe` tests them first, `share` divides a
+//! host's connections and the memory among downloads, and `blob` opens a registry's blob.
 
 mod blob;
+mod probe;
 mod share;
 #[cfg(test)]
 mod tests;

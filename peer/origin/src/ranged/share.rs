@@ -8,8 +8,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::stats::Host;
 use crate::width::Measured;
 
-/// A range takes one connection this long, or eight response times, so that little time passes between two ranges.
-const RANGE_TIME: Duration = Duration::from_millis(500);
+/// A range takes one connection this long, or eight response times, so that little time passes between two ranges. The bytes in order
+/// trail the network by about as much.
+const RANGE_TIME: Duration = Duration::from_millis(250);
 const RANGE_RESPONSES: u32 = 8;
 const MIN_RANGE_BYTES: u64 = 256 << 10;
 const MAX_RANGE_BYTES: u64 = 16 << 20;

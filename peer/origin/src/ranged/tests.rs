@@ -156,4 +156,20 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
             "{what}: {rate} MB/s, {copies} copies, {requests} requests"
         );
     }
+    a_full_link_delivers_in_order_without_delay(Case { mib: 200, each: 90.0, link: 12.0, ..cloud }).await;
+}
+
+/// Nodes relay a new download in order at the link's rate, so they never make up for a delay.
+async fn a_full_link_delivers_in_order_without_delay(case: Case) {
+    let (began, size) = (Instant::now(), case.mib << 20);
+    let host = Hosts::new(1).get("simulated");
+    let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
+    let lead = Simulated { server, rest: 0..size, resume_at: 0, last_read: None };
+    let check = async |at: u64, part: Bytes| {
+        let delay = began.elapsed().as_secs_f64() - at as f64 / 1e6 / case.link;
+        assert!(delay < 0.35, "byte {at} is {delay} s late");
+        Ok(at + part.len() as u64)
+    };
+    let download = Ranged::download(lead, Some(size), RangeUse::default());
+    assert_eq!(download.try_fold(0, check).await.unwrap(), size);
 }

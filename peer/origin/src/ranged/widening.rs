@@ -1,16 +1,15 @@
 //! Decides when one download begins to use ranges.
 //!
-//! It first *probes* the origin: it requests a few bytes that the lead has just delivered, and compares them. So an origin that refuses
-//! ranges, ignores them or sends other bytes costs one request, and the lead never stops.
+//! It watches the lead until that is the limit, and then starts a [`Probe`]. The lead never stops meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Response;
+use super::probe::{Finding, Probe, Sample};
 use super::share::Share;
 use crate::stats::Host;
 
@@ -38,8 +37,7 @@ pub(super) struct Widening {
 enum RangeStage {
     Never,
     Watching(Watch),
-    /// The task returns true if ranges work.
-    Probing(JoinSet<bool>),
+    Probing(Probe),
     Wide(Share),
 }
 
@@ -100,19 +98,26 @@ impl Widening {
                     // A cache that lacks the content fetches it from its beginning for each range, which takes as long as the lead did.
                     let limit = watch.waited.mul_f64(0.6) + response_time.mul_f64(1.5);
                     let limit = if self.fixed.is_some() { Duration::MAX } else { limit };
-                    let mut task = JoinSet::new();
-                    task.spawn(probe(lead.fork(end - known.len() as u64..end), known, limit));
-                    self.stage = RangeStage::Probing(task);
+                    let sample = (self.fixed.is_none() && host.width.is_first_trial())
+                        .then(|| Sample { bytes: watch.bytes, time: watch.since.elapsed() });
+                    self.stage = RangeStage::Probing(Probe::start(lead, known, limit, sample));
                 }
             }
-            RangeStage::Probing(task) => match task.try_join_next() {
-                Some(Ok(true)) => {
+            RangeStage::Probing(probe) => match probe.note_lead(part.len()) {
+                Some(Finding::Useful) => {
                     (self.stage, self.widened) =
                         (RangeStage::Wide(Share::new(host, self.fixed)), Instant::now())
                 }
-                Some(_) => self.note_failure(),
+                Some(Finding::NoGain) => {
+                    host.width.note_no_gain();
+                    self.stage = RangeStage::Watching(Watch::after(Duration::ZERO));
+                }
+                Some(Finding::Failed) => self.note_failure(),
                 None => {}
             },
+            RangeStage::Wide(_) if self.fixed.is_none() && host.width.connections() == 1 => {
+                self.stage = RangeStage::Watching(Watch::after(Duration::ZERO));
+            }
             RangeStage::Never | RangeStage::Wide(_) => {}
         }
     }
@@ -143,21 +148,4 @@ impl Watch {
         let soon_bytes = self.bytes as f64 * MIN_REST_TIME.div_duration_f64(elapsed);
         rest_bytes >= MIN_REST_BYTES.max(soon_bytes as u64)
     }
-}
-
-/// True if `response` has the `known` bytes, within the `limit`.
-async fn probe(mut response: impl Response, known: Bytes, limit: Duration) -> bool {
-    let read = async {
-        let mut all = Vec::new();
-        while let Some(part) = response.read().await.map_err(|error| error.to_string())? {
-            all.extend_from_slice(&part);
-        }
-        if all == known { Ok(()) } else { Err("a range has other bytes than the first response".to_owned()) }
-    };
-    let outcome = tokio::time::timeout(limit, read).await;
-    let Err(error) = outcome.unwrap_or_else(|_| Err("a range took too long to begin".into())) else {
-        return true;
-    };
-    tracing::info!(error, "failed to download a range; continuing over one connection");
-    false
 }
