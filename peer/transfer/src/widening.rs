@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::Identity;
-use d7y_width::{JOINED_PER_PARENT, Limits, Width};
+use d7y_width::{Limits, Width};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
@@ -140,13 +140,9 @@ impl WidthShare {
             false => self.busy_until.filter(|until| now < *until),
         };
         self.set_busy(until);
-        let busy = self.width().0.busy.load(Ordering::Relaxed).max(1);
-        let share = {
-            let mut width = self.width().lock();
-            width.set_most(Limits::PARENTS.most.min(busy * JOINED_PER_PARENT));
-            width.connections().div_ceil(busy)
-        };
-        Some(if until.is_some() && share > 1 { share.min(JOINED_PER_PARENT) } else { 0 })
+        let BusyParents { busy, began, .. } = &*self.width().0;
+        let share = self.width().lock().divide(busy.load(Ordering::Relaxed), began.elapsed());
+        Some(if until.is_some() && share > 1 { share } else { 0 })
     }
 
     /// Notes that no bytes have come for a while.

@@ -41,6 +41,9 @@ const DRAINED: f64 = 1.1;
 const NEAR_PEAK: (f64, f64) = (0.8, 0.02);
 /// The connections that stay, as a multiple of those that carry the rate. The others wait for a response meanwhile.
 const HEADROOM: f64 = 1.5;
+/// This many parents fill most links, and a trial slows their trading for a moment. It pays only in a transfer that has lasted a while.
+const SWARM_PARENTS: usize = 3;
+const SWARM_TRIAL_AFTER: Duration = Duration::from_secs(1);
 /// The pause after a trial grows fourfold within these limits.
 const REST: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(128));
 /// The time without trials after the other side has refused connections.
@@ -57,7 +60,7 @@ pub struct Limits {
 
 impl Limits {
     pub const ORIGIN: Self = Self { most: 64, least_bytes_per_second: 256e3 };
-    pub const PARENTS: Self = Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 1e6 };
+    pub const PARENTS: Self = Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 2e6 };
 }
 
 /// Times are durations since any fixed moment.
@@ -75,6 +78,8 @@ pub struct Width {
     phase: Phase,
     rest: Duration,
     backed_off: Option<Duration>,
+    /// The first and the last moment of the latest period with several busy parents.
+    swarm: Option<(Duration, Duration)>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -123,6 +128,7 @@ impl Width {
             phase: Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider },
             rest: REST.0,
             backed_off: None,
+            swarm: None,
         }
     }
 
@@ -136,10 +142,16 @@ impl Width {
         self.last.bytes_per_second / self.last.busy.max(f64::MIN_POSITIVE)
     }
 
-    /// Sets a limit that changes, such as the connections that the present parents accept.
-    pub fn set_most(&mut self, most: usize) {
-        self.limits.most = most.max(1);
+    /// Divides the connections among the `parents` that are busy, and returns the number for each.
+    pub fn divide(&mut self, parents: usize, now: Duration) -> usize {
+        let parents = parents.max(1);
+        self.limits.most = Limits::PARENTS.most.min(parents * JOINED_PER_PARENT);
         self.connections = self.connections.min(self.limits.most);
+        if parents >= SWARM_PARENTS {
+            let since = self.swarm.filter(|(_, last)| now < *last + REST.0).map_or(now, |(since, _)| since);
+            self.swarm = Some((since, now));
+        }
+        self.connections.div_ceil(parents).min(JOINED_PER_PARENT)
     }
 
     /// Sets the time that the other side takes to answer a request.
@@ -213,7 +225,8 @@ impl Width {
     /// Begins a trial, if the connections are the limit.
     fn begin(&mut self, direction: Direction, now: Duration) {
         let (connections, before) = (self.connections, self.last);
-        if before.busy < SATURATED * connections as f64 {
+        let is_early = self.swarm.is_some_and(|(since, _)| now < since + SWARM_TRIAL_AFTER);
+        if is_early || before.busy < SATURATED * connections as f64 {
             return;
         }
         let in_use = connections.max(before.busy.round() as usize);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_peer_core::{Event, LinkEvent, ParentId};
 use d7y_types::Role;
-use d7y_width::{JOINED_PER_PARENT, JOINED_PER_SERVER};
+use d7y_width::JOINED_PER_SERVER;
 
 use super::Swarm;
 use super::line::LINE;
@@ -39,11 +39,8 @@ impl Swarm {
         self.peers[peer].process.origin_width.connections() as f64 * bytes / request_seconds
     }
 
-    /// Gives a piece to the child's width. On a network without a limit per flow, peers keep one connection to each parent.
+    /// Gives a piece to the child's width.
     pub(super) fn measure_parent(&mut self, delivery: &Delivery<Load>) {
-        if self.settings.flow_rate.is_infinite() {
-            return;
-        }
         let (child, bytes) = (delivery.load.child, self.settings.piece_bytes.into());
         self.peers[child].process.parents_width.record(bytes, delivery.waited, self.now.since_start());
         self.divide_width(child);
@@ -56,11 +53,11 @@ impl Swarm {
             return;
         }
         peer.process.decided_at = now;
-        let (width, pipes) = (peer.process.parents_width.connections(), self.pipes_to(child));
+        let pipes = self.pipes_to(child);
         let is_busy =
             |swarm: &Self, pipe| swarm.network.delivered_at(pipe).is_some_and(|at| now < at + BUSY_FOR);
         let busy = pipes.iter().filter(|(_, pipe)| is_busy(self, *pipe)).count();
-        let share = width.div_ceil(busy.max(1)).min(JOINED_PER_PARENT);
+        let share = self.peers[child].process.parents_width.divide(busy, now.since_start());
         for (id, pipe) in pipes {
             let had = self.network.connections(pipe);
             let count = self.set_connections(pipe, if is_busy(self, pipe) { share } else { 1 });
