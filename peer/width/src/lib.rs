@@ -25,6 +25,8 @@ const TRIAL_SAMPLES: u8 = 3;
 const SATURATED: f64 = 0.6;
 /// A sample counts for a trial when the number of busy connections has changed by this factor.
 const CHANGED: f64 = 1.3;
+/// It can end a trial early when that factor is at least this. Smaller changes drown in noise.
+const CLEARLY_CHANGED: f64 = 1.7;
 /// A trial ends without a result when its connections stay unused for this long.
 const UNUSED_FOR: Duration = Duration::from_secs(10);
 /// More connections have to raise the rate by this factor.
@@ -56,11 +58,14 @@ pub struct Limits {
     pub most: usize,
     /// No more connections are tried while each brings less. Such a link is slow, and a trial would make reads time out.
     pub least_bytes_per_second: f64,
+    /// The connections that are tried after a single one. On a full link, each further one delays the pieces that a node relays.
+    pub first_step: usize,
 }
 
 impl Limits {
-    pub const ORIGIN: Self = Self { most: 64, least_bytes_per_second: 256e3 };
-    pub const PARENTS: Self = Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 2e6 };
+    pub const ORIGIN: Self = Self { most: 64, least_bytes_per_second: 256e3, first_step: 4 };
+    pub const PARENTS: Self =
+        Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 2e6, first_step: 2 };
 }
 
 /// Times are durations since any fixed moment.
@@ -111,6 +116,16 @@ struct Trial {
     samples: u8,
     best_gain: f64,
     sum_of_gains: f64,
+}
+
+impl Trial {
+    /// Adds a sample, and returns the mean rate of all as a multiple of the rate before the trial.
+    fn count(&mut self, sample: Sample) -> f64 {
+        let gain = sample.bytes_per_second / self.before.bytes_per_second;
+        (self.samples, self.sum_of_gains) = (self.samples + 1, self.sum_of_gains + gain);
+        self.best_gain = self.best_gain.max(gain);
+        self.sum_of_gains / f64::from(self.samples)
+    }
 }
 
 impl Width {
@@ -231,7 +246,7 @@ impl Width {
         }
         let in_use = connections.max(before.busy.round() as usize);
         let is_slow = self.bytes_per_second_each() < self.limits.least_bytes_per_second;
-        let is_promising = in_use == 1 || self.rest == REST.0;
+        let is_promising = self.rest == REST.0;
         self.connections = match direction {
             Direction::Narrower if connections == 1 => return self.begin(Direction::Wider, now),
             Direction::Narrower if before.bytes_per_second < self.peak_bytes_per_second * NEAR_PEAK.0 => {
@@ -243,6 +258,7 @@ impl Width {
             Direction::Wider if in_use >= self.limits.most => {
                 return self.settle(connections, direction, now);
             }
+            Direction::Wider if in_use == 1 => self.limits.first_step,
             Direction::Wider => (in_use * if is_promising { 4 } else { 2 }).min(self.limits.most),
         };
         let (samples, best_gain, sum_of_gains) = Default::default();
@@ -258,26 +274,30 @@ impl Width {
     }
 
     fn judge_wider(&mut self, mut trial: Trial, now: Duration) {
-        let spread = self.last.busy / trial.before.busy;
-        let gain = self.last.bytes_per_second / trial.before.bytes_per_second;
-        // The sender or the reader does not use the new connections yet. They cost nothing meanwhile.
+        let spread = self.last.busy / trial.before.busy.max(1.0);
+        // The sender or the reader does not use the new connections yet. They cost nothing meanwhile, and get no credit for a rise.
         if spread < CHANGED && self.last.busy < SATURATED * self.connections as f64 {
+            if trial.samples == 0 && self.last.bytes_per_second > trial.before.bytes_per_second {
+                trial.before = self.last;
+                self.phase = Phase::Trying(trial);
+            }
             if now >= trial.began + UNUSED_FOR {
                 self.settle(trial.connections, Direction::Wider, now);
             }
             return;
         }
-        if gain >= GAIN && gain >= LINEAR * spread {
+        // Only the mean counts, because a stall is followed by a burst from the socket buffers.
+        let gain = trial.count(self.last);
+        self.phase = Phase::Trying(trial);
+        if gain >= GAIN && gain >= LINEAR * spread && spread >= CLEARLY_CHANGED {
             self.rest = REST.0;
             self.phase =
                 Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider };
             return self.begin(Direction::Wider, now);
         }
-        (trial.samples, trial.best_gain) = (trial.samples + 1, trial.best_gain.max(gain));
-        self.phase = Phase::Trying(trial);
         if trial.samples == TRIAL_SAMPLES {
             let needed = (trial.before.busy * trial.best_gain * HEADROOM).ceil() as usize;
-            let kept = if trial.best_gain >= GAIN { needed.min(self.connections) } else { 0 };
+            let kept = if gain >= GAIN { needed.min(self.connections) } else { 0 };
             self.settle(kept.max(trial.connections), Direction::Wider, now);
         }
     }
@@ -286,11 +306,11 @@ impl Width {
         if self.last.busy > self.connections as f64 * DRAINED && now < trial.began + DRAIN_FOR {
             return;
         }
-        let gain = self.last.bytes_per_second / trial.before.bytes_per_second;
-        (trial.samples, trial.sum_of_gains) = (trial.samples + 1, trial.sum_of_gains + gain);
+        let (gain, mean) =
+            (self.last.bytes_per_second / trial.before.bytes_per_second, trial.count(self.last));
         self.phase = Phase::Trying(trial);
         let is_over = trial.samples == TRIAL_SAMPLES;
-        if gain < KEPT.0 || (is_over && trial.sum_of_gains < KEPT.1 * f64::from(TRIAL_SAMPLES)) {
+        if gain < KEPT.0 || (is_over && mean < KEPT.1) {
             self.settle(trial.connections, Direction::Narrower, now);
         } else if is_over {
             let rest = self.rest;
@@ -386,6 +406,24 @@ mod tests {
         }
         let mean = rates[300..].iter().sum::<f64>() / 5700.0;
         assert!(mean > 51.0, "{mean} MB/s");
+    }
+
+    #[test]
+    fn a_slow_beginning_and_a_burst_after_a_stall_are_no_gain() {
+        // The rate in MB/s and the busy connections of each sample, on a link of 12 MB/s.
+        for samples in [
+            [(3.3, 0.7), (12.0, 1.0), (12.0, 1.0), (12.0, 2.0), (12.0, 2.0), (12.0, 2.0)],
+            [(12.0, 1.0), (12.0, 1.0), (12.0, 1.0), (6.0, 2.0), (18.0, 2.0), (12.0, 2.0)],
+        ] {
+            let (mut width, mut now) = (Width::new(Limits::PARENTS), Duration::ZERO);
+            for (rate, busy) in samples.into_iter().flat_map(|sample| [sample; 20]) {
+                now += STEP;
+                width.record((rate * 1e4) as u64, STEP.mul_f64(busy), now);
+                assert!(width.connections() <= 2, "{samples:?}");
+            }
+            width.record(120_000, STEP * 2, now + STEP);
+            assert_eq!(width.connections(), 1, "{samples:?}");
+        }
     }
 
     #[test]
