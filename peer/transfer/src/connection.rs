@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nix::sys::socket::setsockopt;
+use nix::{libc, setsockopt_impl, sockopt_impl};
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -22,6 +24,9 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;
 /// Requests are small and servers read them at once: one that is not acknowledged for this long never will be.
 const UNACKNOWLEDGED_MS: u32 = 20_000;
+/// A client's receive window may grow to this at once. Linux can otherwise keep it at 100 KB for seconds, if the round trip becomes much
+/// longer after the handshake. That happens when a seed's read of the origin fills the queue of its link.
+const FIRST_WINDOW_BYTES: usize = 2 << 20;
 
 /// Chunks go out as they are ready, and silence is told from death.
 pub(crate) fn prepare(socket: &TcpStream) -> std::io::Result<()> {
@@ -50,8 +55,14 @@ impl Undecided {
 
 pub(crate) fn prepare_client(socket: &TcpStream) -> std::io::Result<()> {
     prepare(socket)?;
+    // A low-water mark makes the kernel grow the buffer. Unlike SO_RCVBUF, it needs no privilege and leaves autotuning on.
+    for bytes in [FIRST_WINDOW_BYTES, 1] {
+        setsockopt(socket, ReceiveLowWater, &bytes)?;
+    }
     Ok(sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS)?)
 }
+
+sockopt_impl!(ReceiveLowWater, SetOnly, libc::SOL_SOCKET, libc::SO_RCVLOWAT, usize);
 
 pub(crate) async fn send_hello(
     output: &mut (impl AsyncWrite + Unpin),
@@ -107,5 +118,21 @@ impl Hello {
 
     pub fn check_version(&self) -> Result<(), WireError> {
         if self.version == PROTOCOL_VERSION { Ok(()) } else { Err(WireError::Version(self.version)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_has_a_large_window_and_still_reads_single_bytes() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        prepare_client(&client).unwrap();
+        assert!(sockopt::socket_recv_buffer_size(&client).unwrap() >= FIRST_WINDOW_BYTES);
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_u8(7).await.unwrap();
+        assert_eq!(tokio::io::AsyncReadExt::read_u8(&mut client).await.unwrap(), 7);
     }
 }
