@@ -24,13 +24,15 @@ const STARTS_CHART: &str = "starts.svg";
 const FILES_CHART: &str = "files.svg";
 
 /// Each start of d7y with its baseline, and their names on the page.
-const STARTS: [(&str, &str, &str, &str); 12] = [
+const STARTS: [(&str, &str, &str, &str); 14] = [
     (rows::FIRST, rows::PLAIN, "first start in the cluster", "pull"),
     (rows::NEW_NODE, rows::PLAIN, "start on a new node", "pull"),
     (rows::FIRST, rows::TUNED, "first start in the cluster", "tuned pull"),
     (rows::REBUILT, rows::PLAIN_REBUILT, "first start of v3", "pull of v3"),
     (rows::SLOW, rows::PLAIN_SLOW, "first start from a slow registry", "pull"),
     (rows::SLOW, rows::TUNED_SLOW, "first start from a slow registry", "tuned pull"),
+    (rows::ESTARGZ, rows::PLAIN, "first start from eStargz", "pull"),
+    (rows::PUBLISHED, rows::PLAIN, "first start with a published index", "pull"),
     (rows::WARM, rows::PLAIN_WARM, "first warm start", "warm start"),
     (rows::FUSE_WARM, rows::PLAIN_WARM, "warm start with FUSE", "warm start"),
     (rows::NEW_NODE, rows::PLAIN_WARM, "start on a new node", "warm start"),
@@ -39,7 +41,7 @@ const STARTS: [(&str, &str, &str, &str); 12] = [
     (rows::FOLLOWED, rows::PLAIN_WARM, "start of a followed v3 on a new node", "warm start"),
 ];
 /// So many of the [`STARTS`] compare equal situations. The others compare a node without the image with one that has it.
-const ALIKE: usize = 8;
+const ALIKE: usize = 10;
 
 /// The names of the first two [`STARTS`] in the table of Nydus.
 const BESIDE_NYDUS: [&str; 2] = ["First start", "New node"];

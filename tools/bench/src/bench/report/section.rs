@@ -53,7 +53,7 @@ pub struct Sizes {
     /// Number of rounds of each benchmark
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: u32,
-    /// Size in MiB of each of the model's eight shards on the cloud network. With eight nodes, a shard has a fifth of that
+    /// Size in MiB of each of the model's eight shards on the cloud network. Eight nodes fetch a quarter as much
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(5..))]
     pub shard_mib: u32,
     /// Size in MiB of the image's weights on the cloud network
@@ -100,7 +100,10 @@ impl Section {
             Self::Indexing => vec![format!("indexing --image {cuda}")],
             Self::CloudFiles => vec![format!("cloud --rows aria2,{models} --shard-mib {shard_mib}")],
             Self::CloudNodes => {
-                vec![format!("cloud --rows {models} --nodes 8 --slowdown 100 --shard-mib {}", shard_mib / 5)]
+                vec![format!(
+                    "cloud --rows {models} --nodes 8 --slowdown 200 --shards 4 --shard-mib {}",
+                    shard_mib / 2
+                )]
             }
             Self::CloudImage => {
                 vec![format!("cloud --rows containerd,first-start,new-node --image-mib {image_mib}")]
@@ -108,7 +111,7 @@ impl Section {
             Self::Stages => vec!["stages".into()],
             Self::LargeImage => vec![format!("rollout --image {cuda} --nydus")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
-            Self::Jvm => vec!["rollout --image jvm --rows first,new-node".into()],
+            Self::Jvm => vec!["rollout --image jvm --rows first,new-node,estargz,published".into()],
             Self::SmallLayers => {
                 vec![
                     "rollout --image node --rows first,tuned,warm,new-node,fuse,new-tag,rebuilt --nydus"

@@ -16,11 +16,14 @@ use crate::rig::lab::Lab;
 use crate::rig::places::make_dir;
 
 /// The directory in the cache. Change its number when this file would build another image.
-const KEY: &str = "jvm-1";
+const KEY: &str = "jvm-2";
 /// The first line of standard output ends the measurement, so the JVM's own messages go to standard error.
 const APP: &str = "import os
 out = os.fdopen(os.dup(1), 'w')
 os.dup2(2, 1)
+# Unlike the kubelet, ctr gives a container no hosts file.
+with open('/etc/hosts', 'a') as hosts:
+    print('127.0.0.1 localhost', file=hosts)
 os.environ.update(SPARK_LOCAL_IP='127.0.0.1', SPARK_LOCAL_HOSTNAME='localhost')
 from pyspark.sql import SparkSession
 spark = SparkSession.builder.master('local[2]').config('spark.ui.enabled', 'false').getOrCreate()
