@@ -19,9 +19,7 @@ $s3cmd sync s3://models/m/ by-s3cmd/
 as store 8333
 at one mount s3://models/m/ by-mount
 for copy in by-*; do diff -r m "$copy"; done
-# A node may read a little from the store itself while a client waits for the swarm, which depends on the machine's load.
-is "$(received seed origin)" -ge 70100002
-is $(($(received seed origin) + $(received one origin) + $(received two origin))) -le $((70100002 * 5 / 4))
+is "$(received seed origin) $(received one origin) $(received two origin)" = "70100002 0 0"
 is -z "$(grep -rl secret-0123456 seed one two ./{seed,one,two}.log || :)"
 
 as writer 4201

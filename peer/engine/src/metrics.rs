@@ -194,7 +194,7 @@ impl Metrics {
     fn register_traffic(&self, registry: &mut Registry) {
         registry.register_family(
             "received_bytes",
-            "Bytes received, as transferred, by source",
+            "Bytes received, as transferred, by source. Bytes that an origin sends twice for ranges are not counted",
             &self.received_bytes,
         );
         registry.register_family(

@@ -197,9 +197,11 @@ impl Read for Body {
 
 impl OriginReads {
     /// Counts bytes from an origin in the metrics, and waits as the rate limits require.
-    pub(super) async fn count_origin_bytes(&self, task: TaskId, bytes: usize) {
-        self.metrics.received(Source::origin, bytes as u64);
-        self.metrics.tally.received(task, Source::origin, bytes as u64);
+    pub(super) async fn count_origin_bytes(&self, task: TaskId, part: &[u8]) {
+        self.metrics.received(Source::origin, part.len() as u64);
+        self.metrics.tally.received(task, Source::origin, part.len() as u64);
+        // Bytes that are skipped are no content, but they take the link.
+        let bytes = cost_of(part);
         self.rates.back_to_source.pay(bytes).await;
         self.rates.pay(task, bytes as u64).await;
     }
@@ -218,17 +220,16 @@ impl OriginReads {
         let work = meter.spawn_blocking(move || work(body));
         loop {
             let part = meter.waiting(stream.next()).await;
-            let bytes = part.as_ref().and_then(|part| Some(cost_of(part.as_ref().ok()?)));
-            match (bytes, &mut stream) {
+            match (part.as_ref().and_then(|part| part.as_ref().ok()), &mut stream) {
                 (None, _) | (_, Stream::Local(_)) => {}
                 // What comes through peers is counted and paid for where it is received.
-                (Some(bytes), Stream::Peers(_)) => {
-                    self.metrics.tally.received(task, Source::node, bytes as u64)
+                (Some(part), Stream::Peers(_)) => {
+                    self.metrics.tally.received(task, Source::node, cost_of(part) as u64)
                 }
-                (Some(bytes), Stream::Supplied(_)) => meter.received(bytes as u64),
-                (Some(bytes), _) => {
-                    meter.received(bytes as u64);
-                    self.count_origin_bytes(task, bytes).await;
+                (Some(part), Stream::Supplied(_)) => meter.received(cost_of(part) as u64),
+                (Some(part), _) => {
+                    meter.received(cost_of(part) as u64);
+                    self.count_origin_bytes(task, part).await;
                 }
             }
             let is_last = !matches!(part, Some(Ok(_)));

@@ -106,7 +106,7 @@ impl OwnDownload {
         match &part {
             Ok(bytes) => {
                 self.offset = Some(offset + bytes.len() as u64);
-                self.reads.count_origin_bytes(self.layer.task(), cost_of(bytes)).await;
+                self.reads.count_origin_bytes(self.layer.task(), bytes).await;
             }
             Err(error) => {
                 let rest = ByteRange::new(offset, self.layer.size - offset);
@@ -242,7 +242,7 @@ impl Download {
         }
         let Some(Supplying::Url(parts)) = source else { return Err("no node was asked".into()) };
         let part = parts.next().await.ok_or("the blob has ended")?.map_err(|error| chain(&error))?;
-        reads.count_origin_bytes(layer.task(), cost_of(&part)).await;
+        reads.count_origin_bytes(layer.task(), &part).await;
         Ok(part)
     }
 }
@@ -286,7 +286,7 @@ impl OriginReads {
             let count = move |part: Bytes| {
                 let (this, task) = (this.clone(), layer.task());
                 async move {
-                    this.count_origin_bytes(task, cost_of(&part)).await;
+                    this.count_origin_bytes(task, &part).await;
                     Ok(Supplied::Bytes(part))
                 }
             };
