@@ -56,8 +56,8 @@ impl Undecided {
 pub(crate) fn prepare_client(socket: &TcpStream) -> std::io::Result<()> {
     prepare(socket)?;
     // A low-water mark makes the kernel grow the buffer. Unlike SO_RCVBUF, it needs no privilege and leaves autotuning on.
-    for bytes in [FIRST_WINDOW_BYTES, 1] {
-        setsockopt(socket, ReceiveLowWater, &bytes)?;
+    if setsockopt(socket, ReceiveLowWater, &FIRST_WINDOW_BYTES).is_ok() {
+        setsockopt(socket, ReceiveLowWater, &1)?;
     }
     Ok(sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS)?)
 }

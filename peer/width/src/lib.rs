@@ -58,7 +58,7 @@ pub struct Limits {
     pub most: usize,
     /// No more connections are tried while each brings less. Such a link is slow, and a trial would make reads time out.
     pub least_bytes_per_second: f64,
-    /// The connections that are tried after a single one. On a full link, each further one delays the pieces that a node relays.
+    /// The connections that are tried after a single one, for each parent. On a full link, each further one delays the pieces that a node relays.
     pub first_step: usize,
 }
 
@@ -83,6 +83,7 @@ pub struct Width {
     phase: Phase,
     rest: Duration,
     backed_off: Option<Duration>,
+    parents: usize,
     /// The first and the last moment of the latest period with several busy parents.
     swarm: Option<(Duration, Duration)>,
 }
@@ -143,6 +144,7 @@ impl Width {
             phase: Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider },
             rest: REST.0,
             backed_off: None,
+            parents: 1,
             swarm: None,
         }
     }
@@ -160,6 +162,7 @@ impl Width {
     /// Divides the connections among the `parents` that are busy, and returns the number for each.
     pub fn divide(&mut self, parents: usize, now: Duration) -> usize {
         let parents = parents.max(1);
+        self.parents = parents;
         self.limits.most = Limits::PARENTS.most.min(parents * JOINED_PER_PARENT);
         self.connections = self.connections.min(self.limits.most);
         if parents >= SWARM_PARENTS {
@@ -258,7 +261,7 @@ impl Width {
             Direction::Wider if in_use >= self.limits.most => {
                 return self.settle(connections, direction, now);
             }
-            Direction::Wider if in_use == 1 => self.limits.first_step,
+            Direction::Wider if in_use == 1 => (self.limits.first_step * self.parents).min(self.limits.most),
             Direction::Wider => (in_use * if is_promising { 4 } else { 2 }).min(self.limits.most),
         };
         let (samples, best_gain, sum_of_gains) = Default::default();

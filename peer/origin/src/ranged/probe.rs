@@ -26,7 +26,7 @@ const GAIN: f64 = 1.3;
 const KEPT: f64 = 0.9;
 /// Otherwise the new connection may be in TCP's slow start, and the range is read again, up to this many times in all.
 const TIMED_ATTEMPTS: usize = 3;
-/// They may take this multiple of the time for which the lead was watched.
+/// They may take this multiple of the lead's sample. On a full link, a new connection can get almost nothing.
 const TIMEOUT_SAMPLES: u32 = 8;
 
 pub(super) struct Probe {
@@ -42,14 +42,14 @@ pub(super) enum Finding {
 
 /// The bytes that have arrived in some time.
 #[derive(Clone, Copy)]
-pub(super) struct Sample {
+pub(super) struct TimedBytes {
     pub bytes: u64,
     pub time: Duration,
 }
 
 impl Probe {
     /// `known` are the last bytes of the lead, and must arrive again within `limit`. With a `sample` of the lead, rates are compared too.
-    pub fn start(lead: &impl Response, known: Bytes, limit: Duration, sample: Option<Sample>) -> Self {
+    pub fn start(lead: &impl Response, known: Bytes, limit: Duration, sample: Option<TimedBytes>) -> Self {
         let (end, lead_bytes) = (lead.offset(), Arc::new(AtomicU64::new(0)));
         let compared = lead.fork(end - known.len() as u64..end);
         let timed = sample.map(|sample| {
@@ -81,7 +81,7 @@ impl Probe {
     }
 }
 
-impl Sample {
+impl TimedBytes {
     /// In bytes per second.
     fn rate(self) -> f64 {
         self.bytes as f64 / self.time.as_secs_f64()
@@ -102,7 +102,7 @@ async fn compare(mut response: impl Response, known: &[u8], limit: Duration) -> 
 /// Reads responses and discards them, until it is clear whether their bytes come at the lead's expense.
 async fn compare_rates(
     responses: [impl Response; TIMED_ATTEMPTS],
-    before: Sample,
+    before: TimedBytes,
     lead_bytes: &AtomicU64,
 ) -> Result<Finding, OriginError> {
     for mut response in responses {
@@ -112,15 +112,17 @@ async fn compare_rates(
         while let Some(part) = response.read().await? {
             bytes += part.len() as u64;
         }
-        let lead = Sample { bytes: lead_bytes.load(Ordering::Relaxed) - lead_before, time: began.elapsed() };
-        let both = Sample { bytes: lead.bytes + bytes, ..lead };
+        let lead =
+            TimedBytes { bytes: lead_bytes.load(Ordering::Relaxed) - lead_before, time: began.elapsed() };
+        let both = TimedBytes { bytes: lead.bytes + bytes, ..lead };
         // A range that arrives in one part has met no limit.
         if bytes == 0 || both.rate() >= before.rate() * GAIN {
             return Ok(Finding::Useful);
         }
         if lead.rate() < before.rate() * KEPT {
-            break;
+            return Ok(Finding::NoGain);
         }
     }
-    Ok(Finding::NoGain)
+    // The lead has lost nothing. A distant origin may have closed each connection before it was fast.
+    Ok(Finding::Useful)
 }

@@ -156,7 +156,8 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
             "{what}: {rate} MB/s, {copies} copies, {requests} requests"
         );
     }
-    a_full_link_delivers_in_order_without_delay(Case { mib: 200, each: 90.0, link: 12.0, ..cloud }).await;
+    // A part takes just under 10 ms, so that the timer does not round it up by a tenth.
+    a_full_link_delivers_in_order_without_delay(Case { mib: 200, each: 90.0, link: 13.108, ..cloud }).await;
 }
 
 /// Nodes relay a new download in order at the link's rate, so they never make up for a delay.

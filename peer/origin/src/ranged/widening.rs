@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Response;
-use super::probe::{Finding, Probe, Sample};
+use super::probe::{Finding, Probe, TimedBytes};
 use super::share::Share;
 use crate::stats::Host;
 
@@ -23,6 +23,9 @@ const PROBE_BYTES: usize = 16 << 10;
 /// The time on one connection after a probe or a range has failed. It doubles with each failure, unless ranges have worked that long.
 const PAUSE: Duration = Duration::from_secs(15);
 const MAX_FAILURES: u32 = 3;
+/// The time without probes after one has found no gain. The host's trial may go on for other downloads.
+const NO_GAIN_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_SAMPLE: Duration = Duration::from_secs(1);
 
 pub(super) struct Widening {
     fixed: Option<usize>,
@@ -98,8 +101,12 @@ impl Widening {
                     // A cache that lacks the content fetches it from its beginning for each range, which takes as long as the lead did.
                     let limit = watch.waited.mul_f64(0.6) + response_time.mul_f64(1.5);
                     let limit = if self.fixed.is_some() { Duration::MAX } else { limit };
-                    let sample = (self.fixed.is_none() && host.width.is_first_trial())
-                        .then(|| Sample { bytes: watch.bytes, time: watch.since.elapsed() });
+                    let sample = (self.fixed.is_none() && host.width.is_first_trial()).then(|| {
+                        // The watch may have begun long before the rate has changed.
+                        let time = watch.since.elapsed().min(LONGEST_SAMPLE);
+                        let rate = host.width.measured(response_time).bytes_per_second_each;
+                        TimedBytes { bytes: ((rate * time.as_secs_f64()) as u64).min(watch.bytes), time }
+                    });
                     self.stage = RangeStage::Probing(Probe::start(lead, known, limit, sample));
                 }
             }
@@ -110,7 +117,7 @@ impl Widening {
                 }
                 Some(Finding::NoGain) => {
                     host.width.note_no_gain();
-                    self.stage = RangeStage::Watching(Watch::after(Duration::ZERO));
+                    (self.stage, self.failures) = (RangeStage::Watching(Watch::after(NO_GAIN_PAUSE)), 0);
                 }
                 Some(Finding::Failed) => self.note_failure(),
                 None => {}

@@ -77,7 +77,11 @@ async fn what_one_request_would_deliver_arrives_at_about_one_copy() {
         assert_eq!(server.seen("range")[0], "-", "{what}");
     };
     let cases = faults.into_iter().enumerate().flat_map(|(number, fault)| {
-        [check(fault, 1, number % 2 == 0), check(fault, 2 + number % 5, number % 2 == 1)]
+        [
+            check(fault, 1, number % 2 == 0),
+            check(fault, 2, number % 2 == 0),
+            check(fault, 3 + number % 5, number % 2 == 1),
+        ]
     });
     join_all(cases).await;
 }
