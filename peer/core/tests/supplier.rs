@@ -112,9 +112,12 @@ fn the_rest_is_paced_while_the_host_is_busy() {
     let script = [
         (0, Wants(Lane::Background, 0..PIECES), ""),
         (2000, HostIsBusy, "read 0+8, read 8+8, read 16+8"),
+        (2100, OriginGives, "read 24+26"),
+        (2200, OriginGives, "read 50+20"),
+        // The first 8 MB are used up.
         (2500, HostIsBusy, ""),
         (2600, OriginGives, ""),
-        (2800, Nothing, "read 24+26"),
+        (3200, Nothing, "read 70+9"),
     ];
     check(Supplier::Myself, &script);
 }

@@ -3,7 +3,9 @@
 //! It pauses while containers read. After their last read it is paced for as long as the host is busy, because a program may compute for
 //! seconds before it has started.
 
-use d7y_types::Moment;
+use std::time::Duration;
+
+use d7y_types::{Moment, TaskId};
 
 use super::Planner;
 use crate::policy::LONGEST_START;
@@ -19,6 +21,16 @@ impl Planner {
         if self.last_read().is_some_and(|at| now.since(at) < LONGEST_START) {
             self.background.note_busy_host(now);
         }
+    }
+
+    /// Whether a start has kept the host busy at some moment of the last `period`.
+    pub fn was_paced(&self, period: Duration, now: Moment) -> bool {
+        self.background.was_paced(period, now)
+    }
+
+    /// Whether the task is a seekable layer.
+    pub fn has_spans(&self, task: TaskId) -> bool {
+        self.tasks.get(task).is_some_and(|state| state.spans.is_some())
     }
 
     /// Whether background pieces may be requested, as far as containers are concerned.

@@ -6,6 +6,8 @@ use std::time::Duration;
 /// The rest of an image waits for idle moments for this many times `fetch.originFallbackAfter`, by default 30 s, which covers most starts.
 /// It then moves to the lane of preheats, which gets a share of the link however busy containers are.
 pub(crate) const YIELDS_TIMES: u32 = 3;
+/// While a start keeps the host busy, that move waits for up to this many times as long, by default 2 minutes.
+pub(crate) const YIELDS_TO_A_START_TIMES: u32 = 12;
 /// An image of which nothing has arrived for this many times as long, by default 60 s, is at risk even without a known cause.
 pub(crate) const AT_RISK_TIMES: u32 = 6;
 
@@ -27,8 +29,12 @@ pub const PULL_ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// A blob for containerd is kept if it is at most this part of the store. A seed needs three more such parts for the unpacked layer.
 pub const COPIED_PART: u64 = 4;
 
-/// Background work continues at this rate, which takes about a twentieth of a core. Small images so become complete without delay.
+/// Background work on this host continues at this rate, which takes about a twentieth of a core.
 const PACED_BYTES_PER_SECOND: f64 = 4_000_000.0;
+/// The same for downloads, whose bytes are compressed and cost about four times as much CPU.
+pub(crate) const PACED_DOWNLOAD_BYTES_PER_SECOND: f64 = 1_000_000.0;
+/// Paced downloads may run ahead by this time, so that small images become complete without delay.
+pub(crate) const PACED_BURST: Duration = Duration::from_secs(8);
 /// A report of a busy host counts for this long, which covers the next two reports.
 pub(crate) const BUSY_LASTS: Duration = Duration::from_millis(600);
 

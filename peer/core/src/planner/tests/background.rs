@@ -32,7 +32,7 @@ fn fetched(has_read: bool, from: u64, busy_until: u64) -> usize {
 #[test]
 fn background_is_paced_only_on_a_busy_host_and_only_after_a_read() {
     for (has_read, from, busy_until, expected) in
-        [(true, 5, 99, 8), (true, 5, 0, 100), (true, 5, 6, 100), (false, 5, 99, 100), (true, 30, 99, 100)]
+        [(true, 5, 99, 10), (true, 5, 0, 100), (true, 5, 6, 100), (false, 5, 99, 100), (true, 30, 99, 100)]
     {
         assert_eq!(fetched(has_read, from, busy_until), expected, "{has_read} {from} {busy_until}");
     }
