@@ -17,6 +17,8 @@ use crate::throttle::Throttles;
 
 /// The stream of a connection that opens a task.
 const OPENED: u32 = 0;
+/// A connection has fallen behind when this many bytes, or half of the feed's queue, wait beyond its own buffers.
+const BEHIND_BYTES: usize = 2 << 20;
 /// For the logs of peers that know no tickets.
 const NO_TICKET: &str =
     "the layer or file is private, and needs proof of access to its origin (access.privateContent)";
@@ -46,8 +48,12 @@ async fn forward_pieces(
     lanes: &Lanes,
     stall: Duration,
 ) -> Result<(), WireError> {
+    lanes.set_keeps_up(true);
     while let Some(piece) = pieces.recv().await {
         if let Opening::Staged { frame, .. } = &piece {
+            if pieces.len() * frame.length as usize >= BEHIND_BYTES || pieces.len() >= pieces.capacity() {
+                lanes.set_keeps_up(false);
+            }
             rates.pay(frame.length as usize).await;
         }
         if !send(piece, coding, lanes, stall).await? {

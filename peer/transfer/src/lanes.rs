@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
@@ -95,6 +96,7 @@ pub(crate) struct Lanes {
     pub paced: Share,
     pub cancelled: Cancelled,
     pub credit: Credit,
+    keeps_up: Arc<AtomicBool>,
 }
 
 pub(crate) struct LaneReceivers {
@@ -107,6 +109,7 @@ pub(crate) struct LaneReceivers {
     demanded: Share,
     cancelled: Cancelled,
     credit: Credit,
+    keeps_up: Arc<AtomicBool>,
 }
 
 /// A batch that is read from disk and compressed on the blocking pool, unless all its frames are in memory.
@@ -119,7 +122,7 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
     let [one, two, three, four] = Lane::ALL.map(|_| mpsc::channel(QUEUE_FRAMES));
     let queues = [one.0, two.0, three.0, four.0];
     let memory = Arc::new(Semaphore::new(QUEUE_BYTES));
-    let (cancelled, credit) = (Cancelled::default(), Credit::default());
+    let (cancelled, credit, keeps_up) = (Cancelled::default(), Credit::default(), Arc::default());
     let receivers = LaneReceivers {
         queues: [one.1, two.1, three.1, four.1],
         chosen: Default::default(),
@@ -128,12 +131,18 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
         demanded: of_hosts.demanded.share(party),
         cancelled: cancelled.clone(),
         credit: credit.clone(),
+        keeps_up: Arc::clone(&keeps_up),
     };
     let (of_host, paced) = (of_hosts.queues.share(party), of_hosts.paced.share(party));
-    (Lanes { queues, of_host, paced, memory, cancelled, credit }, receivers)
+    (Lanes { queues, of_host, paced, memory, cancelled, credit, keeps_up }, receivers)
 }
 
 impl Lanes {
+    /// Notes whether the connection sends the pieces of its opening as fast as they arrive.
+    pub fn set_keeps_up(&self, keeps_up: bool) {
+        self.keeps_up.store(keeps_up, Ordering::Relaxed);
+    }
+
     /// Waits for room. False when the connection is gone.
     pub async fn send(&self, lane: Lane, header: Header, payload: &[u8]) -> bool {
         let share = (HEADER_BYTES + payload.len()).min(QUEUE_BYTES) as u32;
@@ -169,6 +178,11 @@ impl Lanes {
 }
 
 impl LaneReceivers {
+    /// See [`Lanes::set_keeps_up`]. False for a connection without an opening.
+    pub fn keeps_up(&self) -> bool {
+        self.keeps_up.load(Ordering::Relaxed)
+    }
+
     /// The next batch of the highest lane down to `lowest`, ready to be sent, with that lane. `None` when all senders are gone and
     /// these lanes are empty. Cancelling this loses nothing.
     ///

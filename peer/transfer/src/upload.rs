@@ -67,6 +67,8 @@ pub(crate) async fn write_lanes(
         if has_failed {
             return Err(std::io::Error::other("a joined connection has failed").into());
         }
+        // Joined connections cannot make pieces arrive sooner. Their slow start would delay the pieces, and a full link never catches up.
+        let count = if lanes.keeps_up() { 0 } else { count };
         let lowest = if count == 0 || slot.is_some() { Lane::Background } else { Lane::Demand };
         let next = async {
             match lanes.next_batch(lowest, if count > 0 { *BATCHES } else { batches }, takes_regions).await {
@@ -89,7 +91,7 @@ pub(crate) async fn write_lanes(
         let mut batch = Batch { filled, number: is_numbered.then_some(numbered as u32) };
         numbered += u64::from(is_numbered);
         // The first numbered batch stays on this connection, behind those without a number.
-        let may_leave = lane != Lane::Demand && length > 0 && (!is_ordered || numbered > 1);
+        let may_leave = count > 0 && lane != Lane::Demand && length > 0 && (!is_ordered || numbered > 1);
         if let Some(slot) = slot.take_if(|_| may_leave) {
             let Err(refused) = slot.send(batch) else { continue };
             batch = refused;

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
-use d7y_transfer::{Address, Client, Dialing, Event, Lane, OpenStream, Opened, Opening, ParentWidth, Wire};
+use d7y_transfer::{
+    Address, Client, Dialing, Event, Lane, OpenStream, Opened, Opening, ParentWidth, Region, Wire,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -27,15 +29,29 @@ struct Network {
     link_free: Arc<Mutex<Instant>>,
     /// One for each connection that was dialled.
     flows: Arc<Mutex<Vec<AbortHandle>>>,
+    /// The bytes that all connections but the first have carried to the client.
+    joined_bytes: Arc<Mutex<usize>>,
 }
 
 impl Network {
     fn new(server: &Server, flow: f64, link: f64) -> Self {
         let link_free = Arc::new(Mutex::new(Instant::now()));
-        Self { server: server.at(), flow, link, link_free, flows: Arc::default() }
+        Self {
+            server: server.at(),
+            flow,
+            link,
+            link_free,
+            flows: Arc::default(),
+            joined_bytes: Arc::default(),
+        }
     }
 
-    async fn carry(self, mut near: tokio::io::DuplexStream, far: Box<dyn Wire>) -> std::io::Result<()> {
+    async fn carry(
+        self,
+        mut near: tokio::io::DuplexStream,
+        far: Box<dyn Wire>,
+        is_joined: bool,
+    ) -> std::io::Result<()> {
         let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
             (tokio::io::split(&mut near), tokio::io::split(far));
         let down = async {
@@ -51,6 +67,7 @@ impl Network {
                 if bytes > 1024 {
                     sleep_until(sent.max(now + time(self.flow))).await;
                 }
+                *self.joined_bytes.lock().unwrap() += if is_joined { bytes } else { 0 };
                 to_client.write_all(&buffer[..bytes]).await?;
             }
             Ok(())
@@ -75,7 +92,9 @@ impl Address for Network {
     fn dial<'a>(&'a self, me: &'a Identity, to: Component) -> Dialing<'a> {
         Box::pin(async move {
             let ((client, near), far) = (tokio::io::duplex(64 << 10), self.server.dial(me, to).await?);
-            self.flows.lock().unwrap().push(tokio::spawn(self.clone().carry(near, far)).abort_handle());
+            let mut flows = self.flows.lock().unwrap();
+            let flow = tokio::spawn(self.clone().carry(near, far, !flows.is_empty()));
+            flows.push(flow.abort_handle());
             Ok(Box::new(client) as Box<dyn Wire>)
         })
     }
@@ -157,6 +176,30 @@ async fn staged_pieces_and_their_seals_keep_their_order() {
     assert!(rate_since(began) > 22.0, "{} MB/s", rate_since(began));
     openings.send(Opening::Index("index".into())).await.unwrap();
     assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Index(index) if index == "index"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn staged_pieces_stay_on_a_connection_that_keeps_up() {
+    let (fake, server) = serving(Over::Memory, CHUNKS).await;
+    let (network, openings) = (Network::new(&server, 1000.0, 8.0), fake.will_open());
+    let mut stream = OpenStream::connect(network.clone(), &me(), &reference(), PATIENCE).await.unwrap();
+    stream.widen(&ParentWidth::new(me()), network.clone());
+    let send = async {
+        let mut every = tokio::time::interval(Duration::from_secs_f64(f64::from(FRAME_BYTES * 8) / 7e6));
+        for number in 0..60 {
+            every.tick().await;
+            let frame = Region { length: FRAME_BYTES * 8, ..fake.region(number) };
+            openings.send(Opening::Staged { number, record: [0; 40], frame }).await.unwrap();
+        }
+    };
+    let receive = async {
+        for _ in 0..60 {
+            assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
+        }
+    };
+    tokio::join!(send, receive);
+    assert!(network.flows.lock().unwrap().len() > 1, "the client has tried more connections");
+    assert!(*network.joined_bytes.lock().unwrap() < FRAME_BYTES as usize);
 }
 
 #[tokio::test(start_paused = true)]
