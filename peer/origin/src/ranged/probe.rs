@@ -26,6 +26,8 @@ const GAIN: f64 = 1.3;
 const KEPT: f64 = 0.9;
 /// Otherwise the new connection may be in TCP's slow start, and the range is read again, up to this many times in all.
 const TIMED_ATTEMPTS: usize = 3;
+/// If that stays unclear, the link is full when each response begins this many times later than the lead's did, and this much.
+const QUEUED: (u32, Duration) = (2, Duration::from_millis(20));
 /// They may take this multiple of the lead's sample. On a full link, a new connection can get almost nothing.
 const TIMEOUT_SAMPLES: u32 = 8;
 
@@ -47,14 +49,22 @@ pub(super) struct TimedBytes {
     pub time: Duration,
 }
 
+/// The lead's recent bytes, and the time that its response took to begin.
+#[derive(Clone, Copy)]
+pub(super) struct LeadSample {
+    pub delivered: TimedBytes,
+    pub response_time: Duration,
+}
+
 impl Probe {
     /// `known` are the last bytes of the lead, and must arrive again within `limit`. With a `sample` of the lead, rates are compared too.
-    pub fn start(lead: &impl Response, known: Bytes, limit: Duration, sample: Option<TimedBytes>) -> Self {
+    pub fn start(lead: &impl Response, known: Bytes, limit: Duration, sample: Option<LeadSample>) -> Self {
         let (end, lead_bytes) = (lead.offset(), Arc::new(AtomicU64::new(0)));
         let compared = lead.fork(end - known.len() as u64..end);
         let timed = sample.map(|sample| {
-            let bytes = ((sample.rate() * TIMED_FOR.as_secs_f64()) as u64).max(MIN_TIMED_BYTES);
-            let responses = [(); TIMED_ATTEMPTS].map(|()| lead.fork(end - bytes.min(sample.bytes / 2)..end));
+            let bytes = ((sample.delivered.rate() * TIMED_FOR.as_secs_f64()) as u64).max(MIN_TIMED_BYTES);
+            let responses =
+                [(); TIMED_ATTEMPTS].map(|()| lead.fork(end - bytes.min(sample.delivered.bytes / 2)..end));
             (responses, sample, lead_bytes.clone())
         });
         let mut task = JoinSet::new();
@@ -63,7 +73,7 @@ impl Probe {
                 compare(compared, &known, limit).await?;
                 let Some((responses, sample, lead_bytes)) = timed else { return Ok(Finding::Useful) };
                 let timing = compare_rates(responses, sample, &lead_bytes);
-                let timed = tokio::time::timeout(sample.time * TIMEOUT_SAMPLES, timing).await;
+                let timed = tokio::time::timeout(sample.delivered.time * TIMEOUT_SAMPLES, timing).await;
                 timed.unwrap_or(Ok(Finding::NoGain)).map_err(|error| error.to_string())
             };
             probed.await.unwrap_or_else(|error: String| {
@@ -102,27 +112,37 @@ async fn compare(mut response: impl Response, known: &[u8], limit: Duration) -> 
 /// Reads responses and discards them, until it is clear whether their bytes come at the lead's expense.
 async fn compare_rates(
     responses: [impl Response; TIMED_ATTEMPTS],
-    before: TimedBytes,
+    LeadSample { delivered: before, response_time }: LeadSample,
     lead_bytes: &AtomicU64,
 ) -> Result<Finding, OriginError> {
+    let mut is_queued = true;
     for mut response in responses {
-        // The time to the first byte does not count.
+        let asked = Instant::now();
         response.read().await?;
+        is_queued &= asked.elapsed() > response_time * QUEUED.0 + QUEUED.1;
         let (began, lead_before, mut bytes) = (Instant::now(), lead_bytes.load(Ordering::Relaxed), 0);
         while let Some(part) = response.read().await? {
             bytes += part.len() as u64;
         }
         let lead =
             TimedBytes { bytes: lead_bytes.load(Ordering::Relaxed) - lead_before, time: began.elapsed() };
-        let both = TimedBytes { bytes: lead.bytes + bytes, ..lead };
+        // The lead delivers a burst after a lost packet, which is no gain.
+        let both = lead.rate().min(before.rate()) + TimedBytes { bytes, ..lead }.rate();
+        tracing::debug!(
+            before = before.rate(),
+            lead = lead.rate(),
+            both,
+            is_queued,
+            "timed a range beside the first response"
+        );
         // A range that arrives in one part has met no limit.
-        if bytes == 0 || both.rate() >= before.rate() * GAIN {
+        if bytes == 0 || both >= before.rate() * GAIN {
             return Ok(Finding::Useful);
         }
         if lead.rate() < before.rate() * KEPT {
             return Ok(Finding::NoGain);
         }
     }
-    // The lead has lost nothing. A distant origin may have closed each connection before it was fast.
-    Ok(Finding::Useful)
+    // The lead has lost little. Either its queue starves new connections, or a distant origin has closed each before it was fast.
+    Ok(if is_queued { Finding::NoGain } else { Finding::Useful })
 }

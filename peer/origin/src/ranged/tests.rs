@@ -27,6 +27,8 @@ struct Case {
     expires: u64,
     /// The server fetches the content from its beginning for each request, as a cold cache does.
     is_cold: bool,
+    /// The first connection keeps the link's queue full, so later ones start late and get 0.5 MB/s.
+    has_queue: bool,
     /// Every other 8 MiB were fetched before.
     is_half_fetched: bool,
 }
@@ -43,6 +45,7 @@ struct Simulated {
     server: Arc<Server>,
     rest: Range<u64>,
     resume_at: u64,
+    is_fork: bool,
     /// `None` without a connection.
     last_read: Option<Instant>,
 }
@@ -51,12 +54,17 @@ impl Response for Simulated {
     async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
         let Server { case, host, began, state } = &*self.server;
         let time = |bytes: u64, rate: f64| Duration::from_secs_f64(bytes as f64 / 1e6 / rate);
+        let is_behind_queue = case.has_queue && self.is_fork;
+        let each = if is_behind_queue { 0.5 } else { case.each };
         if self.rest.is_empty() {
             return Ok(None);
         }
         if self.last_read.is_none_or(|at| at.elapsed() > SEND_TIMEOUT) {
             self.rest.start = self.rest.start.max(self.resume_at);
             state.lock().0 += 1;
+            if is_behind_queue {
+                sleep(FIRST_BYTE * 2).await;
+            }
             sleep(FIRST_BYTE + time(if case.is_cold { self.rest.start } else { 0 }, case.each)).await;
             host.bulk_heads.record(FIRST_BYTE);
             if began.elapsed() > Duration::from_secs(case.expires) + FIRST_BYTE {
@@ -69,7 +77,7 @@ impl Response for Simulated {
             (*sent, *link_free) = (*sent + bytes, now.max(*link_free) + time(bytes, case.link));
             *link_free
         };
-        sleep_until(sent_at.max(now + time(bytes, case.each))).await;
+        sleep_until(sent_at.max(now + time(bytes, each))).await;
         let at = (self.rest.start % PERIOD) as usize;
         (self.rest.start, self.last_read) = (self.rest.start + bytes, Some(Instant::now()));
         Ok(Some(PATTERN.slice(at..at + bytes as usize)))
@@ -84,7 +92,7 @@ impl Response for Simulated {
     }
 
     fn fork(&self, rest: Range<u64>) -> Self {
-        Self { server: self.server.clone(), rest, resume_at: 0, last_read: None }
+        Self { server: self.server.clone(), rest, resume_at: 0, is_fork: true, last_read: None }
     }
 
     fn succeed(&mut self, _: &Self) {}
@@ -115,7 +123,13 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
     let host = Hosts::new(1).get("simulated");
     let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
     let read = async |_| {
-        let lead = Simulated { server: server.clone(), rest: 0..size, resume_at: 0, last_read: None };
+        let lead = Simulated {
+            server: server.clone(),
+            rest: 0..size,
+            resume_at: 0,
+            is_fork: false,
+            last_read: None,
+        };
         let fetched = case.is_half_fetched.then(|| Arc::new(EveryOther) as _);
         let check = async |at: u64, part: Bytes| {
             assert!(part.first().is_none_or(|byte| u64::from(*byte) == at % PERIOD), "other bytes at {at}");
@@ -137,12 +151,27 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
 /// One test, because all downloads of a process share their memory.
 #[tokio::test(start_paused = true)]
 async fn ranges_fill_the_link_and_are_only_an_optimisation() {
-    let cloud =
-        Case { mib: 2048, each: 4.5, link: 156.0, expires: 99_999, is_cold: false, is_half_fetched: false };
+    let cloud = Case {
+        mib: 2048,
+        each: 4.5,
+        link: 156.0,
+        expires: 99_999,
+        is_cold: false,
+        has_queue: false,
+        is_half_fetched: false,
+    };
     for (what, case, files, least_rate, most_copies, most_requests) in [
         ("one file", cloud, 1, 125.0, 1.01, 4000),
         ("shards", Case { mib: 256, ..cloud }, 8, 125.0, 1.02, 4000),
         ("a slow link", Case { mib: 512, each: 90.0, link: 12.0, ..cloud }, 1, 11.7, 1.01, 40),
+        (
+            "a full queue",
+            Case { mib: 400, each: 90.0, link: 13.108, has_queue: true, ..cloud },
+            1,
+            12.5,
+            1.03,
+            16,
+        ),
         ("a short file", Case { mib: 16, ..cloud }, 1, 4.0, 1.0, 1),
         ("a link for one request", Case { mib: 256, expires: 0, ..cloud }, 1, 4.2, 1.0, 4),
         ("a password that expires", Case { expires: 9, ..cloud }, 1, 4.5, 1.2, 4000),
@@ -165,7 +194,7 @@ async fn a_full_link_delivers_in_order_without_delay(case: Case) {
     let (began, size) = (Instant::now(), case.mib << 20);
     let host = Hosts::new(1).get("simulated");
     let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
-    let lead = Simulated { server, rest: 0..size, resume_at: 0, last_read: None };
+    let lead = Simulated { server, rest: 0..size, resume_at: 0, is_fork: false, last_read: None };
     let check = async |at: u64, part: Bytes| {
         let delay = began.elapsed().as_secs_f64() - at as f64 / 1e6 / case.link;
         assert!(delay < 0.35, "byte {at} is {delay} s late");
