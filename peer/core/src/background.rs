@@ -33,7 +33,8 @@ impl Background {
     pub fn spend(&mut self, bytes: u64, now: Moment) {
         if self.was_paced(Duration::ZERO, now) {
             let time = Duration::from_secs_f64(bytes as f64 / PACED_DOWNLOAD_BYTES_PER_SECOND);
-            self.next_request = self.next_request.max(now) + time;
+            // Seekable layers that no container reads are not held back, and must not use up the share of a later start.
+            self.next_request = (self.next_request.max(now) + time).min(now + PACED_BURST * 2);
         }
     }
 

@@ -35,6 +35,7 @@ pub(crate) struct HostThroughput {
 pub(crate) struct Heads {
     /// The slowest of late, in ms; 0 when nothing is known.
     slowest_ms: AtomicU64,
+    quickest_ms: AtomicU64,
 }
 
 impl Heads {
@@ -49,8 +50,15 @@ impl Heads {
         Duration::from_millis(self.slowest_ms.load(Ordering::Relaxed))
     }
 
+    /// The time without a queue on the way. It follows a host that has become slower by a millisecond per response.
+    pub fn quickest(&self) -> Duration {
+        Duration::from_millis(self.quickest_ms.load(Ordering::Relaxed))
+    }
+
     pub fn record(&self, took: Duration) {
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1);
+        let quickest = self.quickest_ms.load(Ordering::Relaxed);
+        self.quickest_ms.store(if quickest == 0 { took } else { took.min(quickest + 1) }, Ordering::Relaxed);
         let slowest = self.slowest_ms.load(Ordering::Relaxed);
         self.slowest_ms.store(took.max(slowest - slowest / 8), Ordering::Relaxed);
     }

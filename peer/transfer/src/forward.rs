@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_types::{FailureCode, Lane};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::codec::{
     Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS,
@@ -17,8 +18,10 @@ use crate::throttle::Throttles;
 
 /// The stream of a connection that opens a task.
 const OPENED: u32 = 0;
-/// A connection has fallen behind when this many bytes, or half of the feed's queue, wait beyond its own buffers.
-const BEHIND_BYTES: usize = 2 << 20;
+/// A connection has fallen behind when this many bytes wait for it, or when its backlog has grown by the second amount.
+const BEHIND_BYTES: (usize, usize) = (16 << 20, 3 << 20);
+/// Growth in this first time does not count. A follower begins with the pieces that it has missed, and with TCP's slow start.
+const START_TIME: Duration = Duration::from_millis(500);
 /// For the logs of peers that know no tickets.
 const NO_TICKET: &str =
     "the layer or file is private, and needs proof of access to its origin (access.privateContent)";
@@ -49,9 +52,15 @@ async fn forward_pieces(
     stall: Duration,
 ) -> Result<(), WireError> {
     lanes.set_keeps_up(true);
+    let (mut first_piece, mut least_backlog) = (None, usize::MAX);
     while let Some(piece) = pieces.recv().await {
         if let Opening::Staged { frame, .. } = &piece {
-            if pieces.len() * frame.length as usize >= BEHIND_BYTES || pieces.len() >= pieces.capacity() {
+            let backlog = (pieces.len() + lanes.queued(Lane::Background)) * frame.length as usize;
+            let has_started = first_piece.get_or_insert_with(Instant::now).elapsed() >= START_TIME;
+            least_backlog = if has_started { least_backlog.min(backlog) } else { backlog };
+            // Without credit, the backlog stays with the provider and shows only as a full feed.
+            let lacks_credit = has_started && pieces.len() >= pieces.capacity();
+            if lacks_credit || backlog >= BEHIND_BYTES.0.min(least_backlog + BEHIND_BYTES.1) {
                 lanes.set_keeps_up(false);
             }
             rates.pay(frame.length as usize).await;

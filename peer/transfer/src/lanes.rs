@@ -138,6 +138,11 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
 }
 
 impl Lanes {
+    /// The number of frames that wait in the lane.
+    pub fn queued(&self, lane: Lane) -> usize {
+        QUEUE_FRAMES - self.queues[lane as usize].capacity()
+    }
+
     /// Notes whether the connection sends the pieces of its opening as fast as they arrive.
     pub fn set_keeps_up(&self, keeps_up: bool) {
         self.keeps_up.store(keeps_up, Ordering::Relaxed);

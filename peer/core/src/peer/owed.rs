@@ -26,7 +26,7 @@ impl Core {
         let yields = waited < policy.patience * YIELDS_TO_A_START_TIMES
             && self.planner.was_paced(policy.patience, now);
         // During a start, the supplier of a seekable layer holds its rest back on purpose.
-        let is_stuck = stands && is_unheld && !(yields && self.planner.has_spans(id));
+        let is_stuck = stands && is_unheld && !(yields && self.planner.has_supplier(id));
         let is_urgent = is_stuck || (!yields && waited >= policy.patience * YIELDS_TIMES);
         let is_promoted_now = is_urgent && owed.promoted.is_none();
         if is_promoted_now {

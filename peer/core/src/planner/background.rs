@@ -9,6 +9,7 @@ use d7y_types::{Moment, TaskId};
 
 use super::Planner;
 use crate::policy::LONGEST_START;
+use crate::spans::Supplier;
 
 impl Planner {
     /// Holds the background lane back for a start that will read this many more pieces.
@@ -28,9 +29,12 @@ impl Planner {
         self.background.was_paced(period, now)
     }
 
-    /// Whether the task is a seekable layer.
-    pub fn has_spans(&self, task: TaskId) -> bool {
-        self.tasks.get(task).is_some_and(|state| state.spans.is_some())
+    /// Whether the task is a seekable layer, and its supplier is this peer or is connected.
+    pub fn has_supplier(&self, task: TaskId) -> bool {
+        self.tasks
+            .get(task)
+            .and_then(|state| state.spans.as_ref())
+            .is_some_and(|spans| spans.supplier != Supplier::Nobody)
     }
 
     /// Whether background pieces may be requested, as far as containers are concerned.

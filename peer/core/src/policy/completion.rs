@@ -6,8 +6,9 @@ use std::time::Duration;
 /// The rest of an image waits for idle moments for this many times `fetch.originFallbackAfter`, by default 30 s, which covers most starts.
 /// It then moves to the lane of preheats, which gets a share of the link however busy containers are.
 pub(crate) const YIELDS_TIMES: u32 = 3;
-/// While a start keeps the host busy, that move waits for up to this many times as long, by default 2 minutes.
-pub(crate) const YIELDS_TO_A_START_TIMES: u32 = 12;
+/// While a start keeps the host busy, that move waits for up to this many times as long, by default 50 s. The layer may get nothing
+/// meanwhile, so this must stay below [`AT_RISK_TIMES`].
+pub(crate) const YIELDS_TO_A_START_TIMES: u32 = 5;
 /// An image of which nothing has arrived for this many times as long, by default 60 s, is at risk even without a known cause.
 pub(crate) const AT_RISK_TIMES: u32 = 6;
 

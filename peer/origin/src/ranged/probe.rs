@@ -26,8 +26,9 @@ const GAIN: f64 = 1.3;
 const KEPT: f64 = 0.9;
 /// Otherwise the new connection may be in TCP's slow start, and the range is read again, up to this many times in all.
 const TIMED_ATTEMPTS: usize = 3;
-/// If that stays unclear, the link is full when each response begins this many times later than the lead's did, and this much.
-const QUEUED: (u32, Duration) = (2, Duration::from_millis(20));
+/// If that stays unclear, the link is full when each response begins this many times later than the quickest did, and this much. A new
+/// connection with TLS needs up to four round trips, where the quickest response may have needed one.
+const QUEUED: (u32, Duration) = (4, Duration::from_millis(20));
 /// They may take this multiple of the lead's sample. On a full link, a new connection can get almost nothing.
 const TIMEOUT_SAMPLES: u32 = 8;
 
@@ -49,7 +50,7 @@ pub(super) struct TimedBytes {
     pub time: Duration,
 }
 
-/// The lead's recent bytes, and the time that its response took to begin.
+/// The lead's recent bytes, and the least time that a response of its host took to begin.
 #[derive(Clone, Copy)]
 pub(super) struct LeadSample {
     pub delivered: TimedBytes,

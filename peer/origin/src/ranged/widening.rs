@@ -32,8 +32,6 @@ pub(super) struct Widening {
     stage: RangeStage,
     /// The host that last sent a part of the lead.
     host: Option<Arc<Host>>,
-    /// The host's response time before this download could fill a queue.
-    first_response_time: Option<Duration>,
     failures: u32,
     /// The moment at which ranges last began.
     widened: Instant,
@@ -58,7 +56,7 @@ impl Widening {
         let is_single = rest_bytes <= MIN_REST_BYTES || fixed == Some(1);
         let stage =
             if is_single { RangeStage::Never } else { RangeStage::Watching(Watch::after(Duration::ZERO)) };
-        Self { fixed, stage, host: None, first_response_time: None, failures: 0, widened: Instant::now() }
+        Self { fixed, stage, host: None, failures: 0, widened: Instant::now() }
     }
 
     /// Present while the download may use ranges.
@@ -92,7 +90,6 @@ impl Widening {
         match &mut self.stage {
             RangeStage::Watching(watch) => {
                 let (end, response_time) = (lead.offset(), host.bulk_heads.slowest());
-                let first_response_time = *self.first_response_time.get_or_insert(response_time);
                 let is_limited = watch.is_limited(part.len(), waited, size - end, response_time);
                 let is_due = match self.fixed {
                     Some(_) => watch.bytes > 0,
@@ -111,7 +108,7 @@ impl Widening {
                         let bytes = ((rate * time.as_secs_f64()) as u64).min(watch.bytes);
                         LeadSample {
                             delivered: TimedBytes { bytes, time },
-                            response_time: first_response_time,
+                            response_time: host.bulk_heads.quickest(),
                         }
                     });
                     self.stage = RangeStage::Probing(Probe::start(lead, known, limit, sample));

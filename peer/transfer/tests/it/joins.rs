@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
 use d7y_transfer::{
-    Address, Client, Dialing, Event, Lane, OpenStream, Opened, Opening, ParentWidth, Region, Wire,
+    Address, Client, Dialing, Event, Lane, Open, OpenStream, Opened, Opening, ParentWidth, Region, Wire,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -178,28 +178,39 @@ async fn staged_pieces_and_their_seals_keep_their_order() {
     assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Index(index) if index == "index"));
 }
 
-#[tokio::test(start_paused = true)]
-async fn staged_pieces_stay_on_a_connection_that_keeps_up() {
+/// Relays 100 MB of a file that arrive at `rate`, after 6 MB that the follower has missed. Returns the share that joined connections carry.
+/// The timer rounds each part up to a millisecond, so a link of 8 MB/s carries 7.3.
+async fn relay(flow: f64, link: f64, rate: f64) -> f64 {
+    const PIECES: u32 = 200;
     let (fake, server) = serving(Over::Memory, CHUNKS).await;
-    let (network, openings) = (Network::new(&server, 1000.0, 8.0), fake.will_open());
-    let mut stream = OpenStream::connect(network.clone(), &me(), &reference(), PATIENCE).await.unwrap();
+    let (network, openings) = (Network::new(&server, flow, link), fake.will_open());
+    let file = serde_json::json!({ "url": "http://origin.test/model", "version": d7y_types::FileVersion::default() });
+    let file = Open::new(serde_json::from_value::<d7y_types::FileRef>(file).unwrap());
+    let mut stream = OpenStream::connect(network.clone(), &me(), &file, PATIENCE).await.unwrap();
     stream.widen(&ParentWidth::new(me()), network.clone());
     let send = async {
-        let mut every = tokio::time::interval(Duration::from_secs_f64(f64::from(FRAME_BYTES * 8) / 7e6));
-        for number in 0..60 {
-            every.tick().await;
-            let frame = Region { length: FRAME_BYTES * 8, ..fake.region(number) };
+        let (began, length) = (Instant::now(), FRAME_BYTES * 8);
+        for number in 0..PIECES {
+            let arrived = f64::from(number.saturating_sub(12) * length) / 1e6 / rate;
+            sleep_until(began + Duration::from_secs_f64(arrived)).await;
+            let frame = Region { length, ..fake.region(number) };
             openings.send(Opening::Staged { number, record: [0; 40], frame }).await.unwrap();
         }
     };
     let receive = async {
-        for _ in 0..60 {
+        for _ in 0..PIECES {
             assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
         }
     };
     tokio::join!(send, receive);
     assert!(network.flows.lock().unwrap().len() > 1, "the client has tried more connections");
-    assert!(*network.joined_bytes.lock().unwrap() < FRAME_BYTES as usize);
+    *network.joined_bytes.lock().unwrap() as f64 / f64::from(PIECES * FRAME_BYTES * 8)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relayed_file_uses_joined_connections_only_when_it_falls_behind() {
+    let (on_a_full_link, on_a_slow_flow) = (relay(1000.0, 8.0, 7.0).await, relay(8.0, 32.0, 20.0).await);
+    assert!(on_a_full_link < 0.001 && on_a_slow_flow > 0.85, "{on_a_full_link} {on_a_slow_flow}");
 }
 
 #[tokio::test(start_paused = true)]
