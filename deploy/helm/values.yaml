@@ -62,6 +62,7 @@ manager:
     # Use the manager's registry logins for these images. The author of any pod can then have a seed cache what those logins can read.
     storedLogins: false
   config: {}
+  # The chart's Jobs get the same limits.
   resources:
     requests: {cpu: 50m, memory: 128Mi}
   extraEnv: []
@@ -133,7 +134,7 @@ node:
     proxy: false
     # Needs s3.keys and s3.stores in the peer's settings.
     s3: false
-  # The time between two checks of a node's health and membership.
+  # The time between two checks of a node's settings, health and membership. The agent repairs what differs.
   checkInterval: 2m
   # For the agent. In host mode, the peer and the snapshotter run outside of pods.
   resources:
@@ -155,10 +156,13 @@ mirror:
   extraEnv: []
 
 warmUp:
+  # The manager taints each new node until d7y works there, so that its first pods start lazily. Without d7y, it opens after 2 minutes.
+  # Not with gossip or in mirror mode. For an older Karpenter, see the guide.
+  holdNewNodes: true
   # Images that each node downloads before its startup taint is removed, in host mode. If empty, the manager's list stays as it is.
   images: []
   taint: startup-taint.cluster-autoscaler.kubernetes.io/d7y
-  # The taint is removed after this time, even if the node is not ready.
+  # The taint is removed after this time, even if the node is not ready. With gossip, that needs a running agent.
   timeout: 10m
 
 podDisruptionBudgets:

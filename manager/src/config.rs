@@ -43,6 +43,8 @@ pub struct Config {
     pub jobs: JobsConfig,
     /// Preheats for Kubernetes pods that wait for a node.
     pub pending_pods: PendingPodsConfig,
+    /// Startup taints of Kubernetes Nodes. The Helm chart sets these keys.
+    pub new_nodes: NewNodesConfig,
     pub hub: HubConfig,
     pub hosts: HostsConfig,
     /// Authentication between the cluster's daemons.
@@ -143,6 +145,30 @@ pub struct PendingPodsConfig {
     pub cluster: String,
 }
 
+#[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewNodesConfig {
+    /// Key of the node pools' startup taint. If it is set, the manager must run in a pod that may watch and patch Nodes.
+    pub taint: String,
+    /// Age of a Node at which its startup taint is removed, even if its agent has never run.
+    pub timeout: HumanDuration,
+    /// Taint each new Node, so that its first pods wait for d7y. They wait for at most 2 minutes if d7y does not come up.
+    pub hold: bool,
+    /// Labels of the Nodes that get an agent. Each entry is `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`.
+    pub selector: Vec<String>,
+}
+
+impl Default for NewNodesConfig {
+    fn default() -> Self {
+        Self {
+            taint: String::new(),
+            timeout: HumanDuration::from_secs(600),
+            hold: false,
+            selector: Vec::new(),
+        }
+    }
+}
+
 impl Default for PeersConfig {
     fn default() -> Self {
         Self { forget_after: HumanDuration::from_secs(24 * 3600) }
@@ -198,6 +224,7 @@ impl Default for Config {
             peers: PeersConfig::default(),
             jobs: JobsConfig::default(),
             pending_pods: PendingPodsConfig::default(),
+            new_nodes: NewNodesConfig::default(),
             hub: HubConfig::default(),
             hosts: HostsConfig::default(),
             cluster: ClusterConfig::default(),
@@ -254,6 +281,9 @@ impl Validate for Config {
         }
         if !(LIFE_LIMITS.0..=LIFE_LIMITS.1).contains(&self.hosts.certificate_life.get()) {
             faults.push(Fault::new("hosts.certificateLife", "must be from 3s to 90d"));
+        }
+        if self.new_nodes.hold && self.new_nodes.taint.is_empty() {
+            faults.push(Fault::new("newNodes.hold", "needs newNodes.taint"));
         }
         let account = &self.hosts.kubernetes_service_account;
         if !account.is_empty() && account.split('/').map(str::is_empty).ne([false, false]) {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context;
 use d7y_kubernetes::{Client, SERVICE_ACCOUNT, is_node_name};
 use serde_json::{Value, json};
 
@@ -79,8 +80,13 @@ impl Kubernetes {
     }
 }
 
+/// A client for the feature that the configuration key turns on.
+pub(crate) fn client_for(key: &str, is_on: bool) -> anyhow::Result<Option<Client>> {
+    is_on.then(client).transpose().with_context(|| format!("{key} needs the Kubernetes API"))
+}
+
 /// The API server of the pod in which this manager runs.
-pub(crate) fn client() -> Result<Client, d7y_kubernetes::Error> {
+fn client() -> Result<Client, d7y_kubernetes::Error> {
     Client::from_environment(Path::new(SERVICE_ACCOUNT))
 }
 

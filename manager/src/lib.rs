@@ -24,6 +24,7 @@ mod ldap;
 mod manager;
 mod members;
 mod metrics;
+mod new_nodes;
 mod oidc;
 mod preflight;
 mod preheat;
@@ -41,7 +42,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use d7y_chassis::listen::{self, BindError};
 use d7y_chassis::obstacle;
 use d7y_chassis::spans::{SpanCounts, Spans};
@@ -64,7 +64,7 @@ pub use clock::Clock;
 use config::DIRECTORY;
 pub use config::{
     Config, DatabaseConfig, DiscoveryConfig, HostsConfig, HubConfig, JobsConfig, KeepAliveConfig,
-    ListenConfig, PeersConfig, PendingPodsConfig, RestConfig, SecretsConfig,
+    ListenConfig, NewNodesConfig, PeersConfig, PendingPodsConfig, RestConfig, SecretsConfig,
 };
 pub use daemon::{COPY_FROM_SQLITE, DAEMON, RESET_ROOT_PASSWORD};
 pub use groups::GroupMapping;
@@ -125,8 +125,8 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let identity = secrets::open_identity(&config)?;
     let (origin, location) = (secrets::open_origin(&config)?, secrets::database(&config)?);
     let kubernetes = kubernetes::Kubernetes::open(&config.hosts.kubernetes_service_account)?;
-    let pods = config.pending_pods.enabled.then(kubernetes::client).transpose();
-    let pods = pods.context("pendingPods.enabled needs the Kubernetes API")?;
+    let pods = kubernetes::client_for("pendingPods.enabled", config.pending_pods.enabled)?;
+    let nodes = kubernetes::client_for("newNodes.taint", !config.new_nodes.taint.is_empty())?;
     let (web, vault) = (secrets::web(&config, &identity)?, secrets::vault(&config)?);
     let mut registry = d7y_chassis::metrics::registry(DAEMON.name, DAEMON.version);
     let (metrics, health) = (metrics::Metrics::register(&mut registry), Health::new());
@@ -178,9 +178,11 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     keep(tasks, "cluster secret", tasks.shutdown().closing(), manager.identity.clone().watch());
     keep(tasks, "job reconciler", tasks.shutdown().stopping(), carry_on.run());
     if let Some(client) = pods {
-        let pods = PendingPods::new(manager.clone(), config.pending_pods.clone());
+        let pods = PendingPods::new(manager.clone(), config.pending_pods);
         keep(tasks, "pending pods", tasks.shutdown().closing(), pods.run(client));
     }
+    let new_nodes = nodes.map(|client| new_nodes::NewNodes::new(client, config.new_nodes).run());
+    new_nodes.into_iter().for_each(|run| keep(tasks, "new nodes", tasks.shutdown().closing(), run));
     tasks.on_flush("database", async move { Ok(db.close().await?) });
     tracing::info!(rest = %rest_address, grpc = %grpc_address, metrics = %metrics_address, "listening");
     Ok(Running { rest: rest_address, grpc: grpc_address, metrics: metrics_address, first_password })

@@ -18,6 +18,7 @@ containerd_of() {
 
 # EKS with Amazon Linux 2023 and local NVMe. Source: awslabs/amazon-eks-ami, nodeadm and templates/al2023.
 # nodeadm writes both configurations at each boot. The pause image is part of the machine image, and no registry has it.
+# /share/user-data stands for a script in the user data, which runs after nodeadm has written the files and before it starts containerd.
 eks_files() {
     system amzn usr/bin
     data_disk xfs
@@ -30,6 +31,7 @@ eks_files() {
     rm etc/systemd/system/multi-user.target.wants/{containerd,kubelet}.service
     provider basic.target <<'END'
 cp -r /usr/share/provider/files/. /
+if [ -x /share/user-data ]; then /share/user-data; fi
 systemctl start containerd
 if [ -e /pause.tar ]; then
     ctr -n k8s.io images import --local --label io.cri-containerd.pinned=pinned /pause.tar

@@ -34,6 +34,16 @@ mod nightly {
     }
 
     #[test]
+    fn the_agent_repairs_each_kind_of_fault() {
+        run("repair.sh", &[]);
+    }
+
+    #[test]
+    fn new_nodes_start_their_first_pod_lazily_or_open_without_d7y() {
+        run("new-nodes.sh", &[]);
+    }
+
+    #[test]
     fn mirror_mode_joining_and_postgresql() {
         run("joining.sh", &[("NODES", "n1 n2")]);
     }

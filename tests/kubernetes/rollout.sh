@@ -4,7 +4,6 @@
 source "$(dirname "$0")/steps.sh"
 # shellcheck source=volumes.sh
 source "$HERE/volumes.sh"
-TAINT=startup-taint.cluster-autoscaler.kubernetes.io/d7y
 
 step "The first node fails, and is left as it was"
 publish
@@ -39,9 +38,8 @@ await_state n2 Halted
 has 'because n1 failed' condition n2 message
 fails 'No such file' cluster on n2 ls /etc/d7y
 
-step "After a repair and a new agent on the first node, the rollout continues"
+step "When the fault ends, the rollout continues"
 cluster on n1 systemctl stop occupy
-kubectl -n d7y delete pod -l app.kubernetes.io/component=node --field-selector spec.nodeName=n1 >/dev/null
 rolled_out
 has '^No resources found' kubectl -n d7y get leases
 await_swarm n1 n2
@@ -60,9 +58,9 @@ has '^No resources found' kubectl -n d7y get leases
 is "$(containers app)" = "$app"
 
 step "A new node has the warm-up image when it loses its startup taint"
-KUBELET_ARGS="--register-with-taints $TAINT=true:NoSchedule --node-labels wanted=yes" cluster boot n3
+KUBELET_ARGS="--register-with-taints $STARTUP_TAINT=true:NoSchedule --node-labels wanted=yes" cluster boot n3
 await_state n3 Ready
-await has '^taints:$' kubectl get node n3 -o 'jsonpath=taints:{.spec.taints}'
+await has '^taints:$' taints n3
 has 'has the 1 image' kubectl -n d7y logs --tail -1 "$(kubectl -n d7y get pods -l app.kubernetes.io/component=node --field-selector spec.nodeName=n3 -o name)"
 has 'registry.test/warm|sha256' cluster on n3 d7y task ls
 

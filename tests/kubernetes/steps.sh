@@ -9,6 +9,7 @@ export TIMEOUT=${TIMEOUT:-600}
 CHART=$LAB/d7y.tgz
 IMAGE_TAG=$(sed -n 's/^appVersion: //p' "$HERE/../../deploy/helm/Chart.yaml")
 DATA_BYTES=$((8 << 20))
+export STARTUP_TAINT=startup-taint.cluster-autoscaler.kubernetes.io/d7y
 cd "$LAB"
 trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO (from ${BASH_LINENO[*]}): $BASH_COMMAND" >&2' ERR
 trap '[ $? = 0 ] || kubectl -n d7y logs --prefix --all-containers --ignore-errors --tail 30 -l app.kubernetes.io/name=d7y | sed /sea_orm/d >&2' EXIT
@@ -83,6 +84,11 @@ condition() { kubectl get node "$1" -o "jsonpath={.status.conditions[?(@.type=='
 
 await_state() { await has "^$2\$" condition "$1" reason; }
 
+taints() { kubectl get node "$1" -o 'jsonpath=taints:{.spec.taints}'; }
+
+# starts NODE UNIT: prints how often the unit has started since the node's boot.
+starts() { cluster on "$1" journalctl --no-pager -o cat -b -u "$2" | grep -c "^Started $2"; }
+
 metrics() { curl -sSf --max-time 60 "http://$(cluster address "$1"):4002/metrics"; }
 
 # Waits until the nodes' peers and one seed have a scheduler. A pull before that would go to the registry.
@@ -138,6 +144,12 @@ spec:
       containers: [{name: app, image: "registry.test/$2:1", command: [sleep, inf]}]
 END
     kubectl rollout status "deployment/$1" --timeout "${TIMEOUT}s" >/dev/null
+}
+
+# run_on_node NAME IMAGE FIELDS: creates one pod of registry.test/IMAGE:1, whose spec has these further fields of JSON.
+run_on_node() {
+    kubectl run "$1" --image "registry.test/$2:1" --labels "app=$1" --overrides "{\"spec\": {$3, \"terminationGracePeriodSeconds\": 0}}" \
+        --command -- sleep inf >/dev/null
 }
 
 # reads NAME IMAGE: every pod of the Deployment reads the right /data.

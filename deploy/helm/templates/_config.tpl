@@ -6,6 +6,14 @@
 {{- $_ := set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
 {{- range $name, $port := dict "rest" 8080 "grpc" 65003 "metrics" 8001 }}{{ $_ = set $own $name (dict "listen" (print "[::]:" $port)) }}{{ end }}
 {{- with $manager.pendingPods }}{{ $_ = set $own "pendingPods" (deepCopy .) }}{{ end }}
+{{- if eq .Values.mode "host" }}
+  {{- /* The nodes that the DaemonSet selects. */}}
+  {{- $selector := list "eks.amazonaws.com/compute-type!=fargate" "type!=virtual-kubelet" }}
+  {{- if not .Values.node.controlPlane }}{{ $selector = append $selector "!node-role.kubernetes.io/control-plane" }}{{ end }}
+  {{- range $key, $value := merge (dict "kubernetes.io/os" "linux") .Values.node.nodeSelector }}{{ $selector = append $selector (print $key "=" $value) }}{{ end }}
+  {{- $warmUp := .Values.warmUp }}
+  {{- $_ = set $own "newNodes" (dict "hold" (dig "holdNewNodes" true $warmUp) "selector" $selector "taint" $warmUp.taint "timeout" $warmUp.timeout) }}
+{{- end }}
 {{- if $manager.database.existingSecret }}
   {{- $_ = merge $own (dict "database" (dict "urlFile" "/etc/d7y/database-url") "directory" "/dev/shm/manager") }}
 {{- end }}

@@ -94,6 +94,10 @@ spec:
       command: {{ concat (list "d7y" "kubernetes") .command | toJson }}
       resources:
         requests: {cpu: 10m, memory: 64Mi}
+        {{- /* A ResourceQuota on limits refuses a pod without them. */}}
+        {{- with (.root.Values.manager.resources | default dict).limits | default (.root.Values.node.resources | default dict).limits }}
+        limits: {{ toJson . }}
+        {{- end }}
       {{- include "d7y.restrictedContainer" . | nindent 6 }}
       {{- with .guard }}
       env:

@@ -18,6 +18,9 @@ metadata:
 rules:
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
+  {{- if $isHost }}
+  - {apiGroups: [""], resources: [nodes], verbs: [watch, patch]}
+  {{- end }}
   {{- if dig "pendingPods" "enabled" false (include "d7y.config.manager" . | fromJson) }}
   - {apiGroups: [""], resources: [pods], verbs: [watch]}
   {{- end }}
@@ -57,6 +60,8 @@ rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
   {{- if $isHost }}
   - {apiGroups: [""], resources: [nodes, nodes/status], verbs: [patch]}
+  # To find the pods that a restart of the kubelet would end.
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
   {{- end }}
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::access::Access;
 use super::order::Terms;
 use super::outcome::{Step, unfinished};
-use super::pending_pods::login_advice;
+use super::pending_pods::{has_waited_enough, login_advice};
 use super::place::{Answer, Schedulers, Seen, SoFar, Wanted};
 use super::placed::Placed;
 use super::resolve::Reader;
@@ -345,7 +345,9 @@ impl CarryOn {
                 self.manager.db.keep_layers(reader.job, &manifest, &layers, now).await?;
                 Ok(Step::UnderWay)
             }
-            Err(error) if error.is_transient() => Ok(Step::Waits(error.sentence())),
+            Err(error) if error.is_transient() && !has_waited_enough(job, self.manager.clock.wall()) => {
+                Ok(Step::Waits(error.sentence()))
+            }
             Err(error) => Ok(Step::Fails(error.sentence_with(login_advice(job)))),
         }
     }

@@ -1,7 +1,7 @@
 //! Has a seed index the images of Kubernetes pods that wait for a node, so that this is done when the node arrives.
 //!
 //! The manager watches unscheduled pods and starts an ordinary preheat job for each image. The image is the cause of its job, so replicas
-//! of a pod and of the manager share one. Nothing is queued: a pod that was skipped comes again with the next watch.
+//! of a pod and of the manager share one. A pod that finds no place is tried again while the watch stays open.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -26,13 +26,20 @@ const WATCH: &str =
     "/api/v1/pods?watch=true&resourceVersion=0&fieldSelector=spec.nodeName%3D,status.phase%3DPending";
 /// The length of one watch. It also ends a connection that was lost silently.
 const WATCH_FOR: Duration = Duration::from_secs(300);
-/// The pause after a watch that has ended early.
+/// The pause after a watch that has ended early, and before a skipped pod is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The beginning of the causes of these jobs.
 const CAUSE: &str = "pod ";
-/// A registry that hangs holds one of the [`MAX_PENDING`] places for this long.
+/// A seed that gets nowhere holds one of the [`MAX_PENDING`] places for this long.
 const TIMEOUT: Duration = Duration::from_secs(1800);
+/// A registry that cannot be reached holds it for this long.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_PENDING: usize = 16;
+/// One tenant, or one registry that hangs, leaves places for the others. Each manager counts the jobs that it has started.
+const MAX_PENDING_OF_A_NAMESPACE: usize = 4;
+const MAX_PENDING_OF_A_REGISTRY: usize = 12;
+/// The skipped pods that are tried again. Earlier ones come again with the next watch.
+const SKIPPED_PODS: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 const MAX_IMAGES_OF_A_POD: usize = 16;
 /// The period of the two limits below, and the least time between two jobs for one image, whose tag may have moved.
 const PERIOD: Duration = Duration::from_secs(3600);
@@ -46,8 +53,18 @@ pub(crate) struct PendingPods {
     config: PendingPodsConfig,
     /// The time of the last job, by cause. It saves a query for each replica of a pod.
     known: LruCache<String, Timestamp>,
-    /// The steady time and the namespace of each job that this manager has started within [`PERIOD`].
-    started: VecDeque<(Timestamp, String)>,
+    /// The jobs that this manager has started within [`PERIOD`].
+    started: VecDeque<StartedJob>,
+    /// The last event of each skipped pod, by the pod's UID.
+    skipped: LruCache<String, Value>,
+}
+
+struct StartedJob {
+    /// On the steady clock.
+    at: Timestamp,
+    cause: String,
+    namespace: String,
+    registry: String,
 }
 
 /// The reason why an image got no job for now.
@@ -59,7 +76,9 @@ pub(crate) enum Skipped {
     NoCluster(String),
     #[error("no seed is connected")]
     NoSeed,
-    #[error("{MAX_PENDING} of their jobs are still running")]
+    #[error(
+        "too many of their jobs are running: {MAX_PENDING} in all, {MAX_PENDING_OF_A_REGISTRY} of a registry or {MAX_PENDING_OF_A_NAMESPACE} of a namespace"
+    )]
     Busy,
     #[error("they have had {MAX_JOBS} jobs within an hour, or {MAX_JOBS_OF_A_NAMESPACE} in one namespace")]
     Rate,
@@ -71,7 +90,8 @@ pub(crate) enum Skipped {
 
 impl PendingPods {
     pub fn new(app: App, config: PendingPodsConfig) -> Self {
-        Self { app, config, known: LruCache::new(REMEMBERED), started: VecDeque::new() }
+        let (known, skipped) = (LruCache::new(REMEMBERED), LruCache::new(SKIPPED_PODS));
+        Self { app, config, known, started: VecDeque::new(), skipped }
     }
 
     /// Runs for as long as the manager does.
@@ -92,16 +112,44 @@ impl PendingPods {
         }
     }
 
-    async fn watch(&mut self, client: &Client, skipped: &mut Option<Skipped>) -> Result<(), Skipped> {
+    /// Only the API server ends a watch early. Each new one makes it copy and sort all pods of the cluster.
+    async fn watch(&mut self, client: &Client, why: &mut Option<Skipped>) -> Result<(), Skipped> {
         let mut events = client.watch(WATCH).await?;
-        while let Some(event) = events.next().await? {
-            match self.consider(&event).await {
-                // The next pod may be of another namespace.
-                Err(Skipped::Rate) => *skipped = Some(Skipped::Rate),
-                other => other?,
+        let mut retries = tokio::time::interval(RETRY_AFTER);
+        retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        self.skipped.clear();
+        loop {
+            // A cancelled call would lose its place in the response.
+            let mut next = std::pin::pin!(events.next());
+            let event = loop {
+                tokio::select! {
+                    event = &mut next => break event?,
+                    _ = retries.tick() => self.retry_skipped().await,
+                }
+            };
+            let Some(event) = event else { return Ok(()) };
+            if let Err(skipped) = self.consider_or_keep(event).await {
+                *why = Some(skipped);
             }
         }
-        Ok(())
+    }
+
+    /// Like [`Self::consider`], and keeps a pod that is skipped for [`Self::retry_skipped`].
+    pub async fn consider_or_keep(&mut self, event: Value) -> Result<(), Skipped> {
+        let uid = text(&event["object"]["metadata"]["uid"]).to_owned();
+        self.skipped.pop(&uid);
+        let considered = self.consider(&event).await;
+        if considered.is_err() {
+            self.skipped.put(uid, event);
+        }
+        considered
+    }
+
+    pub async fn retry_skipped(&mut self) {
+        for (_, event) in std::mem::replace(&mut self.skipped, LruCache::new(SKIPPED_PODS)) {
+            // The first attempt has reported the reason.
+            let _ = self.consider_or_keep(event).await;
+        }
     }
 
     /// Starts the jobs that one event of the watch calls for.
@@ -142,7 +190,8 @@ impl PendingPods {
         {
             return Ok(Timestamp(job.created_at));
         }
-        let cluster = self.cluster_with_room().await?;
+        let registry = args.url.split('/').next().unwrap_or_default().to_owned();
+        let cluster = self.cluster_with_room(namespace, &registry).await?;
         // A tenant's reach gives the job none of the manager's logins.
         let reach = if self.config.stored_logins { Reach::Whole } else { Reach::Only(vec![cluster]) };
         let wish =
@@ -152,15 +201,16 @@ impl PendingPods {
             self.app.db.release_cause(job.id).await?;
         }
         if self.app.begin_once(cause.to_owned(), new).await?.is_some() {
-            self.started.push_back((self.app.clock.steady(), namespace.to_owned()));
+            let (at, cause, namespace) = (self.app.clock.steady(), cause.to_owned(), namespace.to_owned());
+            self.started.push_back(StartedJob { at, cause, namespace, registry });
         }
         Ok(self.app.clock.wall())
     }
 
     fn check_rate(&mut self, namespace: &str) -> Result<(), Skipped> {
         let since = self.app.clock.steady().minus(PERIOD);
-        self.started.retain(|(at, _)| at.0 > since.0);
-        let own = self.started.iter().filter(|(_, of)| of == namespace).count();
+        self.started.retain(|job| job.at.0 > since.0);
+        let own = self.started.iter().filter(|job| job.namespace == namespace).count();
         if self.started.len() < MAX_JOBS && own < MAX_JOBS_OF_A_NAMESPACE {
             Ok(())
         } else {
@@ -169,7 +219,7 @@ impl PendingPods {
     }
 
     /// The id of the cluster, if it can take another job now.
-    async fn cluster_with_room(&self) -> Result<i64, Skipped> {
+    async fn cluster_with_room(&self, namespace: &str, registry: &str) -> Result<i64, Skipped> {
         let db = &self.app.db;
         let cluster = match self.config.cluster.as_str() {
             "" => db.default_cluster(self.app.clock.wall()).await?,
@@ -178,8 +228,19 @@ impl PendingPods {
         if !self.app.alive(Kind::Seed).await?.iter().any(|seed| seed.cluster_id == cluster.id) {
             return Err(Skipped::NoSeed);
         }
-        if db.pending_causes(CAUSE).await?.len() < MAX_PENDING { Ok(cluster.id) } else { Err(Skipped::Busy) }
+        let pending = db.pending_causes(CAUSE).await?;
+        let own = || self.started.iter().filter(|job| pending.contains(&job.cause));
+        let has_room = pending.len() < MAX_PENDING
+            && own().filter(|job| job.namespace == namespace).count() < MAX_PENDING_OF_A_NAMESPACE
+            && own().filter(|job| job.registry == registry).count() < MAX_PENDING_OF_A_REGISTRY;
+        if has_room { Ok(cluster.id) } else { Err(Skipped::Busy) }
     }
+}
+
+/// Whether a pod has caused the job, and its registry has failed for too long. The pod's node will have read the image by itself.
+pub(super) fn has_waited_enough(job: &job::Model, now: Timestamp) -> bool {
+    job.cause.as_ref().is_some_and(|cause| cause.starts_with(CAUSE))
+        && job.created_at < now.minus(REGISTRY_TIMEOUT).0
 }
 
 /// The advice for a job that its registry has refused, if a pod has caused the job.

@@ -21,11 +21,14 @@ use crate::manager::Manager;
 /// Matching tags of one schedule. Their hashes and the other arguments must fit into a text column of MySQL, which has 64 KiB.
 pub(crate) const MAX_TAGS: usize = 3000;
 pub(crate) const MAX_ARGS_BYTES: usize = 16 << 10;
-/// The pages of one listing, and the tags that are requested for each. Amazon ECR refuses more.
-const MAX_PAGES: usize = 20;
+/// All tags of one listing. Pages are not counted, because a registry may shorten them: Quay's have 100 tags.
+const MAX_LISTED: usize = 100_000;
+/// The tags that are requested for each page. Amazon ECR refuses more.
 const PAGE_TAGS: usize = 1000;
+/// A shorter page counts for this many tags, which ends a list of endless empty pages.
+const MIN_PAGE_TAGS: usize = 100;
 /// For all pages. Schedules that become due meanwhile wait.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(15);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The arguments in a schedule's row.
 #[derive(Default, Serialize, Deserialize)]
@@ -61,11 +64,8 @@ impl Followed {
         ImageName { version: Version::Tag(tag.to_owned()), ..self.name.clone() }.to_string()
     }
 
-    /// Signatures and attestations have tags that begin with `sha256-`.
     fn matches(&self, tag: &str) -> bool {
-        fits(&self.pattern, tag)
-            && !tag.starts_with("sha256-")
-            && self.with_tag(tag).parse::<ImageName>().is_ok()
+        fits(&self.pattern, tag) && !is_metadata(tag) && self.with_tag(tag).parse::<ImageName>().is_ok()
     }
 }
 
@@ -92,7 +92,8 @@ impl Manager {
         let origin = self.origin_for(Reader { job: ANY_JOB, keyring }, name).await;
         let origin = origin.map_err(|error| error.sentence())?.hurried();
         let (mut query, mut matching) = (Some(format!("n={PAGE_TAGS}")), Vec::new());
-        for _ in 0..MAX_PAGES {
+        let mut listed = 0;
+        while listed < MAX_LISTED {
             let request =
                 PassthroughRequest { path: "tags/list".into(), query, accept: Vec::new(), head: false };
             let answer = origin.pass_on(&name.registry, &name.repository, &request).await;
@@ -113,7 +114,9 @@ impl Manager {
             }
             let page: Page =
                 serde_json::from_slice(&answer.body).map_err(|_| "the answer is no list of tags")?;
-            matching.extend(page.tags.into_iter().flatten().filter(|tag| followed.matches(tag)));
+            let tags = page.tags.unwrap_or_default();
+            listed += tags.len().max(MIN_PAGE_TAGS);
+            matching.extend(tags.into_iter().filter(|tag| followed.matches(tag)));
             if matching.len() > MAX_TAGS {
                 return Err(format!("more than {MAX_TAGS} tags match; use a narrower pattern"));
             }
@@ -122,8 +125,14 @@ impl Manager {
                 return Ok(matching);
             }
         }
-        Err(format!("the list has more than {MAX_PAGES} pages"))
+        Err(format!("the repository has more than {MAX_LISTED} tags"))
     }
+}
+
+/// Whether the tag names a signature or an attestation (`sha256-`), or a layer's published index (`d7y-HEX`), and so no image.
+pub(crate) fn is_metadata(tag: &str) -> bool {
+    let is_index = |hex: &str| hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
+    tag.starts_with("sha256-") || tag.strip_prefix("d7y-").is_some_and(is_index)
 }
 
 pub(crate) fn hash(tag: &str) -> String {
@@ -148,6 +157,13 @@ pub(crate) fn fits(pattern: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_star_matches_no_signature_and_no_published_index() {
+        let (all, hex) = (super::Followed::of("r.test/app:*").unwrap(), "a".repeat(64));
+        let tags = ["v1".into(), "d7y-demo".into(), format!("d7y-{hex}"), format!("sha256-{hex}.sig")];
+        assert_eq!(tags.map(|tag| all.matches(&tag)), [true, true, false, false]);
+    }
+
     #[test]
     fn a_star_is_any_text() {
         for (pattern, text, expected) in [

@@ -184,9 +184,9 @@ impl Notification {
 }
 
 impl Artifact {
-    /// None without a tag, and for the tags by which signatures, attestations and other referrers name their subject.
+    /// None without a tag, and for the tags of signatures, attestations and published indexes.
     fn push(&self) -> Option<Push> {
-        if self.tag.starts_with("sha256-") || self.tag.contains([':', '@', '/']) {
+        if crate::preheat::tags::is_metadata(&self.tag) || self.tag.contains([':', '@', '/']) {
             return None;
         }
         let place = if self.url.is_empty() { &self.resource_url } else { &self.url };

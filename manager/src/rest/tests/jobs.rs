@@ -211,6 +211,14 @@ async fn a_schedule_with_a_pattern_preheats_each_new_tag_once() {
     assert_eq!(after(4).await.0, "v2 v3");
     list(&["v1", "v2", "v3", "v4"]);
     assert_eq!(after(5).await, ("v2 v3 v4".into(), String::new()), "an incomplete list makes no tag new");
+    // Quay sends 100 tags per page, however many were requested.
+    registry.then((0..25).map(|page| {
+        let link = vec![("link", format!(r#"</v2/app/tags/list?last=a{page}>; rel="next""#))];
+        let tags: Vec<_> = (0..100).map(|tag| format!("a{page}-{tag}")).collect();
+        Turn::Status(200, link, json!({ "tags": tags }).to_string())
+    }));
+    list(&["v1", "v2", "v3", "v4", "v5"]);
+    assert_eq!(after(6).await, ("v2 v3 v4 v5".into(), String::new()));
 }
 
 #[tokio::test]

@@ -100,14 +100,45 @@ async fn jobs_need_a_seed_and_are_limited_at_once_and_by_namespace() {
     for tag in 0..60 {
         let event = pod("team", &format!("r.test/app:{tag}"));
         if let Err(skipped) = pods.consider(&event).await {
-            assert!(matches!(skipped, Skipped::Busy) && api.end_pending().await.len() == 16, "{skipped}");
+            assert!(matches!(skipped, Skipped::Busy) && api.end_pending().await.len() == 4, "{skipped}");
             pods.consider(&event).await.unwrap();
         }
     }
-    assert_eq!(api.end_pending().await.len(), 60 % 16);
+    assert_eq!(api.end_pending().await.len(), 4);
     assert!(matches!(pods.consider(&pod("team", "r.test/app:60")).await, Err(Skipped::Rate)));
     pods.consider(&pod("other", "r.test/app:60")).await.unwrap();
     assert_eq!(api.end_pending().await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_namespace_or_a_registry_leaves_places_and_skipped_pods_are_tried_again() {
+    let api = Api::with_seed().await;
+    let mut pods = api.pods();
+    let mut started = async |team: u32, registry: &str| {
+        let mut count = 0;
+        for tag in 0..5 {
+            let mut event = pod(&format!("team-{team}"), &format!("{registry}/app-{team}:{tag}"));
+            event["object"]["metadata"]["uid"] = json!(format!("{team} {registry} {tag}"));
+            count += usize::from(pods.consider_or_keep(event).await.is_ok());
+        }
+        count
+    };
+    for (team, registry, expected) in [
+        (0, "a.test", 4),
+        (1, "a.test", 4),
+        (2, "a.test", 4),
+        (3, "a.test", 0),
+        (4, "b.test", 4),
+        (5, "c.test", 0),
+    ] {
+        assert_eq!(started(team, registry).await, expected, "{team}");
+    }
+    let mut jobs = 0;
+    for _ in 0..3 {
+        jobs += api.end_pending().await.len();
+        pods.retry_skipped().await;
+    }
+    assert_eq!(jobs, 30);
 }
 
 #[tokio::test]

@@ -18,6 +18,8 @@ use super::api::{Api, unique_name};
 const CGROUP_PARENT: &str = "system.slice";
 /// The kubelet removes sandboxes that it does not know, which can fail one attempt.
 const SANDBOX_ATTEMPTS: u32 = 2;
+/// containerd waits up to 3 s before it connects again to a snapshotter that was down.
+const RECONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the plugin may take to load its containers after a restart.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -40,14 +42,17 @@ pub async fn image_names(api: &Api) -> Result<Option<HashSet<String>>> {
 
 /// Starts an empty pod in the node's network, and removes it.
 pub async fn try_sandbox(api: &Api) -> Result<()> {
-    let mut tried = Ok(());
-    for _ in 0..SANDBOX_ATTEMPTS {
-        tried = run_sandbox(api).await;
-        if tried.is_ok() {
-            break;
+    let (deadline, mut attempts) = (Instant::now() + RECONNECT_DEADLINE, 1);
+    loop {
+        match run_sandbox(api).await {
+            Ok(()) => return Ok(()),
+            Err(status) if status.code() == Code::Unavailable && Instant::now() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Err(_) if attempts < SANDBOX_ATTEMPTS => attempts += 1,
+            Err(status) => return Err(anyhow!("a trial pod sandbox failed to start: {}", status.message())),
         }
     }
-    tried.map_err(|status| anyhow!("a trial pod sandbox failed to start: {}", status.message()))
 }
 
 async fn run_sandbox(api: &Api) -> Result<(), Status> {

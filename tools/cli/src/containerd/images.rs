@@ -168,7 +168,8 @@ impl Image {
         self.snapshotters.iter().any(|name| settings.of_runtimes.contains(name))
     }
 
-    fn is_only_here(&self) -> bool {
+    /// Whether no registry has the image.
+    pub fn is_only_here(&self) -> bool {
         !self.is_from_registry || self.names().any(|name| name.starts_with("localhost/"))
     }
 

@@ -31,9 +31,22 @@ const VIEW_ATTEMPTS: u32 = 10;
 const NOTICE_DEADLINE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The stranded images that are copied. Of the others, those that a container uses or that may not be pullable stay stranded.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Keep {
+    /// Those that containers use, and those that may not be pullable again.
+    #[default]
+    InUse,
+    /// Only the latter.
+    Irreplaceable,
+    /// None, because their snapshotter is down. All images from a registry are removed, so that their containers can restart.
+    Nothing,
+}
+
 /// All repairs of one namespace.
 pub async fn all(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
-    Ok([copy_local(api, settings).await?, remove_stranded(api, settings).await?].concat())
+    Ok([copy_local(api, settings, Keep::InUse).await?, remove_stranded(api, settings, Keep::InUse).await?]
+        .concat())
 }
 
 /// What [`keep`] would copy.
@@ -63,8 +76,13 @@ pub async fn to_keep(api: &Api, settings: &CriSettings) -> Result<Copies> {
 }
 
 /// Copies the images that must stay to the snapshotter of `settings`, which the CRI plugin does not have to use yet.
-pub async fn keep(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
-    let (mut images, in_use) = (affected(api).await?, images::in_use(api).await?);
+pub async fn keep(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<String>> {
+    let in_use = match which {
+        Keep::InUse => images::in_use(api).await?,
+        Keep::Irreplaceable => HashSet::new(),
+        Keep::Nothing => return Ok(Vec::new()),
+    };
+    let mut images = affected(api).await?;
     images.retain(|image| image.must_stay(settings, &in_use));
     // No pod can start until the sandbox image is copied.
     images.sort_by_key(|image| !image.is_sandbox(settings));
@@ -109,9 +127,9 @@ pub async fn keep_agent(api: &Api, settings: &CriSettings) -> Result<Vec<String>
 }
 
 /// [`keep`], then reloads the forgotten images. After this a pod sandbox can start.
-pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
-    let mut changes = keep(api, settings).await?;
-    if api.is_kubernetes() {
+pub async fn copy_local(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<String>> {
+    let mut changes = keep(api, settings, which).await?;
+    if api.is_kubernetes() && which == Keep::InUse {
         let images = images::list(api).await?;
         for image in images::forgotten(api, &images).await? {
             changes.push(reload(api, image).await?);
@@ -121,8 +139,16 @@ pub async fn copy_local(api: &Api, settings: &CriSettings) -> Result<Vec<String>
 }
 
 /// Removes the images that are still stranded after [`copy_local`]. Their running containers keep their files.
-pub async fn remove_stranded(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
-    let (images, mut changes) = (affected(api).await?, Vec::new());
+pub async fn remove_stranded(api: &Api, settings: &CriSettings, kept: Keep) -> Result<Vec<String>> {
+    let (mut images, mut changes) = (affected(api).await?, Vec::new());
+    match kept {
+        Keep::InUse => {}
+        Keep::Irreplaceable => {
+            let in_use = images::in_use(api).await?;
+            images.retain(|image| !image.must_stay(settings, &in_use));
+        }
+        Keep::Nothing => images.retain(|image| !image.is_only_here()),
+    }
     for image in images::stranded(api, &images, settings).await? {
         changes.push(remove(api, image).await?);
     }

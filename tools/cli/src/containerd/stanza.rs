@@ -25,6 +25,12 @@ const OLDEST: Version = Version { major: 1, minor: 6 };
 /// users that a container with a user namespace has.
 const REMAP_IDS: &str = "remap-ids";
 
+/// A containerd that starts kills each container whose shim does not answer within these timeouts, by default 5 s and 2 s.
+/// That happens on an overloaded node, so d7y raises them before it restarts containerd.
+const SHIM_TIMEOUTS: [[&str; 2]; 2] =
+    [["timeouts", "io.containerd.timeout.shim.load"], ["timeouts", "io.containerd.timeout.task.state"]];
+const SHIM_TIMEOUT: &str = "1m0s";
+
 /// What containerd is told of containers with user namespaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UserNamespaces {
@@ -43,6 +49,8 @@ pub struct Stanza {
     disable_annotations: Option<bool>,
     /// Whether pods' pulls go through the transfer service once the stanza is applied.
     uses_transfer_service: bool,
+    /// False for a containerd that uses d7y already without [`SHIM_TIMEOUTS`]. They are not worth another restart.
+    raises_timeouts: bool,
     socket: String,
     root: String,
     platform: String,
@@ -130,6 +138,7 @@ impl Stanza {
             user_namespaces,
             disable_annotations,
             uses_transfer_service,
+            raises_timeouts: true,
             socket,
             root,
             platform,
@@ -141,6 +150,15 @@ impl Stanza {
         let disable_annotations = pulls::disable_annotations(self.containerd, effective);
         let uses_transfer_service = disable_annotations.unwrap_or(pulls::bypass(effective).is_none());
         Self { disable_annotations, uses_transfer_service, ..self }
+    }
+
+    /// For a file that d7y generates anew each time. `active` has the settings with which containerd runs.
+    pub fn with_timeouts_for(self, active: &Document) -> Self {
+        let is_raised = |key: &[&str; 2]| active.get(key).and_then(Item::as_str) == Some(SHIM_TIMEOUT);
+        let is_new = active.get(PROXY).is_none();
+        let raises_timeouts =
+            SHIM_TIMEOUTS.iter().all(|key| is_raised(key) || (is_new && is_short(active, key)));
+        Self { raises_timeouts, ..self }
     }
 
     pub fn version(&self) -> Version {
@@ -174,6 +192,13 @@ impl Stanza {
     /// Changes what has to be changed for containerd to use d7y.
     pub fn apply(&self, document: &mut Document) -> Result<()> {
         self.state_version(document)?;
+        if self.raises_timeouts && document.get(PROXY).is_none() {
+            for key in &SHIM_TIMEOUTS {
+                if is_short(document, key) {
+                    document.set(key, SHIM_TIMEOUT)?;
+                }
+            }
+        }
         let proxy = |key| ["proxy_plugins", NAME, key];
         document.set(&proxy("type"), "snapshot")?;
         document.set(&proxy("address"), self.socket.as_str())?;
@@ -289,6 +314,15 @@ impl Stanza {
     }
 }
 
+/// False for a timeout of at least [`SHIM_TIMEOUT`], and for one that cannot be parsed.
+fn is_short(document: &Document, key: &[&str]) -> bool {
+    let parse = |text| humantime::parse_duration(text).ok();
+    document
+        .get(key)
+        .and_then(Item::as_str)
+        .is_none_or(|text| parse(text).is_some() && parse(text) < parse(SHIM_TIMEOUT))
+}
+
 /// The snapshotters that the CRI plugin uses by this configuration.
 pub fn snapshotters(document: &Document) -> Vec<String> {
     IMAGES.iter().filter_map(|images| snapshotter(document, images).map(str::to_owned)).collect()
@@ -316,6 +350,11 @@ pub fn take_out(document: &mut Document, before: &Document) -> Result<()> {
     match named == ["overlayfs", NAME] && before.get(UNPACK).is_none() {
         true => document.remove(UNPACK),
         false => document.remove_tables(UNPACK, "snapshotter", NAME),
+    }
+    for key in &SHIM_TIMEOUTS {
+        if document.get(PROXY).is_some() && document.get(key).and_then(Item::as_str) == Some(SHIM_TIMEOUT) {
+            document.restore(key, before)?;
+        }
     }
     document.remove(PROXY);
     Ok(())

@@ -7,7 +7,7 @@ use crate::containerd::{self, Document, Layout, PROXY, Version, config_path, lin
 
 const HOSTS: &str = "containerd.hosts";
 /// The check of the links in containerd's `config_path`, which the node agent updates.
-pub const REGISTRY_LINKS: &str = "containerd.links";
+const REGISTRY_LINKS: &str = "containerd.links";
 
 pub struct Hosts<'a> {
     pub version: Version,

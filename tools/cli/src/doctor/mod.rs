@@ -33,7 +33,6 @@ use d7y_fuse::mounts::IdMappedMounts;
 use serde::Serialize;
 
 use check::{Check, Mend, State};
-pub use hosts::REGISTRY_LINKS;
 use machine::{Machine, ThisMachine};
 use settings::Settings;
 
@@ -48,8 +47,10 @@ pub const DEFAULT_SNAPSHOTTER: &str = "/etc/d7y/snapshotter.yaml";
 pub const DEFAULT_PEER: &str = "/etc/d7y/peer.yaml";
 /// The name of the check that warns of images whose download is stuck.
 pub const IMAGES_AT_RISK: &str = "images.complete";
+/// The name of the check for image verifiers that pulls bypass.
+pub const VERIFIERS: &str = "containerd.verifiers";
 /// The names of the checks that depend on other hosts' daemons.
-pub const OF_THE_CLUSTER: [&str; 4] = ["manager", "scheduler", "seed", "gossip"];
+const OF_THE_CLUSTER: [&str; 5] = ["manager", "scheduler", "seed", "gossip", cluster::NAME];
 const DEFAULT_KUBELET: &str = "/var/lib/kubelet/config.yaml";
 
 /// Exit codes: 0 if no check failed (there may be warnings), 1 otherwise.
@@ -165,12 +166,16 @@ pub fn problems(layout: Option<&Layout>) -> Result<Vec<Problem>> {
 
 /// The chart runs the manager, the schedulers and the seeds as pods, which have no units to start.
 fn advise_kubectl(checks: &mut [Check]) {
-    let names_a_pod = |name| OF_THE_CLUSTER.contains(&name) || name == cluster::NAME;
-    for check in checks.iter_mut().filter(|check| names_a_pod(check.name)) {
+    for check in checks.iter_mut().filter(|check| is_of_the_cluster(check.name)) {
         if matches!(check.mend, Some(Mend::RunOn { .. })) {
             check.mend = Some(Mend::run("kubectl get pods -A -o wide -l app.kubernetes.io/name=d7y"));
         }
     }
+}
+
+/// Whether the check with this name depends on other hosts' daemons.
+pub fn is_of_the_cluster(name: &str) -> bool {
+    OF_THE_CLUSTER.contains(&name)
 }
 
 fn is_about_containerd(check: &Check) -> bool {

@@ -1,7 +1,6 @@
 //! `d7y kubernetes`: the steps that the Helm chart's Jobs run, and the objects that they share with `d7y node`.
 
 pub mod host;
-pub mod marks;
 pub mod release;
 mod secret;
 mod uninstall;

@@ -8,12 +8,8 @@ use d7y_identity::PublicKey;
 use d7y_kubernetes::{Client, Error, Patch, SERVICE_ACCOUNT};
 use serde_json::{Value, json};
 
-/// The type of the Node condition that an agent keeps.
-pub const CONDITION: &str = "D7yReady";
-/// That condition's reason on a node from which d7y could not be removed.
+/// The reason in the agent's condition on a node from which d7y could not be removed.
 pub const UNINSTALL_FAILED: &str = "UninstallFailed";
-/// The label of the Nodes on which an agent has installed d7y. It outlives a release whose namespace is deleted.
-pub const INSTALLED: &str = "d7y.io/installed";
 /// The ConfigMap with the cluster's public keys and the request to uninstall.
 const CONFIG_MAP: &str = "d7y-cluster";
 const MANAGER_SERVICE: &str = "d7y-manager";
@@ -145,15 +141,6 @@ impl Release {
 /// The metadata of an object that d7y creates itself.
 pub fn metadata(name: &str) -> Value {
     json!({ "name": name, "labels": { "app.kubernetes.io/name": "d7y" } })
-}
-
-/// Finds a Node's condition by its type.
-pub fn condition<'a>(node: &'a Value, kind: &str) -> Option<&'a Value> {
-    node["status"]["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
-}
-
-pub fn is_installed(node: &Value) -> bool {
-    node["metadata"]["labels"][INSTALLED] == "true"
 }
 
 fn requests_uninstall(config_map: &Value) -> bool {

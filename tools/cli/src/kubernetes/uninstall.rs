@@ -4,9 +4,10 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use d7y_kubernetes::marks::{CONDITION, HOLD_TAINTS, HOLD_VALUE, INSTALLED, condition, is_installed, taint};
 use serde_json::Value;
 
-use super::release::{CONDITION, INSTALLED, Release, UNINSTALL_FAILED, condition, is_installed};
+use super::release::{Release, UNINSTALL_FAILED};
 
 const AGENTS: &str = "app.kubernetes.io/name=d7y,app.kubernetes.io/component=node";
 /// The pause between two polls. Each lists every Node, so it grows with the cluster: 12 s for a thousand Nodes.
@@ -107,7 +108,9 @@ pub async fn run(release: &Release) -> Result<()> {
 
 fn progress(node: &Value, has_agent: bool) -> Progress {
     let state = condition(node, CONDITION);
-    if state.is_none() && !is_installed(node) {
+    // Nothing would remove this taint after the agents and the manager are gone.
+    let is_held = HOLD_TAINTS.iter().filter_map(|key| taint(node, key)).any(|it| it["value"] == HOLD_VALUE);
+    if state.is_none() && !is_installed(node) && !is_held {
         return Progress::Done;
     }
     // `False` does not mean down: a kubelet also reports it while the uninstall restarts containerd.
@@ -118,7 +121,7 @@ fn progress(node: &Value, has_agent: bool) -> Progress {
         Some(state) if has_agent => {
             Progress::Failed(state["message"].as_str().unwrap_or_default().to_owned())
         }
-        _ if has_agent => Progress::Pending,
+        _ if has_agent || is_held => Progress::Pending,
         _ if is_installed(node) => Progress::Stranded,
         _ => Progress::Done,
     }

@@ -1,9 +1,10 @@
 //! Runs `d7y setup node`, `d7y uninstall`, `d7y doctor` and `d7y warm-up` on the host, from the agent's privileged pod.
 
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use d7y_chassis::durable::{self, Readers};
@@ -12,8 +13,10 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use crate::containerd::mounts::takes_programs;
-use crate::containerd::{Unsupported, check_system};
-use crate::setup::SAVED_SETTINGS;
+use crate::containerd::{Record, Stage, Unsupported, check_system};
+use crate::http;
+use crate::setup::state::State as SetupState;
+use crate::setup::{PROGRAM_DIRECTORIES, SAVED_SETTINGS};
 
 /// The host's file system, as a pod with `hostPID` sees it.
 const ROOT: &str = "/proc/1/root";
@@ -30,6 +33,9 @@ const STAGING: [&str; 4] = [
 const PROGRAMS: [&str; 3] = ["d7y", "d7y-peer", "d7y-snapshotter"];
 /// The doctor's checks have timeouts of their own, which add up to less than this.
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(300);
+/// systemd restarts a daemon that has crashed within this time.
+const RESTART_TIME: Duration = Duration::from_secs(3);
+const PEER_STATUS_PORT: u16 = 4002;
 
 /// The output of `d7y setup node -o json` and `d7y uninstall -o json`.
 #[derive(Debug, Default, Deserialize)]
@@ -37,19 +43,32 @@ const DOCTOR_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Report {
     outcome: String,
     changed: bool,
+    restarted: Vec<String>,
+    moves_store: bool,
     rolled_back: bool,
     message: String,
     warnings: Vec<String>,
 }
 
-/// A copy of this image's programs on the host. It is removed when it is dropped.
-pub struct Staging(&'static str);
+/// A directory on the host for the daemons' settings, and for a copy of this image's programs. It is removed when it is dropped.
+pub struct Staging {
+    path: &'static str,
+    has_programs: bool,
+}
+
+/// The sizes and modification times of the installed programs.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ProgramsStamp(Vec<Option<(u64, SystemTime)>>);
+
+/// The daemons that should run and do not.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Pulse {
+    /// containerd uses the snapshotter, which is down.
+    pub is_broken: bool,
+    lacks_peer: bool,
+}
 
 impl Report {
-    pub fn unsupported(message: &str) -> Self {
-        Self { outcome: "unsupported".to_owned(), message: message.to_owned(), ..Self::default() }
-    }
-
     /// A failure before any change.
     pub fn failed(error: &anyhow::Error) -> Self {
         Self {
@@ -71,6 +90,20 @@ impl Report {
     /// After a dry run, returns true if the real run will change the host.
     pub fn has_changes(&self) -> bool {
         self.changed && !self.has_failed() && !self.is_unsupported()
+    }
+
+    /// Whether the run restarts containerd or the kubelet, or stops the peer to move its store.
+    pub fn is_disruptive(&self) -> bool {
+        self.moves_store || self.restarts_runtime()
+    }
+
+    pub fn restarts_runtime(&self) -> bool {
+        self.restarted.iter().any(|service| !service.starts_with("d7y-"))
+    }
+
+    /// After a real run, returns true if it has changed the host, even if it has restored it since.
+    pub fn has_touched_host(&self) -> bool {
+        self.changed || self.has_left_changes()
     }
 
     pub fn is_rolled_back(&self) -> bool {
@@ -100,7 +133,7 @@ impl Staging {
     pub async fn new() -> Result<Self> {
         check_system(Path::new(ROOT))?;
         let path = staging_directory(|path| takes_programs(&on_host(path)))?;
-        let staging = Self(path);
+        let staging = Self { path, has_programs: true };
         // Reading the programs may wait for the network, and the probes must be answered meanwhile.
         let copied = tokio::task::spawn_blocking(move || {
             let (own, directory) = (std::env::current_exe()?, on_host(path));
@@ -122,25 +155,35 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Returns false if the end of an earlier uninstall has deleted the copy.
+    /// For a host that has this image's programs. It runs the installed `d7y`.
+    pub fn without_programs() -> Result<Self> {
+        let path = staging_directory(|path| takes_programs(&on_host(path)))?;
+        fs::create_dir_all(on_host(path)).with_context(|| format!("cannot create {path}"))?;
+        Ok(Self { path, has_programs: false })
+    }
+
+    /// Returns false if the end of an earlier uninstall has deleted the directory.
     pub fn exists(&self) -> bool {
-        PROGRAMS.iter().all(|name| on_host(self.0).join(name).exists())
+        let directory = on_host(self.path);
+        directory.exists()
+            && (!self.has_programs || PROGRAMS.iter().all(|name| directory.join(name).exists()))
     }
 
     /// Writes a daemon's configuration, and returns its path on the host.
     pub fn write(&self, name: &str, config: &Value) -> Result<String> {
-        let path = format!("{}/{name}", self.0);
+        let path = format!("{}/{name}", self.path);
         durable::replace(&on_host(&path), config.to_string().as_bytes(), Readers::None)
             .with_context(|| format!("cannot write {path}"))?;
         Ok(path)
     }
 
-    /// Runs the copy of `d7y` with `-o json`.
+    /// Runs `d7y` with `-o json`.
     pub async fn run(&self, arguments: &[&str]) -> Report {
         let report = async {
             let mut words = [arguments, &["-o", "json"]].concat();
             words.extend((arguments[0] == "setup").then_some("--from-chart"));
-            let output = output_of(&format!("{}/d7y", self.0), &words).await?;
+            let program = if self.has_programs { format!("{}/d7y", self.path) } else { "d7y".to_owned() };
+            let output = output_of(&program, &words).await?;
             serde_json::from_slice::<Report>(&output.stdout).with_context(|| {
                 format!("`d7y {}` ended with {}; see the agent's log", arguments[0], output.status)
             })
@@ -152,10 +195,23 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        let directory = on_host(self.0);
+        let directory = on_host(self.path);
         let _ = fs::remove_dir_all(&directory);
         // This succeeds only where d7y is not installed.
         let _ = directory.parent().filter(|parent| parent.ends_with("d7y")).map(fs::remove_dir);
+    }
+}
+
+impl ProgramsStamp {
+    pub fn of_host() -> Self {
+        let paths = PROGRAM_DIRECTORIES
+            .iter()
+            .flat_map(|directory| PROGRAMS.map(|name| on_host(directory).join(name)));
+        Self(
+            paths
+                .map(|path| fs::metadata(path).and_then(|file| Ok((file.len(), file.modified()?))).ok())
+                .collect(),
+        )
     }
 }
 
@@ -217,51 +273,90 @@ pub fn remove_keys(with_index_key: bool) {
     let _ = file.parent().map(fs::remove_dir);
 }
 
-/// The findings of `d7y doctor` that the agent reports.
+/// The findings of `d7y doctor` that the agent uses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// The failed checks, or `None` if the node is healthy.
-    pub fault: Option<String>,
+    pub is_healthy: bool,
     pub images_at_risk: Option<String>,
-    /// Registry settings were added to or removed from a later directory of containerd's `config_path`.
-    pub has_outdated_links: bool,
 }
 
 impl Diagnosis {
-    fn of(is_healthy: bool, report: &Value) -> Self {
-        let details = |key: &str, value: &str| {
-            let checks =
-                report["checks"].as_array().into_iter().flatten().filter(|check| check[key] == value);
-            checks.filter_map(|check| check["detail"].as_str()).collect::<Vec<_>>().join("; ")
-        };
+    fn of(report: &Value) -> Self {
+        let checks = || report["checks"].as_array().into_iter().flatten();
+        let is_fault =
+            |check: &Value| check["state"] == "failed" && check["name"] != crate::doctor::VERIFIERS;
+        let is_healthy = checks().next().is_some() && !checks().any(is_fault);
+        let risk = checks().find(|check| check["name"] == crate::doctor::IMAGES_AT_RISK);
         Self {
-            fault: (!is_healthy)
-                .then(|| format!("`d7y doctor` fails on this node: {}", details("state", "failed"))),
-            images_at_risk: Some(details("name", crate::doctor::IMAGES_AT_RISK))
-                .filter(|text| !text.is_empty()),
-            has_outdated_links: !details("name", crate::doctor::REGISTRY_LINKS).is_empty(),
+            is_healthy,
+            images_at_risk: risk.and_then(|check| check["detail"].as_str()).map(str::to_owned),
         }
     }
 }
 
 pub async fn diagnose() -> Diagnosis {
     let doctor = output_of("d7y", &["doctor", "-o", "json", "--no-sandbox"]);
-    let fault = match tokio::time::timeout(DOCTOR_TIMEOUT, doctor).await {
-        Ok(Ok(output)) => {
-            let report = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            return Diagnosis::of(output.status.success(), &report);
-        }
-        Ok(Err(error)) => format!("cannot run `d7y doctor`: {error:#}"),
-        Err(_) => "`d7y doctor` did not finish".to_owned(),
+    let Ok(Ok(output)) = tokio::time::timeout(DOCTOR_TIMEOUT, doctor).await else {
+        return Diagnosis::default();
     };
-    Diagnosis { fault: Some(fault), ..Diagnosis::default() }
+    Diagnosis::of(&serde_json::from_slice(&output.stdout).unwrap_or_default())
 }
 
-/// Updates d7y's settings for containerd, and restarts nothing.
-pub async fn restore_config() {
-    if !output_of("d7y", &["restore-config"]).await.is_ok_and(|output| output.status.success()) {
-        eprintln!("d7y: `d7y restore-config` failed on this host");
+/// Asks the running peer, which has these settings. A peer without a status address counts as connected.
+pub async fn has_scheduler(settings: &Value) -> bool {
+    let listen = &settings["observability"]["listen"];
+    let address = match listen.as_str().or(listen[0].as_str()) {
+        None if listen.is_null() => Some(SocketAddr::from((Ipv4Addr::LOCALHOST, PEER_STATUS_PORT))),
+        address => address.and_then(|address| address.parse().ok()),
+    };
+    let Some(address) = address else { return true };
+    let status = http::get(http::reachable(address), "/status").await.ok();
+    let status =
+        status.and_then(|status| serde_json::from_str::<d7y_peer::status::StatusView>(&status.body).ok());
+    status.is_some_and(|status| status.scheduler_connected)
+}
+
+/// A daemon counts as down only if systemd has had the time to restart it.
+pub async fn pulse() -> Pulse {
+    let once = async || match may_use_snapshotter() {
+        true => {
+            let [snapshotter, peer] = unit_states(["d7y-snapshotter", "d7y-peer"]).await;
+            let is_down = |state: &str| !["", "active", "reloading"].contains(&state);
+            Pulse { is_broken: is_down(&snapshotter), lacks_peer: is_down(&peer) }
+        }
+        false => Pulse::default(),
+    };
+    if once().await == Pulse::default() {
+        return Pulse::default();
     }
+    tokio::time::sleep(RESTART_TIME).await;
+    once().await
+}
+
+/// Whether an administrator has stopped containerd, which `d7y setup` would start.
+pub async fn is_containerd_stopped() -> bool {
+    let Some(record) = record() else { return false };
+    let [state] = unit_states([&record.layout.unit]).await;
+    state == "inactive" || state == "deactivating"
+}
+
+/// A switch back that has failed halfway leaves containerd or the kubelet on d7y's sockets.
+fn may_use_snapshotter() -> bool {
+    record().is_some_and(|record| {
+        record.stage == Stage::Selected || !SetupState::load_below(Path::new(ROOT)).to_restart.is_empty()
+    })
+}
+
+fn record() -> Option<Record> {
+    Record::load(Path::new(ROOT)).ok().flatten()
+}
+
+/// The states that systemd reports, or empty strings if it does not answer.
+async fn unit_states<const N: usize>(units: [&str; N]) -> [String; N] {
+    let output = output_of("systemctl", &[&["is-active"][..], &units].concat()).await;
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let mut lines = text.lines();
+    units.map(|_| lines.next().unwrap_or_default().to_owned())
 }
 
 /// Returns true when the peer has the cluster's warm-up images.
@@ -311,12 +406,13 @@ mod tests {
     }
 
     #[test]
-    fn images_at_risk_are_no_fault_of_the_node() {
+    fn images_at_risk_and_bypassed_verifiers_are_no_fault_of_the_node() {
         let risk = serde_json::json!({ "name": "images.complete", "state": "warning", "detail": "stuck" });
-        let other = serde_json::json!({ "name": "seed", "state": "warning", "detail": "away" });
+        let other =
+            serde_json::json!({ "name": "containerd.verifiers", "state": "failed", "detail": "away" });
         for (checks, expected) in [(vec![&other], None), (vec![&other, &risk], Some("stuck".to_owned()))] {
-            let found = Diagnosis::of(true, &serde_json::json!({ "checks": checks }));
-            assert_eq!(found, Diagnosis { fault: None, images_at_risk: expected, has_outdated_links: false });
+            let found = Diagnosis::of(&serde_json::json!({ "checks": checks }));
+            assert_eq!(found, Diagnosis { is_healthy: true, images_at_risk: expected });
         }
     }
 }

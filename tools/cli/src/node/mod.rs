@@ -1,13 +1,18 @@
 //! `d7y node`: the agent in the Helm chart's DaemonSet.
 //!
-//! On a host, [`agent::Agent`] joins the cluster, takes a Lease, runs `d7y setup node` and reports the result on the Node.
+//! On a host, [`agent::Agent`] keeps comparing the host and its Node with the release. [`converge`] chooses each step, and [`installer`] runs `d7y setup`.
 //! With `--mirror`, the peer is a container of the same pod, and the agent only keeps its key and containerd's mirror entry.
 
+mod admission;
 mod agent;
+mod converge;
 mod host;
+mod installer;
 mod leases;
 mod membership;
 mod mirror;
+mod removal;
+mod state;
 mod status;
 mod topology;
 

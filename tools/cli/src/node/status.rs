@@ -1,75 +1,58 @@
 //! Reports the agent's state: as a condition and a label of the Node, as Events, in the log, and to the readiness probe.
 
-use std::time::SystemTime;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::Result;
-use d7y_chassis::Health;
-use d7y_kubernetes::{Client, Error, Patch};
+use anyhow::{Context, Result};
+use d7y_chassis::{Backoff, Health};
+use d7y_kubernetes::marks::{CONDITION, INSTALLED, add_taint, condition, is_installed, remove_marks};
+use d7y_kubernetes::{Client, Patch};
 use serde_json::{Value, json};
 
-use crate::kubernetes::marks::remove_marks;
-use crate::kubernetes::release::{CONDITION, INSTALLED, UNINSTALL_FAILED, condition, is_installed};
+use super::state::State;
 
+/// Keeps new pods off a node whose snapshotter is down. The cluster autoscaler does not copy a taint with this prefix to its templates.
+pub const CLOSED_TAINT: &str = "status-taint.cluster-autoscaler.kubernetes.io/d7y-unavailable";
+/// The first and the longest pause before a step is tried again. A thousand waiting nodes send about 300 requests a second.
+pub const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(20));
+/// The least interval between two equal warnings. Kubernetes keeps an Event for an hour.
+const WARN_EVERY: Duration = Duration::from_secs(1800);
+/// The Node's annotation with the revision whose setup last succeeded.
+const REVISION: &str = "d7y.io/revision";
 /// The part of [`Health`] that the agent sets.
 pub const HEALTH: &str = "node";
 /// Kubernetes allows 1 KiB in the note of an Event.
 const MAX_MESSAGE_CHARS: usize = 1000;
-
-/// The reason in the Node's condition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
-    Starting,
-    /// The agent waits for the manager, the API server or a Lease.
-    Waiting,
-    /// Another node has failed with this revision.
-    Halted,
-    Installing,
-    Ready,
-    /// `d7y doctor` fails on an installed node.
-    Unhealthy,
-    /// The API server refuses to remove the startup taint.
-    Tainted,
-    Unsupported,
-    Failed,
-    Uninstalling,
-    UninstallFailed,
-}
 
 /// This agent's Node.
 pub struct Status<'a> {
     client: &'a Client,
     name: &'a str,
     health: Health,
-}
-
-impl State {
-    fn reason(self) -> &'static str {
-        match self {
-            Self::Starting => "Starting",
-            Self::Waiting => "Waiting",
-            Self::Halted => "Halted",
-            Self::Installing => "Installing",
-            Self::Ready => "Ready",
-            Self::Unhealthy => "Unhealthy",
-            Self::Tainted => "Tainted",
-            Self::Unsupported => "Unsupported",
-            Self::Failed => "Failed",
-            Self::Uninstalling => "Uninstalling",
-            Self::UninstallFailed => UNINSTALL_FAILED,
-        }
-    }
-
-    fn event_type(self) -> &'static str {
-        match self {
-            Self::Starting | Self::Waiting | Self::Installing | Self::Ready | Self::Uninstalling => "Normal",
-            _ => "Warning",
-        }
-    }
+    /// The times of the recent warnings.
+    warned: RefCell<HashMap<String, Instant>>,
 }
 
 impl<'a> Status<'a> {
     pub fn new(client: &'a Client, name: &'a str, health: Health) -> Self {
-        Self { client, name, health }
+        Self { client, name, health, warned: RefCell::default() }
+    }
+
+    pub fn name(&self) -> &str {
+        self.name
+    }
+
+    /// Repeats a step until it succeeds, and reports why the node waits.
+    pub async fn persist<T, F: Future<Output = Result<T>>>(&self, step: impl Fn() -> F) -> T {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        loop {
+            match step().await {
+                Ok(value) => return value,
+                Err(error) => self.report(State::Waiting, &format!("{error:#}")).await,
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
     }
 
     pub async fn node(&self) -> Result<Value> {
@@ -96,39 +79,82 @@ impl<'a> Status<'a> {
         }
     }
 
-    /// Records a problem that does not change the node's state.
+    /// Records a problem that does not change the node's state, unless it has been recorded recently.
     pub async fn warn(&self, reason: &str, message: &str) {
-        self.event("Warning", reason, message).await;
+        // These messages name byte counts and times, which change at each check.
+        let key = if reason == "ImagesAtRisk" { reason.to_owned() } else { format!("{reason} {message}") };
+        self.warned.borrow_mut().retain(|_, at| at.elapsed() < WARN_EVERY);
+        if !self.warned.borrow().contains_key(&key) {
+            self.warned.borrow_mut().insert(key, Instant::now());
+            self.event("Warning", reason, message).await;
+        }
     }
 
     /// Labels the Node, so that `helm uninstall` does not skip it.
-    pub async fn mark_installed(&self) -> Result<()> {
-        let patch = json!({ "metadata": { "labels": { INSTALLED: "true" } } });
-        self.client.patch(&self.path(), Patch::Strategic, &patch).await?;
-        Ok(())
+    pub async fn mark_installed(&self) {
+        self.persist(|| self.label()).await;
+    }
+
+    /// A failure only makes a later agent treat its repair as a rollout.
+    pub async fn record_revision(&self, node: &Value, revision: &str) {
+        if node["metadata"]["annotations"][REVISION] != revision
+            && let Err(error) = self.annotate(revision.into()).await
+        {
+            eprintln!("d7y: cannot record the revision on the Node: {error:#}");
+        }
     }
 
     /// Removes all that the agent has put on the Node.
     pub async fn clear(&self) -> Result<()> {
         remove_marks(self.client, self.name, &[], &[INSTALLED.to_owned()]).await?;
+        self.annotate(Value::Null).await?;
         self.event("Normal", "Uninstalled", "New pods no longer use d7y.").await;
         self.patch_condition(json!({ "type": CONDITION, "$patch": "delete" })).await
     }
 
-    pub async fn has_taint(&self, key: &str) -> Result<bool> {
-        let node = self.node().await?;
-        Ok(node["spec"]["taints"].as_array().into_iter().flatten().any(|taint| taint["key"] == key))
+    /// Returns a message for the user if the API server refuses. An error may pass with another attempt.
+    pub async fn remove_taints(&self, keys: &[String]) -> Result<Option<String>> {
+        match remove_marks(self.client, self.name, keys, &[]).await {
+            Ok(()) => Ok(None),
+            Err(error) if error.is_transient() => Err(error).context("cannot remove the startup taint"),
+            Err(error) => Ok(Some(format!(
+                "Cannot remove the startup taint: {error}. Remove it from the node pool; on AKS, set it with --node-init-taints instead."
+            ))),
+        }
     }
 
-    pub async fn remove_taint(&self, key: &str) -> Result<(), Error> {
-        remove_marks(self.client, self.name, &[key.to_owned()], &[]).await
+    /// Adds [`CLOSED_TAINT`], unless the Node's taints have changed since `node` was read.
+    pub async fn close(&self, node: &Value) -> Result<()> {
+        let taint = json!({ "key": CLOSED_TAINT, "value": "true", "effect": "NoSchedule" });
+        if add_taint(self.client, node, taint).await.context("cannot taint this Node")? {
+            self.report(State::Unhealthy, "The snapshotter does not run, so this node takes no new pods.")
+                .await;
+        }
+        Ok(())
+    }
+
+    pub async fn open(&self) -> Result<()> {
+        let removed = remove_marks(self.client, self.name, &[CLOSED_TAINT.to_owned()], &[]).await;
+        removed.with_context(|| format!("cannot remove the taint {CLOSED_TAINT}"))
+    }
+
+    async fn annotate(&self, revision: Value) -> Result<()> {
+        let patch = json!({ "metadata": { "annotations": { REVISION: revision } } });
+        self.client.patch(&self.path(), Patch::Strategic, &patch).await?;
+        Ok(())
+    }
+
+    async fn label(&self) -> Result<()> {
+        let patch = json!({ "metadata": { "labels": { INSTALLED: "true" } } });
+        self.client.patch(&self.path(), Patch::Strategic, &patch).await?;
+        Ok(())
     }
 
     async fn write(&self, state: State, message: &str) -> Result<()> {
         let message: String = message.chars().take(MAX_MESSAGE_CHARS).collect();
         let node = self.node().await?;
         if state == State::Ready && !is_installed(&node) {
-            self.mark_installed().await?;
+            self.label().await?;
         }
         let old = condition(&node, CONDITION).unwrap_or(&Value::Null);
         if old["reason"] == state.reason() && old["message"] == message.as_str() {
@@ -183,6 +209,12 @@ impl<'a> Status<'a> {
     fn path(&self) -> String {
         format!("/api/v1/nodes/{}", self.name)
     }
+}
+
+/// `None` if d7y is not installed, and empty if its agent has recorded no revision.
+pub fn installed_revision(node: &Value) -> Option<String> {
+    is_installed(node)
+        .then(|| node["metadata"]["annotations"][REVISION].as_str().unwrap_or_default().to_owned())
 }
 
 fn now() -> String {

@@ -31,8 +31,11 @@ pub fn predict(plan: &Plan, secret: Option<&secret::Step>, report: &mut Report) 
             report.restart(daemon);
         }
     }
+    for unit in units(plan).into_iter().filter(|unit| plan.edits.is_empty() && !systemd::is_enabled(unit)) {
+        report.change(format_args!("enable {unit}"));
+    }
     if let Some(switch) = &plan.switch {
-        switch.predict(Stage::Selected, &plan.runtime_edits, report);
+        switch.predict(Stage::Selected, &plan.runtime_edits, report)?;
         docker::predict(&plan.docker_edits, report);
     }
     Ok(())
@@ -85,6 +88,7 @@ fn units(plan: &Plan) -> Vec<&'static str> {
 fn start_daemons(plan: &Plan, journal: &mut Journal, report: &mut Report) -> Result<()> {
     if let Some(step) = &plan.store_move {
         report.change(step);
+        report.moves_store = true;
         step.copy(|| {
             // A rollback starts the services that the report lists.
             report.restart("d7y-peer");

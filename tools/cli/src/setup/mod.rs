@@ -34,6 +34,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::doctor;
 use docker::Docker;
+pub use paths::PROGRAM_DIRECTORIES;
 use plan::Plan;
 use report::Report;
 pub use request::Args;
@@ -58,6 +59,9 @@ fn set_up(args: &Args, report: &mut Report) -> Result<()> {
     let is_running = || systemd::is_active("d7y-snapshotter");
     if args.finish_move {
         return moving::finish_pending(root, report, is_running);
+    }
+    if args.stand_down {
+        return switch::stand_down(report);
     }
     if !args.dry_run {
         let has_booted = volatile::restore(root)?;
@@ -93,7 +97,7 @@ fn set_up(args: &Args, report: &mut Report) -> Result<()> {
     if args.from_chart {
         State { is_from_chart: true, ..State::load() }.save(&mut files::Journal::default())?;
     }
-    if request.has_peer() {
+    if request.has_peer() && !args.new_node {
         check(&request, &plan, report)?;
     }
     report.message = "This host is ready.".into();
@@ -107,8 +111,9 @@ fn check(request: &Request<'_>, plan: &Plan, report: &mut Report) -> Result<()> 
     let is_from_chart = State::load().is_from_chart;
     let is_starting =
         report.changed && !is_from_chart && (request.has(Role::Scheduler) || plan.peer.gossip.is_enabled());
+    let switch = plan.switch.as_ref().filter(|switch| !switch.leaves_containerd_stopped());
     let problems = loop {
-        let problems = doctor::problems(plan.switch.as_ref().map(|switch| &switch.layout))?;
+        let problems = doctor::problems(switch.map(|switch| &switch.layout))?;
         let is_early =
             problems.iter().any(|problem| matches!(problem.name, "manager" | "scheduler" | "seed"));
         if !is_starting || !is_early || Instant::now() > deadline {
@@ -117,13 +122,12 @@ fn check(request: &Request<'_>, plan: &Plan, report: &mut Report) -> Result<()> 
         std::thread::sleep(POLL_INTERVAL);
     };
     // Setup has corrected d7y's own setting. Verifiers that are still bypassed would be so without d7y.
-    let is_fatal = |problem: &doctor::Problem| problem.is_failure && problem.name != "containerd.verifiers";
+    let is_fatal = |problem: &doctor::Problem| problem.is_failure && problem.name != doctor::VERIFIERS;
     let (failures, warnings): (Vec<_>, Vec<_>) = problems.into_iter().partition(is_fatal);
     // The plan has already said why the kubelet is not configured.
     let warnings = warnings.iter().filter(|problem| problem.name != "kubelet.images");
     // The chart starts the cluster's other daemons at the same time, and their pods report their own state.
-    let warnings =
-        warnings.filter(|problem| !(is_from_chart && doctor::OF_THE_CLUSTER.contains(&problem.name)));
+    let warnings = warnings.filter(|problem| !(is_from_chart && doctor::is_of_the_cluster(problem.name)));
     warnings.for_each(|problem| report.warn(&problem.text));
     let failures: Vec<_> = failures.into_iter().map(|problem| problem.text).collect();
     ensure!(failures.is_empty(), "d7y is installed, but d7y doctor reports: {}", failures.join("; "));

@@ -90,6 +90,7 @@ impl Plan {
                 plan.docker_edits = Docker::find(root)?.ok_or_else(missing)?.select(&layout.socket)?;
             }
             let switch = Switch::new(layout, plan.snapshotter.clone(), root, plan.programs.join("d7y"));
+            let switch = switch.with_flags(request.args);
             plan.runtime_edits = switch.edits(Stage::Selected, &mut plan.warnings)?;
             plan.switch = Some(switch);
         }

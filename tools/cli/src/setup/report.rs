@@ -20,6 +20,9 @@ pub struct Report {
     pub distribution: String,
     changes: Vec<String>,
     restarted: Vec<String>,
+    /// Whether the peer was stopped to move its store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub moves_store: bool,
     /// After a failure: whether the host is as it was before.
     pub rolled_back: bool,
     pub message: String,

@@ -18,12 +18,13 @@ const EXAMPLES: &str = "Examples:
   d7y setup                                                  # everything on one host
   d7y setup manager scheduler seed --manager first.example   # the first host of a cluster
   d7y setup node --manager first.example --token TOKEN       # each node
+  d7y setup node --standalone                                # in a Kubernetes node's image or user data
   d7y setup node --gossip first.example --layer-trust members   # each node of a cluster without a scheduler
 
 Exit codes: 0 ready, 1 failed, 2 wrong usage, 7 unsupported host (nothing was changed).";
 
 #[derive(clap::Args, Debug)]
-#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("first").args(["manager", "scheduler", "gossip"]))]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("first").args(["manager", "scheduler", "gossip", "standalone"]))]
 pub struct Args {
     /// Roles of this host [default: its current roles; on a new host, manager, scheduler and node]
     #[arg(value_name = "ROLE", value_enum, requires = "first")]
@@ -46,8 +47,11 @@ pub struct Args {
     /// A member of a cluster that uses gossip instead of a manager and a scheduler; may be repeated
     #[arg(long, value_name = "HOST[:PORT]", requires = "roles")]
     gossip: Vec<String>,
+    /// Join no cluster, and leave a stopped containerd stopped. The Helm chart's agent adopts such a node
+    #[arg(long, requires = "roles")]
+    pub(super) standalone: bool,
     /// Peers that may sign image layers in a gossip cluster: all `members`, or only `listed` seeds
-    #[arg(long, value_name = "PEERS", value_parser = ["members", "listed"], conflicts_with_all = ["manager", "scheduler"], requires = "gossip")]
+    #[arg(long, value_name = "PEERS", value_parser = ["members", "listed"], conflicts_with_all = ["manager", "scheduler", "standalone"], requires = "gossip")]
     pub(super) layer_trust: Option<String>,
     /// YAML settings for the peer; they replace all settings in peer.yaml that setup did not generate
     #[arg(long, value_name = "FILE")]
@@ -73,6 +77,15 @@ pub struct Args {
     /// Bring d7y back after a boot that has reset /etc, and prepare the next boot, as the node agent does
     #[arg(long, hide = true, conflicts_with_all = ["dry_run", "roles"])]
     pub(super) resume: bool,
+    /// Restart containerd only once, and leave the images of running containers and the checks to the next run, as the node agent does
+    #[arg(long, hide = true)]
+    pub(super) new_node: bool,
+    /// Leave the kubelet's restart to a later run, as the node agent does when it would end a pod
+    #[arg(long, hide = true)]
+    pub(super) keep_kubelet: bool,
+    /// Switch containerd and the kubelet back without the snapshotter's help, as the node agent does when that does not start
+    #[arg(long, hide = true, conflicts_with_all = ["dry_run", "roles", "resume"])]
+    pub(super) stand_down: bool,
     /// Only move the snapshotter's root, as d7y-move.service does
     #[arg(long, hide = true, conflicts_with_all = ["dry_run", "roles", "resume"])]
     pub(super) finish_move: bool,
@@ -116,6 +129,7 @@ impl<'a> Request<'a> {
             request.gossip.is_empty() || !(request.has(Role::Manager) || request.has(Role::Scheduler)),
             "a cluster that uses --gossip has only nodes and seeds"
         );
+        ensure!(!args.standalone || request.roles == [Role::Node], "--standalone is only for the role node");
         if request.roles.is_empty() {
             request.roles = current_roles(root);
         }
@@ -174,6 +188,6 @@ fn current_roles(root: &Path) -> Vec<Role> {
         (Role::Seed, has("peer.yaml") && !has("snapshotter.yaml")),
         (Role::Node, has("peer.yaml") && has("snapshotter.yaml")),
     ];
-    let is_set_up = has("cluster.secret");
+    let is_set_up = has("cluster.secret") || super::settings::is_standalone(root);
     roles.into_iter().filter(|(_, has)| *has && is_set_up).map(|(role, _)| role).collect()
 }

@@ -45,7 +45,7 @@ impl Step {
             Some((manager, token)) if !has_secret || is_rejected(&plan.peer, &manager)? => {
                 Ok(Some(Self::Join { manager, token, name: request.args.name.clone() }))
             }
-            _ if has_secret || request.args.dry_run => Ok(None),
+            _ if has_secret || request.args.dry_run || plan.peer.standalone => Ok(None),
             _ if request.manager.is_some() => bail!(
                 "a join token is required; run `d7y cluster join-token` on {first} and pass the token with --token"
             ),

@@ -57,7 +57,11 @@ impl File {
             );
             merge(&mut value, &if is_seed { json!({"role": "seed"}) } else { json!({}) });
         }
+        let was_standalone = value["standalone"] == true;
         locate(&mut value, request, daemon);
+        if daemon == "d7y-peer" && (was_standalone || request.args.standalone) {
+            isolate(&mut value, request.args.standalone);
+        }
         let mut wanted = defaults.clone();
         overlay(&mut wanted, &value);
         overlay(&mut wanted, extra.as_ref().unwrap_or(&json!({})));
@@ -176,6 +180,25 @@ fn locate(value: &mut Value, request: &Request<'_>, daemon: &str) {
     if daemon == "d7y-peer" && !request.seeds.is_empty() {
         merge(value, &json!({"seeds": request.seeds}));
     }
+}
+
+/// A standalone peer has no secret, so it must not listen on the network. It listens there again once it has a cluster.
+fn isolate(value: &mut Value, is_wanted: bool) {
+    let local = format!("127.0.0.1:{PEER_PORT}");
+    if is_wanted {
+        let others = json!({"gossip": null, "manager": {"address": null}, "scheduler": {"address": null}});
+        merge(value, &others);
+        merge(value, &json!({"standalone": true, "transfer": {"listen": local, "advertise": null}}));
+    } else if value["standalone"] != true && value["transfer"]["listen"] == local.as_str() {
+        merge(value, &json!({"transfer": {"listen": null}}));
+    }
+}
+
+/// Whether `d7y setup --standalone` has written the peer's file.
+pub fn is_standalone(root: &Path) -> bool {
+    let peer = load(&root.join(path("d7y-peer"))).ok().flatten();
+    peer.is_some_and(|(_, value)| value["standalone"] == true)
+        && root.join(crate::containerd::RECORD).exists()
 }
 
 /// Like [`overlay`], but null removes a key, and a mapping that becomes empty is removed too.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,14 @@ pub struct State {
 impl State {
     /// A missing or damaged file only causes restarts.
     pub fn load() -> Self {
-        fs::read(FILE).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+        Self::load_below(Path::new("/"))
+    }
+
+    pub fn load_below(root: &Path) -> Self {
+        fs::read(root.join(FILE.trim_start_matches('/')))
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
     }
 
     pub fn save(&self, journal: &mut Journal) -> Result<()> {

@@ -12,9 +12,11 @@ use anyhow::{Context, Result, ensure};
 use super::files::{Content, Edit, Journal};
 use super::paths::UNIT_DIRECTORY;
 use super::report::Report;
+use super::request::Args;
 use super::state::State;
 use super::systemd::{self, SOCKET_UNIT};
 use crate::containerd::links::Link;
+use crate::containerd::repair::Keep;
 use crate::containerd::{
     self, Api, CriSettings, Document, DropIn, Installation, Layout, NAME, PROXY, RECORD, Record, Stage,
     Stanza, Version, cri, purge, repair,
@@ -27,6 +29,9 @@ pub struct Switch {
     root: PathBuf,
     /// The installed `d7y`.
     program: PathBuf,
+    keep: Keep,
+    keeps_kubelet: bool,
+    is_standalone: bool,
 }
 
 /// `d7y restore-config`, which runs before each start of containerd and the kubelet. EKS, GKE, AKS and kubeadm rewrite their files.
@@ -62,9 +67,33 @@ pub fn keep_agent(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
+/// Lets pods start without a snapshotter that is down. Images that only it has are pulled again. The next setup switches back to d7y.
+pub fn stand_down(report: &mut Report) -> Result<()> {
+    let root = Path::new("/");
+    let Record { layout, .. } = Record::load(root)?.context("containerd does not use d7y")?;
+    let program = super::plan::program_directory(root, Path::new(""))?.join("d7y");
+    let switch =
+        Switch { keep: Keep::Nothing, ..Switch::new(layout, doctor::settings::snapshotter(), root, program) };
+    let edits = switch.edits(Stage::Draining, &mut Vec::new())?;
+    switch.take(Stage::Draining, &edits, &mut Journal::default(), report)?;
+    report.message = "The snapshotter does not start, so new pods use the previous one until it does.".into();
+    Ok(())
+}
+
 impl Switch {
     pub fn new(layout: Layout, snapshotter: d7y_snapshotter::Config, root: &Path, program: PathBuf) -> Self {
-        Self { layout, snapshotter, root: root.to_owned(), program }
+        let (keep, keeps_kubelet, is_standalone) = Default::default();
+        Self { layout, snapshotter, root: root.to_owned(), program, keep, keeps_kubelet, is_standalone }
+    }
+
+    pub fn with_flags(self, args: &Args) -> Self {
+        let keep = if args.new_node { Keep::Irreplaceable } else { Keep::InUse };
+        Self { keep, keeps_kubelet: args.keep_kubelet, is_standalone: args.standalone, ..self }
+    }
+
+    /// Whether only files are written, because the host has yet to start containerd.
+    pub fn leaves_containerd_stopped(&self) -> bool {
+        self.is_standalone && !systemd::is_active(&self.layout.unit)
     }
 
     /// The files that must change for this stage.
@@ -95,12 +124,20 @@ impl Switch {
     }
 
     /// The services to restart for these edits, and those that a killed run has left.
-    pub fn to_restart(&self, edits: &[Edit]) -> Vec<String> {
+    fn outdated(&self, edits: &[Edit]) -> Vec<String> {
         let mut services = State::load().to_restart;
         services.extend(edits.iter().filter_map(|edit| edit.service.clone()));
         services.extend((!systemd::is_active(&self.layout.unit)).then(|| self.layout.unit.clone()));
         services.sort();
         services.dedup();
+        services
+    }
+
+    /// Those of them that this run restarts.
+    fn to_restart(&self, edits: &[Edit]) -> Vec<String> {
+        let Layout { unit, kubelet_unit, .. } = &self.layout;
+        let mut services = if self.leaves_containerd_stopped() { Vec::new() } else { self.outdated(edits) };
+        services.retain(|service| !self.keeps_kubelet || service != kubelet_unit || service == unit);
         services
     }
 
@@ -116,13 +153,7 @@ impl Switch {
         if copies.images.is_empty() {
             return self.take(stage, edits, journal, report);
         }
-        let directory = match stage {
-            Stage::Selected => self.snapshotter.root_directory.clone(),
-            Stage::Draining | Stage::Removed => self.layout.root_in(&self.effective()?),
-        };
-        if self.layout.kubelet.is_some() {
-            super::space::ensure_free(&directory, copies.bytes).context("cannot keep the images in use")?;
-        }
+        self.check_space(stage, &copies)?;
         let settings = self.settings_after(stage, edits)?;
         let needs_plugin = stage == Stage::Selected
             && self.with_api(async |api| api.has_snapshot(NAME, NAME).await).is_err();
@@ -131,7 +162,7 @@ impl Switch {
             self.take(Stage::Draining, &self.edits(Stage::Draining, &mut Vec::new())?, journal, report)?;
         }
         super::report::progress(format_args!("Copying the images in use to {}", settings.snapshotter));
-        let kept = self.with_api(async |api| repair::keep(api, &settings).await)?;
+        let kept = self.with_api(async |api| repair::keep(api, &settings, self.keep).await)?;
         kept.iter().for_each(|line| report.change(line));
         match needs_plugin {
             true => self.take(stage, &self.edits(stage, &mut Vec::new())?, journal, report),
@@ -139,19 +170,42 @@ impl Switch {
         }
     }
 
-    /// Reports what [`Switch::keep_images_and_take`] would do.
-    pub fn predict(&self, stage: Stage, edits: &[Edit], report: &mut Report) {
+    /// Reports what [`Switch::keep_images_and_take`] would do, and fails if the disk is too full for it.
+    pub fn predict(&self, stage: Stage, edits: &[Edit], report: &mut Report) -> Result<()> {
+        let (to_restart, kubelet_unit) = (self.to_restart(edits), &self.layout.kubelet_unit);
+        ensure!(
+            !self.keeps_kubelet || !to_restart.contains(kubelet_unit),
+            "{kubelet_unit} must restart, which would end pods; the Node's Events name them"
+        );
         // Only root can ask containerd.
         let copies = rustix::process::geteuid().is_root().then(|| self.copies(stage, edits));
-        for name in copies.and_then(Result::ok).unwrap_or_default().images {
+        let copies = copies.and_then(Result::ok).unwrap_or_default();
+        if !copies.images.is_empty() {
+            self.check_space(stage, &copies)?;
+        }
+        for name in copies.images {
             report.change(format_args!("keep the image {name}: copy it to the new snapshotter"));
         }
         edits.iter().for_each(|edit| report.change(edit));
-        self.to_restart(edits).iter().for_each(|service| report.restart(service));
+        to_restart.iter().for_each(|service| report.restart(service));
+        Ok(())
     }
 
+    fn check_space(&self, stage: Stage, copies: &repair::Copies) -> Result<()> {
+        let directory = match stage {
+            _ if self.layout.kubelet.is_none() => return Ok(()),
+            Stage::Selected => self.snapshotter.root_directory.clone(),
+            Stage::Draining | Stage::Removed => self.layout.root_in(&self.effective()?),
+        };
+        super::space::ensure_free(&directory, copies.bytes).context("cannot keep the images in use")
+    }
+
+    /// A new node has no workloads that would notice if its images are copied after the restart.
     fn copies(&self, stage: Stage, edits: &[Edit]) -> Result<repair::Copies> {
-        if !self.to_restart(edits).contains(&self.layout.unit) || !systemd::is_active(&self.layout.unit) {
+        if self.keep != Keep::InUse
+            || !self.to_restart(edits).contains(&self.layout.unit)
+            || !systemd::is_active(&self.layout.unit)
+        {
             return Ok(repair::Copies::default());
         }
         let settings = self.settings_after(stage, edits)?;
@@ -181,8 +235,8 @@ impl Switch {
         report: &mut Report,
     ) -> Result<()> {
         let Layout { unit, kubelet_unit, kubelet, .. } = &self.layout;
-        let to_restart = self.to_restart(edits);
-        State { to_restart: to_restart.clone(), ..State::load() }.save(journal)?;
+        let (to_restart, mut outdated) = (self.to_restart(edits), self.outdated(edits));
+        State { to_restart: outdated.clone(), ..State::load() }.save(journal)?;
         for edit in edits {
             report.change(edit);
             journal.apply(edit)?;
@@ -191,6 +245,9 @@ impl Switch {
             systemd::systemctl(&["daemon-reload"])?;
         }
         self.link_image_fs(stage)?;
+        if self.leaves_containerd_stopped() {
+            return State { to_restart: Vec::new(), ..State::load() }.save(journal);
+        }
         if to_restart.contains(unit) {
             report.restart(unit);
             systemd::restart(unit)?;
@@ -203,23 +260,30 @@ impl Switch {
         );
         let has_cri = self.with_api(async |api| Ok(cri::image_names(api).await?.is_some()))?;
         if has_cri {
-            self.with_api(async |api| repair::copy_local(api, &settings).await)?
+            self.with_api(async |api| repair::copy_local(api, &settings, self.keep).await)?
                 .iter()
                 .for_each(|line| report.change(line));
         }
-        if has_cri && kubelet.is_some() && report.changed && stage != Stage::Removed {
+        if has_cri
+            && kubelet.is_some()
+            && report.changed
+            && stage != Stage::Removed
+            && self.keep != Keep::Nothing
+        {
             super::report::progress("+ start a trial sandbox");
             self.with_api(cri::try_sandbox)?;
         }
         if kubelet_unit != unit && to_restart.contains(kubelet_unit) && systemd::is_active(kubelet_unit) {
             report.restart(kubelet_unit);
-            systemd::restart_and_watch(kubelet_unit)?;
+            systemd::restart_kubelet(kubelet_unit)?;
         }
         if has_cri {
-            let removed = self.with_api(async |api| repair::remove_stranded(api, &settings).await)?;
+            let removed =
+                self.with_api(async |api| repair::remove_stranded(api, &settings, self.keep).await)?;
             removed.iter().for_each(|line| report.change(line));
         }
-        State { to_restart: Vec::new(), ..State::load() }.save(journal)
+        outdated.retain(|service| !to_restart.contains(service));
+        State { to_restart: outdated, ..State::load() }.save(journal)
     }
 
     /// After a rollback: repairs the images that were pulled while the other snapshotter was selected.
@@ -288,15 +352,18 @@ impl Switch {
 
     fn containerd_edits(&self, stage: Stage) -> Result<Vec<Edit>> {
         let Layout { config, copy, drop_in, program, unit, .. } = &self.layout;
-        let stanza = self.stanza()?.with(doctor::user_namespaces_of(&self.snapshotter));
+        let mut stanza = self.stanza()?.with(doctor::user_namespaces_of(&self.snapshotter));
+        if drop_in.is_some() || copy.is_some() {
+            // The distribution may not have generated its own file yet.
+            let active = self.effective().unwrap_or_else(|_| Document::empty());
+            stanza = stanza.beside(&active).with_timeouts_for(&active);
+        }
         let with_links = |mut edits: Vec<Edit>, links: &[Link]| {
             let content = |link: &Link| link.target.clone().map_or(Content::Absent, Content::Link);
             edits.extend(links.iter().map(|link| Edit::new(&link.path, content(link))));
             Ok(edits)
         };
         if let Some(drop_in) = drop_in {
-            // The distribution may not have generated its own file yet.
-            let stanza = stanza.beside(&self.effective().unwrap_or_else(|_| Document::empty()));
             let DropIn { text, links } = DropIn::new(&stanza, stage, &self.root, config, drop_in)?;
             let content = text.map_or(Content::Absent, Content::Text);
             return with_links(vec![Edit::new(drop_in, content).read_by(unit)], &links);

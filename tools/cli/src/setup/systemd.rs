@@ -1,6 +1,7 @@
 //! The calls of `systemctl`.
 
 use std::io::{Read, Seek};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -16,6 +17,8 @@ const COMMAND_DEADLINE: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// systemd counts the kubelet as started at once. With a bad configuration it exits within this time.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The kubelet's default `healthzPort`. It listens there once it has accepted its configuration and reached its image service.
+const KUBELET_HEALTH_PORT: u16 = 10248;
 /// The first systemd with `LoadCredential`.
 const CREDENTIALS_VERSION: u32 = 247;
 
@@ -56,12 +59,15 @@ pub fn restart(unit: &str) -> Result<()> {
         .map_err(|_| anyhow::anyhow!("{unit} failed to start: {}", last_log_lines(unit)))
 }
 
-/// Restarts a service that does not report when it is ready, and checks that it keeps running.
-pub fn restart_and_watch(unit: &str) -> Result<()> {
+/// Restarts the kubelet, which does not tell systemd when it is ready, and checks that it keeps running.
+pub fn restart_kubelet(unit: &str) -> Result<()> {
     let process = || run("systemctl", &["show", "--property=MainPID", unit]);
     restart(unit)?;
-    let first = process()?;
-    std::thread::sleep(SETTLE_TIME);
+    let (first, deadline) = (process()?, Instant::now() + SETTLE_TIME);
+    while Instant::now() < deadline && TcpStream::connect((Ipv4Addr::LOCALHOST, KUBELET_HEALTH_PORT)).is_err()
+    {
+        std::thread::sleep(POLL_INTERVAL);
+    }
     ensure!(
         is_active(unit) && process()? == first,
         "{unit} exited after its restart: {}",

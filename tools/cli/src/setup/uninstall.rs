@@ -73,7 +73,7 @@ fn begin(args: &Args, report: &mut Report) -> Result<()> {
         let mut edits = host.own_program()?;
         edits.extend(switch.edits(Stage::Draining, &mut Vec::new())?);
         if args.dry_run {
-            switch.predict(Stage::Draining, &edits, report);
+            switch.predict(Stage::Draining, &edits, report)?;
         } else {
             drain(switch, &edits, report)?;
         }

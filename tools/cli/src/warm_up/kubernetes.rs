@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use d7y_kubernetes::marks::remove_marks;
 use d7y_kubernetes::{Client, SERVICE_ACCOUNT, is_node_name};
-
-use crate::kubernetes::marks::remove_marks;
 
 #[derive(clap::Args, Debug)]
 pub struct Marks {

@@ -14,7 +14,7 @@ pub const LONGEST: Duration = Duration::from_mins(30);
 const SCENARIOS: &str = "kubernetes privileged::nightly::";
 const TEST_SHARDS: usize = 4;
 /// Two scenarios run at a time, each for at most 15 minutes, so a shard may have four.
-const SCENARIO_SHARDS: usize = 5;
+const SCENARIO_SHARDS: usize = 6;
 /// Each is fuzzed for five minutes, one per core.
 const FUZZ_TARGETS_PER_PART: usize = 8;
 /// The values of `matrix --formats`. The slowest take over 15 minutes, so each is a part.
