@@ -34,7 +34,7 @@ enum Decision {
     Ignore,
     /// Add the taint with this key.
     Hold(&'static str),
-    /// The Node has a startup taint, which may stay for now.
+    /// The Node has a startup taint whose time limit has not passed.
     Wait,
     Open,
 }

@@ -152,7 +152,7 @@ impl Stanza {
         Self { disable_annotations, uses_transfer_service, ..self }
     }
 
-    /// For a file that d7y generates anew each time. `active` has the settings with which containerd runs.
+    /// For a file that d7y generates in each run. `active` has the settings with which containerd runs.
     pub fn with_timeouts_for(self, active: &Document) -> Self {
         let is_raised = |key: &[&str; 2]| active.get(key).and_then(Item::as_str) == Some(SHIM_TIMEOUT);
         let is_new = active.get(PROXY).is_none();
