@@ -154,6 +154,11 @@ impl Width {
         self.connections
     }
 
+    /// The recent rate of all connections together; 0 before the first sample.
+    pub fn bytes_per_second(&self) -> f64 {
+        self.last.bytes_per_second
+    }
+
     /// The recent rate of one busy connection; 0 before the first sample.
     pub fn bytes_per_second_each(&self) -> f64 {
         self.last.bytes_per_second / self.last.busy.max(f64::MIN_POSITIVE)

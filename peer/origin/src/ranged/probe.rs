@@ -16,12 +16,16 @@ use tokio::time::Instant;
 
 use super::Response;
 use crate::error::OriginError;
+use crate::stats::Host;
 
 /// The timed range has what the lead delivers in this time. Bytes arrive in bursts, so it is longer on a slow connection.
 const TIMED_FOR: Duration = Duration::from_millis(64);
 const MIN_TIMED_BYTES: u64 = 512 << 10;
 /// Ranges are useful if two connections reach this multiple of the lead's earlier rate.
 const GAIN: f64 = 1.3;
+/// A lead has neighbours if its host sends this multiple of one connection's rate. Their shares of a full link differ, so a range may
+/// come at their expense alone. The host's rate must then rise too, by the same part of the ranges' rate.
+const NEIGHBOURS: f64 = 1.5;
 /// Otherwise they share one limit if the lead falls below this share of it.
 const KEPT: f64 = 0.9;
 /// Otherwise the new connection may be in TCP's slow start, and the range is read again, up to this many times in all.
@@ -50,11 +54,11 @@ pub(super) struct TimedBytes {
     pub time: Duration,
 }
 
-/// The lead's recent bytes, and the least time that a response of its host took to begin.
-#[derive(Clone, Copy)]
+/// The lead's recent bytes, and the recent bytes per second of all downloads from its host.
 pub(super) struct LeadSample {
     pub delivered: TimedBytes,
-    pub response_time: Duration,
+    pub host_rate: f64,
+    pub host: Arc<Host>,
 }
 
 impl Probe {
@@ -73,7 +77,7 @@ impl Probe {
             let probed = async {
                 compare(compared, &known, limit).await?;
                 let Some((responses, sample, lead_bytes)) = timed else { return Ok(Finding::Useful) };
-                let timing = compare_rates(responses, sample, &lead_bytes);
+                let timing = compare_rates(responses, &sample, &lead_bytes);
                 let timed = tokio::time::timeout(sample.delivered.time * TIMEOUT_SAMPLES, timing).await;
                 timed.unwrap_or(Ok(Finding::NoGain)).map_err(|error| error.to_string())
             };
@@ -113,31 +117,39 @@ async fn compare(mut response: impl Response, known: &[u8], limit: Duration) -> 
 /// Reads responses and discards them, until it is clear whether their bytes come at the lead's expense.
 async fn compare_rates(
     responses: [impl Response; TIMED_ATTEMPTS],
-    LeadSample { delivered: before, response_time }: LeadSample,
+    LeadSample { delivered: before, host_rate, host }: &LeadSample,
     lead_bytes: &AtomicU64,
 ) -> Result<Finding, OriginError> {
-    let mut is_queued = true;
+    let (response_time, mut is_queued, mut is_shared) = (host.bulk_heads.quickest(), true, false);
     for mut response in responses {
         let asked = Instant::now();
         response.read().await?;
         is_queued &= asked.elapsed() > response_time * QUEUED.0 + QUEUED.1;
         let (began, lead_before, mut bytes) = (Instant::now(), lead_bytes.load(Ordering::Relaxed), 0);
+        let host_before = host.width.received();
         while let Some(part) = response.read().await? {
             bytes += part.len() as u64;
+            host.width.record_probe(part.len());
         }
         let lead =
             TimedBytes { bytes: lead_bytes.load(Ordering::Relaxed) - lead_before, time: began.elapsed() };
         // The lead delivers a burst after a lost packet, which is no gain.
         let both = lead.rate().min(before.rate()) + TimedBytes { bytes, ..lead }.rate();
+        let host_after = host.width.received();
+        let [leads, ranges] =
+            [0, 1].map(|at| TimedBytes { bytes: host_after[at] - host_before[at], ..lead }.rate());
+        is_shared =
+            *host_rate > before.rate() * NEIGHBOURS && leads + ranges < host_rate + ranges * (GAIN - 1.0);
         tracing::debug!(
             before = before.rate(),
             lead = lead.rate(),
             both,
             is_queued,
+            is_shared,
             "timed a range beside the first response"
         );
         // A range that arrives in one part has met no limit.
-        if bytes == 0 || both >= before.rate() * GAIN {
+        if bytes == 0 || (both >= before.rate() * GAIN && !is_shared) {
             return Ok(Finding::Useful);
         }
         if lead.rate() < before.rate() * KEPT {
@@ -145,5 +157,5 @@ async fn compare_rates(
         }
     }
     // The lead has lost little. Either its queue starves new connections, or a distant origin has closed each before it was fast.
-    Ok(if is_queued { Finding::NoGain } else { Finding::Useful })
+    Ok(if is_queued || is_shared { Finding::NoGain } else { Finding::Useful })
 }

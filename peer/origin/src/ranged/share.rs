@@ -51,7 +51,7 @@ impl Share {
             return Some(Plan { connections, range_bytes: FIXED_RANGE_BYTES, memory_bytes: None });
         }
         let response_time = self.host.bulk_heads.slowest();
-        let Measured { connections: all, bytes_per_second_each: each, downloads } =
+        let Measured { connections: all, bytes_per_second_each: each, downloads, .. } =
             self.host.width.measured(response_time);
         if all == 1 || (is_on_lead && all <= downloads) {
             return None;

@@ -31,6 +31,8 @@ struct Case {
     has_queue: bool,
     /// Every other 8 MiB were fetched before.
     is_half_fetched: bool,
+    /// The first download gets four times the share of the link that each other one gets.
+    is_unfair: bool,
 }
 
 struct Server {
@@ -46,6 +48,7 @@ struct Simulated {
     rest: Range<u64>,
     resume_at: u64,
     is_fork: bool,
+    part_bytes: u64,
     /// `None` without a connection.
     last_read: Option<Instant>,
 }
@@ -71,7 +74,7 @@ impl Response for Simulated {
                 return Err(OriginError::Changed { host: "simulated".into() });
             }
         }
-        let (bytes, now) = (PART.min(self.rest.end - self.rest.start), Instant::now());
+        let (bytes, now) = (self.part_bytes.min(self.rest.end - self.rest.start), Instant::now());
         let sent_at = {
             let (_, sent, link_free) = &mut *state.lock();
             (*sent, *link_free) = (*sent + bytes, now.max(*link_free) + time(bytes, case.link));
@@ -92,7 +95,8 @@ impl Response for Simulated {
     }
 
     fn fork(&self, rest: Range<u64>) -> Self {
-        Self { server: self.server.clone(), rest, resume_at: 0, is_fork: true, last_read: None }
+        let (server, part_bytes) = (self.server.clone(), self.part_bytes);
+        Self { server, rest, resume_at: 0, is_fork: true, part_bytes, last_read: None }
     }
 
     fn succeed(&mut self, _: &Self) {}
@@ -122,12 +126,13 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
     let (began, size) = (Instant::now(), case.mib << 20);
     let host = Hosts::new(1).get("simulated");
     let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
-    let read = async |_| {
+    let read = async |file| {
         let lead = Simulated {
             server: server.clone(),
             rest: 0..size,
             resume_at: 0,
             is_fork: false,
+            part_bytes: if case.is_unfair && file > 0 { PART / 4 } else { PART },
             last_read: None,
         };
         let fetched = case.is_half_fetched.then(|| Arc::new(EveryOther) as _);
@@ -159,6 +164,7 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         is_cold: false,
         has_queue: false,
         is_half_fetched: false,
+        is_unfair: false,
     };
     for (what, case, files, least_rate, most_copies, most_requests) in [
         ("one file", cloud, 1, 125.0, 1.01, 4000),
@@ -171,6 +177,14 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
             12.5,
             1.03,
             16,
+        ),
+        (
+            "layers with unequal shares",
+            Case { mib: 64, each: 90.0, link: 12.0, is_unfair: true, ..cloud },
+            4,
+            11.0,
+            1.02,
+            30,
         ),
         ("a short file", Case { mib: 16, ..cloud }, 1, 4.0, 1.0, 1),
         ("a link for one request", Case { mib: 256, expires: 0, ..cloud }, 1, 4.2, 1.0, 4),
@@ -194,7 +208,8 @@ async fn a_full_link_delivers_in_order_without_delay(case: Case) {
     let (began, size) = (Instant::now(), case.mib << 20);
     let host = Hosts::new(1).get("simulated");
     let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
-    let lead = Simulated { server, rest: 0..size, resume_at: 0, is_fork: false, last_read: None };
+    let lead =
+        Simulated { server, rest: 0..size, resume_at: 0, is_fork: false, part_bytes: PART, last_read: None };
     let check = async |at: u64, part: Bytes| {
         let delay = began.elapsed().as_secs_f64() - at as f64 / 1e6 / case.link;
         assert!(delay < 0.35, "byte {at} is {delay} s late");

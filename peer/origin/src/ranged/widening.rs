@@ -104,11 +104,13 @@ impl Widening {
                     let sample = (self.fixed.is_none() && host.width.is_first_trial()).then(|| {
                         // The watch may have begun long before the rate has changed.
                         let time = watch.since.elapsed().min(LONGEST_SAMPLE);
-                        let rate = host.width.measured(response_time).bytes_per_second_each;
+                        let measured = host.width.measured(response_time);
+                        let rate = measured.bytes_per_second_each;
                         let bytes = ((rate * time.as_secs_f64()) as u64).min(watch.bytes);
                         LeadSample {
                             delivered: TimedBytes { bytes, time },
-                            response_time: host.bulk_heads.quickest(),
+                            host_rate: measured.bytes_per_second,
+                            host: host.clone(),
                         }
                     });
                     self.stage = RangeStage::Probing(Probe::start(lead, known, limit, sample));
