@@ -9,7 +9,7 @@
 //! bytes u32, offset in the chunk i32, algorithm u8, digest 32. What of a slice lies outside the chunk is hashed and dropped.
 //! A member without slices goes on in the next, whose slices count from the beginning of both.
 
-use std::cell::LazyCell;
+use std::cell::{LazyCell, RefCell};
 use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::sync::Arc;
@@ -131,6 +131,7 @@ impl Coding {
                 _ => Err(io::ErrorKind::InvalidData.into()),
             },
             Self::Gzip => Gzip::new(stored, u64::MAX).read_exact(out),
+            Self::Zstd if decode_whole_zstd(stored, out) => Ok(()),
             Self::Zstd => zstd::Decoder::with_buffer(stored)?.read_exact(out),
             Self::Deflate => {
                 let Resume { bit, byte, window } = resume;
@@ -145,6 +146,15 @@ impl Coding {
             }
         }
     }
+}
+
+/// Returns false unless `stored` decodes to exactly the length of `out`. A streaming decoder would allocate a window for each member,
+/// and copy every byte out of it.
+fn decode_whole_zstd(stored: &[u8], out: &mut [u8]) -> bool {
+    thread_local!(static DECODER: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default());
+    DECODER
+        .with_borrow_mut(|decoder| decoder.decompress_to_buffer(stored, out))
+        .is_ok_and(|bytes| bytes == out.len())
 }
 
 /// Never that of a chunk's data.
