@@ -3,7 +3,8 @@
 //! Image pull secrets and what the kubelet's credential providers give come with each pull, and containerd tells its snapshotters
 //! nothing of them. A kubelet that asks here (`imageServiceEndpoint`) lets this node's peer read private layers with the same
 //! login. All calls go on to containerd as they came, whatever they are; an image whose start was denied is asked for under a name that
-//! no image has, so that the kubelet pulls it. The answer to `ImageFsInfo` is raised to include the peer's store.
+//! no image has, so that the kubelet pulls it. The answer to `ImageFsInfo` is raised to include the peer's store. The [`Gate`] may delay
+//! the answers about a pod's image.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ use tower::{Service, ServiceExt};
 
 use crate::denied::Denied;
 use crate::meta::{Filters, Store};
+use crate::pods::Gate;
 use crate::resolve::containerd;
 
 const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
@@ -38,6 +40,8 @@ const NO_IMAGE: &str = "d7y.invalid/denied:latest";
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The pull waits for the peer no longer than this: containerd does it all the same.
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
+/// The kubelet gives up a call other than a pull after two minutes by default. It repeats one that fails.
+const STATUS_LIMIT: Duration = Duration::from_secs(100);
 /// What stands before a message: whether it is compressed, and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
 const PREFIX_BYTES: usize = 5;
 
@@ -47,28 +51,34 @@ pub struct ImageService {
     peer: LocalClient,
     denied: Arc<Denied>,
     store: Arc<Store>,
+    gate: Gate,
 }
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: PathBuf, peer: LocalClient, denied: Arc<Denied>, store: Arc<Store>) -> Self {
-        Self { containerd: containerd(socket), peer, denied, store }
+        let containerd = containerd(socket);
+        let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store));
+        Self { containerd, peer, denied, store, gate }
     }
 
     async fn pass_on(mut self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let is_usage = request.uri().path() == IMAGE_FS_INFO;
-        let request = match request.uri().path() {
+        let (request, pulled) = match request.uri().path() {
             PULL_IMAGE | IMAGE_STATUS => self.look_into(request).await?,
-            _ => request,
+            _ => (request, None),
         };
         let away = |error: tonic::transport::Error| {
             Status::unavailable(format!("containerd does not answer; check containerd.socket: {error}"))
         };
         let response = self.containerd.ready().await.map_err(away)?.call(request).await.map_err(away)?;
-        if is_usage && !response.headers().contains_key("grpc-status") {
-            return self.add_store(response).await;
+        // An error has its status in the headers.
+        match pulled {
+            _ if response.headers().contains_key("grpc-status") => Ok(response),
+            Some(image) => self.gate.wait(&image, Duration::MAX).await.map(|()| response),
+            None if is_usage => self.add_store(response).await,
+            None => Ok(response),
         }
-        Ok(response)
     }
 
     /// containerd asks for a layer's usage once, when little of it has arrived, and never hears of preheated data or files.
@@ -86,17 +96,24 @@ impl ImageService {
         Ok(Response::from_parts(head, Body::new(body.with_trailers(std::future::ready(trailers)))))
     }
 
-    async fn look_into(&self, request: Request<Body>) -> Result<Request<Body>, Status> {
+    /// Returns the request to pass on, and the image if it is a pull.
+    async fn look_into(&self, request: Request<Body>) -> Result<(Request<Body>, Option<ImageSpec>), Status> {
         let (head, body) = request.into_parts();
         let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
         let mut body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
-        let image = || message_of::<ImageRequest>(&body).and_then(|status| status.image);
+        let mut pulled = None;
         if head.uri.path() == PULL_IMAGE {
             self.note_login(&body).await;
-        } else if image().is_some_and(|spec| self.denied.take(&spec.image)) {
-            body = framed(&ImageRequest { image: Some(ImageSpec { image: NO_IMAGE.into() }) });
+            pulled = message_of::<PullImageRequest>(&body).and_then(|pull| pull.image);
+        } else if let Some(spec) = message_of::<ImageRequest>(&body).and_then(|status| status.image) {
+            if self.denied.take(&spec.image) {
+                let image = Some(ImageSpec { image: NO_IMAGE.into(), ..ImageSpec::default() });
+                body = framed(&ImageRequest { image, verbose: false });
+            } else {
+                self.gate.wait(&spec, STATUS_LIMIT).await?;
+            }
         }
-        Ok(Request::from_parts(head, Body::new(Full::new(body))))
+        Ok((Request::from_parts(head, Body::new(Full::new(body))), pulled))
     }
 
     async fn note_login(&self, pull: &Bytes) {
@@ -166,7 +183,7 @@ mod tests {
             frame.extend(message.encode_to_vec());
             Bytes::from(frame)
         };
-        let image = Some(ImageSpec { image: "registry.example/app:1".into() });
+        let image = Some(ImageSpec { image: "registry.example/app:1".into(), ..ImageSpec::default() });
         let auth =
             AuthConfig { username: "robot".into(), password: "s3cret".into(), ..AuthConfig::default() };
         let with = PullImageRequest { image: image.clone(), auth: Some(auth) };

@@ -36,6 +36,7 @@ mod metrics;
 mod models;
 mod overlay;
 mod place;
+pub mod pods;
 mod prepare;
 mod program;
 mod promote;

@@ -41,6 +41,7 @@ use crate::lost;
 use crate::meta::{MetaError, Store};
 use crate::metrics::Metrics;
 use crate::place::Place;
+use crate::pods::SlowReads;
 use crate::pulls::Pulls;
 use crate::resolve::{ContainerdContent, Resolver};
 use crate::service::SnapshotsService;
@@ -89,6 +90,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         .context("cannot make rootDirectory or runDirectory")?;
     let peer = LocalClient::new(&config.peer.socket);
     let (snapshotter, session) = take_over(&config, &tasks, place, &peer, watched).await?;
+    snapshotter.look_at_images();
     // After the last step that can refuse the start, and before the first request that mounts a layer.
     format.raise()?;
 
@@ -181,6 +183,7 @@ async fn take_over(
         metrics: metrics.clone(),
         recorder: Arc::clone(&recorder),
         starts: Arc::clone(&starts),
+        slow_reads: report_slow_reads(tasks, Arc::clone(&store)),
         failures: Failures::default(),
         turns: Default::default(),
         warned: Default::default(),
@@ -206,7 +209,7 @@ async fn take_over(
     let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
     keep_at_service_manager(&session, is_new);
     let differ = config.containerd.socket.clone().map(Differ::new).map(Arc::new);
-    let snapshotter = Arc::new(Snapshotter {
+    let snapshotter = Snapshotter {
         store,
         layers,
         disks,
@@ -235,9 +238,15 @@ async fn take_over(
         stored: Default::default(),
         _lock: lock,
         cleaning: Default::default(),
-    });
-    snapshotter.look_at_images();
-    Ok((snapshotter, session))
+    };
+    Ok((Arc::new(snapshotter), session))
+}
+
+fn report_slow_reads(tasks: &Tasks, store: Arc<Store>) -> Arc<SlowReads> {
+    let reads = Arc::new(SlowReads::default());
+    let reported = Arc::clone(&reads);
+    supervise(tasks, "slow reads", async move { reported.report(&store).await });
+    reads
 }
 
 fn resolver(config: &Config) -> Option<Resolver> {

@@ -60,8 +60,9 @@ rules:
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
   {{- if $isHost }}
   - {apiGroups: [""], resources: [nodes, nodes/status], verbs: [patch]}
-  # To find the pods that a restart of the kubelet would end.
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
+  # To find the pods that a restart of the kubelet would end, their probes, and the namespaces that want complete images.
+  - {apiGroups: [""], resources: [pods], verbs: [get, list]}
+  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
   {{- end }}
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---

@@ -2,11 +2,17 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_peer_client::{Answer, digest_from_wire, layer_from_wire};
 use d7y_peer_engine::cache::completion::ImageLayers;
-use d7y_proto::local::{BlobDestination, OfferBlob, ReadBlob, Reason, SetImageLayers};
+use d7y_peer_engine::failure::chain;
+use d7y_peer_engine::fetch::downloader::missing::{ImageChunks, Scope};
+use d7y_peer_engine::traces::{Traces, chunks_of};
+use d7y_proto::local::{
+    BlobDestination, FetchImage, MissingBytes, OfferBlob, ReadBlob, Reason, SetImageLayers, response,
+};
 use d7y_store::Destination;
 use d7y_types::OpenFailure;
 use futures_util::StreamExt;
@@ -26,6 +32,40 @@ pub async fn set_layers(services: &Services, wanted: SetImageLayers) -> Answer {
     all.extend(layers.into_iter().map(|layer| (layer.task(), Some(layer.into()))));
     services.engine.completer.set_layers(all).await;
     done()
+}
+
+pub async fn fetch(services: &Services, traces: &Traces, wanted: FetchImage) -> Answer {
+    let tasks = wanted.layers.iter().map(|raw| digest_from_wire(raw)).collect::<Result<Vec<_>, _>>();
+    let (Ok(manifest), Ok(tasks)) = (digest_from_wire(&wanted.manifest_digest), tasks) else {
+        return Answer::failure(Reason::Invalid, "a digest is malformed");
+    };
+    let (engine, answer) = (&services.engine, |missing| Answer::of(response::Kind::MissingBytes(missing)));
+    let incomplete = engine.completer.incomplete();
+    let risk = incomplete.iter().filter(|it| tasks.contains(&it.task)).find_map(|it| it.risk.as_ref());
+    let Some(mut layers) = tasks.iter().map(|task| engine.cache.layer(*task)).collect::<Option<Vec<_>>>()
+    else {
+        return match risk.filter(|_| wanted.completes) {
+            Some(risk) => Answer::failure(Reason::Unavailable, risk.clone()),
+            None => answer(MissingBytes { lacks_index: true, ..MissingBytes::default() }),
+        };
+    };
+    layers.retain(|layer| layer.missing_chunks() > 0);
+    let (scope, trace) = match risk {
+        _ if layers.is_empty() => return answer(MissingBytes::default()),
+        Some(risk) if wanted.completes => return Answer::failure(Reason::Unavailable, risk.clone()),
+        _ if wanted.completes => (Scope::Complete, Vec::new()),
+        _ => (Scope::Start, chunks_of(&traces.of_image(manifest).await)),
+    };
+    match ImageChunks::open(&engine.downloader, layers, trace, scope).await {
+        Ok(chunks) => {
+            let deadline = Duration::from_millis(wanted.deadline_ms.into());
+            // The counts show the caller whether anything has arrived.
+            let _ = tokio::time::timeout(deadline, chunks.fetch(wanted.bytes)).await;
+            let (traced, all) = chunks.missing_bytes();
+            answer(MissingBytes { traced, all, lacks_index: false })
+        }
+        Err(error) => Answer::failure(Reason::Unavailable, chain(&error)),
+    }
 }
 
 pub async fn take_blob(services: &Services, offer: OfferBlob, file: Option<OwnedFd>) -> Answer {

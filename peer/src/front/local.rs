@@ -58,6 +58,9 @@ impl Handler for LocalService {
             Some(request::Kind::TakeDescriptor(take)) => self.unpark(&take.name),
             Some(request::Kind::RecordTrace(trace)) => self.record(trace).await,
             Some(request::Kind::GetTrace(wanted)) => self.trace(&wanted.manifest_digest).await,
+            Some(request::Kind::FetchImage(wanted)) => {
+                images::fetch(&self.services, &self.traces, wanted).await
+            }
             Some(request::Kind::PinLayers(pin)) => self.pin(&pin.digests),
             Some(request::Kind::GetStatus(_)) => self.status(),
             Some(request::Kind::SetImageLayers(layers)) => images::set_layers(&self.services, layers).await,

@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::layers::device::{Device, DeviceError, DeviceSlot, remaining};
 use crate::layers::turns::Turns;
 use crate::metrics::{Metrics, ReadResult};
+use crate::pods::SlowReads;
 use crate::starts::{Starts, Wait, source_name};
 use crate::trace::Recorder;
 
@@ -96,6 +97,7 @@ pub struct Reader {
     pub metrics: Metrics,
     pub recorder: Arc<Recorder>,
     pub starts: Arc<Starts>,
+    pub slow_reads: Arc<SlowReads>,
     pub failures: Failures,
     pub turns: Turns,
     /// The time of the last warning about a stalled read.
@@ -266,6 +268,7 @@ impl Reader {
         let span = self.spans.root(|| request);
         let caller = span.map_or_else(|| Caller::new(request), |span| span.caller());
         let mut miss = Miss { source, waiting, caller, given_by: GivenBy::default() };
+        let slow_read = self.slow_reads.begin(layer);
         // Without a turn the deadline has passed. The read then succeeds only if its data has arrived meanwhile.
         let turn = self.turns.take(layer, &mut miss.waiting.deadline, self.deadline).await;
         let result = tokio::select! {
@@ -277,6 +280,7 @@ impl Reader {
             turn.succeed();
         }
         let (took, failed) = (began.elapsed(), result.is_err());
+        slow_read.end(failed);
         let GivenBy { source: giver, parent } = miss.given_by;
         let wait = Wait { request, layer, range, began, took, source: giver, parent, failed };
         self.metrics.missed(source_name(giver), took);

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_proto::layer_to_wire;
-use d7y_proto::local::{self, Request, request};
+use d7y_proto::local::{self, Request, request, response};
 use d7y_types::{LayerRef, Sha256Digest};
 use tokio::net::UnixStream;
 
 use super::{ClientError, LocalClient};
+
+/// The time that the peer gets to look up a trace and to read chunk tables, besides the time of a download.
+const COUNTING_TIME: Duration = Duration::from_secs(3);
 
 impl LocalClient {
     /// Tells which layers the images of this node have, and which of them the peer is to complete. Returns when the space of those that
@@ -23,6 +26,15 @@ impl LocalClient {
         let digests = tasks.into_iter().map(|task| task.0.to_vec()).collect();
         let layers = readable.iter().map(layer_to_wire).collect();
         self.done(request::Kind::SetImageLayers(local::SetImageLayers { digests, layers }), deadline).await
+    }
+
+    /// Downloads missing chunks of an image, and returns what is still missing then.
+    pub async fn fetch_image(&self, wanted: local::FetchImage) -> Result<local::MissingBytes, ClientError> {
+        let deadline = Duration::from_millis(wanted.deadline_ms.into()) + COUNTING_TIME;
+        match self.kind(request::Kind::FetchImage(wanted), deadline).await? {
+            response::Kind::MissingBytes(missing) => Ok(missing),
+            _ => Err(ClientError::Malformed),
+        }
     }
 
     /// The blob of a layer as its origin has it, unverified, through a stream socket. A failure in the middle ends the stream.

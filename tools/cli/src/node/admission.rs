@@ -4,19 +4,17 @@
 //! present labels.
 
 use anyhow::Result;
-use d7y_kubernetes::{Client, Error};
+use d7y_kubernetes::Error;
 use serde_json::Value;
+
+use super::status::Status;
 
 /// A message names at most this many pods.
 const MAX_NAMED: usize = 5;
 
 /// Returns a sentence that names them, or `None` if there are none.
-pub async fn obstacle(client: &Client, node: &Value) -> Result<Option<String>> {
-    let name = text(&node["metadata"]["name"]);
-    let pods = match client
-        .get(&format!("/api/v1/pods?resourceVersion=0&fieldSelector=spec.nodeName%3D{name}"))
-        .await
-    {
+pub async fn obstacle(status: &Status<'_>, node: &Value) -> Result<Option<String>> {
+    let pods = match status.pods().await {
         // The chart of an earlier release does not allow this request.
         Err(Error::Status { code: 403, .. }) => return Ok(None),
         pods => pods?,
@@ -65,7 +63,7 @@ fn holds(rule: &Value, value: &Value) -> bool {
     }
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 

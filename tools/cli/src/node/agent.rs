@@ -16,6 +16,7 @@ use super::host::{self, Pulse};
 use super::installer::{DaemonSettings, Installer};
 use super::leases;
 use super::membership::{Membership, Owner};
+use super::pods::Pods;
 use super::removal::Removal;
 use super::state::State;
 use super::status::{CLOSED_TAINT, RETRY, Status, installed_revision};
@@ -92,9 +93,11 @@ impl<'a> Agent<'a> {
                 self.run_until(self.release.wait_for_withdrawal(), uninstall).await;
             }
         };
+        let pods = Pods::new(self.release.client(), &self.status);
         tokio::select! {
             biased;
             result = signal => result,
+            () = pods.serve() => Ok(()),
             result = work => result,
         }
     }

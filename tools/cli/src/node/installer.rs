@@ -94,7 +94,7 @@ impl<'a> Installer<'a> {
         };
         let mut plan = setup.run(&["--dry-run"]).await;
         if plan.restarts_runtime()
-            && let Some(obstacle) = admission::obstacle(self.release.client(), node).await?
+            && let Some(obstacle) = admission::obstacle(self.status, node).await?
         {
             let message =
                 format!("{obstacle} Until then, images that need a pull secret may be downloaded in full.");
@@ -150,7 +150,7 @@ impl<'a> Installer<'a> {
     pub async fn stand_down(&mut self, node: &Value) {
         self.discard();
         // The kubelet starts no pod until it has left d7y's image service, so this restart cannot wait.
-        let ended = admission::obstacle(self.release.client(), node).await.ok().flatten().unwrap_or_default();
+        let ended = admission::obstacle(self.status, node).await.ok().flatten().unwrap_or_default();
         let report = match self.staging().await {
             Ok(staging) => staging.run(&["setup", "--stand-down"]).await,
             Err(error) => Report::failed(&error),

@@ -11,6 +11,7 @@ mod installer;
 mod leases;
 mod membership;
 mod mirror;
+mod pods;
 mod removal;
 mod state;
 mod status;

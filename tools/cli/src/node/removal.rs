@@ -58,9 +58,7 @@ impl<'a> Removal<'a> {
             }
         }
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-        while let Some(obstacle) =
-            admission::obstacle(self.release.client(), &self.status.node().await?).await?
-        {
+        while let Some(obstacle) = admission::obstacle(self.status, &self.status.node().await?).await? {
             self.status.report(State::UninstallFailed, &obstacle).await;
             tokio::time::sleep(backoff.next_delay()).await;
         }

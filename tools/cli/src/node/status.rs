@@ -59,6 +59,13 @@ impl<'a> Status<'a> {
         Ok(self.client.get(&self.path()).await?)
     }
 
+    /// The list of this node's pods, from the API server's cache.
+    pub async fn pods(&self) -> Result<Value, d7y_kubernetes::Error> {
+        self.client
+            .get(&format!("/api/v1/pods?resourceVersion=0&fieldSelector=spec.nodeName%3D{}", self.name))
+            .await
+    }
+
     /// Gives the Node its condition if it has none. `helm uninstall` waits only for such Nodes.
     pub async fn announce(&self) -> Result<()> {
         match condition(&self.node().await?, CONDITION) {
@@ -187,11 +194,19 @@ impl<'a> Status<'a> {
     }
 
     async fn event(&self, kind: &str, reason: &str, message: &str) {
+        // The kubelet also gives the name as the UID, and `kubectl describe node` searches for it.
+        let node = json!({ "apiVersion": "v1", "kind": "Node", "name": self.name, "uid": self.name });
+        self.event_of(node, kind, reason, message).await;
+    }
+
+    /// A failure is only logged.
+    pub async fn event_of(&self, object: Value, kind: &str, reason: &str, message: &str) {
         eprintln!("d7y: {reason}: {message}");
+        // Events of objects without a namespace belong in `default`.
+        let path = format!("/api/v1/namespaces/{}/events", object["namespace"].as_str().unwrap_or("default"));
         let event = json!({
             "metadata": { "generateName": "d7y-" },
-            // The kubelet also gives the name as the UID, and `kubectl describe node` searches for it.
-            "involvedObject": { "apiVersion": "v1", "kind": "Node", "name": self.name, "uid": self.name },
+            "involvedObject": object,
             "source": { "component": "d7y", "host": self.name },
             "type": kind,
             "reason": format!("D7y{reason}"),
@@ -200,8 +215,7 @@ impl<'a> Status<'a> {
             "lastTimestamp": now(),
             "count": 1,
         });
-        // Events of objects without a namespace belong in `default`.
-        if let Err(error) = self.client.create("/api/v1/namespaces/default/events", &event).await {
+        if let Err(error) = self.client.create(&path, &event).await {
             eprintln!("d7y: cannot record the Event: {error}");
         }
     }

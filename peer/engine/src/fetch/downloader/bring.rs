@@ -89,10 +89,10 @@ impl Downloader {
     }
 
     /// Brings what is missing of these chunks, with `fetch` what is nowhere on this disk.
-    async fn bring(
+    pub(super) async fn bring(
         &self,
         layer: &Arc<Layer>,
-        chunks: std::ops::Range<u32>,
+        chunks: impl Iterator<Item = u32>,
         fetch: impl AsyncFnOnce(Vec<u32>) -> Result<Brought, FetchError>,
     ) -> Result<Brought, FetchError> {
         let missing: Vec<u32> = chunks.filter(|number| !layer.readable().get(*number)).collect();

@@ -1,10 +1,12 @@
 //! [`Downloader`], the owner of the fetch loop and of the searches for chunks on this disk.
 //!
-//! `bring` and `reread` serve readers. `back_to_source` runs the core's errands for chunks that no peer has, and `requests` has the
+//! `bring` and `reread` serve readers, and `missing` pods that wait for an image.
+//! `back_to_source` runs the core's errands for chunks that no peer has, and `requests` has the
 //! single requests to other peers that these need.
 
 mod back_to_source;
 pub mod bring;
+pub mod missing;
 mod requests;
 mod reread;
 

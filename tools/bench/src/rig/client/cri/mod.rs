@@ -126,10 +126,10 @@ impl Cri {
 
     /// By its id.
     pub fn remove_image(&self, node: &Node, id: &str) -> Result<()> {
-        let image = Some(ImageSpec { image: id.to_owned() });
+        let image = Some(ImageSpec { image: id.to_owned(), ..Default::default() });
         self.finish(async {
             let mut images = Runtime::connect(node.socket()).await?.images;
-            images.remove_image(ImageRequest { image }).await.context("RemoveImage").map(drop)
+            images.remove_image(ImageRequest { image, verbose: false }).await.context("RemoveImage").map(drop)
         })
     }
 
@@ -182,7 +182,7 @@ impl Cri {
             Snapshotter::D7y => self.image_service(node).await?,
             Snapshotter::Overlayfs | Snapshotter::Nydus => Runtime::connect(node.socket()).await?.images,
         };
-        let status = ImageRequest { image: Some(spec(image)) };
+        let status = ImageRequest { image: Some(spec(image)), verbose: false };
         if self.if_not_present
             && images.image_status(status).await.context("ImageStatus")?.into_inner().image.is_some()
         {
@@ -315,7 +315,7 @@ impl Runtime {
 }
 
 fn spec(image: &Wanted) -> ImageSpec {
-    ImageSpec { image: image.reference.to_string() }
+    ImageSpec { image: image.reference.to_string(), ..Default::default() }
 }
 
 /// Its control group is below the lab's, so that it goes with the lab.

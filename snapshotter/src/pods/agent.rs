@@ -1,0 +1,82 @@
+//! The snapshotter's requests to the node's agent. Each connection has one request and one reply, in JSON.
+//!
+//! The agent's pod has the host's network namespace, so the two meet at an abstract socket, which leaves no file behind. Such a socket has no
+//! permissions, so each side checks that the other is root.
+
+use std::io;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+pub const SOCKET: &str = "\0d7y-agent";
+/// With the value `true`, a pod or its namespace asks for complete images. A pod's own value has priority.
+pub const COMPLETE_IMAGES: &str = "d7y.io/complete-images";
+/// A pod does not wait longer for an agent, or for its API server.
+const DEADLINE: Duration = Duration::from_secs(5);
+/// A report of a thousand containers fits.
+const MAX_MESSAGE_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Request {
+    /// The reply has the pod's [`Needs`].
+    Needs {
+        namespace: String,
+        pod: String,
+        image: String,
+    },
+    Report(Vec<SlowContainer>),
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Needs {
+    pub complete_images: bool,
+    /// The least time after its start at which a probe can kill a container of the image.
+    pub probe_seconds: Option<u64>,
+}
+
+/// The reads of a container's layers in one period. Other containers with those layers may have made them.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SlowContainer {
+    pub id: String,
+    pub waited_seconds: u64,
+    pub period_seconds: u64,
+    pub failed_reads: u64,
+}
+
+/// Fails on a node without an agent.
+pub(super) async fn ask(request: &Request) -> io::Result<Needs> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(SOCKET).await?;
+        send(&mut stream, request).await?;
+        receive(&mut stream).await
+    };
+    tokio::time::timeout(DEADLINE, exchange).await?
+}
+
+pub async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+    require_root(stream)?;
+    stream.write_all(&serde_json::to_vec(message)?).await?;
+    stream.shutdown().await
+}
+
+pub async fn receive<T: for<'a> Deserialize<'a>>(stream: &mut UnixStream) -> io::Result<T> {
+    require_root(stream)?;
+    let mut message = Vec::new();
+    tokio::time::timeout(DEADLINE, stream.take(MAX_MESSAGE_BYTES).read_to_end(&mut message)).await??;
+    Ok(serde_json::from_slice(&message)?)
+}
+
+fn require_root(stream: &UnixStream) -> io::Result<()> {
+    match stream.peer_cred()?.uid() {
+        0 => Ok(()),
+        _ => Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the other end of the agent's socket is not root",
+        )),
+    }
+}

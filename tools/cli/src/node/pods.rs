@@ -1,0 +1,173 @@
+//! Answers the snapshotter's questions about pods, and records its reports of slow reads as Events (`docs/adr/0059`).
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use d7y_kubernetes::{Client, is_node_name};
+use d7y_snapshotter::pods::agent::{self, COMPLETE_IMAGES, Needs, Request, SOCKET, SlowContainer};
+use futures_util::stream::{self, StreamExt};
+use serde_json::{Value, json};
+use tokio::net::{UnixListener, UnixStream};
+
+use super::admission::items;
+use super::status::Status;
+
+/// The least interval between two equal Events of a container.
+const EVENT_EVERY: Duration = Duration::from_secs(600);
+const MAX_REQUESTS: usize = 32;
+/// The pause after the socket has failed. The previous agent may still have it.
+const RETRY: Duration = Duration::from_secs(5);
+
+pub struct Pods<'a> {
+    client: &'a Client,
+    status: &'a Status<'a>,
+    /// The times of the recent Events, by container id and reason.
+    recorded: RefCell<HashMap<(String, &'static str), Instant>>,
+}
+
+impl<'a> Pods<'a> {
+    pub fn new(client: &'a Client, status: &'a Status<'a>) -> Self {
+        Self { client, status, recorded: RefCell::default() }
+    }
+
+    /// Never returns.
+    pub async fn serve(&self) {
+        let answer = async |stream| {
+            if let Err(error) = self.answer(stream).await {
+                eprintln!("d7y: cannot answer the snapshotter: {error:#}");
+            }
+        };
+        loop {
+            match UnixListener::bind(SOCKET) {
+                Ok(listener) => {
+                    let accept =
+                        async |listener: UnixListener| Some((listener.accept().await.ok()?.0, listener));
+                    stream::unfold(listener, accept).for_each_concurrent(MAX_REQUESTS, answer).await;
+                }
+                Err(error) => {
+                    eprintln!("d7y: cannot listen for the snapshotter, so pods get no Events: {error}")
+                }
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn answer(&self, mut stream: UnixStream) -> Result<()> {
+        let needs = match agent::receive(&mut stream).await? {
+            Request::Needs { namespace, pod, image } => {
+                ensure!(is_node_name(&namespace) && is_node_name(&pod), "{namespace}/{pod} is no pod's name");
+                let namespace = format!("/api/v1/namespaces/{namespace}");
+                let pod = format!("{namespace}/pods/{pod}");
+                let (namespace, pod) = tokio::try_join!(self.client.get(&namespace), self.client.find(&pod))?;
+                needs(&namespace, &pod.unwrap_or_default(), &image)
+            }
+            Request::Report(containers) => self.record(&containers).await.map(|()| Needs::default())?,
+        };
+        Ok(agent::send(&mut stream, &needs).await?)
+    }
+
+    async fn record(&self, containers: &[SlowContainer]) -> Result<()> {
+        self.recorded.borrow_mut().retain(|_, at| at.elapsed() < EVENT_EVERY);
+        let key = |slow: &SlowContainer| (slow.id.clone(), event(slow).0);
+        let new: Vec<_> =
+            containers.iter().filter(|it| !self.recorded.borrow().contains_key(&key(it))).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let pods = self.status.pods().await.context("cannot list this node's pods")?;
+        for slow in new {
+            self.recorded.borrow_mut().insert(key(slow), Instant::now());
+            if let Some(object) = items(&pods["items"]).find_map(|pod| container_of(pod, &slow.id)) {
+                let (reason, message) = event(slow);
+                self.status.event_of(object, "Warning", reason, &message).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The kubelet adds `:latest` to an image without a tag.
+fn needs(namespace: &Value, pod: &Value, image: &str) -> Needs {
+    let containers = ["initContainers", "containers"].into_iter().flat_map(|kind| items(&pod["spec"][kind]));
+    let has_image = |container: &&Value| {
+        container["image"] == image
+            || image.strip_suffix(":latest").is_some_and(|name| container["image"] == name)
+    };
+    let probe_seconds = containers.filter(has_image).filter_map(|container| {
+        // A liveness probe begins only after the startup probe has succeeded.
+        let probe = container.get("startupProbe").or(container.get("livenessProbe"))?;
+        let [delay, period, failures] = ["initialDelaySeconds", "periodSeconds", "failureThreshold"]
+            .map(|key| probe[key].as_u64().unwrap_or(0));
+        Some(delay + period * failures.saturating_sub(1))
+    });
+    Needs {
+        complete_images: namespace["metadata"]["annotations"][COMPLETE_IMAGES] == "true",
+        probe_seconds: probe_seconds.min(),
+    }
+}
+
+/// An Event's reference to the container with this id, if the pod has it.
+fn container_of(pod: &Value, id: &str) -> Option<Value> {
+    let (id, metadata) = (format!("containerd://{id}"), &pod["metadata"]);
+    [("initContainerStatuses", "initContainers"), ("containerStatuses", "containers")].iter().find_map(
+        |(statuses, kind)| {
+            let name = items(&pod["status"][statuses]).find(|status| status["containerID"] == *id)?["name"]
+                .as_str()?;
+            Some(json!({
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "namespace": metadata["namespace"],
+                "name": metadata["name"],
+                "uid": metadata["uid"],
+                "fieldPath": format!("spec.{kind}{{{name}}}"),
+            }))
+        },
+    )
+}
+
+fn event(slow: &SlowContainer) -> (&'static str, String) {
+    let SlowContainer { waited_seconds, period_seconds, failed_reads, .. } = slow;
+    match failed_reads {
+        0 => (
+            "SlowReads",
+            format!(
+                "Reads of the container's image waited {waited_seconds} of the last {period_seconds} s for downloads, and its probes count that time. \
+                 To download the image before the start, annotate the pod or its namespace with {COMPLETE_IMAGES}=true."
+            ),
+        ),
+        _ => (
+            "ReadsFailed",
+            format!(
+                "{failed_reads} reads of the container's image failed with an I/O error, because their data could not be downloaded. \
+                 Run `d7y status` in the node's d7y-node pod."
+            ),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tightest_probe_of_the_images_containers_counts() {
+        let probe = |delay, failures| json!({ "initialDelaySeconds": delay, "periodSeconds": 10, "failureThreshold": failures });
+        let pod = json!({ "spec": { "containers": [
+            { "image": "app:1", "livenessProbe": probe(5, 3) },
+            { "image": "app:1", "livenessProbe": probe(60, 3) },
+            { "image": "model", "livenessProbe": probe(0, 1), "startupProbe": probe(0, 31) },
+            { "image": "job:1", "readinessProbe": probe(0, 1) },
+        ] } });
+        for (image, expected) in
+            [("app:1", Some(25)), ("model:latest", Some(300)), ("job:1", None), ("app:10", None)]
+        {
+            assert_eq!(
+                needs(&Value::Null, &pod, image),
+                Needs { complete_images: false, probe_seconds: expected },
+                "{image}"
+            );
+        }
+    }
+}
