@@ -62,17 +62,19 @@ jobs:
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,} version=${GITHUB_REF_NAME#v}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          for arch in amd64 arm64; do
-            skopeo copy "oci-archive:d7y-$version-$arch.oci.tar" "docker://$image:$version-$arch"
+          for variant in "" -node; do
+            for arch in amd64 arm64; do
+              skopeo copy "oci-archive:d7y$variant-$version-$arch.oci.tar" "docker://$image$variant:$version-$arch"
+            done
+            docker buildx imagetools create --tag "$image$variant:$version" "$image$variant:$version"-{amd64,arm64}
           done
-          docker buildx imagetools create --tag "$image:$version" "$image:$version"-{amd64,arm64}
           helm push "d7y-$version.tgz" "oci://$image/charts"
       # GitHub makes a new package private, and its owner can change that only by hand.
       - name: Check that the image and the chart can be pulled without a login
         if: ${{ !github.event.repository.private }}
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,} version=${GITHUB_REF_NAME#v} status=0
-          for package in "$image" "$image/charts/d7y"; do
+          for package in "$image" "$image-node" "$image/charts/d7y"; do
             if ! skopeo inspect --no-creds --raw "docker://$package:$version" >/dev/null; then
               echo "::error::Failed to pull $package:$version without a login. Make the package public in its settings, then run this job again."
               status=1

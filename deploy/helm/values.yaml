@@ -4,6 +4,8 @@
 image:
   # No public image exists. Push your own, or load it into each node under this name.
   repository: localhost/d7y
+  # The smaller image for the nodes' pods, with the same tag. It opens a new node sooner. Default: `repository`.
+  nodeRepository: ""
   # Default: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent

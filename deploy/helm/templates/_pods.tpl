@@ -52,6 +52,12 @@ image: "{{ .Values.image.repository }}:{{ toString $tag | default .Chart.AppVers
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
+{{- define "d7y.nodeImage" -}}
+{{- $image := deepCopy .Values.image }}
+{{- $_ := set $image "repository" ($image.nodeRepository | default $image.repository) }}
+{{- include "d7y.image" (dict "Values" (dict "image" $image) "Chart" .Chart) }}
+{{- end }}
+
 {{/*
 Takes a list of dicts, of which the first has priority. Pods stay out of service meshes unless `podAnnotations` say otherwise:
 a mesh's sidecar keeps a Job from finishing, and may refuse the daemons on the nodes, which are not in the mesh.

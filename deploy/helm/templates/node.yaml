@@ -12,7 +12,7 @@
 {{- $agentProbe := "host: 127.0.0.1, port: 4005" }}
 {{- define "d7y.agent" -}}
 name: agent
-{{ include "d7y.image" . }}
+{{ include "d7y.nodeImage" . }}
 env:
   {{- range $name, $field := dict "NODE_NAME" "spec.nodeName" "NODE_IP" "status.hostIP" "POD_NAMESPACE" "metadata.namespace" "REVISION" "metadata.labels['controller-revision-hash']" }}
   - name: {{ $name }}
@@ -108,7 +108,7 @@ spec:
             {{- end }}
       containers:
         - name: peer
-          {{- include "d7y.image" . | nindent 10 }}
+          {{- include "d7y.nodeImage" . | nindent 10 }}
           command: [d7y-peer, --config, /etc/d7y/peer.yaml, --set, "transfer.advertise=[$(NODE_IP)]:4000"]
           env:
             - name: NODE_IP

@@ -78,11 +78,12 @@ cargo xtask COMMAND
   audit                      look for advisories about the crates of Cargo.lock, in the RustSec database (git)
   console                    build the manager's console, for the next build of d7y-manager (npm)
   dist [OPTIONS]             build the release artifacts and their checksums (npm, micromamba)
-      --only KIND,...        tarball, symbols, deb, rpm, image, chart or sbom; default all
+      --only KIND,...        tarball, symbols, deb, rpm, image, node-image, chart or sbom; default all
       --arch ARCH,...        amd64 or arm64; default this machine's
       --programs DIR         pack the programs in DIR instead of building them
       --extra-ca FILE        make the image also trust the certificates in this PEM file
-      --quick                for tests: do not compress, and accept programs that need a new glibc
+      --any-glibc            for tests: accept programs that need a new glibc
+      --quick                for tests: the same, and do not compress
       --output DIR           default target/dist
   dist-test ARCH             build the release for amd64 or arm64, and run it on glibc 2.28 and in emulated guests with Linux 6.12 and 6.1 (root, npm, micromamba)
       --programs DIR         test the programs in DIR instead of building them

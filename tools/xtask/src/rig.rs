@@ -29,6 +29,10 @@ pub fn run(command: &str, args: &[String]) -> Result<ExitCode> {
     if command != "bench" {
         bench.arg(command);
     }
+    if command == "bench" && has(&["boot", "report"]) && !has(&["--help", "-h", "--write-only"]) {
+        packages::ensure(packages::KUBERNETES)?;
+        bench.env("KUBERNETES_TOOLS", setup::kubernetes()?).env("XTASK", std::env::current_exe()?);
+    }
     let error = bench.args(args).exec();
     Err(error).context("failed to start d7y-bench")
 }

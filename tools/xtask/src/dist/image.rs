@@ -1,4 +1,4 @@
-//! The OCI image, as a tar of an image layout. No container engine is involved.
+//! The OCI images, each as a tar of an image layout. No container engine is involved.
 //!
 //! The first layer has Debian's glibc, the public certificate authorities and a non-root user. The second has the programs.
 //! The image has no shell.
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::files::{self, VERSION};
 use super::options::Options;
 use super::programs::Programs;
-use crate::{packages, run};
+use crate::{packages, run, sbom};
 
 const USER: u32 = 65532;
 /// The only directory besides `/tmp` that [`USER`] can write to.
@@ -23,13 +23,24 @@ const HOME: &str = "var/lib/d7y";
 const PUBLIC_AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-pub fn write(programs: &Programs, options: &Options, made: &Path) -> Result<()> {
+const NODE_PROGRAMS: [&str; 3] = ["d7y", "d7y-peer", "d7y-snapshotter"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Variant {
+    All,
+    /// A new node's first pod waits for this image. So it has only the node's programs, and zstd, which unpacks faster than gzip.
+    Node,
+}
+
+pub fn write(variant: Variant, programs: &Programs, options: &Options, made: &Path) -> Result<()> {
     let architecture = programs.architecture().name();
-    let layout = Layout(programs.staging("layout")?);
+    let name = if variant == Variant::Node { "d7y-node" } else { "d7y" };
+    let work = programs.staging(&format!("{name}-image"))?;
+    let layout = Layout(work.join("layout"));
     fs::create_dir_all(layout.blobs())?;
     let (mut layers, mut diff_ids) = (Vec::new(), Vec::new());
-    for tar in [base_layer(programs, options)?, programs_layer(programs)?] {
-        let (descriptor, diff_id) = layout.add_layer(&tar, options)?;
+    for tar in [base_layer(&work, programs, options)?, programs_layer(&work, programs, variant)?] {
+        let (descriptor, diff_id) = layout.add_layer(&tar, options, variant)?;
         layers.push(descriptor);
         diff_ids.push(diff_id);
     }
@@ -41,7 +52,7 @@ pub fn write(programs: &Programs, options: &Options, made: &Path) -> Result<()> 
             "Env": ["PATH=/usr/local/bin"],
             "Cmd": ["d7y", "--help"],
             "Labels": {
-                "org.opencontainers.image.title": "d7y",
+                "org.opencontainers.image.title": name,
                 "org.opencontainers.image.version": VERSION,
                 "org.opencontainers.image.licenses": env!("CARGO_PKG_LICENSE"),
             },
@@ -54,14 +65,14 @@ pub fn write(programs: &Programs, options: &Options, made: &Path) -> Result<()> 
     manifest["platform"] = json!({"architecture": architecture, "os": "linux"});
     manifest["annotations"] = json!({
         "org.opencontainers.image.ref.name": VERSION,
-        // `ctr images import` gives the image this name, which is also the chart's default.
-        "io.containerd.image.name": format!("localhost/d7y:{VERSION}"),
+        // `ctr images import` gives the image this name. The chart's default is `localhost/d7y`.
+        "io.containerd.image.name": format!("localhost/{name}:{VERSION}"),
     });
-    layout.finish(&manifest, &made.join(format!("d7y-{VERSION}-{architecture}.oci.tar")))
+    layout.finish(&manifest, &made.join(format!("{name}-{VERSION}-{architecture}.oci.tar")))
 }
 
-fn base_layer(programs: &Programs, options: &Options) -> Result<PathBuf> {
-    let (root, architecture) = (programs.staging("base")?, programs.architecture());
+fn base_layer(work: &Path, programs: &Programs, options: &Options) -> Result<PathBuf> {
+    let (root, architecture) = (work.join("base"), programs.architecture());
     let (libraries, loader) = (architecture.libraries()?, Path::new(architecture.loader()));
     let directory = root.join(format!("usr/lib/{}-linux-gnu", architecture.machine()));
     for name in programs.libraries().iter().filter(|name| !loader.ends_with(name)) {
@@ -89,9 +100,15 @@ fn base_layer(programs: &Programs, options: &Options) -> Result<PathBuf> {
     Ok(tar)
 }
 
-fn programs_layer(programs: &Programs) -> Result<PathBuf> {
-    let root = programs.staging("programs")?;
-    programs.install(&root.join("usr/local/bin"))?;
+fn programs_layer(work: &Path, programs: &Programs, variant: Variant) -> Result<PathBuf> {
+    let root = work.join("programs");
+    let directory = root.join("usr/local/bin");
+    programs.install(&directory)?;
+    for (_, name) in sbom::PROGRAMS {
+        if variant == Variant::Node && !NODE_PROGRAMS.contains(&name) {
+            fs::remove_file(directory.join(name))?;
+        }
+    }
     files::write(&root.join("usr/share/doc/d7y/LICENSE"), files::read(&run::workspace().join("LICENSE"))?)?;
     files::normalize_modes(&root)?;
     let tar = root.with_extension("tar");
@@ -123,16 +140,20 @@ struct Layout(PathBuf);
 
 impl Layout {
     /// Moves a tar into the layout. Returns its descriptor and its diff id.
-    fn add_layer(&self, tar: &Path, options: &Options) -> Result<(Value, Value)> {
+    fn add_layer(&self, tar: &Path, options: &Options, variant: Variant) -> Result<(Value, Value)> {
         if options.is_quick() {
             let descriptor = self.add(tar, "application/vnd.oci.image.layer.v1.tar")?;
             let diff_id = descriptor["digest"].clone();
             return Ok((descriptor, diff_id));
         }
         let diff_id = format!("sha256:{}", files::sha256(tar)?);
-        run::to_end(Command::new("gzip").arg("--no-name").arg(tar))?;
-        let descriptor =
-            self.add(&tar.with_extension("tar.gz"), "application/vnd.oci.image.layer.v1.tar+gzip")?;
+        let (program, option, extension) = match variant {
+            Variant::All => ("gzip", "--no-name", "tar.gz"),
+            Variant::Node => packages::ensure(&["zstd"]).map(|()| ("zstd", "-q12", "tar.zst"))?,
+        };
+        run::to_end(Command::new(program).arg(option).arg(tar))?;
+        let media_type = format!("application/vnd.oci.image.layer.v1.tar+{program}");
+        let descriptor = self.add(&tar.with_extension(extension), &media_type)?;
         Ok((descriptor, diff_id.into()))
     }
 

@@ -20,6 +20,7 @@ use anyhow::{Context, Result, ensure};
 
 use architecture::Architecture;
 use files::{SBOM, VERSION};
+use image::Variant;
 use options::{Artifact, Options};
 use programs::Programs;
 
@@ -60,7 +61,7 @@ fn programs(options: &Options, work: &Path) -> Result<Vec<Programs>> {
     let strip = |built: &Path| {
         run::step("strip the programs", || {
             let programs = Programs::strip(built, work)?;
-            if !options.is_quick() {
+            if options.checks_glibc() {
                 programs.check_glibc()?;
             }
             Ok(programs)
@@ -77,12 +78,13 @@ fn programs(options: &Options, work: &Path) -> Result<Vec<Programs>> {
 }
 
 fn pack(options: &Options, programs: &Programs, made: &Path) -> Result<()> {
-    let writers: [(Artifact, &dyn Fn() -> Result<()>); 5] = [
+    let writers: [(Artifact, &dyn Fn() -> Result<()>); 6] = [
         (Artifact::Tarball, &|| tarball::write(programs, options, made)),
         (Artifact::Symbols, &|| tarball::write_symbols(programs, options, made)),
         (Artifact::Deb, &|| linux::write_deb(programs, options, made)),
         (Artifact::Rpm, &|| linux::write_rpm(programs, options, made)),
-        (Artifact::Image, &|| image::write(programs, options, made)),
+        (Artifact::Image, &|| image::write(Variant::All, programs, options, made)),
+        (Artifact::NodeImage, &|| image::write(Variant::Node, programs, options, made)),
     ];
     for (artifact, write) in writers.into_iter().filter(|(artifact, _)| options.wants(*artifact)) {
         run::step(&format!("write the {} for {}", artifact.name(), programs.architecture().name()), write)?;

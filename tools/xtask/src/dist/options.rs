@@ -16,6 +16,7 @@ pub struct Options {
     extra_ca: Option<PathBuf>,
     output: PathBuf,
     quick: bool,
+    any_glibc: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,13 +26,22 @@ pub enum Artifact {
     Deb,
     Rpm,
     Image,
+    NodeImage,
     Chart,
     Sbom,
 }
 
 impl Artifact {
-    const ALL: [Self; 7] =
-        [Self::Tarball, Self::Symbols, Self::Deb, Self::Rpm, Self::Image, Self::Chart, Self::Sbom];
+    const ALL: [Self; 8] = [
+        Self::Tarball,
+        Self::Symbols,
+        Self::Deb,
+        Self::Rpm,
+        Self::Image,
+        Self::NodeImage,
+        Self::Chart,
+        Self::Sbom,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -40,6 +50,7 @@ impl Artifact {
             Self::Deb => "deb",
             Self::Rpm => "rpm",
             Self::Image => "image",
+            Self::NodeImage => "node-image",
             Self::Chart => "chart",
             Self::Sbom => "sbom",
         }
@@ -57,6 +68,7 @@ impl Options {
             extra_ca: None,
             output: run::target_dir().join("dist"),
             quick: false,
+            any_glibc: false,
         };
         let mut rest = args.iter();
         while let Some(flag) = rest.next() {
@@ -70,6 +82,7 @@ impl Options {
                 "--extra-ca" => options.extra_ca = Some(std::path::absolute(value()?)?),
                 "--output" => options.output = std::path::absolute(value()?)?,
                 "--quick" => options.quick = true,
+                "--any-glibc" => options.any_glibc = true,
                 "--sbom-only" => options.artifacts = vec![Artifact::Sbom],
                 _ => bail!("cargo xtask dist has no option {flag}; see cargo xtask help"),
             }
@@ -110,6 +123,10 @@ impl Options {
     /// Whether the artifacts are for a test: nothing is compressed, and the programs may need any glibc.
     pub fn is_quick(&self) -> bool {
         self.quick
+    }
+
+    pub fn checks_glibc(&self) -> bool {
+        !self.quick && !self.any_glibc
     }
 }
 
