@@ -21,7 +21,7 @@ pub const KUBERNETES: &str = "k8s.io";
 const CALL_DEADLINE: Duration = Duration::from_secs(90);
 /// k0s reports that it has started before its containerd listens.
 const START_DEADLINE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// containerd's own limit of a manifest or an image configuration.
 const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// A container record holds its whole OCI specification, and a node may have a thousand.

@@ -22,7 +22,7 @@ const SANDBOX_ATTEMPTS: u32 = 2;
 const RECONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the plugin may take to load its containers after a restart.
 const START_DEADLINE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The ids, tags and digests of the images that the CRI plugin knows. None if the plugin is disabled.
 pub async fn image_names(api: &Api) -> Result<Option<HashSet<String>>> {

@@ -118,8 +118,11 @@ fn start_daemons(plan: &Plan, journal: &mut Journal, report: &mut Report) -> Res
             .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(store))
             .with_context(|| format!("cannot create {}", store.display()))?;
     }
-    for unit in units(plan).into_iter().filter(|unit| !systemd::is_enabled(unit) || !plan.edits.is_empty()) {
-        systemctl(&["enable", "--force", unit])?;
+    let mut disabled = units(plan);
+    disabled.retain(|unit| !plan.edits.is_empty() || !systemd::is_enabled(unit));
+    if !disabled.is_empty() {
+        // Each call makes systemd reload all of its units.
+        systemctl(&[&["enable", "--force"][..], &disabled].concat())?;
     }
     // One at a time: the peer holds the FUSE descriptor while the snapshotter restarts, and the other way round.
     for daemon in outdated {

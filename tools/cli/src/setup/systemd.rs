@@ -14,7 +14,7 @@ pub const SOCKET_UNIT: &str = "d7y-snapshotter.socket";
 pub const UNINSTALL_UNIT: &str = "d7y-uninstall.service";
 /// k3s's unit has no start timeout of its own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// systemd counts the kubelet as started at once. With a bad configuration it exits within this time.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The kubelet's default `healthzPort`. It listens there once it has accepted its configuration and reached its image service.
