@@ -28,7 +28,7 @@ use tower::{Service, ServiceExt};
 
 use crate::denied::Denied;
 use crate::meta::{Filters, Store};
-use crate::pods::Gate;
+use crate::pods::{Gate, Incomplete};
 use crate::resolve::containerd;
 
 const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
@@ -42,6 +42,8 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 const PEER_DEADLINE: Duration = Duration::from_secs(1);
 /// The kubelet gives up a call other than a pull after two minutes by default. It repeats one that fails.
 const STATUS_LIMIT: Duration = Duration::from_secs(100);
+/// By default the kubelet pulls one image at a time, so other pods wait too, as they do for a plain pull.
+const PULL_LIMIT: Duration = Duration::from_secs(600);
 /// What stands before a message: whether it is compressed, and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
 const PREFIX_BYTES: usize = 5;
 
@@ -75,7 +77,10 @@ impl ImageService {
         // An error has its status in the headers.
         match pulled {
             _ if response.headers().contains_key("grpc-status") => Ok(response),
-            Some(image) => self.gate.wait(&image, Duration::MAX).await.map(|()| response),
+            Some(image) => match self.gate.wait(&image, PULL_LIMIT).await {
+                Ok(()) => Ok(response),
+                Err(incomplete) => Err(Status::unavailable(incomplete.to_string())),
+            },
             None if is_usage => self.add_store(response).await,
             None => Ok(response),
         }
@@ -106,11 +111,16 @@ impl ImageService {
             self.note_login(&body).await;
             pulled = message_of::<PullImageRequest>(&body).and_then(|pull| pull.image);
         } else if let Some(spec) = message_of::<ImageRequest>(&body).and_then(|status| status.image) {
-            if self.denied.take(&spec.image) {
+            let needs_pull = self.denied.take(&spec.image)
+                || match self.gate.wait(&spec, STATUS_LIMIT).await {
+                    Ok(()) => false,
+                    // The pull brings a new login, and reports the cause if that does not help.
+                    Err(Incomplete::Stuck(_)) => true,
+                    Err(incomplete) => return Err(Status::unavailable(incomplete.to_string())),
+                };
+            if needs_pull {
                 let image = Some(ImageSpec { image: NO_IMAGE.into(), ..ImageSpec::default() });
                 body = framed(&ImageRequest { image, verbose: false });
-            } else {
-                self.gate.wait(&spec, STATUS_LIMIT).await?;
             }
         }
         Ok((Request::from_parts(head, Body::new(Full::new(body))), pulled))

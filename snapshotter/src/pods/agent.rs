@@ -1,7 +1,4 @@
 //! The snapshotter's requests to the node's agent. Each connection has one request and one reply, in JSON.
-//!
-//! The agent's pod has the host's network namespace, so the two meet at an abstract socket, which leaves no file behind. Such a socket has no
-//! permissions, so each side checks that the other is root.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-pub const SOCKET: &str = "\0d7y-agent";
+/// Only root can create or use it. It lies outside d7y's own directory, which comes and goes with the installation.
+pub const SOCKET: &str = "/run/d7y-agent.sock";
 /// With the value `true`, a pod or its namespace asks for complete images. A pod's own value has priority.
 pub const COMPLETE_IMAGES: &str = "d7y.io/complete-images";
 /// A pod does not wait longer for an agent, or for its API server.
@@ -59,24 +57,12 @@ pub(super) async fn ask(request: &Request) -> io::Result<Needs> {
 }
 
 pub async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
-    require_root(stream)?;
     stream.write_all(&serde_json::to_vec(message)?).await?;
     stream.shutdown().await
 }
 
 pub async fn receive<T: for<'a> Deserialize<'a>>(stream: &mut UnixStream) -> io::Result<T> {
-    require_root(stream)?;
     let mut message = Vec::new();
     tokio::time::timeout(DEADLINE, stream.take(MAX_MESSAGE_BYTES).read_to_end(&mut message)).await??;
     Ok(serde_json::from_slice(&message)?)
-}
-
-fn require_root(stream: &UnixStream) -> io::Result<()> {
-    match stream.peer_cred()?.uid() {
-        0 => Ok(()),
-        _ => Err(io::Error::new(
-            io::ErrorKind::PermissionDenied,
-            "the other end of the agent's socket is not root",
-        )),
-    }
 }

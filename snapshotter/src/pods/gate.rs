@@ -1,16 +1,18 @@
 //! Delays the kubelet's `ImageStatus` and `PullImage` for a pod, because no probe runs before they have returned.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_peer_client::LocalClient;
+use d7y_peer_client::{LinkState, LocalClient};
 use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::runtime_service_client::RuntimeServiceClient;
 use d7y_proto::cri::{ImageRequest, ImageSpec, PodSandbox};
 use d7y_proto::local::{FetchImage, MissingBytes};
 use d7y_types::Format;
+use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::Channel;
 
 use super::agent::{self, COMPLETE_IMAGES, Needs, Request};
@@ -24,67 +26,83 @@ const SEEN: &str = "kubernetes.io/config.seen";
 pub(super) const STEP: Duration = Duration::from_secs(1);
 /// containerd's own limit of a message.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// The starts that are remembered: more than the containers of a node.
+const MAX_PASSED: NonZeroUsize = NonZeroUsize::new(1024).expect("it is not zero");
 
 #[derive(Clone)]
 pub struct Gate {
     containerd: Channel,
     peer: LocalClient,
     store: Arc<Store>,
+    /// The pods that may start. The kubelet asks again after a pull, and for each restart of a container.
+    passed: Arc<Mutex<LruCache<PodImage, ()>>>,
+}
+
+/// A pod's value of [`SEEN`], and the digest of a manifest.
+type PodImage = (String, Vec<u8>);
+
+/// The reason why a pod that needs a complete image cannot start yet.
+#[derive(Debug, thiserror::Error)]
+pub enum Incomplete {
+    #[error(
+        "the pod needs the complete image ({COMPLETE_IMAGES}), and d7y is still downloading {0} MB of it"
+    )]
+    Downloading(u64),
+    #[error(
+        "the pod needs the complete image ({COMPLETE_IMAGES}), but d7y cannot download it: {0}; run `d7y status` on the node"
+    )]
+    Stuck(String),
 }
 
 impl Gate {
     pub fn new(containerd: Channel, peer: LocalClient, store: Arc<Store>) -> Self {
-        Self { containerd, peer, store }
+        Self { containerd, peer, store, passed: Arc::new(Mutex::new(LruCache::new(MAX_PASSED))) }
     }
 
-    /// Returns when the pod of `spec` may start from its image. It fails after `limit`, and if a complete image cannot be had.
-    pub async fn wait(&self, spec: &ImageSpec, limit: Duration) -> Result<(), Status> {
+    /// Returns when the pod of `spec` may start from its image, or after `limit`.
+    pub async fn wait(&self, spec: &ImageSpec, limit: Duration) -> Result<(), Incomplete> {
         let Some(seen) = spec.annotations.get(SEEN) else { return Ok(()) };
-        let Some(mut wanted) = self.lazy_layers(&spec.image).await else { return Ok(()) };
-        wanted.completes = true;
-        if self.peer.fetch_image(wanted.clone()).await.is_ok_and(|missing| missing == MissingBytes::default())
-        {
+        let Some(wanted) = self.lazy_layers(&spec.image).await else { return Ok(()) };
+        let key = (seen.clone(), wanted.manifest_digest.clone());
+        if self.passed.lock().get(&key).is_some() {
             return Ok(());
         }
-        let needs = self.needs(spec, seen).await;
-        wanted.completes = needs.complete_images;
-        let waited = self.download(wanted, needs, limit).await;
-        waited.map_err(|why| {
-            Status::unavailable(format!("d7y has not downloaded enough of the image yet: {why}"))
-        })
+        let all = self.fetch(FetchImage { completes: true, ..wanted.clone() }).await;
+        if !all.is_ok_and(|missing| missing == MissingBytes::default()) {
+            let needs = self.needs(spec, seen).await;
+            let waited =
+                self.download(FetchImage { completes: needs.complete_images, ..wanted }, needs, limit).await;
+            // A lazy container's data may be cached, so no fault keeps it from starting.
+            waited.or_else(|error| if needs.complete_images { Err(error) } else { Ok(()) })?;
+        }
+        self.passed.lock().put(key, ());
+        Ok(())
     }
 
-    async fn download(&self, mut wanted: FetchImage, needs: Needs, limit: Duration) -> Result<(), String> {
-        let fetch = async |wanted: &FetchImage| match self.peer.fetch_image(wanted.clone()).await {
-            Err(error) if needs.complete_images => {
-                Err(format!("the pod needs all of it ({COMPLETE_IMAGES}), but {}", chain(&error)))
-            }
-            // A lazy container's data may be cached, so a peer that is away or too old does not delay it.
-            missing => Ok(missing.unwrap_or_default()),
-        };
-        let mut missing = fetch(&wanted).await?;
+    async fn download(&self, wanted: FetchImage, needs: Needs, limit: Duration) -> Result<(), Incomplete> {
+        let mut missing = self.fetch(wanted.clone()).await?;
         let (began, mut rule) = (Instant::now(), Rule::new(needs, missing));
         loop {
-            wanted.bytes = match rule.decide(missing, began.elapsed()) {
+            let bytes = match rule.decide(missing, began.elapsed()) {
                 Decision::Start => return Ok(()),
-                Decision::Fail => {
-                    return Err("its download makes no progress; run `d7y status` on the node".into());
-                }
+                Decision::Fail => return Err(Incomplete::Stuck("nothing arrives".into())),
                 Decision::Fetch(bytes) if began.elapsed() < limit => bytes,
-                Decision::Fetch(_) => {
-                    return Err(format!(
-                        "the download goes on, and {} MB are missing",
-                        missing.all / 1_000_000
-                    ));
-                }
+                Decision::Fetch(_) => return Err(Incomplete::Downloading(missing.all / 1_000_000)),
             };
             let (asked, before) = (Instant::now(), missing);
-            missing = fetch(&wanted).await?;
-            // The peer answers at once if it has no index or no disk space.
+            missing = self.fetch(FetchImage { bytes, ..wanted.clone() }).await?;
+            // The peer answers at once if it has no index.
             if missing == before {
                 tokio::time::sleep_until(asked + STEP).await;
             }
         }
+    }
+
+    async fn fetch(&self, wanted: FetchImage) -> Result<MissingBytes, Incomplete> {
+        if *self.peer.link().borrow() == LinkState::Down {
+            return Err(Incomplete::Stuck("d7y-peer does not run".into()));
+        }
+        self.peer.fetch_image(wanted).await.map_err(|error| Incomplete::Stuck(chain(&error)))
     }
 
     /// `None` if containerd lacks the image, or has unpacked all of it.
@@ -120,12 +138,12 @@ impl Gate {
             let pod = sandboxes.into_iter().find(is_own)?.metadata?;
             let request =
                 Request::Needs { namespace: pod.namespace, pod: pod.name, image: spec.image.clone() };
-            agent::ask(&request)
-                .await
-                .inspect_err(|error| tracing::debug!(%error, "failed to ask the node's agent about a pod"))
-                .ok()
+            agent::ask(&request).await.ok()
         };
-        let needs = asked.await.unwrap_or_default();
+        let needs = asked.await.unwrap_or_else(|| {
+            tracing::info!(image = spec.image, "the node's agent has not reported a pod's probes and namespace, so the pod does not wait for them");
+            Needs::default()
+        });
         let own = spec.annotations.get(COMPLETE_IMAGES).and_then(|value| value.parse().ok());
         Needs { complete_images: own.unwrap_or(needs.complete_images), ..needs }
     }

@@ -8,5 +8,5 @@ mod gate;
 mod rule;
 mod slow_reads;
 
-pub(crate) use gate::Gate;
+pub(crate) use gate::{Gate, Incomplete};
 pub use slow_reads::SlowReads;

@@ -8,12 +8,13 @@ use super::agent::Needs;
 
 /// A container starts once the rest of its trace will arrive within this time. The download then overlaps with its own start-up work.
 const TRACE_TIME: Duration = Duration::from_secs(5);
-/// A container may read this much that its trace does not name, for example because its command differs. That must take at most half of
-/// the time that its probes allow.
-const UNTRACED_BYTES: u64 = 256 << 20;
+/// A container may read this much that its trace does not name, for example because its command differs. That must take at most this share
+/// of the time that its probes allow. With default probes, only a link below 72 Mbit/s is too slow.
+const UNTRACED_BYTES: u64 = 128 << 20;
+const PROBE_SHARE: f64 = 0.75;
 /// No link is taken to be slower before it has been measured, so a small rest costs no measurement.
 const LEAST_BYTES_PER_SECOND: f64 = 1e6;
-/// The first download that measures the link. Each further one is twice as large.
+/// The first download that measures the link. Each further one is twice what the last has brought, so the link stays busy.
 const FIRST_BYTES: u64 = 4 << 20;
 /// After this time without progress, a lazy container starts anyway, because its data may be cached.
 const STALL: Duration = Duration::from_secs(4);
@@ -34,25 +35,26 @@ pub(super) struct Rule {
     first_bytes: u64,
     last_bytes: u64,
     last_progress: Duration,
-    next_bytes: u64,
 }
 
 impl Rule {
     pub fn new(needs: Needs, first: MissingBytes) -> Self {
         let (first_bytes, last_bytes) = (first.all, first.all);
-        Self { needs, first_bytes, last_bytes, last_progress: Duration::ZERO, next_bytes: FIRST_BYTES }
+        Self { needs, first_bytes, last_bytes, last_progress: Duration::ZERO }
     }
 
     pub fn decide(&mut self, missing: MissingBytes, now: Duration) -> Decision {
-        if std::mem::replace(&mut self.last_bytes, missing.all) != missing.all {
+        let before = std::mem::replace(&mut self.last_bytes, missing.all);
+        if before != missing.all {
             self.last_progress = now;
         }
+        let fetch = Decision::Fetch(FIRST_BYTES.max(before.saturating_sub(missing.all) * 2));
         let stalled = now.saturating_sub(self.last_progress);
         if self.needs.complete_images {
             return match missing.all > 0 || missing.lacks_index {
                 false => Decision::Start,
                 true if stalled >= COMPLETE_STALL => Decision::Fail,
-                true => Decision::Fetch(u64::MAX),
+                true => fetch,
             };
         }
         let rate = match self.first_bytes.saturating_sub(missing.all) {
@@ -61,14 +63,11 @@ impl Rule {
         };
         let arrives = |bytes: u64, time: Duration| bytes == 0 || bytes as f64 <= rate * time.as_secs_f64();
         let likely_bytes = missing.all.min(missing.traced + UNTRACED_BYTES);
-        let survives = |seconds| arrives(likely_bytes, Duration::from_secs(seconds) / 2);
+        let survives = |seconds| {
+            arrives(likely_bytes, Duration::from_secs(seconds).mul_f64(PROBE_SHARE).max(TRACE_TIME))
+        };
         let is_safe = arrives(missing.traced, TRACE_TIME) && self.needs.probe_seconds.is_none_or(survives);
-        if is_safe || stalled >= STALL {
-            return Decision::Start;
-        }
-        let bytes = self.next_bytes;
-        self.next_bytes = bytes.saturating_mul(2);
-        Decision::Fetch(bytes)
+        if is_safe || stalled >= STALL { Decision::Start } else { fetch }
     }
 }
 
@@ -105,9 +104,10 @@ mod tests {
             ("a long trace", plain, 3000, 9000, 120.0, 20.0..21.1),
             ("a trace on a slow link", plain, 120, 121, 2.5, 43.0..44.1),
             ("default probes on a fast link", probed(20), 0, 9000, 120.0, 0.01..0.1),
-            ("default probes on a slow link", probed(20), 1, 121, 2.5, 38.3..39.5),
-            ("a startup probe on a slow link", probed(300), 1, 121, 2.5, 1.0..1.1),
-            ("a probe that allows no time", probed(0), 1, 121, 121.0, 0.99..1.01),
+            ("default probes at 100 Mbit/s", probed(20), 0, 9000, 12.0, 0.1..0.5),
+            ("default probes on a slow link", probed(20), 1, 121, 2.5, 33.3..34.5),
+            ("a startup probe on a slow link", probed(300), 1, 121, 2.5, 0.0..0.01),
+            ("a probe that allows no time", probed(0), 1, 9000, 120.0, 0.01..0.1),
             ("an outage", probed(20), 120, 121, 0.0, 4.0..4.1),
             ("a complete image", complete, 0, 3000, 120.0, 24.99..25.01),
         ] {
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn only_a_complete_image_waits_for_an_index() {
         let missing = MissingBytes { lacks_index: true, ..MissingBytes::default() };
-        for (complete_images, expected) in [(false, Decision::Start), (true, Decision::Fetch(u64::MAX))] {
+        for (complete_images, expected) in [(false, Decision::Start), (true, Decision::Fetch(FIRST_BYTES))] {
             let needs = Needs { complete_images, probe_seconds: Some(20) };
             assert_eq!(Rule::new(needs, missing).decide(missing, Duration::ZERO), expected);
         }

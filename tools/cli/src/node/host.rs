@@ -374,7 +374,7 @@ async fn output_of(program: &str, arguments: &[&str]) -> Result<std::process::Ou
     Ok(child.wait_with_output().await?)
 }
 
-fn on_host(path: &str) -> PathBuf {
+pub fn on_host(path: &str) -> PathBuf {
     Path::new(ROOT).join(path.trim_start_matches('/'))
 }
 

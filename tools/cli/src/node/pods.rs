@@ -2,6 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -12,12 +14,13 @@ use serde_json::{Value, json};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::admission::items;
+use super::host::on_host;
 use super::status::Status;
 
 /// The least interval between two equal Events of a container.
 const EVENT_EVERY: Duration = Duration::from_secs(600);
 const MAX_REQUESTS: usize = 32;
-/// The pause after the socket has failed. The previous agent may still have it.
+/// The pause after the socket has failed.
 const RETRY: Duration = Duration::from_secs(5);
 
 pub struct Pods<'a> {
@@ -40,7 +43,7 @@ impl<'a> Pods<'a> {
             }
         };
         loop {
-            match UnixListener::bind(SOCKET) {
+            match bind() {
                 Ok(listener) => {
                     let accept =
                         async |listener: UnixListener| Some((listener.accept().await.ok()?.0, listener));
@@ -86,6 +89,20 @@ impl<'a> Pods<'a> {
         }
         Ok(())
     }
+}
+
+impl Drop for Pods<'_> {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(on_host(SOCKET));
+    }
+}
+
+fn bind() -> std::io::Result<UnixListener> {
+    let path = on_host(SOCKET);
+    // An agent that was killed leaves its socket.
+    let _ = fs::remove_file(&path);
+    let listener = UnixListener::bind(&path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map(|()| listener)
 }
 
 /// The kubelet adds `:latest` to an image without a tag.

@@ -2,14 +2,17 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_image::Chunk;
 use d7y_store::Layer;
-use d7y_types::{Lane, TaskId};
-use futures_util::future::join_all;
+use d7y_types::TaskId;
 
 use super::Downloader;
-use crate::fetch::handle::FetchError;
+use crate::fetch::handle::{Brought, FetchError};
+
+/// Chunks come from parents and from other layers, and only their bitmap shows both.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The chunks that count as missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,25 +67,32 @@ impl<'a> ImageChunks<'a> {
         (sum(&self.order[..self.traced]), sum(&self.order))
     }
 
-    /// Downloads the first missing chunks, up to about this many bytes. A failure leaves them missing.
+    /// Requests the first missing chunks, up to about this many bytes, and waits for them. The caller sets the deadline.
+    ///
+    /// It does not wait as a reader, because the chunks of a reader that leaves lose the priority that a trace has given them.
     pub async fn fetch(&self, mut bytes: u64) {
-        let mut wanted = vec![Vec::new(); self.layers.len()];
-        for &(at, number) in &self.order {
-            match self.missing((at, number)) {
-                _ if bytes == 0 => break,
-                0 => {}
-                missing => {
-                    bytes = bytes.saturating_sub(missing);
-                    wanted[at].push(number);
-                }
+        let is_wanted = |chunk: &(usize, u32)| {
+            let rest = bytes;
+            bytes = rest.saturating_sub(self.missing(*chunk));
+            rest > 0
+        };
+        let mut wanted: Vec<_> = self.order.iter().copied().take_while(is_wanted).collect();
+        wanted.retain(|chunk| self.missing(*chunk) > 0);
+        for (at, (layer, _)) in self.layers.iter().enumerate() {
+            let numbers: Vec<_> =
+                wanted.iter().filter(|(of, _)| *of == at).map(|(_, number)| *number).collect();
+            let request = async |rest| {
+                self.downloader.complete(layer.clone(), rest).await;
+                Ok(Brought::default())
+            };
+            // A failure leaves the chunks missing.
+            let _ = self.downloader.bring(layer, numbers.into_iter(), request).await;
+        }
+        for chunk in wanted {
+            while self.missing(chunk) > 0 {
+                tokio::time::sleep(CHECK_EVERY).await;
             }
         }
-        let (downloader, fetcher) = (self.downloader, &self.downloader.fetcher);
-        let fetches = self.layers.iter().zip(wanted).map(|((layer, _), numbers)| {
-            let fetch = async move |rest| fetcher.ensure_all(layer, rest, Lane::Preheat).await;
-            downloader.bring(layer, numbers.into_iter(), fetch)
-        });
-        join_all(fetches.collect::<Vec<_>>()).await;
     }
 
     fn missing(&self, (at, number): (usize, u32)) -> u64 {
