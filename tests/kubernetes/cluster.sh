@@ -11,6 +11,7 @@
 #   cluster.sh address NODE          prints a node's first address, as a URL has it
 #   cluster.sh boot|off|reboot NODE  `off` kills the node and keeps its disk
 #   cluster.sh image TAG [PROGRAMS]  builds d7y's image with XTASK ($BIN/xtask) and pushes it as registry.test/d7y:TAG
+#   cluster.sh node_image TAG        the same for the nodes' image, which is compressed as in a release, as registry.test/d7y-node:TAG
 #   cluster.sh push NAME:TAG DIR...  pushes registry.test/NAME:TAG with one layer per DIR; private/* needs alice:secret
 #   cluster.sh served NAME           prints the bytes of NAME's blobs that the registry has sent
 #   cluster.sh registry start|stop
@@ -84,13 +85,18 @@ await() {
     done
 }
 
-image() {
+image() { pack "d7y:$1" --only image --quick --programs "${2:-$BIN}"; }
+
+node_image() { pack "d7y-node:$1" --only node-image --any-glibc --programs "$BIN"; }
+
+# pack NAME:TAG OPTION...
+pack() {
     local out
     out=$(mktemp -d -p "$LAB")
-    "${XTASK:-$BIN/xtask}" dist --programs "${2:-$BIN}" --only image --quick --extra-ca "$LAB/ca.crt" --output "$out" >/dev/null
+    "${XTASK:-$BIN/xtask}" dist "${@:2}" --extra-ca "$LAB/ca.crt" --output "$out" >/dev/null
     mkdir "$out/layout"
     tar -xf "$out"/*.oci.tar -C "$out/layout"
-    upload "$out/layout" "d7y:$1"
+    upload "$out/layout" "$1"
     rm -r "$out"
 }
 
@@ -292,7 +298,7 @@ push_base_images() {
 main() {
     case ${1:-} in
     run | up | await) ;;
-    down | lab | on | address | boot | off | reboot | image | push | served | registry | _keeper | _init | _join_cgroups | _node)
+    down | lab | on | address | boot | off | reboot | image | node_image | push | served | registry | _keeper | _init | _join_cgroups | _node)
         [ -e "${LAB:-/nonexistent}/log/keeper" ] || fail "LAB must be the directory of a running cluster, as \`up\` prints it"
         ;;
     *)

@@ -43,7 +43,7 @@ cluster push client:1 base client
 kubectl create namespace d7y >/dev/null
 kubectl label namespace default pod-security.kubernetes.io/enforce=restricted >/dev/null
 sed "s|https://store.example|http://$STORE|; s|registry.example|registry.test|" "$EXAMPLES/endpoints.yaml" | kubectl apply -f - >/dev/null
-release install -f "$EXAMPLES/endpoints-values.yaml" --set "node.peer.hub.endpoint=http://$WEB/hub,node.peer.fetch.originFallbackAfter=5m"
+release install -f "$EXAMPLES/endpoints-values.yaml" --set "node.peer.hub.endpoint=http://$WEB/hub"
 rolled_out
 await_swarm n1
 kubectl wait --for condition=Ready pod/client --timeout "${TIMEOUT}s" >/dev/null

@@ -179,7 +179,7 @@ system() {
 }
 
 data_disk() {
-    truncate -s 4G ../data-disk
+    truncate -s "${DISK:-4G}" ../data-disk
     "mkfs.$1" -q ../data-disk
 }
 

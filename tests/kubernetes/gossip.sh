@@ -6,7 +6,7 @@ source "$(dirname "$0")/steps.sh"
 # install_and_pull IMAGE MODE
 install_and_pull() {
     local node
-    release install --set "mode=$2,gossip.enabled=true,gossip.layerTrust=members,node.peer.fetch.originFallbackAfter=5m"
+    release install --set "mode=$2,gossip.enabled=true,gossip.layerTrust=members"
     kubectl -n d7y rollout status daemonset/d7y-node --timeout "${TIMEOUT}s" >/dev/null
     has '^No resources found' kubectl -n d7y get deployments,statefulsets
     for node in n1 n2; do

@@ -18,7 +18,7 @@ has '^[0-9a-f:]+$' kubectl get service kubernetes -o 'jsonpath={.spec.clusterIP}
 publish
 
 step "With a manager"
-release install --set node.peer.fetch.originFallbackAfter=5m
+release install
 rolled_out
 await_swarm n1 n2
 starts_lazily managed
@@ -26,7 +26,7 @@ uninstall
 for node in n1 n2; do await is_clean $node; done
 
 step "With gossip"
-release install --set gossip.enabled=true,gossip.layerTrust=members,node.peer.fetch.originFallbackAfter=5m
+release install --set gossip.enabled=true,gossip.layerTrust=members
 kubectl -n d7y rollout status daemonset/d7y-node --timeout "${TIMEOUT}s" >/dev/null
 for node in n1 n2; do
     await has '^d7y_peer_gossip_members 2$' metrics $node

@@ -30,8 +30,7 @@ done
 "$BIN/d7y" cluster init --file secret/cluster.secret &>/dev/null
 kubectl create namespace d7y >/dev/null
 kubectl -n d7y create secret generic own --from-file secret/cluster.secret --from-file secret/index.key >/dev/null
-values=(--set "mode=mirror,existingSecret=own,node.checkInterval=2s,manager.config.discovery.refresh=1s,networkPolicy.enabled=true"
-    --set node.peer.fetch.originFallbackAfter=5m)
+values=(--set "mode=mirror,existingSecret=own,node.checkInterval=2s,manager.config.discovery.refresh=1s,networkPolicy.enabled=true")
 fails 'it has no key secrets.key' release install "${values[@]}"
 helm uninstall d7y -n d7y >/dev/null
 

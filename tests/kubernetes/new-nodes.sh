@@ -17,17 +17,12 @@ first_pod_is_lazy() {
     has '^taints:$' taints "$node"
 }
 
-retire() {
-    cluster off "$1"
-    kubectl delete node "$1" >/dev/null
-    kubectl delete pods -A --force --field-selector "spec.nodeName=$1" &>/dev/null
-}
-
 step "Install"
 publish
+cluster node_image "$IMAGE_TAG"
 make_image app
 kubectl label node n1 d7y=yes central=yes >/dev/null
-values=(--set "node.checkInterval=10s,node.nodeSelector.d7y=yes")
+values=(--set "node.checkInterval=10s,node.nodeSelector.d7y=yes,image.nodeRepository=registry.test/d7y-node")
 for daemon in manager scheduler seed; do values+=(--set "$daemon.nodeSelector.central=yes"); done
 release install "${values[@]}"
 rolled_out
@@ -39,9 +34,7 @@ is "$(starts n2 containerd)" = 2
 retire n2
 
 step "With d7y in the user data of an EKS node, neither containerd nor the kubelet restarts"
-ln "$BIN"/d7y{,-peer,-snapshotter} share/ 2>/dev/null || cp "$BIN"/d7y{,-peer,-snapshotter} share/
-printf '#!/bin/sh\n/share/d7y setup node --standalone\n' >share/user-data
-chmod +x share/user-data
+install_in_user_data
 first_pod_is_lazy n3=eks
 is "$(starts n3 containerd) $(starts n3 kubelet)" = "1 1"
 await served_once app
@@ -55,7 +48,7 @@ cluster boot n4
 run_on_node large large '"nodeName": "n4"'
 await kubectl exec large -- true
 # The agent's image must not come out of the space that is left.
-kubectl run d7y --image "registry.test/d7y:$IMAGE_TAG" --restart Never --overrides '{"spec": {"nodeName": "n4"}}' >/dev/null
+kubectl run d7y --image "registry.test/d7y-node:$IMAGE_TAG" --restart Never --overrides '{"spec": {"nodeName": "n4"}}' >/dev/null
 await has '^Succeeded$' kubectl get pod d7y -o 'jsonpath={.status.phase}'
 read -r size free < <(cluster on n4 df -B1 --output=size,avail / | tail -n 1)
 cluster on n4 fallocate -l $((free - size * 26 / 100)) /filler
@@ -70,7 +63,7 @@ retire n4
 step "A node whose agent cannot start opens without d7y"
 release upgrade "${values[@]}" --set warmUp.timeout=15s
 rolled_out
-untag d7y
+untag d7y-node
 KUBELET_ARGS="--node-labels d7y=yes --register-with-taints $STARTUP_TAINT=true:NoSchedule" cluster boot n5
 await has '^taints:$' taints n5
 is -z "$(condition n5 reason)"

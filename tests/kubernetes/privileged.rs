@@ -44,6 +44,11 @@ mod nightly {
     }
 
     #[test]
+    fn pods_on_a_slow_link_survive_their_probes_and_get_events() {
+        run("slow-link.sh", &[]);
+    }
+
+    #[test]
     fn mirror_mode_joining_and_postgresql() {
         run("joining.sh", &[("NODES", "n1 n2")]);
     }

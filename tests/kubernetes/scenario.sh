@@ -35,9 +35,8 @@ is "$(cluster on n2 grep -c ' /run/d7y/.* erofs ' /proc/mounts || true)" = 0
 has '^ok +containerd.config' kubectl -n d7y exec daemonset/d7y-node -- d7y doctor --no-sandbox
 has 'first-.*registry.test/first' kubectl -n d7y exec daemonset/d7y-node -- d7y why first
 
-# On a busy machine, a node would otherwise give up on the seed after 10 s and read the registry itself.
 step "helm upgrade, with other settings for the nodes' peers"
-release upgrade --set node.peer.store.limit=2GiB,node.peer.fetch.originFallbackAfter=5m
+release upgrade --set node.peer.store.limit=2GiB
 rolled_out
 for node in n1 n2; do has '^d7y_peer_store_limit_bytes 2147483648$' metrics $node; done
 reads first first

@@ -190,3 +190,21 @@ is_clean() {
         grep -E "/(run|var/lib)/d7y[/ ]" /proc/mounts
         echo checked' 2>/dev/null)" = checked
 }
+
+# retire NODE: removes the machine, its Node and its pods.
+retire() {
+    cluster off "$1"
+    kubectl delete node "$1" >/dev/null
+    kubectl delete pods -A --force --field-selector "spec.nodeName=$1" &>/dev/null
+    rm -r "${LAB:?}/$1"
+}
+
+# The EKS nodes that boot from now on install d7y before containerd starts.
+install_in_user_data() {
+    ln -fL "$BIN"/d7y{,-peer,-snapshotter} share/ 2>/dev/null || cp "$BIN"/d7y{,-peer,-snapshotter} share/
+    printf '#!/bin/sh\n/share/d7y setup node --standalone\n' >share/user-data
+    chmod +x share/user-data
+}
+
+# shape NODE RATE: limits what the node receives.
+shape() { tc qdisc replace dev "$1" root tbf rate "$2" burst 256kb latency 50ms; }

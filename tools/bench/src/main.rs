@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    cloud, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick,
+    boot, cloud, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick,
     spread, stages,
 };
 use d7y_bench::rig::interrupt;
@@ -16,6 +16,7 @@ use d7y_bench::{chaos, demo, histories, inside, matrix, upgrade};
 #[command(about = "Starts d7y clusters on this machine and measures them")]
 enum Command {
     Demo(demo::Options),
+    Boot(boot::Options),
     Chaos(chaos::Options),
     Cloud(cloud::Options),
     Fast(fast::Options),
@@ -51,6 +52,7 @@ fn main() -> ExitCode {
             congestion: None,
         }),
         Command::Demo(options) => demo::run(&options),
+        Command::Boot(options) => boot::run(&options).map(drop),
         Command::Chaos(options) => chaos::run(&options),
         Command::Cloud(options) => Places::find().and_then(|places| cloud::run(&places, &options)).map(drop),
         Command::Fast(options) => fast::run(&options).map(drop),

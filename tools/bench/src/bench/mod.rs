@@ -1,5 +1,6 @@
 //! Measurements that are kept: JSON beside a table, with the conditions they were taken under.
 
+pub mod boot;
 pub mod cloud;
 pub mod fast;
 pub mod figures;

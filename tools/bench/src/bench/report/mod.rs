@@ -18,7 +18,7 @@ use clap::{Parser, ValueEnum};
 use self::section::{LAYOUT, Measured, Run, Section, Sizes};
 use self::sources::Sources;
 use super::figures::Samples;
-use super::{fast, idle, indexing, rollout, spread, stages};
+use super::{boot, fast, idle, indexing, rollout, spread, stages};
 use crate::rig::command::{command, output};
 use crate::rig::interrupt;
 use crate::rig::places::{Places, make_dir};
@@ -49,6 +49,7 @@ pub struct Options {
 #[derive(Parser)]
 #[command(no_binary_name = true)]
 enum Bench {
+    Boot(boot::Options),
     Cloud(super::cloud::Options),
     Fast(fast::Options),
     Idle(idle::Options),
@@ -104,6 +105,7 @@ fn measure(section: Section, options: &Options, places: &Places) -> Result<Measu
 
 fn bench<'a>(words: impl Iterator<Item = &'a str>) -> Result<Samples> {
     match Bench::try_parse_from(words)? {
+        Bench::Boot(options) => boot::run(&options),
         Bench::Cloud(options) => super::cloud::run(&Places::find()?, &options),
         Bench::Fast(options) => fast::run(&options),
         Bench::Idle(options) => idle::run(&options),

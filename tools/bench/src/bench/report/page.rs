@@ -8,6 +8,7 @@ use super::cloud;
 use super::markdown::{cells, table};
 use super::section::{CLUSTERS, LAYOUT, RATES, Section};
 use super::sources::{IMAGE_SIZE, MISSING, Sources};
+use crate::bench::boot;
 use crate::bench::cloud::Row;
 use crate::bench::figures::{RATIO, Samples, Spread};
 use crate::bench::indexing::{ALL, BUSIEST, HASH, PARALLEL, PEAK, SERIAL};
@@ -92,6 +93,7 @@ pub fn texts(sources: Sources<'_>) -> Result<[String; 2]> {
         ("large-image", large),
         ("round-trip", sources.table(Section::RoundTrip, "The large image with a 2 ms round trip", starts)),
         ("jvm", sources.table(Section::Jvm, "A JVM job", starts)),
+        ("boot", sources.table(Section::Boot, "A new Kubernetes node", boots)),
         ("small-layers", sources.table(Section::SmallLayers, "Node.js with many small layers", starts)),
         ("private", sources.table(Section::LargeImage, "Basic authentication", private)),
         ("indexing", sources.table(Section::Indexing, "Indexing", indexing)),
@@ -141,6 +143,15 @@ fn starts(samples: &Samples) -> String {
         Some(format!("{} | {beside} | {}", capitalised(name), compared(samples, step, baseline)?))
     });
     size(samples) + &table("d7y | containerd | d7y, s | containerd, s | Ratio | Lowest | Highest", rows)
+}
+
+fn boots(samples: &Samples) -> String {
+    let rows = boot::NODES.iter().filter_map(|(kind, name)| {
+        let (pull, output) = (samples.median(kind, boot::PULL)?, samples.median(kind, boot::OUTPUT)?);
+        let ratio = samples.ratio(kind, boot::NODES[0].0, boot::OUTPUT)?;
+        Some(format!("{name} | {pull:.1} | {output:.1} | {}", cells(ratio, 2)))
+    });
+    table("Node | Pull begins, s | First output, s | Ratio | Lowest | Highest", rows)
 }
 
 fn size(samples: &Samples) -> String {

@@ -35,6 +35,8 @@ pub enum Section {
     RoundTrip,
     /// Starts of a JVM job
     Jvm,
+    /// A pod that waits for a new Kubernetes node
+    Boot,
     /// Rollouts of a Node.js image
     SmallLayers,
     /// Starts of the demo's image at 100 and 500 Mbit/s
@@ -112,6 +114,7 @@ impl Section {
             Self::LargeImage => vec![format!("rollout --image {cuda} --nydus")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
             Self::Jvm => vec!["rollout --image jvm --rows first,new-node,estargz,published".into()],
+            Self::Boot => vec!["boot".into()],
             Self::SmallLayers => {
                 vec![
                     "rollout --image node --rows first,tuned,warm,new-node,fuse,new-tag,rebuilt --nydus"

@@ -135,6 +135,7 @@ fn all_slower() -> Vec<Measured> {
     for (network, step) in downloads() {
         all.add(format!("{network}: {step}"), &[("MB/s", if step == CURL { 2000.0 } else { 1000.0 })]);
     }
+    boot::NODES.into_iter().for_each(|(kind, _)| all.add(kind, &[(boot::PULL, 10.0), (boot::OUTPUT, 40.0)]));
     STAGES.into_iter().for_each(|stage| all.add(stage, &[(RATE, 2.0)]));
     let measured = Section::value_variants().iter().map(|&name| {
         let samples = match name {
