@@ -5,7 +5,7 @@ export NODES="n1 n2"
 source "$(dirname "$0")/steps.sh"
 CLOSED=status-taint.cluster-autoscaler.kubernetes.io/d7y-unavailable
 
-step "Install into a namespace with a quota on limits, beside a pod whose node label is gone"
+step "Install into a namespace with a quota on limits, beside a pod whose node label is gone and one whose shim stalls"
 publish
 for image in app moved fallback; do make_image $image; done
 kubectl create namespace d7y >/dev/null
@@ -15,10 +15,22 @@ kubectl label node n2 pool=old >/dev/null
 run_on_node selects busybox '"nodeName": "n2", "nodeSelector": {"pool": "old"}'
 await kubectl exec selects -- true
 kubectl label node n2 pool- >/dev/null
+run_on_node stalled busybox '"nodeName": "n1"'
+await kubectl exec stalled -- true
+stalled=$(containers stalled)
+# The shim is silent for the first 15 s of containerd's restart. containerd's default timeouts are 2 and 5 s.
+# shellcheck disable=SC2016 # The node's shell expands the variables.
+cluster on n1 bash -c 'shim=$(pgrep -n containerd-shim) old=$(pidof containerd)
+    while [ -d "/proc/$old" ]; do sleep 0.02; done
+    kill -STOP "$shim" && sleep 15 && kill -CONT "$shim"' &
+stall=$!
 values=(--set node.checkInterval=5s --set node.resources.limits.memory=1Gi)
 for daemon in manager scheduler seed; do values+=(--set "$daemon.resources.limits.memory=1Gi,$daemon.nodeSelector.central=yes"); done
 release install "${values[@]}"
 rolled_out
+wait $stall
+await kubectl exec stalled -- true
+is "$(containers stalled)" = "$stalled"
 is "$(starts n2 kubelet)" = 1
 kubectl exec selects -- true
 has 'node/n2 .*default/selects' kubectl get events --field-selector reason=D7yKubeletNotRestarted

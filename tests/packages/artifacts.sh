@@ -41,7 +41,7 @@ rejects "new-glibc/d7y-peer" --programs new-glibc --only deb --quick
 
 (umask 077 && dist --programs "$BIN" --quick --output out)
 (cd out && sha256sum --check --strict SHA256SUMS)
-[ "$(wc -l <out/SHA256SUMS)" = 7 ]
+[ "$(wc -l <out/SHA256SUMS)" = 8 ]
 jq -e '.bomFormat == "CycloneDX"' out/d7y.cdx.json
 
 echo "--- tarball and symbols"
@@ -85,6 +85,14 @@ has_programs root/usr/local/bin
 [ "$(grep -c 'BEGIN CERTIFICATE' root/etc/ssl/certs/ca-certificates.crt)" -gt 100 ]
 [ "$(stat -c '%u %a' root/var/lib/d7y root/tmp | xargs)" = "65532 755 0 1777" ]
 for name in "${programs[@]}"; do chroot --userspec 65532:65532 root "/usr/local/bin/$name" --version; done
+
+echo "--- node image"
+image=oci-archive:out/d7y-node-$version-$architecture.oci.tar
+skopeo --tmpdir /mnt --insecure-policy copy --quiet --dest-oci-accept-uncompressed-layers "$image" oci:layout:node
+rm -r root
+umoci raw unpack --image layout:node root
+[ "$(cd root/usr/local/bin && echo *)" = "d7y d7y-peer d7y-snapshotter" ]
+chroot root /usr/local/bin/d7y --version
 
 echo "--- chart"
 helm show chart "out/d7y-$version.tgz" | grep -x "appVersion: $version"
