@@ -21,7 +21,7 @@ await_output() {
 # Prints the lines of the boot's logs, each after its Unix time.
 events() {
     local time text
-    cluster on n2 journalctl -o short-unix | grep -E 'Started (containerd|kubelet|d7y)|msg="PullImage' |
+    cluster on n2 journalctl -o short-unix | grep -E ': Started (containerd|kubelet|d7y)|msg="PullImage' |
         sed -E 's/ n2 [^ ]+ / /; s/time="[^"]*" level=info //'
     {
         kubectl logs --timestamps "$1"
@@ -31,10 +31,11 @@ events() {
 
 # measure KIND POD
 measure() {
-    local labels="--node-labels d7y=yes${NODE_LABELS:+,$NODE_LABELS}"
-    [ "$1" != plain ] || labels=
+    local labels=
+    [ "$1" = plain ] || labels="--node-labels d7y=yes"
+    [ "$1" != unheld ] || labels+=,d7y.io/installed=true
     rm -f share/user-data
-    [ "$1" != installed ] || install_in_user_data
+    [[ $1 != installed && $1 != unheld ]] || install_in_user_data
     submit "$2" n2
     sync
     { await ip link show n2 && shape n2 1gbit; } &
@@ -49,6 +50,7 @@ measure() {
         / first output/ { output = $1 - zero }
         { $1 = sprintf("%6.1f", $1 - zero); print substr($0, 1, 140) }
         END { print "result", kind, pull, output }'
+    echo "        the registry has sent $(($(cluster served large) / 1000000)) MB so far"
     retire n2
 }
 
@@ -73,10 +75,10 @@ submit earlier n1
 await_output earlier
 await has '^d7y_peer_incomplete_image_layers 0' metrics n1
 
-kinds=(plain agent installed)
+kinds=(plain agent installed unheld)
 for round in $(seq "$ROUNDS"); do
-    for at in 0 1 2; do
-        kind=${kinds[(at + round - 1) % 3]}
+    for at in 0 1 2 3; do
+        kind=${kinds[(at + round - 1) % 4]}
         step "Round $round: $kind"
         measure "$kind" "$kind-$round"
     done

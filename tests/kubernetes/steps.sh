@@ -199,9 +199,9 @@ retire() {
     rm -r "${LAB:?}/$1"
 }
 
-# The EKS nodes that boot from now on install d7y before containerd starts.
+# The EKS nodes that boot from now on install n1's programs before containerd starts.
 install_in_user_data() {
-    ln -fL "$BIN"/d7y{,-peer,-snapshotter} share/ 2>/dev/null || cp "$BIN"/d7y{,-peer,-snapshotter} share/
+    cluster on n1 cp /usr/local/bin/d7y{,-peer,-snapshotter} /share/
     printf '#!/bin/sh\n/share/d7y setup node --standalone\n' >share/user-data
     chmod +x share/user-data
 }

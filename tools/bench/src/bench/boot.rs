@@ -12,10 +12,11 @@ use crate::rig::places::Places;
 pub(super) const PULL: &str = "s until the pull";
 pub(super) const OUTPUT: &str = "s until the first output";
 /// The script's name for each kind of node, and its name on the page. The first is the baseline.
-pub(super) const NODES: [(&str, &str); 3] = [
+pub(super) const NODES: [(&str, &str); 4] = [
     ("plain", "Plain"),
     ("agent", "d7y, installed by the agent"),
     ("installed", "d7y, installed beforehand"),
+    ("unheld", "The same, not held for its agent"),
 ];
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/kubernetes/boot-time.sh");
 
