@@ -30,6 +30,7 @@ use crate::denied::Denied;
 use crate::meta::{Filters, Store};
 use crate::pods::{Gate, Incomplete};
 use crate::resolve::containerd;
+use crate::starts::Starts;
 
 const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
 const IMAGE_STATUS: &str = "/runtime.v1.ImageService/ImageStatus";
@@ -58,9 +59,15 @@ pub struct ImageService {
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
-    pub fn new(socket: PathBuf, peer: LocalClient, denied: Arc<Denied>, store: Arc<Store>) -> Self {
+    pub fn new(
+        socket: PathBuf,
+        peer: LocalClient,
+        denied: Arc<Denied>,
+        store: Arc<Store>,
+        starts: Arc<Starts>,
+    ) -> Self {
         let containerd = containerd(socket);
-        let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store));
+        let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store), starts);
         Self { containerd, peer, denied, store, gate }
     }
 

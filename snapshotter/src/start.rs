@@ -123,10 +123,10 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         async move { snapshotter.sweep_idle().await }
     });
     let denied = Arc::clone(&snapshotter.denied);
-    let store = Arc::clone(&snapshotter.store);
+    let (store, starts) = (Arc::clone(&snapshotter.store), Arc::clone(&snapshotter.starts));
     serve_containerd(&tasks, sockets.snapshots, snapshotter);
     if let Some((listener, containerd)) = sockets.images.zip(config.containerd.socket) {
-        serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied, store));
+        serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied, store, starts));
     }
     Ok(())
 }

@@ -90,6 +90,8 @@ pub enum What {
     },
     /// A layer's index was waited for.
     Index,
+    /// The kubelet waited for more of the image.
+    Download,
     Mount {
         backing: Backing,
     },

@@ -246,6 +246,7 @@ fn named(what: &What) -> (&'static str, String) {
             ("announce", "the image's read order is not recorded yet".into())
         }
         What::Index => ("index", String::new()),
+        What::Download => ("download", "waiting for the data that the pod needs before its start".into()),
         What::Mount { backing: Backing::Served } => ("mount", "served".into()),
         What::Mount { backing: Backing::Direct } => ("mount", "direct".into()),
         What::Failed(why) => ("failed", why.clone()),

@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_peer_client::{LinkState, LocalClient};
+use d7y_peer_client::{LinkState, LocalClient, digest_from_wire};
 use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::runtime_service_client::RuntimeServiceClient;
 use d7y_proto::cri::{ImageRequest, ImageSpec, PodSandbox};
@@ -18,11 +18,12 @@ use tonic::transport::Channel;
 use super::agent::{self, COMPLETE_IMAGES, Needs, Request};
 use super::rule::{Decision, Rule};
 use crate::meta::{Filters, Store, visible};
+use crate::starts::{Starts, Step, What};
 use crate::status::chain;
 
 /// The kubelet gives each pod this annotation, with the time in nanoseconds at which it saw the pod. Its other calls have none.
 const SEEN: &str = "kubernetes.io/config.seen";
-/// The longest time between two decisions.
+/// The longest time between two decisions, and the shortest wait that `d7y why` shows.
 pub(super) const STEP: Duration = Duration::from_secs(1);
 /// containerd's own limit of a message.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
@@ -34,6 +35,7 @@ pub struct Gate {
     containerd: Channel,
     peer: LocalClient,
     store: Arc<Store>,
+    starts: Arc<Starts>,
     /// The pods that may start. The kubelet asks again after a pull, and for each restart of a container.
     passed: Arc<Mutex<LruCache<PodImage, ()>>>,
 }
@@ -55,8 +57,8 @@ pub enum Incomplete {
 }
 
 impl Gate {
-    pub fn new(containerd: Channel, peer: LocalClient, store: Arc<Store>) -> Self {
-        Self { containerd, peer, store, passed: Arc::new(Mutex::new(LruCache::new(MAX_PASSED))) }
+    pub fn new(containerd: Channel, peer: LocalClient, store: Arc<Store>, starts: Arc<Starts>) -> Self {
+        Self { containerd, peer, store, starts, passed: Arc::new(Mutex::new(LruCache::new(MAX_PASSED))) }
     }
 
     /// Returns when the pod of `spec` may start from its image, or after `limit`.
@@ -69,9 +71,13 @@ impl Gate {
         }
         let all = self.fetch(FetchImage { completes: true, ..wanted.clone() }).await;
         if !all.is_ok_and(|missing| missing == MissingBytes::default()) {
-            let needs = self.needs(spec, seen).await;
+            let (began, needs) = (std::time::Instant::now(), self.needs(spec, seen).await);
             let waited =
                 self.download(FetchImage { completes: needs.complete_images, ..wanted }, needs, limit).await;
+            if let Some(manifest) = digest_from_wire(&key.1).ok().filter(|_| began.elapsed() >= STEP) {
+                let step = Step { what: What::Download, layer: None, began, took: began.elapsed() };
+                self.starts.pulling(manifest, &spec.image, step);
+            }
             // A lazy container's data may be cached, so no fault keeps it from starting.
             waited.or_else(|error| if needs.complete_images { Err(error) } else { Ok(()) })?;
         }
