@@ -41,6 +41,11 @@ fn a_mount_fetches_the_next_shards_and_passes_complete_ones_through() {
 }
 
 #[test]
+fn mount_and_get_need_only_one_connection_that_the_origin_accepts() {
+    check("throttled", &[]);
+}
+
+#[test]
 fn a_mount_gives_one_version_or_an_error_and_needs_neither_room_nor_peer() {
     check("mount-faults", &[]);
 }

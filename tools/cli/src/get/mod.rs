@@ -137,6 +137,11 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     ended
 }
 
+/// A 429 that names no time to wait.
+fn is_throttled(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OriginError::FileRateLimited { retry_after: None, .. }))
+}
+
 /// One file that is located already, to `--output`.
 pub async fn one(args: &Args, download: &Download) -> Result<()> {
     let (source, config) = (
@@ -191,31 +196,46 @@ impl<'a> Getter<'a> {
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
             bail!("there are {} files, and --max-files allows {most}", files.len());
         }
-        let getting = files.iter().map(async |file| {
-            let path = directory.join(&file.path);
-            let got = async {
-                let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(&directory);
-                std::fs::create_dir_all(parent)
-                    .with_context(|| format!("cannot create {}", parent.display()))?;
-                if file.is_archive {
-                    return self.get_archive(file, &directory).await;
+        let report =
+            |file: &Found, error| self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()));
+        let getting = files.iter().map(async |file| (file, self.get_into(file, &directory).await));
+        let mut getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
+        let (mut failed, mut throttled) = (0, Vec::new());
+        while let Some((file, got)) = getting.next().await {
+            match got {
+                Ok(()) => {}
+                Err(error) if is_throttled(&error) && self.args.jobs > 1 => throttled.push((file, error)),
+                Err(error) => {
+                    report(file, error);
+                    failed += 1;
                 }
-                ensure!(!path.is_dir(), "a directory with this name already exists");
-                self.get(file, &Target::new(Some(&path), "")?.shown_as(&file.path)).await?;
-                if file.is_executable {
-                    output::make_executable(&path)?;
-                }
-                Ok(())
-            };
-            got.await.inspect_err(|error| {
-                self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))
-            })
-        });
-        let getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
-        match getting.filter(|got| std::future::ready(got.is_err())).count().await {
-            0 => Ok(()),
-            failed => bail!("failed to download {failed} of {} files", files.len()),
+            }
         }
+        // The other files may have had all connections that the origin allows. If it still refuses, they were not the cause.
+        let mut may_retry = failed + throttled.len() < files.len();
+        for (file, error) in throttled {
+            if let Err(error) = if may_retry { self.get_into(file, &directory).await } else { Err(error) } {
+                report(file, error);
+                (failed, may_retry) = (failed + 1, false);
+            }
+        }
+        ensure!(failed == 0, "failed to download {failed} of {} files", files.len());
+        Ok(())
+    }
+
+    async fn get_into(&self, file: &Found, directory: &Path) -> Result<()> {
+        let path = directory.join(&file.path);
+        let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(directory);
+        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
+        if file.is_archive {
+            return self.get_archive(file, directory).await;
+        }
+        ensure!(!path.is_dir(), "a directory with this name already exists");
+        self.get(file, &Target::new(Some(&path), "")?.shown_as(&file.path)).await?;
+        if file.is_executable {
+            output::make_executable(&path)?;
+        }
+        Ok(())
     }
 
     async fn get_archive(&self, file: &Found, directory: &Path) -> Result<()> {

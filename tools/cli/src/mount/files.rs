@@ -313,10 +313,8 @@ impl Files {
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
             let wanted = Some(self.source.wanted(&file.found, &download, &self.policy.choice));
-            let (miss, why) = match self
-                .of_peer(ReadFile { wanted, offset: range.offset, length: range.length, waits_far_ahead })
-                .await
-            {
+            let ask = ReadFile { wanted, offset: range.offset, length: range.length, waits_far_ahead };
+            let (miss, why) = match self.of_peer(ask.clone()).await {
                 Ok(got) => {
                     url.note_progress();
                     return Ok(got);
@@ -331,7 +329,11 @@ impl Files {
             if miss != Stall::AtWork {
                 self.say(file, &file.said[0], &format!("is read from its origin: {why}"));
             }
-            let error = match timeout(ANSWER_TIMEOUT, admitted.direct.part(range)).await {
+            let direct = tokio::select! {
+                direct = timeout(ANSWER_TIMEOUT, admitted.direct.part(range)) => direct,
+                Some(got) = self.wait_at_peer(ask), if miss == Stall::AtWork => return Ok(got),
+            };
+            let error = match direct {
                 Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes)),
                 // The peer has refused at once, and waiting brings no version back.
                 Ok(Err(error))
@@ -344,6 +346,18 @@ impl Files {
             };
             ensure!(file.detours.lock().goes_on(miss, began.elapsed()), "{why}; its origin: {error:#}");
             sleep(RETRY_EVERY).await;
+        }
+    }
+
+    /// Runs beside a slow read from the origin. The peer cancels a download for which no client waits, and that may have the only
+    /// response that the origin gives.
+    async fn wait_at_peer(&self, ask: ReadFile) -> Option<Got> {
+        loop {
+            sleep(RETRY_EVERY).await;
+            match self.of_peer(ReadFile { waits_far_ahead: true, ..ask.clone() }).await {
+                Err(error) if error.is::<NotYet>() => {}
+                got => return got.ok(),
+            }
         }
     }
 
