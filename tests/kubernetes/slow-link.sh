@@ -65,11 +65,14 @@ shape n2 40mbit
 is "$(percent_at_start pod n2 true '' 'd7y.io/complete-images: "true"')" -ge 100
 kubectl annotate namespace namespace d7y.io/complete-images=true >/dev/null
 is "$(percent_at_start namespace n2 true)" -ge 100
+has_event namespace D7yWaitingForImage
+has ' download +waiting for the data' cluster on n2 d7y why
 finish
 
 step "Any other pod starts at once, and gets Events when its reads are slow and when they fail"
 shape n2 4mbit
-is "$(percent_at_start untraced n2 'cat /data >/dev/null')" -lt 50
+is "$(percent_at_start untraced n2 'cat /data >/dev/null' '' 'd7y.io/complete-images: "yes"')" -lt 50
+has_event untraced D7yInvalidAnnotation
 await has_event untraced 'D7ySlowReads .*d7y.io/complete-images=true'
 for port in 443 4000; do cluster on n2 iptables -I OUTPUT -p tcp -o eth0 --dport $port -j REJECT --reject-with tcp-reset; done
 await has_event untraced 'D7yReadsFailed .*I/O error'

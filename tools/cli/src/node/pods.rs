@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_secs(5);
 pub struct Pods<'a> {
     client: &'a Client,
     status: &'a Status<'a>,
-    /// The times of the recent Events, by container id and reason.
+    /// The times of the recent Events, by their subject and reason.
     recorded: RefCell<HashMap<(String, &'static str), Instant>>,
 }
 
@@ -64,18 +64,48 @@ impl<'a> Pods<'a> {
                 let namespace = format!("/api/v1/namespaces/{namespace}");
                 let pod = format!("{namespace}/pods/{pod}");
                 let (namespace, pod) = tokio::try_join!(self.client.get(&namespace), self.client.find(&pod))?;
-                needs(&namespace, &pod.unwrap_or_default(), &image)
+                let pod = pod.unwrap_or_default();
+                self.explain(&namespace, &pod, &image).await;
+                needs(&namespace, &pod, &image)
             }
             Request::Report(containers) => self.record(&containers).await.map(|()| Needs::default())?,
         };
         Ok(agent::send(&mut stream, &needs).await?)
     }
 
+    /// The snapshotter asks only about an incomplete image, so a pod that wants a complete one is about to wait.
+    async fn explain(&self, namespace: &Value, pod: &Value, image: &str) {
+        let value = annotation(pod).or(annotation(namespace));
+        let (kind, reason, message) = match value {
+            None | Some("false") => return,
+            Some("true") => (
+                "Normal",
+                "WaitingForImage",
+                format!("Waiting for all of {image}, because of {COMPLETE_IMAGES}."),
+            ),
+            Some(other) => (
+                "Warning",
+                "InvalidAnnotation",
+                format!("Ignoring {COMPLETE_IMAGES}={other:?}; its value must be true or false."),
+            ),
+        };
+        let Some(uid) = pod["metadata"]["uid"].as_str() else { return };
+        let key = (format!("{uid} {image}"), reason);
+        if self.is_new(&key) {
+            self.recorded.borrow_mut().insert(key, Instant::now());
+            self.status.event_of(reference(pod), kind, reason, &message).await;
+        }
+    }
+
+    fn is_new(&self, key: &(String, &'static str)) -> bool {
+        let mut recorded = self.recorded.borrow_mut();
+        recorded.retain(|_, at| at.elapsed() < EVENT_EVERY);
+        !recorded.contains_key(key)
+    }
+
     async fn record(&self, containers: &[SlowContainer]) -> Result<()> {
-        self.recorded.borrow_mut().retain(|_, at| at.elapsed() < EVENT_EVERY);
         let key = |slow: &SlowContainer| (slow.id.clone(), event(slow).0);
-        let new: Vec<_> =
-            containers.iter().filter(|it| !self.recorded.borrow().contains_key(&key(it))).collect();
+        let new: Vec<_> = containers.iter().filter(|it| self.is_new(&key(it))).collect();
         if new.is_empty() {
             return Ok(());
         }
@@ -119,29 +149,28 @@ fn needs(namespace: &Value, pod: &Value, image: &str) -> Needs {
             .map(|key| probe[key].as_u64().unwrap_or(0));
         Some(delay + period * failures.saturating_sub(1))
     });
-    Needs {
-        complete_images: namespace["metadata"]["annotations"][COMPLETE_IMAGES] == "true",
-        probe_seconds: probe_seconds.min(),
-    }
+    Needs { complete_images: annotation(namespace) == Some("true"), probe_seconds: probe_seconds.min() }
+}
+
+fn annotation(object: &Value) -> Option<&str> {
+    object["metadata"]["annotations"][COMPLETE_IMAGES].as_str()
 }
 
 /// An Event's reference to the container with this id, if the pod has it.
 fn container_of(pod: &Value, id: &str) -> Option<Value> {
-    let (id, metadata) = (format!("containerd://{id}"), &pod["metadata"]);
-    [("initContainerStatuses", "initContainers"), ("containerStatuses", "containers")].iter().find_map(
-        |(statuses, kind)| {
-            let name = items(&pod["status"][statuses]).find(|status| status["containerID"] == *id)?["name"]
-                .as_str()?;
-            Some(json!({
-                "apiVersion": "v1",
-                "kind": "Pod",
-                "namespace": metadata["namespace"],
-                "name": metadata["name"],
-                "uid": metadata["uid"],
-                "fieldPath": format!("spec.{kind}{{{name}}}"),
-            }))
-        },
-    )
+    let id = format!("containerd://{id}");
+    let kinds = [("initContainerStatuses", "initContainers"), ("containerStatuses", "containers")];
+    kinds.iter().find_map(|(statuses, kind)| {
+        let status = items(&pod["status"][statuses]).find(|status| status["containerID"] == *id)?;
+        let mut object = reference(pod);
+        object["fieldPath"] = format!("spec.{kind}{{{}}}", status["name"].as_str()?).into();
+        Some(object)
+    })
+}
+
+fn reference(pod: &Value) -> Value {
+    let [namespace, name, uid] = ["namespace", "name", "uid"].map(|key| &pod["metadata"][key]);
+    json!({ "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid })
 }
 
 fn event(slow: &SlowContainer) -> (&'static str, String) {
