@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Origins that answer 429 to all but one GET, which curl survives.
 . "$(dirname "$0")/lab.sh"
 random www/once/large 48000000; random www/serial/a 1200000; random www/serial/b 1200000

@@ -2,17 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use d7y_image::Chunk;
 use d7y_store::Layer;
+use d7y_transfer::HaveGap;
 use d7y_types::TaskId;
 
 use super::Downloader;
 use crate::fetch::handle::{Brought, FetchError};
-
-/// Chunks come from parents and from other layers, and only their bitmap shows both.
-const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The chunks that count as missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,11 +19,14 @@ pub enum Scope {
     Complete,
 }
 
+/// The index of a layer in the image, and the number of a chunk in that layer.
+type Position = (usize, u32);
+
 pub struct ImageChunks<'a> {
     downloader: &'a Downloader,
     layers: Vec<(Arc<Layer>, Arc<[Chunk]>)>,
-    /// The position of the layer and the number of each chunk. Those of the trace come first.
-    order: Vec<(usize, u32)>,
+    /// Those of the trace come first.
+    order: Vec<Position>,
     traced: usize,
     scope: Scope,
 }
@@ -47,7 +47,7 @@ impl<'a> ImageChunks<'a> {
         let positions: HashMap<_, _> =
             layers.iter().zip(0..).map(|((it, _), at)| (it.digest(), at)).collect();
         let mut seen = HashSet::new();
-        let mut order: Vec<(usize, u32)> =
+        let mut order: Vec<Position> =
             trace.iter().filter_map(|(task, number)| Some((*positions.get(task)?, *number))).collect();
         order.retain(|&(at, number)| number < layers[at].0.chunk_count() && seen.insert((at, number)));
         let traced = order.len();
@@ -63,7 +63,7 @@ impl<'a> ImageChunks<'a> {
 
     /// The missing bytes of the trace, and of the whole image.
     pub fn missing_bytes(&self) -> (u64, u64) {
-        let sum = |chunks: &[(usize, u32)]| chunks.iter().map(|chunk| self.missing(*chunk)).sum();
+        let sum = |chunks: &[Position]| chunks.iter().map(|chunk| self.missing(*chunk)).sum();
         (sum(&self.order[..self.traced]), sum(&self.order))
     }
 
@@ -71,13 +71,15 @@ impl<'a> ImageChunks<'a> {
     ///
     /// It does not wait as a reader, because the chunks of a reader that leaves lose the priority that a trace has given them.
     pub async fn fetch(&self, mut bytes: u64) {
-        let is_wanted = |chunk: &(usize, u32)| {
+        let is_wanted = |chunk: &Position| {
             let rest = bytes;
             bytes = rest.saturating_sub(self.missing(*chunk));
             rest > 0
         };
         let mut wanted: Vec<_> = self.order.iter().copied().take_while(is_wanted).collect();
         wanted.retain(|chunk| self.missing(*chunk) > 0);
+        let mut arrivals: Vec<_> =
+            self.layers.iter().map(|(layer, _)| self.downloader.arrivals(layer.pack())).collect();
         for (at, (layer, _)) in self.layers.iter().enumerate() {
             let numbers: Vec<_> =
                 wanted.iter().filter(|(of, _)| *of == at).map(|(_, number)| *number).collect();
@@ -90,13 +92,15 @@ impl<'a> ImageChunks<'a> {
         }
         for chunk in wanted {
             while self.missing(chunk) > 0 {
-                tokio::time::sleep(CHECK_EVERY).await;
+                if arrivals[chunk.0].next(usize::MAX).await == Err(HaveGap::Closed) {
+                    return;
+                }
             }
         }
     }
 
-    fn missing(&self, (at, number): (usize, u32)) -> u64 {
-        let (layer, table) = &self.layers[at];
+    fn missing(&self, chunk: Position) -> u64 {
+        let ((layer, table), number) = (&self.layers[chunk.0], chunk.1);
         let is_here =
             layer.readable().get(number) || (self.scope == Scope::Start && layer.may_be_here(number));
         if is_here { 0 } else { table[number as usize].frame_bytes.max(1).into() }
