@@ -161,6 +161,10 @@ fn blobs_leave_free_space_on_containerds_disk() -> Result<()> {
         ensure!(layer_bytes(&cluster, &data.image) - sent < 8 << 20, "a refused blob was downloaded");
 
         disk.fill_to(90)?;
+        // Blobs are fetched side by side, so the small one would race with the filling of the disk.
+        let small = &data.image.layers[0].0;
+        let mut ingest = pods.ctr(&["content", "ingest", "--expected-digest", small, "small"]);
+        ensure!(ingest.stdin(fs::File::open(data.image.blob(small))?).status()?.success());
         let filling = disk.clone();
         let fill = move || filling.fill_to(99).map_or_else(|_| not_found(), |()| Answer::Pass);
         cluster.registry.counter.set_rule(for_second_layer(&data.image, fill));
