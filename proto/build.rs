@@ -22,5 +22,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_server(false)
         .skip_debug([".runtime.v1.AuthConfig"])
         .compile_fds(protox::compile(["cri.proto"], ["protos"])?)?;
+    tonic_prost_build::configure()
+        .codec_path("crate::codec::SmallBuffers")
+        .skip_debug([".csi.v1.PublishRequest"])
+        .compile_fds(protox::compile(["csi.proto", "registration.proto"], ["protos"])?)?;
     Ok(())
 }

@@ -118,7 +118,7 @@ pub struct StoreConfig {
     pub directory: PathBuf,
     /// Maximum size of the store in bytes, including indexes and access traces. The least recently used layers are evicted first, and those of
     /// the node's images last. With 0, a node keeps the layers of its images until the images are removed; other content (preheated layers,
-    /// files, and everything on a seed) may use half of the file system, up to 100 GiB. With any value, that other content is evicted to keep
+    /// files, and everything on a seed) may use three quarters of the file system. With any value, that other content is evicted to keep
     /// 256 MiB of the file system free. If all other layers are mounted, a layer that a container needs and no other peer has may exceed the limit.
     pub limit: ByteSize,
     /// Percent of the file system that the cache and preheats leave free, 0 to 90. The layers of the node's images may use it.
@@ -254,8 +254,6 @@ pub struct FetchConfig {
     pub layer_connections: Option<u8>,
 }
 
-/// A larger store costs memory for each of its chunks, on nodes that nobody has given a thought.
-const MOST_BY_DEFAULT: u64 = 100 << 30;
 /// For as long the scheduler's word is waited for, and a reader waits before another peer is asked (`peer/core`):
 /// with less the whole cluster would read the registry itself, and all waits that are a multiple of it would be none.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
@@ -283,7 +281,7 @@ impl StoreConfig {
     /// What `limit` comes to on a file system of this size.
     pub fn limit_on(&self, file_system_bytes: u64) -> u64 {
         match self.limit.as_u64() {
-            0 => (file_system_bytes / 2).min(MOST_BY_DEFAULT),
+            0 => file_system_bytes / 4 * 3,
             set => set,
         }
     }

@@ -66,3 +66,13 @@ pub mod dfdaemon {
 pub mod cri {
     tonic::include_proto!("runtime.v1");
 }
+
+/// The kubelet and the driver of model volumes: `protos/csi.proto`.
+pub mod csi {
+    tonic::include_proto!("csi.v1");
+}
+
+/// The kubelet and its plugins: `protos/registration.proto`.
+pub mod registration {
+    tonic::include_proto!("pluginregistration");
+}

@@ -359,6 +359,8 @@ pub(crate) const TWICE_FIRST: u64 = 1 << 20;
 
 /// A fault of one download counts for the next ones for this long: each of apt's hundred files is not to wait for the same dead seed.
 pub const DELIVERY_FAULT_STANDS: Duration = Duration::from_secs(30);
+/// Endpoints refuse a file for this long after it has failed its digest repeatedly. huggingface_hub gives up within half of it.
+pub const CORRUPT_FILE_STANDS: Duration = Duration::from_secs(120);
 /// Nobody waits for a range that lies further than this beyond where a file is being read for the first time.
 pub const FAR_AHEAD_BYTES: u64 = 16 << 20;
 /// A shorter range of a file that is longer than that opens no task: it is a header or a footer, and the rest may never be read.

@@ -75,6 +75,11 @@ impl Reach {
         Self::Elsewhere { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
     }
 
+    /// `tenant_hosts` are the hosts that the configuration names, if a pod's author chooses the URLs.
+    pub fn of<'a>(tenant_hosts: Option<impl Iterator<Item = &'a String>>) -> Self {
+        tenant_hosts.map_or(Self::Anybody, Self::elsewhere)
+    }
+
     /// True when nothing is guarded, or `uri` leads to a host that the configuration names: with this port, or without one.
     fn is_free(&self, uri: &Uri) -> bool {
         let (Self::Guarded { named } | Self::Elsewhere { named }) = self else { return true };

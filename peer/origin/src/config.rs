@@ -49,6 +49,10 @@ pub struct OriginConfig {
     #[serde(skip)]
     #[schemars(skip)]
     pub own_proxy: Option<SocketAddr>,
+    /// See [`Self::for_tenant`].
+    #[serde(skip)]
+    #[schemars(skip)]
+    pub is_for_tenant: bool,
 }
 
 impl Default for OriginConfig {
@@ -65,6 +69,7 @@ impl Default for OriginConfig {
             max_connections_per_host: NonZeroU32::new(96).expect("96 is not zero"),
             own_mirror: None,
             own_proxy: None,
+            is_for_tenant: false,
         }
     }
 }
@@ -243,6 +248,19 @@ impl fmt::Display for ConfigError {
 impl Error for ConfigError {}
 
 impl OriginConfig {
+    /// The same for URLs that a pod's author chooses: without the node's logins, client certificates and files, and with no way to
+    /// this machine or to a cloud's metadata.
+    #[must_use]
+    pub fn for_tenant(self) -> Self {
+        let none = PathBuf::from("/proc/none");
+        let (docker_config, file_roots) = (Some(none.clone()), Vec::new());
+        Self { docker_config, certs_directory: none, file_roots, is_for_tenant: true, ..self }
+    }
+
+    pub(crate) fn tenant_hosts(&self) -> Option<impl Iterator<Item = &String>> {
+        self.is_for_tenant.then(|| self.hosts())
+    }
+
     /// All that it names.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &String> {
         self.registries.iter().flat_map(|entry| std::iter::once(&entry.host).chain(&entry.mirrors))

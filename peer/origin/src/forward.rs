@@ -59,12 +59,12 @@ struct Clients {
 }
 
 impl Origin {
-    /// A forwarder for the user of this process: it reaches what he does.
+    /// A forwarder that reaches what this origin's configuration allows.
     ///
     /// # Errors
     /// A file of certificate authorities cannot be read any more.
     pub fn forwarder(&self) -> Result<Forwarder, ConfigError> {
-        self.forwarder_within(Reach::Anybody).map_err(|fault| ConfigError(vec![fault]))
+        self.forwarder_within(Reach::of(self.config.tenant_hosts())).map_err(|fault| ConfigError(vec![fault]))
     }
 
     /// A forwarder for others: no address of this machine, of its link or of a cloud's metadata is reached, unless the
@@ -74,6 +74,17 @@ impl Origin {
     /// As [`Self::forwarder`].
     pub fn guarded_forwarder(&self) -> Result<Forwarder, ConfigError> {
         self.forwarder_within(Reach::elsewhere(self.config.hosts())).map_err(|fault| ConfigError(vec![fault]))
+    }
+
+    /// A forwarder that reaches the hosts from which a file with this access may be read.
+    pub(crate) fn forwarder_for(&self, access: &FileAccess) -> Result<Arc<Forwarder>, OriginError> {
+        let reach = match access.of_stranger {
+            true => Reach::guarded(self.config.hosts()),
+            false => Reach::of(self.config.tenant_hosts()),
+        };
+        let gone =
+            |_| OriginError::Url("a certificate file that origin.registries names no longer exists".into());
+        self.forwarder_within(reach).map(Arc::new).map_err(gone)
     }
 
     fn forwarder_within(&self, reach: Reach) -> Result<Forwarder, ConfigFault> {

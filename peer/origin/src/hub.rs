@@ -3,7 +3,10 @@
 //! The hub says who may have a file, and where its bytes are: for a large one at a signed URL that opens nothing else. Only that
 //! URL goes to other peers; the user's token goes to the hub alone.
 
+pub(crate) mod name;
+mod pages;
 mod retry;
+pub(crate) mod snapshot;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +86,10 @@ impl Hub {
             .ok()
             .filter(is_plain)
             .ok_or_else(|| OriginError::Url("the hub's endpoint".into()))
+    }
+
+    pub fn root(&self) -> &Url {
+        &self.endpoint
     }
 
     /// Without a slash at its end.

@@ -79,6 +79,8 @@ pub use file::{DirectFile, FileParts, LinkTarget, Parts, Renewal, SignedUrl, kee
 pub use forward::Forwarder;
 pub use grant::{PullAccess, PullToken};
 pub use helper::HelperError;
+pub use hub::name::RepositoryName;
+pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use logged_in::LoggedIn;
 pub use object_listing::{ListedObject, Listing};

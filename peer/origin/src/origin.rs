@@ -63,7 +63,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::within(Reach::Anybody, config, variable, Arc::default())
+        Self::within(Reach::of(config.tenant_hosts()), config, variable, Arc::default())
     }
 
     /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless

@@ -153,9 +153,9 @@ fn no_fault_quotes_a_secret() {
 }
 
 #[test]
-fn without_a_limit_the_store_takes_half_of_its_disk_and_100_gib_at_most() {
+fn without_a_limit_the_store_takes_three_quarters_of_its_disk() {
     for (limit, disk_gib, expected_gib) in
-        [(0, 10, 5), (0, 200, 100), (0, 4000, 100), (500, 4000, 500), (8, 10, 8)]
+        [(0, 12, 9), (0, 200, 150), (0, 4000, 3000), (500, 4000, 500), (8, 10, 8)]
     {
         let store = StoreConfig { limit: ByteSize::gib(limit), ..StoreConfig::default() };
         assert_eq!(store.limit_on(disk_gib << 30), expected_gib << 30, "{limit} GiB on {disk_gib}");

@@ -38,6 +38,7 @@ pub struct Listeners(Vec<(SocketAddr, TcpListener)>);
 
 /// The services of one listener.
 struct Doors {
+    port: Option<u16>,
     mirror: Option<Mirror>,
     proxy: Option<Arc<Proxy>>,
     hub: Option<HubEndpoint>,
@@ -91,13 +92,16 @@ impl Listeners {
         for (address, listener) in self.0 {
             let gateway_at = |listen| gateway.clone().filter(|_| listen == Some(address));
             let proxy = gateway_at(config.proxy.listen).map(|gateway| Proxy::new(gateway, config));
-            let hub = gateway_at(config.hub.listen).map(|gateway| HubEndpoint::new(gateway, &config.hub));
+            let hub = gateway_at(config.hub.listen)
+                .map(|gateway| HubEndpoint::new(gateway, &config.hub, config.access.proof_lifetime.get()));
             let mirror = (config.mirror.listen == Some(address))
                 .then(|| Mirror::new(services.clone(), config.mirror.clone()));
             let s3 = (config.s3.listen == Some(address))
                 .then(|| S3Gateway::new(services, &config.s3))
                 .transpose()?;
-            let doors = Doors { mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
+            let port = listener.local_addr().ok().map(|bound| bound.port());
+            let doors =
+                Doors { port, mirror, s3, proxy: proxy.transpose()?.map(Arc::new), hub: hub.transpose()? };
             serving.push(Arc::new(doors).serve(
                 listener,
                 services.tasks.clone(),
@@ -134,8 +138,15 @@ impl Doors {
         web::serve_http1(stream, service).await
     }
 
+    /// Some S3 clients put the whole URL into the request line (RFC 9112, section 3.2.2). Beside a proxy, only the port tells their
+    /// requests from those that the proxy is to send to a store.
+    fn is_for_s3_gateway(&self, request: &Request<Incoming>) -> bool {
+        let is_here = self.proxy.is_none() || request.uri().port_u16().or(Some(80)) == self.port;
+        self.s3.is_some() && is_here && request.uri().scheme_str() == Some("http") && s3::is_signed(request)
+    }
+
     async fn answer(&self, request: Request<Incoming>, visit: &Visit) -> WebAnswer {
-        let is_of_proxy = request.uri().authority().is_some();
+        let is_of_proxy = request.uri().authority().is_some() && !self.is_for_s3_gateway(&request);
         let is_of_registry = request.uri().path().split('/').nth(1) == Some("v2");
         let not_here = |problem| web::whole(StatusCode::BAD_REQUEST, HeaderMap::new(), problem);
         match self {

@@ -107,6 +107,10 @@ impl Gateway {
         }
         let (task, size) = (file.task(), file.version.bytes.ok_or(Bypass("no-length"))?);
         let is_here = self.services.engine.files.is_here(task);
+        if !is_here && self.deliveries.is_corrupt(task) {
+            let problem = "the origin's copy of this file does not match its sha256; upload the file again";
+            return Ok(self.refuse(StatusCode::BAD_GATEWAY, problem));
+        }
         headers.insert("x-dragonfly-task-id", web::value(task.to_hex()));
         headers.insert("x-dragonfly-task-download-finished", web::value(is_here));
         let all = HeaderMap::new();

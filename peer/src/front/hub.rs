@@ -1,10 +1,12 @@
 //! An endpoint for the clients of Hugging Face's hub (`HF_ENDPOINT`).
 //!
-//! Every request goes to the hub with the client's own token, so the hub alone says who gets what. The bytes of files come through
-//! the swarm. Clients would fetch them elsewhere if they learnt where: so no redirect to the hub's storage reaches them, and no
+//! A request goes to the hub with the client's own token, so the hub says who gets what; one that names a commit may be answered from
+//! the cache (`pinned`). The bytes of files come through the swarm.
+//! Clients would fetch them elsewhere if they learnt where: so no redirect to the hub's storage reaches them, and no
 //! hash of Xet but with this peer as its server (`xet`). Paths below `/-/` are this peer's own; one of them is `modelscope`.
 
 mod modelscope;
+mod pinned;
 mod renewal;
 mod xet;
 
@@ -13,7 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{FileAccess, Hub, HubFile, OriginError, Resolved, is_same_for_both};
+use d7y_origin::{
+    FileAccess, Hub, HubFile, OriginError, Permission, RepositoryName, Resolved, is_same_for_both,
+};
 use d7y_types::FileRef;
 use http::header::{
     ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HOST, LINK, LOCATION,
@@ -27,6 +31,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use url::Url;
 
+use self::pinned::Snapshots;
 use crate::config::HubConfig;
 use crate::front::gateway::{Bypass, Gateway, Offer};
 use crate::front::web::{self, Visit, WebAnswer};
@@ -50,6 +55,8 @@ pub struct HubEndpoint {
     modelscope: Hub,
     xet_from: u64,
     tickets: xet::Tickets,
+    xet_paths: xet::XetPaths,
+    snapshots: Snapshots,
     resolved: Mutex<LruCache<Question, (Instant, Box<HubFile>)>>,
     listings: Arc<Semaphore>,
 }
@@ -62,12 +69,18 @@ enum HubRequest {
 }
 
 impl HubEndpoint {
-    pub fn new(gateway: Arc<Gateway>, config: &HubConfig) -> Result<Self, OriginError> {
+    pub fn new(
+        gateway: Arc<Gateway>,
+        config: &HubConfig,
+        proof_lifetime: Duration,
+    ) -> Result<Self, OriginError> {
         let hub = Hub::new(&config.endpoint, gateway.forwarder.clone())?;
         Ok(Self {
             modelscope: Hub::new(&config.modelscope_endpoint, gateway.forwarder.clone())?,
             xet_from: config.xet_from.as_u64(),
             tickets: xet::Tickets::default(),
+            xet_paths: xet::XetPaths::default(),
+            snapshots: Snapshots::new(&gateway.services, &hub, proof_lifetime),
             gateway,
             hub,
             resolved: Mutex::new(LruCache::new(MAX_RESOLVED)),
@@ -97,7 +110,9 @@ impl HubEndpoint {
         let asked = asked(request.method(), request.uri().path());
         let given = match asked {
             HubRequest::File => self.file(&request, &url).await,
-            HubRequest::Listing | HubRequest::Other => Err(Bypass("no-rule")),
+            HubRequest::Listing | HubRequest::Other => {
+                self.own_answer(&request).await.ok_or(Bypass("no-rule"))
+            }
         };
         let why = match given {
             Ok(answer) => return answer,
@@ -110,6 +125,7 @@ impl HubEndpoint {
         *request.uri_mut() = uri;
         let mut answer = self.gateway.pass(request, why, visit).await;
         self.lead_here(answer.headers_mut(), &url, here.as_ref().and_then(|host| host.to_str().ok()));
+        xet::leave_to_hub(answer.headers_mut());
         if asked == HubRequest::Listing && answer.status() == StatusCode::OK {
             self.listing(answer).await
         } else {
@@ -117,8 +133,66 @@ impl HubEndpoint {
         }
     }
 
+    async fn own_answer(&self, request: &Request<Incoming>) -> Option<WebAnswer> {
+        let (uri, headers) =
+            (Some(request.uri()).filter(|_| request.method() == Method::GET)?, request.headers());
+        let answer = match self.snapshots.document(uri, headers.get(AUTHORIZATION)).await {
+            Some(answer) => answer,
+            None => self.xet_token(uri, headers).await?,
+        };
+        self.gateway.count(Way::hit);
+        Some(answer)
+    }
+
+    /// Finds a file in its commit's snapshot or at the hub. The inner error is the answer for a file that the commit does not have.
+    async fn find(
+        &self,
+        request: &Request<Incoming>,
+        url: &Url,
+    ) -> Result<Result<Resolved, WebAnswer>, OriginError> {
+        let (token, name) =
+            (request.headers().get(AUTHORIZATION), RepositoryName::in_path(request.uri().path(), "resolve"));
+        let snapshot = match &name {
+            Some(name) => self.snapshots.of(name, token).await,
+            None => None,
+        };
+        let Some((name, snapshot)) = name.zip(snapshot) else {
+            return self.resolve(request.method(), url, token).await.map(Ok);
+        };
+        // Xet is offered only for a file whose storage has been tested.
+        let listed = snapshot.file(&name.path);
+        let is_by_xet = listed.as_ref().is_some_and(|listed| listed.bytes >= self.xet_from);
+        if is_by_xet || snapshot.permission() == Permission::Confirmed {
+            let resolved =
+                self.resolve(request.method(), url, token).await.and_then(|resolved| match resolved {
+                    Resolved::Other(answer) => {
+                        self.hub.check_outage(&answer).map(|()| Resolved::Other(answer))
+                    }
+                    file @ Resolved::File(_) => Ok(file),
+                });
+            // A small file has the snapshot's name in any case, so that it is found in the cache during an outage.
+            match resolved {
+                Ok(Resolved::File(found)) if found.file.digest.is_none() && listed.is_some() => {}
+                Err(error) if error.is_outage() => {}
+                resolved => return resolved.map(Ok),
+            }
+        }
+        let Some(mut found) = listed.and_then(|listed| snapshot.locate(&listed, token)) else {
+            return Ok(Err(pinned::not_found(&snapshot)));
+        };
+        if found.file.is_private {
+            self.gateway.services.engine.access.keep_private(&mut found.file, &found.access);
+        }
+        Ok(Ok(Resolved::File(Box::new(HubFile { xet_hash: None, ..found }))))
+    }
+
     async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Bypass> {
-        let found = match self.resolve(request.method(), url, request.headers().get(AUTHORIZATION)).await {
+        let resolved = match Box::pin(self.find(request, url)).await {
+            Ok(Err(not_found)) => return Ok(not_found),
+            Ok(Ok(resolved)) => Ok(resolved),
+            Err(error) => Err(error),
+        };
+        let found = match resolved {
             Ok(Resolved::File(found)) => *found,
             // Loaders look for many files that a model need not have.
             Ok(Resolved::Other(answer))
@@ -138,7 +212,7 @@ impl HubEndpoint {
             (ETAG, entity_tag),
             (HeaderName::from_static("x-repo-commit"), commit),
         ]);
-        if request.method() == Method::HEAD {
+        if request.method() == Method::HEAD || size == 0 {
             self.gateway.count(Way::passed);
             headers.extend(by_xet);
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
@@ -150,7 +224,8 @@ impl HubEndpoint {
 
     /// The shared form of a file that was found with a token, if the hub shows the same version without one.
     async fn if_public(&self, url: &Url, private: &FileRef) -> Option<(FileRef, FileAccess)> {
-        if !private.is_private || self.gateway.services.engine.files.is_here(private.task()) {
+        let is_listed = !private.version.is_named();
+        if !private.is_private || is_listed || self.gateway.services.engine.files.is_here(private.task()) {
             return None;
         }
         let Ok(Resolved::File(public)) = self.resolve(&Method::GET, url, None).await else { return None };

@@ -15,7 +15,7 @@ use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest}
 
 use crate::front::answers::{done, done_or_refused, refuse};
 use crate::front::fd_store::FdStore;
-use crate::front::{get, images, tasks};
+use crate::front::{get, holds, images, tasks};
 use crate::services::Services;
 use d7y_peer_engine::Asker;
 use d7y_peer_engine::access::logins::Logins;
@@ -89,6 +89,8 @@ impl Handler for LocalService {
                 self.services.cluster.starts.set_cold(&cold.counts);
                 done()
             }
+            Some(request::Kind::HoldFiles(hold)) => holds::hold(&self.services, hold, descriptor).await,
+            Some(request::Kind::GetCacheRoom(_)) => holds::room(&self.services).await,
             Some(request::Kind::ListTasks(list)) => tasks::list(&self.services, list.from).await,
             Some(request::Kind::ChangeTask(change)) => tasks::change(&self.services, change).await,
             Some(request::Kind::ImportFile(import)) => {

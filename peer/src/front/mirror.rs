@@ -20,6 +20,7 @@ use http::{HeaderMap, Method, Request, StatusCode};
 use hyper::body::Incoming;
 
 use self::admission::{Admissions, Client};
+use self::clients::{is_from_containerd, location_for_ollama};
 use self::manifests::{Manifest, Manifests};
 use self::paths::{MirrorPath, MirrorRequest};
 use self::silence::SilentRegistries;
@@ -331,6 +332,7 @@ impl Mirror {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(CONTENT_DIGEST, value(digest));
+        headers.extend(location_for_ollama(request));
         // Only a GET has ranges (RFC 9110, section 14.2).
         if request.method == Method::HEAD {
             return Ok(web::ranged(&HeaderMap::new(), headers, size).0);
@@ -384,11 +386,6 @@ impl Mirror {
             Err(io::Error::new(io::ErrorKind::TimedOut, problem))
         })
     }
-}
-
-/// Only containerd names the registry with `ns`, and it goes on to its next host after an error.
-fn is_from_containerd(request: &Parts) -> bool {
-    request.uri.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("ns=")))
 }
 
 /// 501 is none: a registry that is well answers so to a HEAD that it does not implement.
@@ -477,6 +474,7 @@ fn code_of(status: StatusCode) -> &'static str {
 }
 
 mod admission;
+mod clients;
 mod manifests;
 mod paths;
 mod push;

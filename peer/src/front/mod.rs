@@ -8,6 +8,7 @@ mod escaped;
 pub mod fd_store;
 mod gateway;
 pub mod get;
+mod holds;
 mod hub;
 mod images;
 pub mod local;

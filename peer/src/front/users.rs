@@ -94,9 +94,10 @@ fn allow_group(socket: &Path, group: u32) -> std::io::Result<()> {
 
 /// None of these keys can hold a secret.
 fn publish(config: &Config) -> std::io::Result<()> {
-    let Config { local, hub, origin, .. } = config;
+    let Config { local, hub, origin, store, .. } = config;
     let public = json!({
         "local": local,
+        "store": {"directory": store.directory, "limit": store.limit},
         "hub": {"endpoint": hub.endpoint, "modelscopeEndpoint": hub.modelscope_endpoint},
         "origin": {"registries": origin.registries, "proxy": origin.proxy, "timeouts": origin.timeouts, "retry": origin.retry},
     });

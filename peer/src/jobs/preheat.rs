@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::pins;
+use super::{listings, pins};
 use crate::cluster::Order;
 use crate::config::Role;
 use crate::services::Services;
@@ -193,11 +193,12 @@ impl Preheater {
             Role::Node => self.store.least_bytes(layer),
         });
         let bytes = sizes.fold(0, u64::saturating_add);
-        let spares_pins = pins::leave_room_for(&self.store, &job.tasks, bytes).await;
+        let refusal = pins::refusal(&self.store, &layers, &job.tasks, bytes).await;
+        let listings = listings::fetch(&self.services, &layers).await;
         let (mut wanted, refused): (Vec<(u32, Content)>, Vec<_>) =
-            (0..).zip(layers).partition(|(_, layer)| spares_pins || self.is_here(layer));
+            (0..).zip(layers).partition(|(_, layer)| refusal.is_none() || self.is_here(layer));
         for (number, _) in refused {
-            teller(number).tell(PreheatState::Failed, 0, 0, pins::IN_THE_WAY);
+            teller(number).tell(PreheatState::Failed, 0, 0, refusal.as_deref().unwrap_or_default());
         }
         let mut fetched: HashMap<u32, (Content, u64)> = HashMap::new();
         for _ in 0..PREHEAT_ROUNDS {
@@ -222,7 +223,9 @@ impl Preheater {
             tokio::time::sleep(ROOM_COMES).await;
         }
         let pinned = match job.pin_until > 0 && !fetched.is_empty() {
-            true => pins::set(&self.store, &job.tasks, job.pin_until).await.map(|()| true),
+            true => pins::set(&self.store, &[&job.tasks[..], &listings].concat(), job.pin_until)
+                .await
+                .map(|()| true),
             false => Ok(false),
         };
         for (number, (layer, total)) in fetched {

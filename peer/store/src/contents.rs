@@ -14,6 +14,7 @@ use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::format;
+use crate::holds::Holds;
 use crate::layer::Layer;
 use crate::room::{OfImages, Short};
 use crate::segments::Segments;
@@ -35,6 +36,7 @@ pub(crate) struct Contents {
     pub loaded: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
     pub segments: Arc<Segments>,
     pub pinned: Mutex<HashSet<Sha256Digest>>,
+    pub held: Holds,
     /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
     /// which readers need and which nobody holds while he waits for the disk.
     pub naming: Mutex<()>,
@@ -69,6 +71,7 @@ impl Contents {
             layers: Mutex::default(),
             loaded: Mutex::default(),
             pinned: Mutex::default(),
+            held: Holds::default(),
             naming: Mutex::default(),
             clock: AtomicU64::new(1),
             images: OfImages::default(),

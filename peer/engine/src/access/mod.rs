@@ -190,7 +190,7 @@ impl Access {
     /// asks the origin each time, because the peer has used the URLs of all its users.
     async fn may_read(&self, asked: &Content, held: &Arc<Layer>) -> bool {
         let Some(file) = plain_file(asked) else { return false };
-        if !is_guarded(held.reference()) && !held.reference().is_blob() {
+        if !held.reference().is_blob() && self.is_known_public(held) {
             return true;
         }
         if held.reference().is_at_same_place(asked)
@@ -200,6 +200,20 @@ impl Access {
         }
         let own = key::at_origin(&self.origin, file, &self.access_for(asked)).await;
         matches!((own, self.key_of(held, KeyKind::MiddleAndEnd).await), (Ok(own), Ok(held)) if own.0 == held.0)
+    }
+
+    /// True when the hub gives a cached file to anybody under the name `asked`. The file is marked as public then.
+    async fn is_public_at_hub(&self, layer: &Arc<Layer>, asked: &Content) -> bool {
+        let probe = || async {
+            let is_public = Box::pin(self.origin.is_public_at_hub(asked));
+            tokio::time::timeout(ANONYMOUS_TIMEOUT, is_public).await.unwrap_or(false)
+        };
+        let is_public =
+            asked.is_anonymous_at_hub() && self.checking_urls.once_for_all(id_of(asked), probe).await;
+        if is_public {
+            self.mark_public(layer).await;
+        }
+        is_public
     }
 
     /// The origin's refusal of a file's URL, if it refuses it now.

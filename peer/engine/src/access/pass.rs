@@ -71,7 +71,9 @@ impl Pass {
             return Ok(());
         }
         let is_open = async {
-            access.is_opened_by(layer.reference(), &check.asked).await || access.is_public(layer).await
+            access.is_public_at_hub(layer, &check.asked).await
+                || access.is_opened_by(layer.reference(), &check.asked).await
+                || access.is_public(layer).await
         };
         check.admit(access.is_key_of(layer, |key| check.has_ticket_of(key)), is_open, send).await
     }

@@ -18,6 +18,8 @@ pub enum Requester {
     Owner,
     /// A member of `local.group`.
     User,
+    /// The mount of a pod's volume. It runs as root, and has checked the pod's access at the origin itself.
+    Pod,
 }
 
 /// Refuses what the peer would read with its own logins or file permissions, or with another user's `ssh`.
@@ -26,7 +28,7 @@ pub async fn admit(access: &Access, file: &FileRef) -> Result<(), OpenFailure> {
         if access.is_given_to_anybody(&file.clone().into()).await {
             return Ok(());
         }
-        "without root the peer serves only public artifacts"
+        "the peer serves only public artifacts to users without root and to pods"
     } else if !file.has_origin() || TreeProtocol::of(&file.url).is_some() {
         "without root the peer reads only HTTP origins"
     } else {

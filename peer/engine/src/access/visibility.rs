@@ -16,6 +16,7 @@ use crate::background;
 use crate::clock;
 use crate::content::answers::id_of;
 use crate::content::blob_of;
+use crate::content::names::Name;
 use crate::failure::chain;
 
 /// A repository that refused a request without a login is asked at most this often, so that an image costs one request.
@@ -42,7 +43,8 @@ impl Access {
     /// Classifies a task that this peer has read from its origin. A seed asks now, because the registry may be away when a node comes.
     pub(crate) async fn classify_read(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
         self.note_used_urls(name);
-        if self.was_anonymous(name) {
+        let is_from_hub = |used: &Name| used.was_read && used.content.is_anonymous_at_hub();
+        if self.was_anonymous(name) || self.names.of(name).iter().any(is_from_hub) {
             self.mark_public(ready).await;
         } else if self.config.seed && self.asks_for_tickets() {
             let (this, ready) = (self.clone(), ready.clone());

@@ -8,11 +8,12 @@ mod images;
 mod inventory;
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
-use d7y_store::{Layer, Page, Store, Tenure, Usage};
+use d7y_store::{FileRoom, Hold, Layer, Page, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
 
 use crate::cluster::Cluster;
@@ -90,6 +91,21 @@ impl Cache {
                 this.downloader.engage(&layer).await;
             }
         });
+    }
+
+    /// Blocks.
+    pub fn room_for_files(&self) -> FileRoom {
+        self.store.budget().room_for_files()
+    }
+
+    /// Keeps the files of a pod's volume, by task and size, from eviction. Blocks.
+    pub fn hold_if_fitting(&self, files: &HashMap<TaskId, u64>) -> Result<Hold, FileRoom> {
+        self.store.budget().hold_if_fitting(files)
+    }
+
+    /// The same for a volume that is in use already.
+    pub fn hold(&self, files: &HashMap<TaskId, u64>) -> Hold {
+        self.store.budget().hold(files)
     }
 
     pub async fn change(&self, file: Arc<Layer>, change: FileChange) -> Result<(), OpenFailure> {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Codec, LayerIndex};
-use d7y_origin::{FileAccess, RangeUse, RangedBlob, is_resumable};
+use d7y_origin::{FileAccess, RangeUse, RangedBlob, Snapshot, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
@@ -114,7 +114,8 @@ impl OriginReads {
             }
             reporter.meter.received(pieces.bytes);
             // After a bad reply, the ranges may have been what was wrong.
-            let early = (reply == 1).then(|| self.early_from_origin(&staging, file, access)).flatten();
+            let has_ranges = reply == 1 && !Snapshot::is_document(file);
+            let early = has_ranges.then(|| self.early_from_origin(&staging, file, access)).flatten();
             reporter.fetches_early(early.clone());
             let ranges = RangeUse { connections: (reply > 1).then_some(1), fetched: early.map(|it| it as _) };
             let stream = reporter.meter.waiting(self.open_file(file, access, pieces.bytes, ranges)).await?;
@@ -224,6 +225,9 @@ impl OriginReads {
                 RangedBlob::open(&self.origin, &blob, from, ranges.connections.or(self.layer_connections))
                     .await
                     .map(Stream::from)
+            }
+            None if Snapshot::is_document(file) => {
+                Box::pin(self.origin.read_snapshot(file, access, from)).await.map(Stream::Ranges)
             }
             None => self.origin.download_file(file, access, from, ranges).map(Stream::Ranges),
         };

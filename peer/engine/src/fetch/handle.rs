@@ -46,6 +46,8 @@ pub enum Giver {
 pub enum FetchError {
     #[error("the peer is stopping")]
     Stopping,
+    #[error("the download was cancelled, because its data was evicted from the cache")]
+    Cancelled,
     #[error("the requested data did not arrive within the read's deadline")]
     Deadline,
     /// Of a layer that was not used for a while.
@@ -306,7 +308,7 @@ impl Fetcher {
 
     async fn want(&self, layer: &Arc<Layer>, wanted: Wanted) -> Result<Brought, FetchError> {
         let answer = self.ask(|reply| Command::Ensure { layer: layer.clone(), wanted, reply }).await;
-        answer.unwrap_or(Err(FetchError::Stopping))
+        answer.unwrap_or(Err(if self.0.is_closed() { FetchError::Stopping } else { FetchError::Cancelled }))
     }
 
     async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {

@@ -166,7 +166,7 @@ impl Upstream {
         let (sealed, ()) = tokio::join!(followed, self.take_pieces(named, from_relay, key, &enough));
         let sealed = sealed?;
         let ready = self.take(parent, content, staging, sealed.clone()).await?;
-        if is_free && content.is_blob() {
+        if is_free && (content.is_blob() || content.is_anonymous_at_hub()) {
             self.note_free(&ready, sealed).await;
         }
         Ok(ready)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d7y_origin::{FileAccess, Forwarder, OriginError, Parts, Renewal, SignedUrl};
-use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
+use d7y_peer_core::policy::{CORRUPT_FILE_STANDS, DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
 use d7y_peer_core::{Await, Delivery, Stall};
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, Priority, TaskId};
 use futures_util::future::{self, BoxFuture};
@@ -27,6 +27,8 @@ use crate::{clock, stored};
 
 /// Of more faults the oldest are forgotten before their time.
 const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+/// The first mismatch may be a peer's or a connection's fault. After the second, the origin's own copy counts as corrupt.
+const MAX_MISMATCHES: u32 = 2;
 
 pub struct Deliveries {
     files: Arc<Files>,
@@ -34,8 +36,8 @@ pub struct Deliveries {
     patience: Duration,
     /// Hosts with a file of which the swarm did not even begin.
     silent: Mutex<LruCache<String, Instant>>,
-    /// Files of which a program was sent bytes that turned out not to have their digest.
-    spoiled: Mutex<LruCache<TaskId, ()>>,
+    /// Files of which a program was sent bytes that turned out not to have their digest: how often, and when last.
+    spoiled: Mutex<LruCache<TaskId, (u32, Instant)>>,
     /// Files whose beginning a program has asked for. Who asks for a part far ahead then wants all parts, side by side, as S3's clients do.
     wanted_whole: Mutex<LruCache<TaskId, ()>>,
 }
@@ -130,6 +132,12 @@ impl Deliveries {
     /// True when a program may hold a wrong beginning of the file, and must not be given the rest alone.
     pub fn is_spoiled(&self, task: TaskId) -> bool {
         self.spoiled.lock().contains(&task)
+    }
+
+    /// True for a file that has failed its digest repeatedly, and recently. Clients retry for as long as they get any bytes.
+    pub fn is_corrupt(&self, task: TaskId) -> bool {
+        let spoiled = self.spoiled.lock().peek(&task).copied();
+        spoiled.is_some_and(|(count, at)| count >= MAX_MISMATCHES && at.elapsed() < CORRUPT_FILE_STANDS)
     }
 }
 
@@ -304,7 +312,8 @@ impl Download {
             url = self.file.without_query(),
             "a file does not match the digest that its origin reported; aborting the response"
         );
-        self.all.spoiled.lock().put(self.task, ());
+        let earlier = self.all.spoiled.lock().peek(&self.task).map_or(0, |(count, _)| *count);
+        self.all.spoiled.lock().put(self.task, (earlier.saturating_add(1), Instant::now()));
         if self.origin_bytes == 0 {
             stored::discard(&self.all.files.store, self.all.files.store.layer(self.task)).await;
         }

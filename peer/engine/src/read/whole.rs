@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use d7y_origin::FileAccess;
 use d7y_store::Layer;
-use d7y_types::{Content, FailureCode, FileRef, Lane, Priority, TaskId};
+use d7y_types::{ByteRange, Content, FailureCode, FileRef, Lane, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::Files;
-use super::reader::unavailable;
+use super::reader::{assemble, unavailable};
 use crate::access::user::{self, Requester};
 use crate::failure::{OpenFailure, no_room, not_held};
 use crate::priorities::{SHED, lane};
@@ -68,6 +68,13 @@ impl Files {
             priority,
             rate,
         }
+    }
+
+    /// All bytes of a file that fits in memory, or `None` if its download fails.
+    pub async fn read_small(self: &Arc<Self>, file: FileRef, access: FileAccess) -> Option<Vec<u8>> {
+        let task = Box::pin(self.clone().whole(file, access, Priority::Normal)).await.ok()?;
+        let all = ByteRange::new(0, task.content_bytes());
+        assemble(task, all, Vec::new()).await.ok()
     }
 
     /// Checks that a stored file is whole, and may be given out without asking its origin.

@@ -153,7 +153,9 @@ impl DirectFile {
     fn prepare(&self, client: FileClient) -> FileClient {
         // One client's 429 must not hold up the endpoint's other clients.
         let if_paused = if self.is_relayed { Paused::WaitAsProbe } else { Paused::Wait };
-        FileClient { target: Some(self.target.clone()), is_proxied: self.is_relayed, if_paused, ..client }
+        // A hub's own URL always redirects, and the hub endpoint has no rules for URLs.
+        let is_proxied = self.is_relayed && self.file.commit_at_hub().is_none();
+        FileClient { target: Some(self.target.clone()), is_proxied, if_paused, ..client }
     }
 }
 

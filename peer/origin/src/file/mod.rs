@@ -86,7 +86,7 @@ const OURS: [HeaderName; 11] = [
 pub struct FileAccess {
     pub(crate) headers: HeaderMap,
     /// Another peer has named the URL: what only this machine can reach is not for it.
-    of_stranger: bool,
+    pub(crate) of_stranger: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

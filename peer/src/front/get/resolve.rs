@@ -30,11 +30,12 @@ pub async fn resolve(
     client: Requester,
 ) -> Result<Resolved, OpenFailure> {
     let invalid = |problem: String| OpenFailure::new(FailureCode::NotFound, problem);
+    let client = if wanted.for_pod && client == Requester::Owner { Requester::Pod } else { client };
     let asked = wanted.file.unwrap_or_default();
     let file = file_from_wire(asked.clone()).map_err(|error| invalid(error.to_string()))?;
     services.engine.access.blocklist().admit(&Content::File(file.clone()))?;
-    let restrict = |access: FileAccess| if client == Requester::User { access.restricted() } else { access };
-    if client == Requester::User {
+    let restrict = |access: FileAccess| if client == Requester::Owner { access } else { access.restricted() };
+    if client != Requester::Owner {
         user::admit(&services.engine.access, &file).await?;
     }
     let mut it =

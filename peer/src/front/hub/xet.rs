@@ -3,18 +3,23 @@
 //! A client asks for a token, with that for the file's reconstruction, and then for the xorbs that are named there. Ours are stretches of the
 //! file in uncompressed chunks. The token is the client's own, so the hub decides on each reconstruction; xorbs are opened by a ticket in
 //! their URL. A client whose ticket is refused, as after a restart, asks for the reconstruction again.
+//!
+//! A client that has saved a listing from the hub itself knows the files' Xet hashes, and asks only for a token. It gets one for this
+//! server too, and [`XetPaths`] finds its files by their hashes.
 
+use std::collections::HashMap;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use d7y_origin::{HubFile, Resolved};
-use d7y_types::{ByteRange, TaskId};
+use d7y_origin::{HubFile, OriginError, Permission, RepositoryName, Resolved};
+use d7y_types::{ByteRange, TaskId, is_commit};
 use futures_util::{TryStreamExt, stream};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, RANGE};
-use http::{HeaderMap, HeaderName, Method, Request, StatusCode};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LINK, RANGE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use lru::LruCache;
@@ -40,6 +45,9 @@ const TOKEN_STANDS: Duration = Duration::from_secs(3600);
 const ANONYMOUS: &str = "anonymous";
 /// A name and a port. It stands in the URL of each xorb.
 const MAX_HOST_BYTES: usize = 260;
+/// The files of a larger repository are left to the hub's own Xet server.
+const MAX_LISTED: usize = 10_000;
+const MAX_LISTINGS: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
 type Refusal = (StatusCode, &'static str);
 
@@ -58,7 +66,73 @@ impl Default for Tickets {
     }
 }
 
+type PathsByHash = Arc<HashMap<String, String>>;
+
+/// The paths of the files of recent repositories, by their Xet hashes. A path opens nothing: the hub is asked for each file.
+pub struct XetPaths(Mutex<LruCache<RepositoryName, (Instant, PathsByHash)>>);
+
+impl Default for XetPaths {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(MAX_LISTINGS)))
+    }
+}
+
+/// Marks the token's URL in an answer that sends a client to the hub's own Xet server, so that the request for it is passed on too.
+pub fn leave_to_hub(headers: &mut HeaderMap) {
+    let links = web::text(headers, LINK).filter(|links| links.contains("/xet-read-token/"));
+    if let Some(Ok(links)) =
+        links.map(|links| links.replace(r#">; rel="xet-auth""#, r#"?from=hub>; rel="xet-auth""#).parse())
+    {
+        headers.insert(LINK, links);
+    }
+}
+
 impl HubEndpoint {
+    /// The answer to a client's request for a token for the hub's Xet server. `None` if the hub has to answer.
+    pub(super) async fn xet_token(&self, uri: &Uri, asked: &HeaderMap) -> Option<WebAnswer> {
+        let name = RepositoryName::in_path(uri.path(), "xet-read-token").filter(|_| uri.query().is_none())?;
+        self.xet_paths(&name, asked.get(AUTHORIZATION)).await?;
+        let directory = name.file_url(self.hub.root(), &name.revision, "");
+        let directory = BASE64_URL_SAFE_NO_PAD.encode(self.hub.path_of(&directory)?);
+        Some(token(&format!("{}{directory}", base(asked)?), asked))
+    }
+
+    async fn xet_paths(&self, name: &RepositoryName, token: Option<&HeaderValue>) -> Option<PathsByHash> {
+        let known = self.xet_paths.0.lock().get(name).cloned();
+        if let Some((_, paths)) =
+            known.filter(|(since, _)| is_commit(&name.revision) || since.elapsed() < TICKET_STANDS)
+        {
+            return Some(paths);
+        }
+        let entries = match self.snapshots.of(name, token).await {
+            Some(snapshot) => snapshot.entries().to_vec(),
+            None => self.hub.entries(name, token, MAX_LISTED).await.ok()??,
+        };
+        let pair =
+            |entry: &Value| Some((entry["xetHash"].as_str()?.to_owned(), entry["path"].as_str()?.to_owned()));
+        let paths: PathsByHash = Arc::new(entries.iter().filter_map(pair).collect());
+        (!paths.is_empty())
+            .then(|| self.xet_paths.0.lock().put(name.clone(), (Instant::now(), paths.clone())))?;
+        Some(paths)
+    }
+
+    /// Finds the file of a client that has only its hash.
+    async fn resolve_hash(
+        &self,
+        name: &RepositoryName,
+        hash: &str,
+        token: Option<&HeaderValue>,
+    ) -> Option<Result<Resolved, OriginError>> {
+        let paths = self.xet_paths(name, token).await?;
+        let (path, snapshot) = (paths.get(hash)?, self.snapshots.of(name, token).await);
+        Some(match snapshot.filter(|snapshot| snapshot.permission() != Permission::Confirmed) {
+            Some(snapshot) => Ok(Resolved::File(Box::new(snapshot.locate(&snapshot.file(path)?, token)?))),
+            None => {
+                self.resolve(&Method::GET, &name.file_url(self.hub.root(), &name.revision, path), token).await
+            }
+        })
+    }
+
     /// The headers that send a client here. The hub's own Xet is left to serve what the store or plain ranges cannot.
     pub(super) async fn offer_by_xet(
         &self,
@@ -109,11 +183,18 @@ impl HubEndpoint {
             .and_then(|path| self.hub.url(str::from_utf8(&path).ok()?))
             .ok_or(UNKNOWN)?;
         let token = asked.get(AUTHORIZATION).filter(|_| bearer(asked) != ANONYMOUS);
+        let repository = self.hub.path_of(&url).and_then(|path| RepositoryName::in_path(path, "resolve"));
+        let repository = repository.filter(|name| name.path.is_empty());
+        // A client with only a hash has no other way to the file, so it also gets one that does not fit in the cache.
         let is_offered = |found: &HubFile| {
             found.xet_hash.as_ref().is_some_and(|known| known == hash)
-                && self.gateway.has_room_for(&found.file)
+                && (repository.is_some() || self.gateway.has_room_for(&found.file))
         };
-        let found = match self.resolve(&Method::GET, &url, token).await {
+        let resolved = match &repository {
+            Some(name) => Box::pin(self.resolve_hash(name, hash, token)).await.ok_or(UNKNOWN)?,
+            None => self.resolve(&Method::GET, &url, token).await,
+        };
+        let found = match resolved {
             Ok(Resolved::File(found)) if is_offered(&found) => found,
             Ok(Resolved::Other(answer)) if answer.status().as_u16() >= 400 => {
                 return Err((answer.status(), "the hub refused the request for this file"));

@@ -216,7 +216,9 @@ impl Budget {
         let idle =
             layers.values().filter(|layer| Some(layer.digest()) != user && !pinned.contains(&layer.digest()));
         idle.filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
-            .filter(|layer| !self.contents.images.spares(layer.digest()))
+            .filter(|layer| {
+                !self.contents.images.spares(layer.digest()) && !self.contents.held.has(layer.digest())
+            })
             .filter(|layer| !(which.only_cache && self.contents.images.has(layer.digest())))
             // A search among small tasks must not take a pinned one while large ones are left.
             .filter(|layer| which.most_bytes == u64::MAX || self.pins.end(layer.digest()).is_none())

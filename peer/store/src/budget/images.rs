@@ -191,9 +191,11 @@ impl Budget {
         !self.is_needed(task) && self.can_give_up_cache(space)
     }
 
-    /// True for a layer that an image has, or that is mounted.
-    fn is_needed(&self, task: Sha256Digest) -> bool {
-        self.contents.images.has(task) || self.contents.pinned.lock().contains(&task)
+    /// True for a layer that an image has or that is mounted, and for a file of a pod's volume.
+    pub(super) fn is_needed(&self, task: Sha256Digest) -> bool {
+        self.contents.images.has(task)
+            || self.contents.held.has(task)
+            || self.contents.pinned.lock().contains(&task)
     }
 
     /// Returns the bytes that are free afterwards.
@@ -208,6 +210,11 @@ impl Budget {
             free_bytes += bytes;
         }
         free_bytes
+    }
+
+    /// The part of `bytes`, which are free or evictable, that files can take before the floor refuses them.
+    pub(super) fn room_above_floor(&self, space: Space, bytes: u64) -> u64 {
+        bytes.saturating_sub(self.refusal_bytes(space)).max(least_cache_bytes(space))
     }
 
     /// The free bytes below which writes are refused.

@@ -2,6 +2,7 @@
 //!
 //! `evict` keeps the limits on bytes and tasks, `images` the part of the disk that must stay free, and `quotas` each application's limit.
 //! `pins` lists the preheated tasks that are evicted last, and `reservations` the space that `admit` has set aside for downloads in progress.
+//! `volumes` admits the files of pods' volumes, which are never evicted.
 
 pub(crate) mod admit;
 mod evict;
@@ -10,6 +11,7 @@ pub(crate) mod outlook;
 pub(crate) mod pins;
 mod quotas;
 pub(crate) mod reservations;
+pub(crate) mod volumes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -130,7 +132,8 @@ impl Budget {
         let loaded: Vec<_> = self.contents.loaded.lock().values().cloned().collect();
         let used = loaded.iter().filter(|layer| layer.last_use() > written);
         used.for_each(|layer| self.contents.segments.note_use(layer.digest()));
-        self.pins.tasks().into_iter().for_each(|task| self.contents.segments.note_use(task));
+        let kept = self.pins.tasks().into_iter().chain(self.contents.held.sizes().into_keys());
+        kept.for_each(|task| self.contents.segments.note_use(task));
         let before = self.contents.segments.len();
         let Some(bytes) = self.contents.segments.evict(self.moment())? else { return Ok(None) };
         let tasks = before.saturating_sub(self.contents.segments.len());

@@ -33,7 +33,7 @@ impl Budget {
         let free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
         let (mut disk, mut older) = (None, 0_u64);
         let mut tenure = |task: &Layer| match (task.digest(), self.pins.end(task.digest())) {
-            (id, _) if mounted.contains(&id) => Tenure::Mounted,
+            (id, _) if mounted.contains(&id) || self.contents.held.has(id) => Tenure::Mounted,
             _ if task.is_retained() => Tenure::Pinned,
             (_, Some(end)) => Tenure::PinnedUntil(end),
             (id, _) if self.contents.images.spares(id) => Tenure::Image,

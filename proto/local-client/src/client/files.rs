@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_proto::local::{self, Request, Response, request, response};
+use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::driver::Call;
@@ -122,6 +123,26 @@ impl LocalClient {
         let (response, descriptor) = self.exchange(request, None, wait + ANSWER_GRACE.max(wait / 4)).await?;
         match response.kind {
             Some(response::Kind::FileBytes(bytes)) => Ok((bytes, descriptor.map(File::from))),
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    /// Keeps files from eviction until the returned socket is dropped. A read from the socket ends when the peer does.
+    pub async fn hold_files(
+        &self,
+        hold: local::HoldFiles,
+        deadline: Duration,
+    ) -> Result<UnixStream, ClientError> {
+        let (ours, theirs) = UnixStream::pair().map_err(ClientError::Descriptor)?;
+        let theirs = Arc::new(theirs.into_std().map_err(ClientError::Descriptor)?.into());
+        let request = Request { kind: Some(request::Kind::HoldFiles(hold)) };
+        self.exchange(request, Some(theirs), deadline).await.map(|_| ours)
+    }
+
+    /// The bytes that further files can take in the peer's cache.
+    pub async fn cache_room(&self, deadline: Duration) -> Result<u64, ClientError> {
+        match self.kind(request::Kind::GetCacheRoom(local::GetCacheRoom {}), deadline).await? {
+            response::Kind::CacheRoom(room) => Ok(room.bytes),
             _ => Err(ClientError::Malformed),
         }
     }

@@ -1,0 +1,129 @@
+//! The JSON documents of a hub's API, and the pages of its listings.
+
+use std::time::Duration;
+
+use http::header::LINK;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use serde_json::Value;
+use url::Url;
+
+use super::Hub;
+use super::name::RepositoryName;
+use crate::answer::Speaker;
+use crate::error::{Detail, OriginError, Wait};
+use crate::transport::host_and_port;
+
+/// A page has 1,000 entries of some hundred bytes.
+const MAX_DOCUMENT_BYTES: usize = 2 << 20;
+const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Hub {
+    /// The URL of the page after this one, if its headers name one. A mirror may pass on a link to the hub behind it. Only the link's
+    /// cursor is used then, so that the token goes to no other host.
+    ///
+    /// # Errors
+    /// The link is no URL.
+    pub fn next_page(&self, current: &Url, headers: &HeaderMap) -> Result<Option<Url>, OriginError> {
+        let Some(link) = next_link(headers) else { return Ok(None) };
+        let invalid = |_| OriginError::Url("the hub's link to the next page of files".into());
+        let link = current.join(link).map_err(invalid)?;
+        if self.path_of(&link).is_some() {
+            return Ok(Some(link));
+        }
+        let mut url = current.clone();
+        url.set_query(link.query());
+        Ok(Some(url))
+    }
+
+    /// All files and directories of a revision, as the hub describes them. `None` if it refuses, or lists more than `most`.
+    ///
+    /// # Errors
+    /// The hub is down, or limits requests.
+    pub async fn entries(
+        &self,
+        name: &RepositoryName,
+        authorization: Option<&HeaderValue>,
+        most: usize,
+    ) -> Result<Option<Vec<Value>>, OriginError> {
+        let query = Some("recursive=true&expand=false");
+        let (mut url, mut entries) =
+            (name.api_url(self.root(), &["tree", &name.revision], query), Vec::new());
+        // The bound also ends a listing of empty pages.
+        for _ in 0..most {
+            let Some((Value::Array(page), next)) = self.document(url, authorization).await? else { break };
+            entries.extend(page);
+            match next {
+                _ if entries.len() > most => break,
+                Some(next) => url = next,
+                None => return Ok(Some(entries)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// A document, and the URL of its next page. `None` for a refusal, and for a body that is too large or no JSON.
+    pub(super) async fn document(
+        &self,
+        url: Url,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Option<(Value, Option<Url>)>, OriginError> {
+        let (url, answer) = self.ask(Method::GET, url, authorization).await?;
+        self.check_outage(&answer)?;
+        if answer.status() != StatusCode::OK {
+            return Ok(None);
+        }
+        let (next, host) = (self.next_page(&url, answer.headers())?, host_and_port(&url));
+        let body = Limited::new(answer.into_body(), MAX_DOCUMENT_BYTES).collect();
+        match tokio::time::timeout(DOCUMENT_TIMEOUT, body).await {
+            Ok(Ok(body)) => {
+                Ok(serde_json::from_slice(&body.to_bytes()).ok().map(|document| (document, next)))
+            }
+            Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => Ok(None),
+            _ => Err(OriginError::Timeout { host, wait: Wait::Response }),
+        }
+    }
+
+    /// # Errors
+    /// The status says that the hub fails or limits requests, and nothing about the repository.
+    pub fn check_outage<B>(&self, answer: &Response<B>) -> Result<(), OriginError> {
+        let (host, status) = (host_and_port(self.root()), answer.status());
+        match status.as_u16() {
+            429 => Err(OriginError::FileRateLimited { host, retry_after: None }),
+            408 | 500 | 502.. => {
+                let (speaker, detail) = (Speaker::Registry, Detail::default());
+                Err(OriginError::Refused { host, speaker, status, retry_after: None, detail })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The target of the link with the relation `next` (RFC 8288, section 3).
+fn next_link(headers: &HeaderMap) -> Option<&str> {
+    let is_next = |parameter: &str| {
+        parameter.split_once('=').is_some_and(|(name, value)| {
+            name.trim().eq_ignore_ascii_case("rel")
+                && value.split([' ', '"', ',']).any(|relation| relation.eq_ignore_ascii_case("next"))
+        })
+    };
+    let values = headers.get_all(LINK).into_iter().filter_map(|value| value.to_str().ok());
+    let mut links = values.flat_map(|value| value.split('<')).filter_map(|link| link.split_once('>'));
+    links.find(|(_, parameters)| parameters.split(';').any(is_next)).map(|(target, _)| target)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_link_is_found_among_others() {
+        for (value, expected) in [
+            (r#"<https://h/a?c=1,2>; rel="next""#, Some("https://h/a?c=1,2")),
+            (r#"</a>; rel="prev", </b>;REL=next, </c>; rel=last"#, Some("/b")),
+            (r#"</a>; title="next"; rel="prev""#, None),
+        ] {
+            assert_eq!(next_link(&HeaderMap::from_iter([(LINK, value.parse().unwrap())])), expected);
+        }
+    }
+}

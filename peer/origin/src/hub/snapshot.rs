@@ -1,0 +1,311 @@
+//! The description and the files of a repository at one commit, as one document that peers cache and share (`docs/adr/0061`).
+//!
+//! With a [`Snapshot`], a cached model loads without its hub. [`Hub::find_snapshot`] says which documents to read from the cache, and
+//! [`Origin::read_snapshot`] builds one for the peer that reads the origin.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use d7y_types::{Content, FileRef, FileVersion, Sha256Digest, is_commit};
+use futures_util::{StreamExt, stream};
+use http::header::AUTHORIZATION;
+use http::{HeaderValue, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use url::Url;
+
+use super::name::RepositoryName;
+use super::{Hub, HubFile, Resolved};
+use crate::error::OriginError;
+use crate::file::FileAccess;
+use crate::origin::Origin;
+use crate::ranged::BodyStream;
+
+/// The entity tag of these documents. No hub confirms it, so an older peer fails to read one instead of sharing other bytes.
+const ENTITY_TAG: &str = "\"d7y snapshot 1\"";
+/// The version of a document that answers "may this caller read the repository now?". It is `null` if not.
+const CURRENT: &str = "current";
+/// The version of a document that is used while the hub is down.
+const KEPT: &str = "kept";
+/// Each file costs the hub one request without a token, of which it allows 3,000 in five minutes. Larger repositories need the batch API.
+const MAX_ENTRIES: usize = 1000;
+/// The peer's socket carries this much in one answer.
+const MAX_BYTES: usize = 4 << 20;
+/// A repository that is made private is served for at most this long, while its hub is up.
+const PUBLIC_FOR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// Each day of a proof's lifetime costs one lookup.
+const MAX_PROOF_DAYS: u64 = 366;
+/// After this time without the hub's answer, the kept document is used.
+const CURRENT_TIMEOUT: Duration = Duration::from_secs(5);
+const KEPT_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub struct Snapshot {
+    endpoint: Url,
+    /// Its revision is the commit.
+    name: RepositoryName,
+    document: SnapshotDocument,
+    permission: Permission,
+}
+
+/// The reason why the caller may have the repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission {
+    Public,
+    /// The hub has just accepted the caller's token.
+    Confirmed,
+    /// The hub is down, and has accepted this token on this node within the proof's lifetime.
+    Proven,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SnapshotDocument {
+    description: Value,
+    entries: Vec<Value>,
+}
+
+/// A file of a [`Snapshot`].
+pub struct SnapshotFile<'a> {
+    pub path: &'a str,
+    pub bytes: u64,
+    /// Only files in Git LFS or Xet have one.
+    pub digest: Option<Sha256Digest>,
+    entry: &'a Value,
+}
+
+/// A document that the caller reads through its peer.
+pub struct SnapshotRead {
+    pub file: FileRef,
+    /// It is read with the caller's token, and stays on the node.
+    pub with_token: bool,
+    /// The hub must not be asked for it.
+    pub only_here: bool,
+}
+
+impl Snapshot {
+    pub fn permission(&self) -> Permission {
+        self.permission
+    }
+
+    pub fn commit(&self) -> &str {
+        &self.name.revision
+    }
+
+    /// The hub's answer to `/api/KIND/ORG/NAME/revision/COMMIT`.
+    pub fn description(&self) -> &Value {
+        &self.document.description
+    }
+
+    /// The hub's recursive listing, with directories.
+    pub fn entries(&self) -> &[Value] {
+        &self.document.entries
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = SnapshotFile<'_>> {
+        self.entries().iter().filter_map(file_of)
+    }
+
+    pub fn file(&self, path: &str) -> Option<SnapshotFile<'_>> {
+        self.files().find(|file| file.path == path)
+    }
+
+    /// The file under its own URL at the hub. Unless the repository is public, only a file without a digest can be read there, with
+    /// the token. One with a digest is then found only in the cache.
+    pub fn locate(&self, listed: &SnapshotFile<'_>, token: Option<&HeaderValue>) -> Option<HubFile> {
+        let mut access = FileAccess::of_stranger();
+        let token = token.filter(|_| self.permission != Permission::Public && listed.digest.is_none());
+        access.headers.extend(token.map(|token| (AUTHORIZATION, token.clone())));
+        let RepositoryName { owner, repository, revision, .. } = &self.name;
+        let url = self.name.file_url(&self.endpoint, revision, listed.path);
+        let file = FileRef {
+            digest: listed.digest,
+            is_private: access.has_headers(),
+            tag: self.endpoint.as_str().trim_end_matches('/').to_owned(),
+            title: format!("hf://{owner}/{repository}/{}", listed.path),
+            ..FileRef::new(url.into(), FileVersion { bytes: Some(listed.bytes), ..FileVersion::default() })
+        };
+        let hash = listed.entry["lfs"]["oid"].as_str().or(listed.entry["oid"].as_str())?;
+        let xet_hash = listed.entry["xetHash"].as_str().and_then(|hash| hash.parse().ok());
+        let (commit, entity_tag) = (revision.parse().ok()?, format!("\"{hash}\"").parse().ok()?);
+        Some(HubFile { file, access, commit, entity_tag, xet_hash })
+    }
+
+    /// The document that lets a cached file of a public repository load without its hub.
+    pub fn kept_for(content: &Content) -> Option<FileRef> {
+        let Content::File(file) = content else { return None };
+        let (repository, commit) = file.commit_at_hub().filter(|_| !file.is_private)?;
+        let (endpoint, name) = (Hub::parse(file.hub()?).ok()?, RepositoryName::parse(repository, commit)?);
+        Some(document_file(&endpoint, &name, KEPT.to_owned()))
+    }
+
+    /// True for the file under which peers share a snapshot.
+    pub fn is_document(file: &FileRef) -> bool {
+        file.version.entity_tag == ENTITY_TAG
+    }
+}
+
+impl Hub {
+    /// The snapshot of a commit, from the caller's peer. `read` returns the bytes of a document, or `None` if it fails.
+    /// `proof_lifetime` is given if the caller has a token. Without a result, the caller asks the hub for each file.
+    pub async fn find_snapshot<F: Future<Output = Option<Vec<u8>>>>(
+        &self,
+        name: &RepositoryName,
+        proof_lifetime: Option<Duration>,
+        read: impl Fn(SnapshotRead) -> F,
+    ) -> Option<Snapshot> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let wanted = |version: String, with_token| SnapshotRead {
+            file: document_file(self.root(), name, version),
+            with_token,
+            only_here: false,
+        };
+        let found = |document, permission| self.snapshot_of(name.at(&name.revision), document, permission);
+        let hour = now.as_secs() / PUBLIC_FOR.as_secs();
+        let current = parsed(read(wanted(format!("{CURRENT} {hour}"), false)), CURRENT_TIMEOUT).await;
+        if !matches!(current, Some(None)) {
+            // It is read even while the hub is up, so that the cache has it and counts it as used.
+            let kept = parsed(read(wanted(KEPT.to_owned(), false)), KEPT_TIMEOUT).await;
+            if let Some(document) = current.or(kept).flatten() {
+                return Some(found(document, Permission::Public));
+            }
+        }
+        let (today, days) = (now.as_secs() / DAY.as_secs(), proof_lifetime?.as_secs() / DAY.as_secs());
+        let proof = |day| wanted(format!("{KEPT} {day}"), true);
+        let current = read(wanted(format!("{CURRENT} {}", now.as_nanos()), true));
+        if let Some(answer) = parsed(current, CURRENT_TIMEOUT).await {
+            let document = answer?;
+            parsed(read(proof(today)), KEPT_TIMEOUT).await;
+            return Some(found(document, Permission::Confirmed));
+        }
+        for day in (0..=today).rev().take(days.min(MAX_PROOF_DAYS) as usize) {
+            if let Some(document) =
+                parsed(read(SnapshotRead { only_here: true, ..proof(day) }), KEPT_TIMEOUT).await?
+            {
+                return Some(found(document, Permission::Proven));
+            }
+        }
+        None
+    }
+
+    /// The snapshot of any revision, from the hub itself. `None` unless the repository is public and small enough.
+    ///
+    /// # Errors
+    /// The hub is down, or limits requests.
+    pub async fn public_snapshot(&self, name: &RepositoryName) -> Result<Option<Snapshot>, OriginError> {
+        let built = self.build_snapshot(name, None).await?;
+        Ok(built.map(|(name, document)| self.snapshot_of(name, document, Permission::Public)))
+    }
+
+    fn snapshot_of(
+        &self,
+        name: RepositoryName,
+        document: SnapshotDocument,
+        permission: Permission,
+    ) -> Snapshot {
+        Snapshot { endpoint: self.root().clone(), name, document, permission }
+    }
+
+    async fn build_snapshot(
+        &self,
+        name: &RepositoryName,
+        token: Option<&HeaderValue>,
+    ) -> Result<Option<(RepositoryName, SnapshotDocument)>, OriginError> {
+        let url = name.api_url(self.root(), &["revision", &name.revision], None);
+        let Some((description, _)) = self.document(url, token).await? else { return Ok(None) };
+        let is_gated = !matches!(description["gated"], Value::Null | Value::Bool(false));
+        let is_meant =
+            |commit: &&str| is_commit(commit) && (*commit == name.revision || !is_commit(&name.revision));
+        let commit = description["sha"].as_str().filter(is_meant).filter(|_| token.is_some() || !is_gated);
+        let Some(name) = commit.map(|commit| name.at(commit)) else { return Ok(None) };
+        let Some(entries) = self.entries(&name, token, MAX_ENTRIES).await? else { return Ok(None) };
+        let files = entries.iter().filter(|entry| entry["type"] != "directory").map(file_of);
+        let largest =
+            files.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max_by_key(|it| it.bytes));
+        let Some(largest) = largest else { return Ok(None) };
+        // A gated repository shows its listing and its README to everybody.
+        let is_readable =
+            match self.resolve(name.file_url(self.root(), &name.revision, largest.path), token).await? {
+                Resolved::File(found) => {
+                    (found.file.digest, found.file.version.bytes) == (largest.digest, Some(largest.bytes))
+                }
+                Resolved::Other(answer) => self.check_outage(&answer).map(|()| false)?,
+            };
+        Ok(is_readable.then_some((name, SnapshotDocument { description, entries })))
+    }
+}
+
+impl Origin {
+    /// Builds the document for which [`Snapshot::is_document`] holds, and gives it from this byte on.
+    ///
+    /// # Errors
+    /// The hub is down, or refuses a document that is to be kept.
+    pub async fn read_snapshot(
+        &self,
+        file: &FileRef,
+        access: &FileAccess,
+        from: u64,
+    ) -> Result<BodyStream, OriginError> {
+        let hub = self.hub_of(file, access)?;
+        let path = file.url.strip_prefix(hub.endpoint());
+        let name = path.and_then(|path| RepositoryName::in_path(path, "revision"));
+        let name = name.ok_or_else(|| OriginError::Url("the listing of a repository".into()))?;
+        let built = hub.build_snapshot(&name, access.headers.get(AUTHORIZATION)).await?;
+        let bytes = built.and_then(|(_, document)| serde_json::to_vec(&document).ok());
+        let bytes = match bytes.filter(|bytes| bytes.len() <= MAX_BYTES) {
+            Some(bytes) => Bytes::from(bytes),
+            None if file.version.modified.starts_with(CURRENT) => Bytes::from_static(b"null"),
+            None => {
+                return Err(OriginError::NoFile {
+                    host: file.host().to_owned(),
+                    status: StatusCode::NOT_FOUND,
+                });
+            }
+        };
+        let rest = bytes.slice((from as usize).min(bytes.len())..);
+        Ok(stream::iter([Ok(rest)]).boxed())
+    }
+
+    /// True if the hub gives a file with this digest to anybody, under this name.
+    pub async fn is_public_at_hub(&self, content: &Content) -> bool {
+        let Content::File(file) = content else { return false };
+        let (Ok(hub), Ok(url)) = (self.hub_of(file, &FileAccess::of_stranger()), file.url.parse()) else {
+            return false;
+        };
+        content.is_anonymous_at_hub()
+            && file.digest.is_some()
+            && matches!(hub.resolve(url, None).await, Ok(Resolved::File(found)) if found.file.digest == file.digest)
+    }
+
+    fn hub_of(&self, file: &FileRef, access: &FileAccess) -> Result<Hub, OriginError> {
+        Hub::new(file.hub().unwrap_or_default(), self.forwarder_for(access)?)
+    }
+}
+
+fn document_file(endpoint: &Url, name: &RepositoryName, version: String) -> FileRef {
+    let RepositoryName { owner, repository, revision, .. } = name;
+    let version =
+        FileVersion { entity_tag: ENTITY_TAG.to_owned(), modified: version, ..FileVersion::default() };
+    FileRef {
+        tag: endpoint.as_str().trim_end_matches('/').to_owned(),
+        title: format!("hf://{owner}/{repository}@{revision} (list of files)"),
+        ..FileRef::new(name.api_url(endpoint, &["revision", revision], None).into(), version)
+    }
+}
+
+/// `None` if the read has failed, and `Some(None)` if the caller may not have the repository.
+async fn parsed(
+    read: impl Future<Output = Option<Vec<u8>>>,
+    within: Duration,
+) -> Option<Option<SnapshotDocument>> {
+    serde_json::from_slice(&tokio::time::timeout(within, read).await.ok()??).ok()
+}
+
+/// `None` for a directory, and for an entry whose digest the hub hides.
+fn file_of(entry: &Value) -> Option<SnapshotFile<'_>> {
+    let digest = match entry["lfs"]["oid"].as_str() {
+        Some(hex) => Some(format!("sha256:{hex}").parse().ok()?),
+        None => entry["oid"].as_str().filter(|_| entry["type"] != "directory").map(|_| None)?,
+    };
+    Some(SnapshotFile { path: entry["path"].as_str()?, bytes: entry["size"].as_u64()?, digest, entry })
+}

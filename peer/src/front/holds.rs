@@ -1,0 +1,75 @@
+//! `HoldFiles`: keeps the files of a pod's volume in the cache for as long as its mount runs.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use bytesize::ByteSize;
+use d7y_chassis::tasks::OnEnd;
+use d7y_peer_client::Answer;
+use d7y_peer_engine::access::user::Requester;
+use d7y_proto::local::{CacheRoom, HoldFiles, Reason, response};
+use d7y_store::{FileRoom, Shortage};
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+
+use crate::front::answers::{done, refuse};
+use crate::front::get;
+use crate::services::Services;
+
+pub async fn room(services: &Services) -> Answer {
+    let cache = services.engine.cache.clone();
+    match tokio::task::spawn_blocking(move || cache.room_for_files()).await {
+        Ok(FileRoom { bytes, .. }) => Answer::of(response::Kind::CacheRoom(CacheRoom { bytes })),
+        Err(panic) => Answer::failure(Reason::Internal, panic.to_string()),
+    }
+}
+
+pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<OwnedFd>) -> Answer {
+    let socket = socket.map(std::os::unix::net::UnixStream::from);
+    let socket = socket
+        .and_then(|socket| socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket)).ok());
+    let Some(mut socket) = socket else {
+        return Answer::failure(Reason::Invalid, "the request to hold files has no socket attached");
+    };
+    let mut files = HashMap::new();
+    for file in wanted.files {
+        match get::resolve(services, file, Requester::Pod).await {
+            Ok(resolved) => {
+                files.insert(resolved.file.task(), resolved.file.version.bytes.unwrap_or_default())
+            }
+            Err(failure) => return refuse(&failure),
+        };
+    }
+    let (cache, bytes) =
+        (services.engine.cache.clone(), files.values().copied().fold(0, u64::saturating_add));
+    let holding =
+        move || if wanted.is_in_use { Ok(cache.hold(&files)) } else { cache.hold_if_fitting(&files) };
+    let hold = match tokio::task::spawn_blocking(holding).await {
+        Ok(Ok(hold)) => hold,
+        Ok(Err(room)) => return Answer::failure(Reason::NotTaken, lack_of_room(bytes, room)),
+        Err(panic) => return Answer::failure(Reason::Internal, panic.to_string()),
+    };
+    let stopping = services.tasks.shutdown().stopping();
+    services.tasks.spawn("hold the files of a volume", OnEnd::Expected, async move {
+        // The caller sends nothing, so the read ends when it closes the socket.
+        stopping.run_until_cancelled(socket.read_u8()).await;
+        drop(hold);
+        Ok::<_, Infallible>(())
+    });
+    done()
+}
+
+fn lack_of_room(bytes: u64, room: FileRoom) -> String {
+    let remedy = match room.bound {
+        Shortage::Limit => "raise store.limit",
+        Shortage::Floor => "free disk space or lower store.keepFreePercent",
+        Shortage::Disk => "free disk space",
+    };
+    let [needed, free] = [bytes, room.bytes].map(|bytes| ByteSize(bytes).display().si());
+    format!(
+        "the model does not fit: it has {needed}, and this node's cache has room for {free} beside its images and other \
+         volumes; {remedy}, or select fewer files with the attribute include"
+    )
+}
