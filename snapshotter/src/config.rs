@@ -54,6 +54,7 @@ pub struct Config {
     pub soci_indexes: SociIndexes,
     pub trace: TraceConfig,
     pub vm: VmConfig,
+    pub volumes: VolumesConfig,
     pub metrics: MetricsConfig,
     pub log: LogConfig,
     pub tracing: TracingConfig,
@@ -125,6 +126,14 @@ pub struct TraceConfig {
 pub struct MetricsConfig {
     /// IP address and port that serve `/metrics` and `/healthy`; null disables both.
     pub listen: Option<SocketAddr>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct VolumesConfig {
+    /// The kubelet's root directory, in which the CSI driver of model volumes registers. The first that exists is used. The Helm chart
+    /// lists the usual ones. If the list is empty, there is no driver.
+    pub kubelet_directories: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
@@ -228,6 +237,7 @@ impl Default for Config {
             soci_indexes: SociIndexes::default(),
             trace: TraceConfig::default(),
             vm: VmConfig::default(),
+            volumes: VolumesConfig::default(),
             metrics: MetricsConfig::default(),
             log: LogConfig::default(),
             tracing: TracingConfig::default(),

@@ -55,6 +55,7 @@ mod unpack;
 mod upper;
 mod usage;
 mod vm;
+pub mod volumes;
 mod warm;
 pub mod why;
 

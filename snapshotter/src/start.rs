@@ -51,6 +51,7 @@ use crate::starts::Starts;
 use crate::strangers;
 use crate::trace::Recorder;
 use crate::vm::{Guests, Runtimes};
+use crate::volumes::{self, Records};
 use crate::why;
 
 /// Requests of one connection at once: containerd sends all of a node's over one.
@@ -97,14 +98,14 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     let awaited = keep_images(&config, &tasks, &snapshotter);
     let image_peer = peer.clone();
     let layers = Arc::clone(&snapshotter.layers);
-    let (starts, named) = (Arc::clone(&snapshotter.starts), Arc::clone(&layers));
-    let (rows, mounted) = (Arc::clone(&snapshotter.store), Arc::clone(&layers));
-    let left = Arc::clone(&snapshotter.left);
-    let views = Views::default()
-        .with("/starts", move || why::view(&starts, &named))
-        .with("/images", move || images::view(&rows, &mounted, &awaited))
-        .with("/left", move || left.view());
-    metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
+    let volumes = serve_volumes(&config, &tasks);
+    metrics::serve_views(
+        &tasks,
+        observability,
+        Arc::new(registry),
+        health,
+        views(&snapshotter, awaited, &volumes),
+    );
     supervise(&tasks, "pins", {
         let (layers, peer) = (Arc::clone(&layers), peer.clone());
         async move { layers.pins().tell(&peer, |tasks, deadline| peer.pin_layers(tasks, deadline)).await }
@@ -112,7 +113,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     supervise(
         &tasks,
         "starts",
-        why::offer(peer.clone(), Arc::clone(&snapshotter.starts), Arc::clone(&layers)),
+        why::offer(peer.clone(), Arc::clone(&snapshotter.starts), Arc::clone(&layers), volumes),
     );
     supervise(&tasks, "cold starts", crate::cold_starts::tell(peer.clone(), Arc::clone(&snapshotter.starts)));
     supervise(&tasks, "peer watch", watch_peer(peer.clone(), config.peer.socket));
@@ -129,6 +130,27 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         serve_kubelet(&tasks, listener, ImageService::new(containerd, image_peer, denied, store, starts));
     }
     Ok(())
+}
+
+fn views(snapshotter: &Snapshotter, awaited: Arc<AwaitedBlobs>, volumes: &Records) -> Views {
+    let (starts, named) = (Arc::clone(&snapshotter.starts), Arc::clone(&snapshotter.layers));
+    let (rows, mounted) = (Arc::clone(&snapshotter.store), Arc::clone(&snapshotter.layers));
+    let (left, volumes) = (Arc::clone(&snapshotter.left), volumes.clone());
+    Views::default()
+        .with("/starts", move || why::view(&starts, &named))
+        .with("/images", move || images::view(&rows, &mounted, &awaited))
+        .with("/left", move || left.view())
+        .with("/volumes", move || volumes.views())
+}
+
+fn serve_volumes(config: &Config, tasks: &Tasks) -> Records {
+    let (records, directories) =
+        (Records::new(&config.run_directory), config.volumes.kubelet_directories.clone());
+    if !directories.is_empty() {
+        supervise(tasks, "model volumes", volumes::serve(directories, records.clone()));
+        supervise(tasks, "failing volumes", volumes::report_failures(records.clone()));
+    }
+    records
 }
 
 /// Spawns the tasks that make images complete, at the peer and in containerd's content store.

@@ -18,6 +18,7 @@ use crate::meta::Snapshot;
 use crate::snapshotter::Snapshotter;
 use crate::starts::{Pull, Reads, Start, Starts, Step, Wait, What, source_name};
 use crate::status::chain as causes;
+use crate::volumes::{Records, VolumeView};
 
 /// A container started this long after the last Prepare of its image was pulled for; time counts from the pull.
 const SAME_RUN: Duration = Duration::from_secs(60);
@@ -186,12 +187,12 @@ fn views(starts: Vec<(Start, Option<Pull>)>, layers: &Layers, names: &mut Names)
 }
 
 /// Tells the peer the last starts whenever it asks, for ever.
-pub(crate) async fn offer(peer: LocalClient, starts: Arc<Starts>, layers: Arc<Layers>) {
+pub(crate) async fn offer(peer: LocalClient, starts: Arc<Starts>, layers: Arc<Layers>, volumes: Records) {
     let (mut link, mut names) = (peer.link(), Names::new());
     loop {
         let _ = link.wait_for(|link| matches!(link, LinkState::Up(_))).await;
         if let Ok(socket) = peer.offer_starts(OFFER_EVERY).await
-            && let Err(error) = answer(socket, &starts, &layers, &mut names).await
+            && let Err(error) = answer(socket, &starts, &layers, &volumes, &mut names).await
         {
             tracing::debug!(%error, "the connection on which d7y-peer collects container start times ended");
         }
@@ -203,18 +204,61 @@ async fn answer(
     mut socket: UnixStream,
     starts: &Starts,
     layers: &Arc<Layers>,
+    volumes: &Records,
     names: &mut Names,
 ) -> std::io::Result<()> {
     loop {
         socket.read_u8().await?;
         let (mut last, layers, mut known) = (starts.all(), Arc::clone(layers), std::mem::take(names));
         last.truncate(STARTS_OFFERED);
-        let (views, known) =
-            tokio::task::spawn_blocking(move || (views(last, &layers, &mut known), known)).await?;
+        let volumes = volumes.clone();
+        let describe = move || {
+            let mut all = views(last, &layers, &mut known);
+            all.extend(volumes.views().iter().take(STARTS_OFFERED).map(StartView::from));
+            all.sort_by_key(|start| std::cmp::Reverse(start.unix_ms));
+            (all, known)
+        };
+        let (views, known) = tokio::task::spawn_blocking(describe).await?;
         *names = known;
         let json = serde_json::to_vec(&views)?;
         socket.write_u32(json.len() as u32).await?;
         socket.write_all(&json).await?;
+    }
+}
+
+/// The console shows a pod's model volume as it shows the start of a container.
+impl From<&VolumeView> for StartView {
+    fn from(volume: &VolumeView) -> Self {
+        let (progress, mounted) =
+            (volume.progress.clone().unwrap_or_default(), volume.mounted_ms.unwrap_or_default());
+        let step = |what: &str, from: u64, to: u64, detail| StepView {
+            what: what.to_owned(),
+            layer: None,
+            at_ms: from as f64,
+            took_ms: to.saturating_sub(from) as f64,
+            detail,
+        };
+        let state = format!("{}, {}", progress.summary(), volume.state());
+        Self {
+            container: format!("volume/{}/{}", volume.pod.namespace, volume.pod.name),
+            image: volume.source.clone(),
+            manifest: String::new(),
+            unix_ms: volume.unix_ms,
+            steps: vec![
+                step("resolve", 0, mounted, format!("{} files", progress.files)),
+                step("mount", mounted, volume.published_ms.unwrap_or_default(), state),
+            ],
+            reads: ReadsView {
+                missed: progress.waited_reads,
+                failed: progress.failed_reads,
+                waited_ms: progress.waited_ms,
+                first_at_ms: None,
+                last_at_ms: None,
+                by_source: Vec::new(),
+                slowest: Vec::new(),
+            },
+            rootfs: None,
+        }
     }
 }
 

@@ -26,6 +26,16 @@ pub enum Request {
         image: String,
     },
     Report(Vec<SlowContainer>),
+    Volume(FailingVolume),
+}
+
+/// A running pod whose model volume fails.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FailingVolume {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub message: String,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +57,7 @@ pub struct SlowContainer {
 }
 
 /// Fails on a node without an agent.
-pub(super) async fn ask(request: &Request) -> io::Result<Needs> {
+pub(crate) async fn ask(request: &Request) -> io::Result<Needs> {
     let exchange = async {
         let mut stream = UnixStream::connect(SOCKET).await?;
         send(&mut stream, request).await?;

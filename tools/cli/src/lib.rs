@@ -183,7 +183,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Crio(args) => mirror::of_one(mirror::Client::Crio, args),
         Command::Docker(args) => mirror::of_one(mirror::Client::Docker, args),
         Command::Podman(args) => mirror::of_one(mirror::Client::Podman, args),
-        Command::Mount(args) => mount::run(&args),
+        Command::Mount(args) => mount::run(*args),
         Command::Node(args) => node::run(&args),
         Command::Preheat(args) => preheat::run(&args),
         Command::Proxy(args) => proxy::run(&args),

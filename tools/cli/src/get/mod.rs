@@ -10,6 +10,7 @@ mod copy;
 mod dfget;
 mod direct;
 mod draft;
+mod many;
 mod output;
 mod peer;
 mod stall;
@@ -19,7 +20,7 @@ mod unpack;
 pub use args::Args;
 pub use transfer::export;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -28,7 +29,6 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Origin, OriginError, file_url};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
-use futures_util::{StreamExt, stream};
 use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
 
@@ -48,8 +48,6 @@ use crate::{node_peer, signals};
 const CHANGES: usize = 3;
 const UNSTABLE: &str =
     "downloading a file without sharing it, because its version differs from one response to the next";
-/// Files side by side, whatever `--jobs` says.
-const MAX_JOBS: u16 = 32;
 const USAGE: u8 = 2;
 /// Exit code when all that was missing is time.
 const OVERDUE: u8 = 3;
@@ -114,7 +112,10 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         let getting = async {
             match one.zip(target.as_ref()) {
                 None => getter.get_all().await,
-                Some((name, target)) => getter.get_one(name, target).await,
+                Some((name, target)) => match getter.get_one(name, target).await {
+                    Err(_) if getter.source.is_prefix(&getter.config).await => getter.get_all().await,
+                    got => got,
+                },
             }
         };
         let limit = args.timeout.unwrap_or(Duration::MAX);
@@ -135,11 +136,6 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     // A name that is being looked up would be waited for.
     runtime.shutdown_background();
     ended
-}
-
-/// A 429 that names no time to wait.
-fn is_throttled(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OriginError::FileRateLimited { retry_after: None, .. }))
 }
 
 /// One file that is located already, to `--output`.
@@ -182,68 +178,6 @@ impl<'a> Getter<'a> {
         target.write(copy, bytes).await
     }
 
-    /// One that fails keeps no other.
-    async fn get_all(&self) -> Result<()> {
-        let directory = directory(self.args, &self.source)?;
-        ensure!(
-            self.args.checksum.is_none(),
-            "--checksum applies to a single file; use --checksums for several"
-        );
-        let files = self.source.choose(&self.args.choice, &self.config).await?;
-        if let Some(checksums) = &self.checksums {
-            self.args.choice.require_listed(checksums, &files)?;
-        }
-        if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
-            bail!("there are {} files, and --max-files allows {most}", files.len());
-        }
-        let report =
-            |file: &Found, error| self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()));
-        let getting = files.iter().map(async |file| (file, self.get_into(file, &directory).await));
-        let mut getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
-        let (mut failed, mut throttled) = (0, Vec::new());
-        while let Some((file, got)) = getting.next().await {
-            match got {
-                Ok(()) => {}
-                Err(error) if is_throttled(&error) && self.args.jobs > 1 => throttled.push((file, error)),
-                Err(error) => {
-                    report(file, error);
-                    failed += 1;
-                }
-            }
-        }
-        // The other files may have had all connections that the origin allows. If it still refuses, they were not the cause.
-        let mut may_retry = failed + throttled.len() < files.len();
-        for (file, error) in throttled {
-            if let Err(error) = if may_retry { self.get_into(file, &directory).await } else { Err(error) } {
-                report(file, error);
-                (failed, may_retry) = (failed + 1, false);
-            }
-        }
-        ensure!(failed == 0, "failed to download {failed} of {} files", files.len());
-        Ok(())
-    }
-
-    async fn get_into(&self, file: &Found, directory: &Path) -> Result<()> {
-        let path = directory.join(&file.path);
-        let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(directory);
-        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-        if file.is_archive {
-            return self.get_archive(file, directory).await;
-        }
-        ensure!(!path.is_dir(), "a directory with this name already exists");
-        self.get(file, &Target::new(Some(&path), "")?.shown_as(&file.path)).await?;
-        if file.is_executable {
-            output::make_executable(&path)?;
-        }
-        Ok(())
-    }
-
-    async fn get_archive(&self, file: &Found, directory: &Path) -> Result<()> {
-        let aside = Target::aside_in(directory, file.path.display().to_string());
-        let (archive, directory) = (self.get_aside(file, aside).await?, directory.to_owned());
-        tokio::task::spawn_blocking(move || unpack::unpack(archive, &directory)).await?
-    }
-
     async fn get_aside(&self, file: &Found, aside: Target) -> Result<std::fs::File> {
         self.get(file, &aside).await?;
         aside.into_file().context("the download left no file")
@@ -253,6 +187,10 @@ impl<'a> Getter<'a> {
         let summed = self.checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?;
         let download = self.source.locate(file).await?;
         let download = Download { digest: agreed([summed, download.digest])?, ..download };
+        // A hub has listed it as empty at a commit, so there is nothing to ask for.
+        if download.digest.is_none() && download.version.as_ref().is_some_and(|it| it.bytes == Some(0)) {
+            return target.finish(target.begin()?).await;
+        }
         self.download(file, &download, target).await
     }
 
@@ -333,21 +271,6 @@ impl Brought {
             Given::Sent(draft) => target.finish(draft).await?,
         }
         Ok(self.progress)
-    }
-}
-
-/// The place for many files: as the user names it, or under the name of what is asked for.
-fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
-    match &args.output {
-        Some(named) if named == Path::new("-") => {
-            bail!("a directory cannot be written to standard output; give an output directory with -o")
-        }
-        Some(named) => Ok(named.clone()),
-        None if args.input_file.is_some() => Ok(".".into()),
-        None => {
-            let name = source.directory_name(args.url());
-            Ok(name.context("the URL has no directory name; give an output directory with -o")?.into())
-        }
     }
 }
 

@@ -4,11 +4,14 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use d7y_kubernetes::Client;
 use d7y_kubernetes::marks::{CONDITION, HOLD_TAINTS, HOLD_VALUE, INSTALLED, condition, is_installed, taint};
+use d7y_types::volume::DRIVER;
 use serde_json::Value;
 
 use super::release::{Release, UNINSTALL_FAILED};
 
+const CSI_DRIVERS: &str = "/apis/storage.k8s.io/v1/csidrivers";
 const AGENTS: &str = "app.kubernetes.io/name=d7y,app.kubernetes.io/component=node";
 /// The pause between two polls. Each lists every Node, so it grows with the cluster: 12 s for a thousand Nodes.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(10));
@@ -95,7 +98,7 @@ pub async fn run(release: &Release) -> Result<()> {
             (reported, last_pending) = (pending, Instant::now());
         } else if stranded.is_empty() {
             print_what_remains(&down);
-            return Ok(());
+            return remove_volume_driver(client).await;
         } else if last_pending.elapsed() > AGENT_GRACE {
             bail!(
                 "d7y is still active on these nodes, which have no agent: {stranded}. Let the DaemonSet d7y-node select them, or run \
@@ -125,6 +128,27 @@ fn progress(node: &Value, has_agent: bool) -> Progress {
         _ if is_installed(node) => Progress::Stranded,
         _ => Progress::Done,
     }
+}
+
+/// Helm leaves the CSIDriver to this Job, because a kubelet that restarts needs it for the pods that have a volume.
+async fn remove_volume_driver(client: &Client) -> Result<()> {
+    let Some(driver) = client.find(&format!("{CSI_DRIVERS}/{DRIVER}")).await? else { return Ok(()) };
+    let pods = client.list("/api/v1/pods", "").await?;
+    let is_running = |pod: &&Value| {
+        pod["metadata"]["deletionTimestamp"].is_null()
+            && pod["status"]["phase"] != "Succeeded"
+            && pod["status"]["phase"] != "Failed"
+    };
+    let volumes =
+        pods.iter().filter(is_running).filter_map(|pod| pod["spec"]["volumes"].as_array()).flatten();
+    match volumes.filter(|volume| volume["csi"]["driver"] == DRIVER).count() {
+        0 => client.delete(CSI_DRIVERS, &driver).await?,
+        count => eprintln!(
+            "d7y: pods still have {count} model volume(s), which keep working. New pods cannot get one. When those pods are \
+             gone, run: kubectl delete csidriver {DRIVER}"
+        ),
+    }
+    Ok(())
 }
 
 fn print_what_remains(down: &str) {

@@ -6,7 +6,10 @@
 
 mod ahead;
 mod copy;
+mod locate;
 mod opens;
+mod rationing;
+mod volume;
 
 pub use opens::node_of;
 
@@ -24,6 +27,7 @@ use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
 use d7y_peer_core::{Detour, Detours, Stall};
 use d7y_proto::local::{self, GetFile, ReadFile, Reason};
+use d7y_snapshotter::volumes::Progress;
 use d7y_types::ByteRange;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -33,13 +37,13 @@ use tokio::time::{sleep, timeout};
 
 use self::ahead::ReadAhead;
 use self::opens::Reads;
+use self::rationing::Rationing;
+use self::volume::Arrival;
 use super::plan::Plan;
 use crate::source::args::Choice;
 use crate::source::found::Found;
-use crate::source::{self, Download, Located, Source, pinned};
+use crate::source::{self, Download, Located, Source};
 
-/// Signed URLs last for a quarter of an hour at least.
-const LOCATE_EVERY: Duration = Duration::from_secs(300);
 /// For the origin's answer with all retries, and for a peer that is restarted.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// For an origin that is away at the first read of a file.
@@ -73,6 +77,10 @@ pub struct Files {
     mute: Mutex<Option<(LinkState, Instant)>>,
     opens: Opens,
     ahead: Mutex<ReadAhead>,
+    rationing: Mutex<Rationing>,
+    is_volume: bool,
+    /// Without the sums over the files.
+    progress: Mutex<Progress>,
     unwanted_pages: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
     own_copies: Semaphore,
     own_room: Semaphore,
@@ -88,7 +96,10 @@ struct Mounted {
     wanted: Notify,
     /// Notified when the file's last open ends.
     closed: Notify,
+    /// Notified when the file is opened through the mount's page cache.
+    opened: Notify,
     reads: Mutex<Reads>,
+    arrival: Mutex<Arrival>,
     /// The last line in the log on a detour, and on a failure.
     said: [Mutex<Option<Instant>>; 2],
 }
@@ -155,18 +166,21 @@ impl Mounted {
 
 impl Files {
     pub fn new(
-        Plan { files, admitted, .. }: Plan,
+        plan: Plan,
         source: Source,
         policy: Policy,
         opens: Opens,
         config: &Config,
     ) -> Result<Arc<Self>> {
+        let progress = Mutex::new(Progress { content: plan.content()?, ..Progress::default() });
+        let Plan { files, admitted, cache_bytes, is_volume, .. } = plan;
         let (tell, told) = mpsc::channel(files.len().max(1));
         let sizes = files.iter().map(|file| (file.path.as_path(), file.version.bytes.unwrap_or_default()));
-        let ahead = Mutex::new(ReadAhead::new(sizes, cache_bytes(config, &policy.choice.application)));
+        let all_bytes = sizes.clone().map(|(_, bytes)| bytes).fold(0, u64::saturating_add);
+        let ahead = Mutex::new(ReadAhead::new(sizes, cache_bytes));
         let mounted = |found| {
-            let (located, state, detours, wanted, closed, reads, said) = Default::default();
-            Mounted { found, located, state, detours, wanted, closed, reads, said }
+            let (located, state, detours, wanted, closed, opened, reads, arrival, said) = Default::default();
+            Mounted { found, located, state, detours, wanted, closed, opened, reads, arrival, said }
         };
         let mut all: Vec<_> = files.into_iter().map(mounted).collect();
         let (source, origin) = (Arc::new(source), source::origin(config)?);
@@ -187,9 +201,16 @@ impl Files {
             own_room: Semaphore::new(OWN_COPIES_BYTES),
             opens,
             ahead,
+            rationing: Mutex::new(Rationing::new(all_bytes, cache_bytes)),
+            is_volume,
+            progress,
             unwanted_pages: (tell, told.into()),
             runtime: tokio::runtime::Handle::current(),
         }))
+    }
+
+    pub fn is_volume(&self) -> bool {
+        self.is_volume
     }
 
     /// Answers now, or from a task that ends with its read.
@@ -204,7 +225,10 @@ impl Files {
         }
         let this = self.clone();
         self.runtime.spawn(async move {
-            if let Err((reply, error)) = this.answer(number, range, reply).await {
+            let began = Instant::now();
+            let answered = this.answer(number, range, reply).await;
+            this.note_wait(began.elapsed(), answered.is_err());
+            if let Err((reply, error)) = answered {
                 let file = &this.all[number];
                 this.say(file, &file.said[1], &format!("cannot be read: {error:#}"));
                 reply.error(Errno::IO);
@@ -292,6 +316,14 @@ impl Files {
 
         if !((self.policy.verifies_first || file.is_small()) && admitted.located.download().digest.is_some())
         {
+            if !self.may_cache(number) {
+                self.rationing.lock().note_uncached_read(number);
+                let direct = timeout(ANSWER_TIMEOUT, admitted.direct.part(range)).await;
+                // Without its origin, or without ranges, the file can still come through the cache.
+                if let Ok(Ok(bytes)) = direct {
+                    return Ok(Got::Bytes(bytes));
+                }
+            }
             let mut state = file.state.subscribe();
             tokio::select! {
                 biased;
@@ -392,45 +424,6 @@ impl Files {
         }
     }
 
-    /// The first time, the origin has to give the file to this user, in the version of the plan. Later only the URL is renewed.
-    async fn locate(&self, file: &Mounted) -> Result<Arc<Admitted>> {
-        let mut located = file.located.lock().await;
-        let admitted = match &*located {
-            Some((since, known)) if since.elapsed().is_ok_and(|age| age < LOCATE_EVERY) => {
-                return Ok(known.clone());
-            }
-            Some((_, known)) => {
-                // If this fails, peers may still have the file.
-                let _ = timeout(self.patience, known.located.url().refresh()).await;
-                known.clone()
-            }
-            None => {
-                let admitting =
-                    timeout(ANSWER_TIMEOUT, pinned::admit(&self.source, &self.origin, &file.found));
-                let download = admitting.await.context("the file's origin does not answer")??;
-                Admitted::new(&self.source, &self.origin, &file.found, download)?
-            }
-        };
-        *located = Some((SystemTime::now(), admitted.clone()));
-        Ok(admitted)
-    }
-
-    async fn locate_patiently(&self, file: &Mounted) -> Result<Arc<Admitted>> {
-        let is_away = |error: &anyhow::Error| {
-            error.is::<tokio::time::error::Elapsed>()
-                || matches!(
-                    error.downcast_ref(),
-                    Some(OriginError::Connect { .. } | OriginError::Timeout { .. })
-                )
-        };
-        loop {
-            match self.locate(file).await {
-                Err(error) if is_away(&error) => sleep(RETRY_EVERY).await,
-                located => return located,
-            }
-        }
-    }
-
     fn say(&self, file: &Mounted, last: &Mutex<Option<Instant>>, what: &str) {
         let mut last = last.lock();
         if last.is_none_or(|last| last.elapsed() >= SAY_EVERY) {
@@ -443,12 +436,6 @@ impl Files {
             let _ = std::io::stderr().write_all(format!("{time} {path:?} {what}\n").as_bytes());
         }
     }
-}
-
-/// The most bytes that the peer's store keeps of an application's files.
-fn cache_bytes(config: &Config, application: &str) -> u64 {
-    let quotas = config.applications.iter().filter(|it| it.name == application).map(|it| it.quota.as_u64());
-    quotas.filter(|quota| *quota > 0).fold(config.store.limit_bytes(), u64::min)
 }
 
 /// Classifies the failure of a read from the peer, and gives its message.

@@ -13,14 +13,17 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, anyhow, ensure};
 use d7y_fuse::mounts::{self, MountPoint};
 use d7y_fuse::{FuseDevice, Privileges, Start};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
 
 use super::plan::Plan;
 use crate::signals;
 
 const ROLE: &str = "D7Y_MOUNT_ROLE";
-const ROLES: [(&str, Role); 3] = [
-    ("keeper", Role::Keeper),
+const ROLES: [(&str, Role); 4] = [
+    ("keeper", Role::Keeper(Start::Fresh)),
+    ("new keeper", Role::Keeper(Start::Attached)),
     ("server", Role::Server(Start::Fresh)),
     ("successor", Role::Server(Start::Attached)),
 ];
@@ -32,7 +35,8 @@ const LIVED: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    Keeper,
+    /// With the start of its first server.
+    Keeper(Start),
     Server(Start),
 }
 
@@ -123,7 +127,7 @@ impl Mount {
         let log = self.place.run.join("mount.log");
         let start = || {
             anyhow::Ok(
-                self.command(Role::Keeper)?
+                self.command(Role::Keeper(Start::Fresh))?
                     .stderr(File::options().create(true).append(true).mode(0o600).open(&log)?)
                     .spawn()?,
             )
@@ -138,21 +142,22 @@ impl Mount {
     }
 
     /// Until the mount has gone, or a signal says that it is to.
-    pub async fn keep(self) -> Result<()> {
+    pub async fn keep(self, start: Start) -> Result<()> {
         let ended = tokio::select! {
             biased;
             signalled = signals::ended() => signalled.map(drop),
-            served = self.serve() => match served {
+            served = self.serve(start) => match served {
                 // Its number may be another mount's by now.
                 Ok(()) => return Ok(()),
                 failed => failed,
             },
         };
-        self.place.unmount().and(ended)
+        // A container that restarts must find errors there, and not an empty model. The kubelet has the volume unmounted.
+        if self.plan.is_volume { ended } else { self.place.unmount().and(ended) }
     }
 
-    async fn serve(&self) -> Result<()> {
-        let (mut start, mut deaths) = (Start::Fresh, 0);
+    async fn serve(&self, mut start: Start) -> Result<()> {
+        let mut deaths = 0;
         while deaths < MOST_DEATHS {
             let began = Instant::now();
             let status = tokio::process::Command::from(self.command(Role::Server(start))?).status().await?;
@@ -173,16 +178,31 @@ impl Mount {
     }
 
     fn command(&self, role: Role) -> Result<Command> {
-        // This very program, also after an upgrade.
-        let mut command = Command::new("/proc/self/exe");
-        command.envs(ROLES.into_iter().filter(|(_, named)| *named == role).map(|(name, _)| (ROLE, name)));
-        command
-            .arg0("d7y")
-            .args(std::env::args_os().skip(1))
-            .stdin(self.device.try_clone()?)
-            .stdout(self.written.try_clone()?);
+        let mut command = own_command(role);
+        command.stdin(self.device.try_clone()?).stdout(self.written.try_clone()?);
         Ok(command)
     }
+}
+
+/// Waits for the end of this server's keeper, and then turns this process into a keeper. To the kernel, that is a crash of the server.
+pub async fn replace_when_dead() {
+    let keeper = rustix::process::getppid().and_then(|id| pidfd_open(id, PidfdFlags::empty()).ok());
+    let has_ended = move || {
+        let keeper = keeper?;
+        rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&keeper, PollFlags::IN)], None)).ok()
+    };
+    if let Ok(Some(_)) = tokio::task::spawn_blocking(has_ended).await {
+        let error = own_command(Role::Keeper(Start::Attached)).exec();
+        let _ = writeln!(std::io::stderr(), "d7y: cannot replace the keeper of a mount: {error}");
+    }
+}
+
+fn own_command(role: Role) -> Command {
+    // This very program, also after an upgrade.
+    let mut command = Command::new("/proc/self/exe");
+    command.envs(ROLES.into_iter().filter(|(_, named)| *named == role).map(|(name, _)| (ROLE, name)));
+    command.arg0("d7y").args(std::env::args_os().skip(1));
+    command
 }
 
 fn ours_at(directory: &Path) -> Result<Option<MountPoint>> {

@@ -7,6 +7,7 @@ mod files;
 mod keeper;
 mod plan;
 mod tree;
+mod volume;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -22,8 +23,8 @@ use self::files::{Files, Policy};
 use self::keeper::{Mount, Role};
 use self::plan::Plan;
 use self::tree::{Served, Tree};
-use crate::source::Source;
-use crate::source::args::Choice;
+use crate::source::args::{Choice, Purpose};
+use crate::source::{Source, room};
 
 /// Each copies from the store to the kernel.
 const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
@@ -31,6 +32,7 @@ const MIN_THREADS: NonZeroUsize = NonZeroUsize::new(4).expect("not zero");
 /// A sequential reader has up to two such windows under way, in requests of 1 MiB. A page fault reads one whole window, so a larger
 /// one would slow down headers and single tensors. The peer fetches much further ahead.
 const READ_AHEAD_KB: u32 = 4096;
+const NO_ROOM: &str = "Files that are read in turn evict each other, and those that do not fit are read directly from the origin.";
 
 #[derive(clap::Args, Debug, Clone)]
 pub struct Args {
@@ -50,16 +52,36 @@ pub struct Args {
     /// Run in the foreground, and unmount on SIGTERM or SIGINT. Otherwise, problems are logged to mount.log next to the peer's socket
     #[arg(short, long)]
     foreground: bool,
+    /// Mount a pod's volume, whose URL is in D7Y_VOLUME_SOURCE
+    #[arg(long, hide = true)]
+    volume: bool,
+    /// Another volume with the same credentials, which is bound instead if it has the same files
+    #[arg(long, hide = true, requires = "volume")]
+    share: Vec<PathBuf>,
     #[command(flatten)]
     choice: Choice,
 }
 
-pub fn run(args: &Args) -> Result<ExitCode> {
+impl Args {
+    fn restrict(&self, mut config: d7y_peer::Config) -> d7y_peer::Config {
+        if self.volume {
+            config.origin = config.origin.for_tenant();
+        }
+        config
+    }
+}
+
+pub fn run(mut args: Args) -> Result<ExitCode> {
+    if args.volume {
+        args.url = std::env::var("D7Y_VOLUME_SOURCE").context("--volume is internal to d7y's CSI driver")?;
+        args.choice.purpose = Purpose::Volume;
+    }
+    let args = &args;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let done = runtime.block_on(async {
         match Role::of_process() {
             None => mount(args).await,
-            Some(Role::Keeper) => Mount::inherited()?.keep().await,
+            Some(Role::Keeper(start)) => Mount::inherited()?.keep(start).await,
             Some(Role::Server(start)) => serve(args, start).await,
         }
     });
@@ -72,19 +94,25 @@ async fn mount(args: &Args) -> Result<()> {
         rustix::process::geteuid().is_root(),
         "only root can mount; use sudo, or download with `d7y get`"
     );
-    let config = args.choice.peer.config()?;
+    let config = args.restrict(args.choice.peer.config()?);
     let plan = Plan::new(&args.url, &args.choice, &config).await.context("cannot mount")?;
     let said = Tree::new(&plan.files)?;
+    if volume::share(&args.share, &plan.content()?, &args.directory)? {
+        return Ok(());
+    }
     ensure!(
         !args.prefetch || said.bytes() <= config.store.limit_bytes(),
         "cannot prefetch {said}: the files do not fit in the store; raise store.limit, or leave out --prefetch"
     );
+    if said.bytes() > plan.cache_bytes {
+        room::warn(said.bytes(), plan.cache_bytes, NO_ROOM);
+    }
     if let Err(problem) = crate::node_peer::connect(&config.local.socket).await {
         eprintln!("d7y: {problem}; reading directly from the origin until the peer is available");
     }
     let mount = Mount::new(&args.directory, &config.local.socket, plan)?;
     eprintln!("{}: {said}", args.directory.display());
-    if args.foreground { mount.keep().await } else { mount.leave_to_keeper() }
+    if args.foreground { mount.keep(Start::Fresh).await } else { mount.leave_to_keeper() }
 }
 
 async fn serve(args: &Args, start: Start) -> Result<()> {
@@ -94,7 +122,7 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
         .context("cannot raise the limit of open files")?;
-    let config = crate::node_peer::config_of(plan.config.as_deref())?;
+    let config = args.restrict(crate::node_peer::config_of(plan.config.as_deref())?);
     let source = Source::new(&args.url, &args.choice, plan.headers.clone(), &config)?;
     let policy = Policy {
         choice: args.choice.clone(),
@@ -128,7 +156,9 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
         }
     };
     let prefetch = async {
-        if args.prefetch {
+        if args.volume {
+            tokio::join!(files.keep_volume(start), keeper::replace_when_dead());
+        } else if args.prefetch {
             files.prefetch().await;
         }
     };

@@ -8,9 +8,9 @@ use d7y_peer::Config;
 use d7y_proto::local::Header;
 use serde::{Deserialize, Serialize};
 
-use crate::source::args::{Choice, headers};
+use crate::source::args::{Choice, Purpose, headers};
 use crate::source::found::Found;
-use crate::source::{self, Download, Source, pinned};
+use crate::source::{self, Download, Source, pinned, room};
 
 /// The origin is asked for so many of the largest files before they are mounted, and for others at their first read: all of a model, and
 /// not all of a data set.
@@ -26,6 +26,9 @@ pub struct Plan {
     pub headers: Vec<Header>,
     /// The text of the peer's file.
     pub config: Option<String>,
+    /// The bytes that the peer's cache has room for.
+    pub cache_bytes: u64,
+    pub is_volume: bool,
 }
 
 impl Plan {
@@ -45,13 +48,34 @@ impl Plan {
         let mut largest: Vec<_> =
             (0..files.len()).filter(|number| files[*number].version.bytes > Some(0)).collect();
         largest.sort_by_key(|number| Reverse(files[*number].version.bytes));
-        largest.truncate(ADMITTED_AHEAD);
+        match choice.purpose {
+            Purpose::Volume => super::volume::check_file_count(files.len())?,
+            _ => largest.truncate(ADMITTED_AHEAD),
+        }
         let downloads = pinned::admit_all(
             &source,
             &source::origin(config)?,
             largest.iter().map(|number| &files[*number]),
         )
         .await?;
-        Ok(Self { admitted: largest.into_iter().zip(downloads).collect(), files, headers, config: text })
+        // The peer admits a volume only if it fits.
+        let cache_bytes = match choice.purpose {
+            Purpose::Volume => u64::MAX,
+            _ => room::cache_bytes(config, &choice.application).await,
+        };
+        let admitted = largest.into_iter().zip(downloads).collect();
+        Ok(Self {
+            admitted,
+            files,
+            headers,
+            config: text,
+            cache_bytes,
+            is_volume: choice.purpose == Purpose::Volume,
+        })
+    }
+
+    /// A hash of the files' names and versions.
+    pub fn content(&self) -> Result<String> {
+        Ok(blake3::hash(&serde_json::to_vec(&self.files)?).to_string())
     }
 }

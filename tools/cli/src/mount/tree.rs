@@ -1,5 +1,6 @@
 //! The directories of a mount. Node ids follow from the plan alone, and so are the same in every server: even for files, odd for directories.
 
+use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use d7y_fuse::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
     ReadReply, Statistics, Timestamp,
 };
+use d7y_snapshotter::volumes::PROGRESS_ATTRIBUTE;
 use d7y_types::ByteRange;
 
 use super::files::{Files, node_of};
@@ -159,6 +161,14 @@ impl Filesystem for Served {
             sink.add(&DirectoryEntry { name, node: *node, kind: kind(*node), next: at as u64 + 1 })
         });
         Ok(())
+    }
+
+    fn get_xattr(&self, node: NodeId, name: &OsStr) -> Result<Cow<'_, [u8]>, Errno> {
+        match self.files.is_volume() {
+            false => Err(Errno::NO_SYSTEM_CALL),
+            true if node != NodeId::ROOT || name != PROGRESS_ATTRIBUTE => Err(Errno::NO_DATA),
+            true => serde_json::to_vec(&self.files.progress()).map(Cow::Owned).map_err(|_| Errno::IO),
+        }
     }
 
     fn statfs(&self) -> Result<Statistics, Errno> {

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use d7y_kubernetes::{Client, is_node_name};
-use d7y_snapshotter::pods::agent::{self, COMPLETE_IMAGES, Needs, Request, SOCKET, SlowContainer};
+use d7y_snapshotter::pods::agent::{
+    self, COMPLETE_IMAGES, FailingVolume, Needs, Request, SOCKET, SlowContainer,
+};
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use tokio::net::{UnixListener, UnixStream};
@@ -69,6 +71,16 @@ impl<'a> Pods<'a> {
                 needs(&namespace, &pod, &image)
             }
             Request::Report(containers) => self.record(&containers).await.map(|()| Needs::default())?,
+            Request::Volume(FailingVolume { namespace, name, uid, message }) => {
+                ensure!(is_node_name(&namespace), "{namespace} is no namespace's name");
+                let key = (uid.clone(), "VolumeFailing");
+                if self.is_new(&key) {
+                    self.recorded.borrow_mut().insert(key.clone(), Instant::now());
+                    let pod = json!({ "metadata": { "namespace": namespace, "name": name, "uid": uid } });
+                    self.status.event_of(reference(&pod), "Warning", key.1, &message).await;
+                }
+                Needs::default()
+            }
         };
         Ok(agent::send(&mut stream, &needs).await?)
     }

@@ -28,6 +28,11 @@ pub fn are_meant(name: &str) -> bool {
         && name.parse::<d7y_origin::image::ImageName>().is_err()
 }
 
+/// The manager has no code for this refusal, and its text is fixed in that release.
+pub fn is_refused_by_older_manager(error: &anyhow::Error) -> bool {
+    error.to_string().contains("a length, and a digest, entity tag or date")
+}
+
 /// The files, and the client that has asked their origin.
 pub async fn of(url: &str, choice: &Choice) -> Result<(Vec<File>, Rc<Origin>)> {
     let config = choice.peer.config_for_downloads()?;

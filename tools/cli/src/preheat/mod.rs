@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use self::renewal::Renewal;
 use crate::manager::{Api, At};
 use crate::output::Form;
-use crate::source::args::Choice;
+use crate::source::args::{Choice, Purpose};
 
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -130,8 +130,11 @@ async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitC
     }
     for image in &args.images {
         let failed = || format!("{} cannot be preheated", shown(image));
-        for (image, request, renewal) in requests(args, image, password).await.with_context(failed)? {
-            let made = api.post("/api/v1/jobs", &request).await.with_context(failed)?;
+        let mut started = start(api, args, image, password, Purpose::Preheat).await;
+        if started.as_ref().is_err_and(files::is_refused_by_older_manager) {
+            started = start(api, args, image, password, Purpose::PreheatAtOlderManager).await;
+        }
+        for (image, made, renewal) in started.with_context(failed)? {
             let id = number(&made)?;
             ensure!(
                 args.min_share.is_none() || !made["args"]["min_share"].is_null(),
@@ -151,6 +154,21 @@ async fn preheat(api: &Api, args: &Args, password: Option<&str>) -> Result<ExitC
     let values = jobs.iter().map(|job| json!({ "id": job.id.get(), "image": job.image }));
     args.output.print(&values.collect(), &lines.concat())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Starts the jobs for one name. Each is returned with its name for people, and the manager's answer.
+async fn start(
+    api: &Api,
+    args: &Args,
+    name: &str,
+    password: Option<&str>,
+    purpose: Purpose,
+) -> Result<Vec<(String, Value, Option<Renewal>)>> {
+    let mut jobs = requests(args, name, password, purpose).await?;
+    for (_, request, _) in &mut jobs {
+        *request = api.post("/api/v1/jobs", request).await?;
+    }
+    Ok(jobs)
 }
 
 /// A job that has ended stays as it is, and that is said.
@@ -206,6 +224,7 @@ async fn requests(
     args: &Args,
     name: &str,
     password: Option<&str>,
+    purpose: Purpose,
 ) -> Result<Vec<(String, Value, Option<Renewal>)>> {
     if !files::are_meant(name) {
         ensure!(!name.contains('*'), "a * in the tag needs --schedule, such as --schedule '* * * * *'");
@@ -215,7 +234,7 @@ async fn requests(
         );
         return Ok(vec![(name.to_owned(), request(args, name, password), None)]);
     }
-    let (all, origin) = files::of(name, &args.choice).await?;
+    let (all, origin) = files::of(name, &Choice { purpose, ..args.choice.clone() }).await?;
     let (jobs, mut all) = (all.len().div_ceil(files::PER_JOB), all.into_iter());
     let job = |number| {
         let name = if jobs > 1 { format!("{}#{number}", shown(name)) } else { shown(name) };

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use d7y_snapshotter::volumes::Records;
 
 use super::directories::{self, Data, Directories};
 use super::docker::{self, Docker};
@@ -218,6 +219,8 @@ impl Host {
     fn users(&self) -> Result<Vec<String>> {
         let mut users = self.switch.as_ref().map(Switch::containers_in_use).transpose()?.unwrap_or_default();
         users.extend(self.docker.as_ref().map(Docker::users).transpose()?.unwrap_or_default());
+        let with_volumes = Records::new(&self.settings.snapshotter.run_directory).pods();
+        users.extend(with_volumes.iter().map(|pod| format!("the model volume of pod {pod}")));
         let configured = &self.settings.snapshotter.root_directory;
         let current = self.data.current(Data::Snapshots, Path::new("/"), Some(configured));
         let overlays = count_overlays(current.as_ref().map_or(configured, |current| &current.path))?;

@@ -59,6 +59,19 @@ pub struct Choice {
     pub hdfs: Hdfs,
     #[command(flatten)]
     pub storage: Storage,
+    #[arg(skip)]
+    pub purpose: Purpose,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Purpose {
+    #[default]
+    Download,
+    /// A pod's author has named the files.
+    Volume,
+    Preheat,
+    /// The manager of f4b37489 takes no file that only its URL and length identify.
+    PreheatAtOlderManager,
 }
 
 #[derive(clap::Args, Debug, Clone)]

@@ -3,6 +3,7 @@
 //! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
 //! from there on it is a file like any other.
 
+use std::os::fd::IntoRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use d7y_origin::{Forwarder, Listing, SIGNED_FOR, StoreTransport};
 use d7y_types::FileVersion;
 use http::Method;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
@@ -68,7 +69,7 @@ impl Bucket {
         }
         let (store, advice) = match scheme {
             "s3" => (
-                S3::new(configure!(AmazonS3Builder::from_env().with_bucket_name(bucket),
+                S3::new(configure!(with_pod_token(AmazonS3Builder::from_env())?.with_bucket_name(bucket),
                     "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
                     "secret_access_key" => access_key_secret, "session_token" => session_token))
 .map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new(), transport }),
@@ -193,6 +194,16 @@ impl Bucket {
     fn with_advice(&self, error: anyhow::Error) -> anyhow::Error {
         if error.is::<object_store::Error>() { advised(&error, self.advice) } else { error }
     }
+}
+
+/// Adds the token of a pod's service account, which the driver of model volumes passes. object_store reads one only from a file.
+fn with_pod_token(builder: AmazonS3Builder) -> Result<AmazonS3Builder> {
+    let Ok(token) = std::env::var("D7Y_WEB_IDENTITY_TOKEN") else { return Ok(builder) };
+    // The file stays open for as long as the process runs.
+    let file = rustix::fs::memfd_create("token", rustix::fs::MemfdFlags::CLOEXEC)?.into_raw_fd();
+    let path = format!("/proc/self/fd/{file}");
+    std::fs::write(&path, token)?;
+    Ok(builder.with_config(AmazonS3ConfigKey::WebIdentityTokenFile, path))
 }
 
 enum Ready<'a> {

@@ -1,27 +1,29 @@
 //! `hf://[datasets/|spaces/|kernels/]ORG/NAME[@REVISION][/PATH]`: a repository of Hugging Face's hub, all files at one commit.
 
 mod batch;
+mod cached;
 mod tree;
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use d7y_origin::{Hub, Resolved};
+use d7y_origin::{Hub, Permission, RepositoryName as Name, Resolved};
+use d7y_peer::Config;
 use d7y_proto::local::Header;
 use d7y_types::{FileVersion, Sha256Digest};
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use url::Url;
 
 use self::batch::{Batch, Batches};
+use self::cached::Snapshots;
 use super::args::Choice;
 use super::download::Download;
-use super::found::{Found, below};
+use super::found::{Found, agreed, below};
 
 /// The description of a repository names all its files.
 const MAX_INFO_BYTES: usize = 64 << 20;
@@ -58,51 +60,7 @@ pub struct Repository {
     authorization: Option<HeaderValue>,
     name: Name,
     batches: Mutex<Batches>,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub struct Name {
-    pub kind: &'static str,
-    pub owner: String,
-    pub repository: String,
-    pub revision: String,
-    /// Of a file or a directory; empty for all.
-    pub path: String,
-}
-
-impl Name {
-    /// Empty, or with a slash at its end.
-    pub fn directory(&self) -> String {
-        if self.path.is_empty() { String::new() } else { format!("{}/", self.path.trim_end_matches('/')) }
-    }
-
-    /// The part of a repository's URL before its owner. Models have none.
-    fn prefix(&self) -> Option<&str> {
-        Some(self.kind).filter(|kind| *kind != "models")
-    }
-
-    pub fn parse(text: &str, revision: &str) -> Option<Self> {
-        let kinds = ["models", "datasets", "spaces", "kernels"].into_iter();
-        let mut named = kinds.filter_map(|kind| Some((kind, text.strip_prefix(kind)?.strip_prefix('/')?)));
-        let (kind, text) = named.next().unwrap_or(("models", text));
-        let (owner, rest) = text.split_once('/')?;
-        let (repository, path) = split_path(rest);
-        let (repository, revision) = repository.split_once('@').unwrap_or((repository, revision));
-        let revision = percent_decode_str(revision).decode_utf8().ok()?;
-        let is_whole = [owner, repository, &revision].iter().all(|part| !matches!(*part, "" | "." | ".."));
-        let [owner, repository, revision, path] = [owner, repository, &revision, path].map(str::to_owned);
-        (is_whole && !repository.contains(':')).then_some(Self { kind, owner, repository, revision, path })
-    }
-}
-
-/// Splits `NAME[@REVISION][/PATH]` before the path. The revisions `refs/pr/N` and `refs/convert/NAME` keep their slashes.
-fn split_path(text: &str) -> (&str, &str) {
-    let slashes = match text.splitn(4, '/').collect::<Vec<_>>()[..] {
-        [name, "pr", number, ..] if name.ends_with("@refs") && number.parse::<u64>().is_ok() => 2,
-        [name, "convert", format, ..] if name.ends_with("@refs") && !format.is_empty() => 2,
-        _ => 0,
-    };
-    text.match_indices('/').nth(slashes).map_or((text, ""), |(at, _)| (&text[..at], &text[at + 1..]))
+    snapshots: Snapshots,
 }
 
 /// Tells the user why the command pauses.
@@ -112,21 +70,23 @@ pub fn report_wait(status: StatusCode, delay: Duration) {
 
 impl Repository {
     /// `name` is what follows `hf://`.
-    pub fn new(hub: Hub, name: &str, args: &Choice) -> Result<Self> {
-        Self::with_token(hub, Name::parse(name, &args.hf_revision), token(args.hf_token.as_deref()))
+    pub fn new(hub: Hub, name: &str, args: &Choice, config: &Config) -> Result<Self> {
+        let (name, token) = (Name::parse(name, &args.hf_revision), token(args.hf_token.as_deref()));
+        Self::with_token(hub, name, token, Snapshots::new(args.purpose, config))
     }
 
     /// `name` is what follows `opencsg://`. No token of Hugging Face's goes there.
-    pub fn at_opencsg(hub: Hub, name: &str, flags: &HubFlags) -> Result<Self> {
-        Self::with_token(hub, Name::parse(name, &flags.csg_revision), flags.csg_token.clone())
+    pub fn at_opencsg(hub: Hub, name: &str, args: &Choice, config: &Config) -> Result<Self> {
+        let (name, token) = (Name::parse(name, &args.hubs.csg_revision), args.hubs.csg_token.clone());
+        Self::with_token(hub, name, token, Snapshots::new(args.purpose, config))
     }
 
-    fn with_token(hub: Hub, name: Option<Name>, token: Option<String>) -> Result<Self> {
+    fn with_token(hub: Hub, name: Option<Name>, token: Option<String>, snapshots: Snapshots) -> Result<Self> {
         let name = name.context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let token = token.filter(|token| !token.trim().is_empty());
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let authorization = authorization.context("the hub's token is more than one line")?;
-        Ok(Self { hub: hub.retrying(report_wait), authorization, name, batches: Mutex::default() })
+        Ok(Self { hub: hub.retrying(report_wait), authorization, name, batches: Mutex::default(), snapshots })
     }
 
     pub fn hub(&self) -> &Hub {
@@ -141,24 +101,43 @@ impl Repository {
 
     pub async fn list(&self) -> Result<Vec<Found>> {
         let Name { owner, repository, revision, .. } = &self.name;
-        let commit = self.commit().await?;
+        let is_listed = self.snapshot(revision).await.is_some();
+        let commit = if is_listed { revision.clone() } else { self.commit().await? };
         eprintln!("{owner}/{repository}: {revision} is commit {}", commit.escape_debug());
+        let snapshot = self.snapshot(&commit).await;
+        let entries: Vec<_> = match snapshot {
+            Some(snapshot) => {
+                snapshot.files().map(|it| (it.path.to_owned(), it.digest, Some(it.bytes))).collect()
+            }
+            None => {
+                self.tree(&commit).await?.iter().map(|it| (it.path.clone(), it.digest(), it.size)).collect()
+            }
+        };
+        let needs_signatures = snapshot.is_none_or(|snapshot| snapshot.permission() == Permission::Confirmed);
         let (directory, mut files, mut batches) = (self.name.directory(), Vec::new(), Batches::default());
-        for entry in self.tree(&commit).await? {
-            let Some(path) = entry.path.strip_prefix(&directory) else { continue };
-            let (name, digest) = (self.file_url(&commit, &entry.path), entry.digest());
-            if let Some((digest, bytes @ 1..)) = digest.zip(entry.size) {
+        for (whole_path, digest, size) in entries {
+            let Some(path) = whole_path.strip_prefix(&directory) else { continue };
+            let name = self.file_url(&commit, &whole_path);
+            if let Some((digest, bytes @ 1..)) = digest.zip(size).filter(|_| needs_signatures) {
                 batches.add(name.clone(), digest, bytes);
             }
-            let version = FileVersion { bytes: entry.size, ..FileVersion::default() };
+            let version = FileVersion { bytes: size, ..FileVersion::default() };
             files.push(Found { version, digest, ..Found::new(name, below(path)?) });
         }
         *self.batches.lock().await = batches;
         Ok(files)
     }
 
-    /// The URL of a file at the commit that its revision means now.
-    pub async fn pin(&self, url: &str) -> Result<String> {
+    /// The file at the commit that its revision means now.
+    pub async fn pin(&self, file: Found) -> Result<Found> {
+        let Some(Download { version: Some(version), digest, .. }) = self.locate_in_snapshot(&file.name).await
+        else {
+            return Ok(Found { name: self.pin_url(&file.name).await?, ..file });
+        };
+        Ok(Found { version, digest: agreed([file.digest, digest])?, ..file })
+    }
+
+    async fn pin_url(&self, url: &str) -> Result<String> {
         let pinned = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
             Resolved::File(found) => found.pin(url),
             Resolved::Other(answer) => {
@@ -170,6 +149,9 @@ impl Repository {
 
     /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.
     pub async fn locate(&self, url: &str) -> Result<Download> {
+        if let Some(download) = self.locate_in_snapshot(url).await {
+            return Ok(download);
+        }
         if let Some((url, digest)) = self.signed_in_batch(url).await {
             return Ok(Download { digest: Some(digest), ..Download::new(url, Vec::new()) });
         }
@@ -178,10 +160,15 @@ impl Repository {
                 Resolved::File(found) => (found.file.url, found.file.digest, found.access.has_headers()),
                 Resolved::Other(answer) => self.check_file(&answer).map(|()| (url.to_owned(), None, true))?,
             };
-        let token = self.authorization.iter().filter(|_| needs_token).filter_map(|value| value.to_str().ok());
-        let headers =
-            token.map(|value| Header { name: "Authorization".into(), value: value.into() }).collect();
+        let headers = self.token_header().filter(|_| needs_token).into_iter().collect();
         Ok(Download { digest, ..Download::new(url, headers) })
+    }
+
+    fn token_header(&self) -> Option<Header> {
+        Some(Header {
+            name: "Authorization".into(),
+            value: self.authorization.as_ref()?.to_str().ok()?.into(),
+        })
     }
 
     /// A hub names the commit in every response for a file. A sign-in page, or a redirect to one, does not.
@@ -213,15 +200,7 @@ impl Repository {
     }
 
     fn file_url(&self, revision: &str, path: &str) -> String {
-        let (Name { owner, repository, .. }, kind) = (&self.name, self.name.prefix());
-        self.url(kind.into_iter().chain([owner, repository, "resolve", revision]).chain(path.split('/')))
-            .into()
-    }
-
-    fn url<'a>(&self, parts: impl IntoIterator<Item = &'a str>) -> Url {
-        let mut url = self.hub.url("/").expect("the hub's root is in the hub");
-        url.path_segments_mut().expect("http URLs have paths").pop_if_empty().extend(parts);
-        url
+        self.name.file_url(self.hub.root(), revision, path).into()
     }
 }
 
@@ -233,9 +212,7 @@ impl Repository {
 
     /// Signed URLs by the hex digest of their file.
     async fn request_batch(&self, objects: Vec<Value>) -> Result<HashMap<String, String>> {
-        let git = format!("{}.git", self.name.repository);
-        let path = [self.name.owner.as_str(), &git, "info", "lfs", "objects", "batch"];
-        let url = self.url(self.name.prefix().into_iter().chain(path));
+        let url = self.name.batch_url(self.hub.root());
         let body = json!({"operation": "download", "transfers": ["basic"], "hash_algo": "sha256", "objects": objects});
         let answer = self.hub.post_lfs(url, self.authorization.as_ref(), body.to_string().into()).await?;
         ensure!(answer.status().is_success(), "the hub answers {}", answer.status());
@@ -298,31 +275,4 @@ fn kept_token() -> Option<String> {
         None => path,
     };
     std::fs::read_to_string(path).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_read_as_the_hubs_own_tools_read_them() {
-        for (text, expected) in [
-            ("org/name", Some("models org name main ")),
-            ("datasets/org/name@v1/a/b.parquet", Some("datasets org name v1 a/b.parquet")),
-            ("datasets-of-mine/name@refs%2Fpr%2F1/a@b", Some("models datasets-of-mine name refs/pr/1 a@b")),
-            ("org/name@refs/pr/12", Some("models org name refs/pr/12 ")),
-            (
-                "datasets/org/name@refs/convert/parquet/a/b",
-                Some("datasets org name refs/convert/parquet a/b"),
-            ),
-            ("kernels/org/name@refs/pr/a", Some("kernels org name refs pr/a")),
-            ("name", None),
-            ("org/..", None),
-            ("org/name@", None),
-        ] {
-            let name = Name::parse(text, "main")
-                .map(|it| [it.kind, &it.owner, &it.repository, &it.revision, &it.path].join(" "));
-            assert_eq!(name.as_deref(), expected, "{text}");
-        }
-    }
 }

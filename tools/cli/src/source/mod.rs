@@ -12,6 +12,7 @@ mod listing;
 mod located;
 mod modelscope;
 pub mod pinned;
+pub mod room;
 mod s3;
 mod ssh;
 mod tree;
@@ -28,13 +29,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::image::ImageName;
-use d7y_origin::{Hub, Origin, TreeProtocol, file_url};
+use d7y_origin::{FileAccess, Hub, Origin, OriginError, TreeProtocol, file_url};
 use d7y_peer::Config;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
 use globset::GlobSet;
 
-use self::args::Choice;
+use self::args::{Choice, Purpose};
 use self::bucket::{Bucket, SCHEMES};
 use self::found::{Found, agreed, file_name, file_name_of, name_of};
 use self::hub::Repository;
@@ -71,10 +72,11 @@ impl Source {
                 Hub::new(args.hubs.hf_base_url.as_ref().unwrap_or(&config.hub.endpoint), forwarder()?)?,
                 name,
                 args,
+                config,
             )?)),
             "opencsg" => {
                 let hub = Hub::new(&args.hubs.csg_base_url, forwarder()?)?;
-                Self::Hub(Box::new(Repository::at_opencsg(hub, name, &args.hubs)?))
+                Self::Hub(Box::new(Repository::at_opencsg(hub, name, args, config)?))
             }
             "ms" | "modelscope" => Self::ModelScope(Box::new(Model::new(
                 name,
@@ -111,6 +113,18 @@ impl Source {
             Self::Hub(repository) => repository.file(),
             Self::Bucket(bucket) => bucket.file(),
         }
+    }
+
+    /// True for a key that names no object, but is a prefix of some if a slash is added. KServe and vLLM write a model's prefix so.
+    pub async fn is_prefix(&self, config: &Config) -> bool {
+        let Self::Bucket(bucket) = self else { return false };
+        let is_missing = async {
+            let url = bucket.locate(&bucket.file()?).await.ok()?.url;
+            let found = origin(config).ok()?.find_file(&url, &FileAccess::default()).await;
+            // S3 answers 403 for a missing key if the caller may list only a prefix.
+            matches!(found, Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. })).then_some(())
+        };
+        is_missing.await.is_some() && bucket.list().await.is_ok_and(|files| !files.is_empty())
     }
 
     /// The local name of the one file that `url` names. Keys and paths of hubs are not percent-encoded.
@@ -190,7 +204,8 @@ impl Source {
             version: file.version.filter(|_| download.version.is_some()),
             ..file
         };
-        GetFile { file: Some(file), headers: download.headers.clone(), ..GetFile::default() }
+        let for_pod = choice.purpose == Purpose::Volume;
+        GetFile { file: Some(file), headers: download.headers.clone(), for_pod, ..GetFile::default() }
     }
 
     /// The name under which `d7y task` shows a file, where that is not its URL.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_origin::{Forwarder, Hub};
+use d7y_origin::{Forwarder, Hub, RepositoryName as Name};
 use d7y_proto::local::Header;
 use d7y_types::FileVersion;
 use http::header::COOKIE;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::download::Download;
 use super::found::{Found, below};
-use super::hub::{HubFlags, Name, document, report_wait};
+use super::hub::{HubFlags, document, report_wait};
 
 /// The hub cuts a longer listing off, and does not say so.
 const MOST_LISTED: usize = 3000;

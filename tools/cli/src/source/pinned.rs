@@ -20,8 +20,10 @@ const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified tha
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
     let (origin, checksums) = (source::origin(config)?, choice.checksums()?);
     let mut files = match source.file().filter(|_| !choice.recursive && !url.ends_with('/')) {
-        Some(name) => vec![single(source, source.find(name, url, choice).await?).await?],
-        None => {
+        Some(name) if !source.is_prefix(config).await => {
+            vec![single(source, source.find(name, url, choice).await?).await?]
+        }
+        _ => {
             let files = source.choose(choice, config).await?;
             if let Some(checksums) = &checksums {
                 choice.require_listed(checksums, &files)?;
@@ -100,7 +102,7 @@ pub async fn admit_all(
 /// As a listing would have named it.
 async fn single(source: &Source, file: Found) -> Result<Found> {
     Ok(match source {
-        Source::Hub(repository) => Found { name: repository.pin(&file.name).await?, ..file },
+        Source::Hub(repository) => repository.pin(file).await?,
         _ => file,
     })
 }

@@ -3,6 +3,7 @@
 mod image;
 mod node;
 pub mod table;
+pub mod volumes;
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::net::SocketAddr;

@@ -4,11 +4,12 @@ use d7y_chassis::recent::RecentEvent;
 use d7y_peer::Role;
 use d7y_peer::status::{LayerView, StatusView};
 use d7y_snapshotter::images::ImageView;
+use d7y_snapshotter::volumes::VolumeView;
 use serde::Serialize;
 
-use super::Places;
 use super::image::{Status, share};
 use super::table::{Table, amount, counted, percent, short};
+use super::{Places, volumes};
 use crate::image_name::Known;
 use crate::names::Names;
 use crate::setup::uninstall;
@@ -24,6 +25,7 @@ const SHOWN_EVENTS: usize = 8;
 pub struct Node {
     pub peer: Option<StatusView>,
     pub images: Option<Vec<Status>>,
+    pub volumes: Vec<VolumeView>,
     pub events: Vec<DaemonEvent>,
     /// Why something is missing.
     pub faults: Vec<String>,
@@ -65,7 +67,11 @@ impl Node {
             _ => None,
         };
         let uninstall_pending = places.are_installed && uninstall::is_pending();
-        Self { peer, images, events, faults, uninstall_pending }
+        let volumes = match places.snapshotter.filter(|_| images.is_some()) {
+            Some(snapshotter) => volumes::at(snapshotter).await,
+            None => Vec::new(),
+        };
+        Self { peer, images, volumes, events, faults, uninstall_pending }
     }
 
     pub fn is_whole(&self) -> bool {
@@ -91,6 +97,7 @@ impl Node {
             None if self.is_whole() => text.push_str("\nno lazy images: this host has no snapshotter\n"),
             None => {}
         }
+        text.push_str(&volumes::table(&self.volumes));
         if let Some(peer) = &self.peer {
             text.push_str(&downloads(peer));
         }
@@ -206,8 +213,15 @@ mod tests {
                 daemon,
                 event: RecentEvent { unix_ms: 0, level: level.into(), message: message.into() },
             });
-            Node { peer: None, images: None, events: events.into(), faults: Vec::new(), uninstall_pending }
-                .text()
+            Node {
+                peer: None,
+                images: None,
+                volumes: Vec::new(),
+                events: events.into(),
+                faults: Vec::new(),
+                uninstall_pending,
+            }
+            .text()
         };
         let parts = ["being uninstalled", "the manager", "the store is full", "a read failed"];
         assert_eq!(parts.map(|part| text(false).contains(part)), [false, true, true, true]);

@@ -62,8 +62,15 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     if !select(&starts, args, &names).is_ok_and(|found| found.iter().all(is_complete)) {
         names = runtime.block_on(Names::ask(args.containerd.clone().or_else(configured_socket).as_deref()));
     }
+    let mut volumes = runtime.block_on(status::volumes::at(args.snapshotter));
+    let last_pod = starts.first().map(|last| names.of_container(own_key(last))).unwrap_or_default();
+    volumes.retain(|volume| match &args.name {
+        Some(name) => status::volumes::is_meant(volume, name),
+        None => last_pod.contains(&volume.pod.name),
+    });
     let wanted = match select(&starts, args, &names) {
         Ok(wanted) => wanted,
+        Err(_) if !volumes.is_empty() => Vec::new(),
         // That it is not lazy may be why it is slow.
         Err(unknown) => {
             let left = runtime.block_on(status::left_at(args.snapshotter, args.name.as_deref(), &names));
@@ -71,9 +78,18 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         }
     };
     let text = |start: &&StartView| report::text(start, &title(start, &names), &starts, SystemTime::now());
+    let of_volumes: Vec<_> = volumes.iter().map(StartView::from).collect();
     match args.output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&wanted)?),
-        Output::Text => print!("{}", wanted.iter().map(text).collect::<Vec<_>>().join("\n")),
+        Output::Json => {
+            println!(
+                "{}",
+                serde_json::to_string_pretty(&wanted.into_iter().chain(&of_volumes).collect::<Vec<_>>())?
+            )
+        }
+        Output::Text => {
+            let texts = wanted.iter().map(text).chain(volumes.iter().map(status::volumes::explain));
+            print!("{}", texts.collect::<Vec<_>>().join("\n"));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -48,8 +48,22 @@ impl Files {
 
     /// Starts to download a file with the priority of `d7y get`.
     pub(super) fn want_all(self: &Arc<Self>, number: usize) {
-        self.all[number].has_read(u64::MAX);
-        self.begin_copy(number);
+        if self.may_cache(number) {
+            self.all[number].has_read(u64::MAX);
+            self.begin_copy(number);
+        }
+    }
+
+    pub(super) fn may_cache(&self, number: usize) -> bool {
+        let is_busy = |other: usize| {
+            self.opens.kind(node_of(other)) != OpenKind::Closed
+                || matches!(self.all[other].state.borrow().copy, Copy::Coming)
+        };
+        self.rationing.lock().admits(
+            number,
+            self.all[number].found.version.bytes.unwrap_or_default(),
+            is_busy,
+        )
     }
 
     pub(super) fn begin_copy(self: &Arc<Self>, number: usize) {
@@ -94,6 +108,10 @@ impl Files {
     async fn hold_stored(&self, number: usize, whole: &Arc<File>) {
         loop {
             self.hold_while_open(number, whole).await;
+            if self.is_volume {
+                self.all[number].opened.notified().await;
+                continue;
+            }
             sleep(HOLD).await;
             let _ = self.peer.link().wait_for(|link| *link != LinkState::Down).await;
             if self.opens.kind(node_of(number)) != OpenKind::Cached {
@@ -121,6 +139,7 @@ impl Files {
                 report = reports.next(wanted, REPORT_EVERY, within) => report,
                 () = file.wanted.notified(), if priority == Priority::Low => continue,
             };
+            report.iter().for_each(|(progress, _)| file.note_progress(progress));
             match report {
                 Ok((progress, None)) => {
                     if progress.bytes_done > bytes_done {

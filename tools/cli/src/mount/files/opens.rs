@@ -47,6 +47,7 @@ impl Files {
     pub fn released(&self, number: usize) {
         if self.opens.released(node_of(number)) == OpenKind::Closed {
             self.ahead.lock().closed(number);
+            self.rationing.lock().closed(number);
             *self.all[number].reads.lock() = Reads::default();
             self.all[number].closed.notify_waiters();
         }
@@ -89,6 +90,9 @@ impl Files {
 
     fn open_with(self: &Arc<Self>, number: usize, backing: Option<&File>, reply: OpenReply) {
         let kind = self.opens.open(node_of(number), backing, reply);
+        if kind == OpenKind::Cached {
+            self.all[number].opened.notify_one();
+        }
         let mut ahead = self.ahead.lock();
         let next = ahead.opened(number, kind == OpenKind::PassedThrough, Instant::now());
         // The program has its answer, and may have closed the file already.
@@ -114,7 +118,7 @@ impl Mounted {
         std::mem::replace(&mut self.reads.lock().frees_store, true)
     }
 
-    fn may_pass_through(&self) -> bool {
+    pub(super) fn may_pass_through(&self) -> bool {
         self.found.version.bytes >= Some(PASSED_THROUGH_BYTES)
     }
 }

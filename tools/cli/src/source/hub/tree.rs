@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use d7y_types::Sha256Digest;
-use http::header::LINK;
-use http::{HeaderMap, Method, Response};
+use http::{Method, Response};
 use serde::Deserialize;
 use url::Url;
 
@@ -72,7 +71,7 @@ impl Repository {
                 return self.siblings(commit).await;
             }
             self.check(&answer)?;
-            next = next_link(answer.headers()).map(|link| self.next_page(&url, link)).transpose()?;
+            next = self.hub.next_page(&url, answer.headers())?;
             let page: Vec<Entry> = document(answer).await?;
             path_bytes += page.iter().map(|entry| entry.path.len()).sum::<usize>();
             files.extend(page.into_iter().filter(|entry| entry.kind.as_deref() != Some("directory")));
@@ -92,22 +91,8 @@ impl Repository {
         Ok(document::<Siblings>(answer).await?.siblings)
     }
 
-    /// A mirror may pass on a link to the hub behind it. Only its cursor is used then, so that the token goes to no other host.
-    fn next_page(&self, current: &Url, link: &str) -> Result<Url> {
-        let link = current.join(link).context("the hub's link to the next page of files is not a URL")?;
-        if self.hub.path_of(&link).is_some() {
-            return Ok(link);
-        }
-        let mut url = current.clone();
-        url.set_query(link.query());
-        Ok(url)
-    }
-
     fn api(&self, rest: &[&str], query: &str) -> Url {
-        let name = ["api", self.name.kind, &self.name.owner, &self.name.repository];
-        let mut url = self.url(name.into_iter().chain(rest.iter().copied().filter(|part| !part.is_empty())));
-        url.set_query(Some(query));
-        url
+        self.name.api_url(self.hub.root(), rest, Some(query))
     }
 }
 
@@ -115,33 +100,4 @@ impl Repository {
 fn lacks_tree_api<B>(answer: &Response<B>) -> bool {
     matches!(answer.status().as_u16(), 404 | 405 | 501)
         && !["x-error-code", "x-error-message"].iter().any(|name| answer.headers().contains_key(*name))
-}
-
-/// The target of the link with the relation `next` (RFC 8288, section 3).
-fn next_link(headers: &HeaderMap) -> Option<&str> {
-    let is_next = |parameter: &str| {
-        parameter.split_once('=').is_some_and(|(name, value)| {
-            name.trim().eq_ignore_ascii_case("rel")
-                && value.split([' ', '"', ',']).any(|relation| relation.eq_ignore_ascii_case("next"))
-        })
-    };
-    let values = headers.get_all(LINK).into_iter().filter_map(|value| value.to_str().ok());
-    let mut links = values.flat_map(|value| value.split('<')).filter_map(|link| link.split_once('>'));
-    links.find(|(_, parameters)| parameters.split(';').any(is_next)).map(|(target, _)| target)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn next_link_is_found_among_others() {
-        for (value, expected) in [
-            (r#"<https://h/a?c=1,2>; rel="next""#, Some("https://h/a?c=1,2")),
-            (r#"</a>; rel="prev", </b>;REL=next, </c>; rel=last"#, Some("/b")),
-            (r#"</a>; title="next"; rel="prev""#, None),
-        ] {
-            assert_eq!(next_link(&HeaderMap::from_iter([(LINK, value.parse().unwrap())])), expected);
-        }
-    }
 }

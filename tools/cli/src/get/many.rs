@@ -1,0 +1,127 @@
+//! Downloads the files of a directory, a repository or a list.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use d7y_origin::OriginError;
+use futures_util::{StreamExt, stream};
+use tokio::sync::Semaphore;
+
+use super::output::{self, Target};
+use super::{Args, Getter, unpack};
+use crate::source::found::Found;
+use crate::source::{Source, room};
+
+/// Files side by side, whatever `--jobs` says.
+const MAX_JOBS: u16 = 32;
+/// The unit in which files share the cache. Less than this in all is not checked.
+const MIB: u64 = 1 << 20;
+const NO_ROOM: &str = "They are downloaded a few at a time, and evict each other; a file that is too large comes directly from the origin.";
+
+impl Getter<'_> {
+    /// A file that fails does not stop the others.
+    pub(super) async fn get_all(&self) -> Result<()> {
+        let directory = directory(self.args, &self.source)?;
+        ensure!(
+            self.args.checksum.is_none(),
+            "--checksum applies to a single file; use --checksums for several"
+        );
+        let files = self.source.choose(&self.args.choice, &self.config).await?;
+        if let Some(checksums) = &self.checksums {
+            self.args.choice.require_listed(checksums, &files)?;
+        }
+        if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
+            bail!("there are {} files, and --max-files allows {most}", files.len());
+        }
+        let report =
+            |file: &Found, error| self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()));
+        let room = self.room_for(&files).await;
+        let turns = Semaphore::new(room as usize);
+        let getting = files.iter().map(async |file| {
+            let _turn = turns.acquire_many(mebibytes(file).min(room)).await;
+            (file, self.get_into(file, &directory).await)
+        });
+        let mut getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
+        let (mut failed, mut throttled) = (0, Vec::new());
+        while let Some((file, got)) = getting.next().await {
+            match got {
+                Ok(()) => {}
+                Err(error) if is_throttled(&error) && self.args.jobs > 1 => throttled.push((file, error)),
+                Err(error) => {
+                    report(file, error);
+                    failed += 1;
+                }
+            }
+        }
+        // The other files may have had all connections that the origin allows. If it still refuses, they were not the cause.
+        let mut may_retry = failed + throttled.len() < files.len();
+        for (file, error) in throttled {
+            if let Err(error) = if may_retry { self.get_into(file, &directory).await } else { Err(error) } {
+                report(file, error);
+                (failed, may_retry) = (failed + 1, false);
+            }
+        }
+        ensure!(failed == 0, "failed to download {failed} of {} files", files.len());
+        Ok(())
+    }
+
+    async fn get_into(&self, file: &Found, directory: &Path) -> Result<()> {
+        let path = directory.join(&file.path);
+        let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(directory);
+        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
+        if file.is_archive {
+            return self.get_archive(file, directory).await;
+        }
+        ensure!(!path.is_dir(), "a directory with this name already exists");
+        self.get(file, &Target::new(Some(&path), "")?.shown_as(&file.path)).await?;
+        if file.is_executable {
+            output::make_executable(&path)?;
+        }
+        Ok(())
+    }
+
+    async fn get_archive(&self, file: &Found, directory: &Path) -> Result<()> {
+        let aside = Target::aside_in(directory, file.path.display().to_string());
+        let (archive, directory) = (self.get_aside(file, aside).await?, directory.to_owned());
+        tokio::task::spawn_blocking(move || unpack::unpack(archive, &directory)).await?
+    }
+
+    /// The MiB of the files that are downloaded at once. More than the cache holds would evict each other before they are complete.
+    async fn room_for(&self, files: &[Found]) -> u32 {
+        let bytes = files.iter().filter_map(|file| file.version.bytes).fold(0, u64::saturating_add);
+        let room = if bytes < MIB {
+            u64::MAX
+        } else {
+            room::cache_bytes(&self.config, &self.args.choice.application).await
+        };
+        if bytes <= room {
+            return u32::MAX;
+        }
+        room::warn(bytes, room, NO_ROOM);
+        u32::try_from(room / 3 * 2 / MIB).unwrap_or(u32::MAX).max(1)
+    }
+}
+
+fn mebibytes(file: &Found) -> u32 {
+    u32::try_from(file.version.bytes.unwrap_or_default() / MIB).unwrap_or(u32::MAX)
+}
+
+/// A 429 that names no time to wait.
+fn is_throttled(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OriginError::FileRateLimited { retry_after: None, .. }))
+}
+
+/// The place for many files: as the user names it, or under the name of what is asked for.
+fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
+    match &args.output {
+        Some(named) if named == Path::new("-") => {
+            bail!("a directory cannot be written to standard output; give an output directory with -o")
+        }
+        Some(named) => Ok(named.clone()),
+        None if args.input_file.is_some() => Ok(".".into()),
+        None => {
+            let name = source.directory_name(args.url());
+            Ok(name.context("the URL has no directory name; give an output directory with -o")?.into())
+        }
+    }
+}

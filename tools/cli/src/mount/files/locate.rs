@@ -1,0 +1,55 @@
+//! Finds the URL of a mounted file, and renews it before its signature expires.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result};
+use d7y_origin::OriginError;
+use tokio::time::{sleep, timeout};
+
+use super::{ANSWER_TIMEOUT, Admitted, Files, Mounted, RETRY_EVERY};
+use crate::source::pinned;
+
+/// Signed URLs last for a quarter of an hour at least.
+const LOCATE_EVERY: Duration = Duration::from_secs(300);
+
+impl Files {
+    /// The first time, the origin has to give the file to this user, in the version of the plan. Later only the URL is renewed.
+    pub(super) async fn locate(&self, file: &Mounted) -> Result<Arc<Admitted>> {
+        let mut located = file.located.lock().await;
+        let admitted = match &*located {
+            Some((since, known)) if since.elapsed().is_ok_and(|age| age < LOCATE_EVERY) => {
+                return Ok(known.clone());
+            }
+            Some((_, known)) => {
+                // If this fails, peers may still have the file.
+                let _ = timeout(self.patience, known.located.url().refresh()).await;
+                known.clone()
+            }
+            None => {
+                let admitting =
+                    timeout(ANSWER_TIMEOUT, pinned::admit(&self.source, &self.origin, &file.found));
+                let download = admitting.await.context("the file's origin does not answer")??;
+                Admitted::new(&self.source, &self.origin, &file.found, download)?
+            }
+        };
+        *located = Some((SystemTime::now(), admitted.clone()));
+        Ok(admitted)
+    }
+
+    pub(super) async fn locate_patiently(&self, file: &Mounted) -> Result<Arc<Admitted>> {
+        let is_away = |error: &anyhow::Error| {
+            error.is::<tokio::time::error::Elapsed>()
+                || matches!(
+                    error.downcast_ref(),
+                    Some(OriginError::Connect { .. } | OriginError::Timeout { .. })
+                )
+        };
+        loop {
+            match self.locate(file).await {
+                Err(error) if is_away(&error) => sleep(RETRY_EVERY).await,
+                located => return located,
+            }
+        }
+    }
+}
