@@ -59,7 +59,7 @@ manager:
   tlsSecret: ""
   volumeSize: 2Gi
   pendingPods:
-    # A seed indexes the images of pods that wait for a node. The manager may then read the pods of all namespaces.
+    # A seed fetches the images and public models of pods that wait for a node. The manager may then read the pods of all namespaces.
     enabled: true
     # Use the manager's registry logins for these images. The author of any pod can then have a seed cache what those logins can read.
     storedLogins: false
@@ -97,7 +97,7 @@ scheduler:
 seed:
   # docs/how-to/sizing.md explains the replicas, the volume and the resources.
   replicas: 1
-  # The cache uses half of the volume, and at most 100 GiB, unless `config` sets store.limit.
+  # The cache uses 90 % of the volume, unless `config` sets store.limit.
   # Large layers take about three times their size in the registry.
   # Without persistence, the cache is on the node's disk and is limited to 10 GiB unless `config` sets store.limit.
   volumeSize: 50Gi

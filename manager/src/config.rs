@@ -143,6 +143,8 @@ pub struct PendingPodsConfig {
     pub stored_logins: bool,
     /// Name of the cluster whose seeds index these images. If empty, the default cluster.
     pub cluster: String,
+    /// The nodes' `hub.endpoint`, from which a seed fetches the public models in these pods' volumes. If empty, Hugging Face's hub.
+    pub hub_endpoint: String,
 }
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]

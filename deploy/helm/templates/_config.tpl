@@ -6,6 +6,7 @@
 {{- $_ := set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
 {{- range $name, $port := dict "rest" 8080 "grpc" 65003 "metrics" 8001 }}{{ $_ = set $own $name (dict "listen" (print "[::]:" $port)) }}{{ end }}
 {{- with $manager.pendingPods }}{{ $_ = set $own "pendingPods" (deepCopy .) }}{{ end }}
+{{- with dig "hub" "endpoint" "" (.Values.node.peer | default dict) }}{{ $_ = merge $own (dict "pendingPods" (dict "hubEndpoint" .)) }}{{ end }}
 {{- if eq .Values.mode "host" }}
   {{- /* The nodes that the DaemonSet selects. */}}
   {{- $selector := list "eks.amazonaws.com/compute-type!=fargate" "type!=virtual-kubelet" }}
@@ -39,7 +40,12 @@ store: {limit: 10GiB, keepFreePercent: 20}
 {{- define "d7y.config.seed" -}}
 {{- $own := merge (dict "role" "seed" "origin" (deepCopy .Values.origin)) (include "d7y.config.member" . | fromYaml) }}
 {{- $_ := set $own "observability" (dict "listen" (list "[::]:4002" "[::]:4003")) }}
-{{- if not (include "d7y.persistent" .) }}{{ $own = merge $own (include "d7y.config.sharedDisk" . | fromYaml) }}{{ end }}
+{{- if include "d7y.persistent" . }}
+  {{- /* The rest is for the file system itself. The volume may also be a directory on a larger disk. */}}
+  {{- $_ = set $own "store" (dict "limit" (printf "%dMiB" (max 1 (div (mul (include "d7y.bytes" .Values.seed.volumeSize) 9) 10485760)))) }}
+{{- else }}
+  {{- $own = merge $own (include "d7y.config.sharedDisk" . | fromYaml) }}
+{{- end }}
 {{- mergeOverwrite $own (deepCopy .Values.seed.config) | toJson }}
 {{- end }}
 
@@ -70,8 +76,9 @@ store: {limit: 10GiB, keepFreePercent: 20}
 {{- end }}
 
 {{- define "d7y.config.snapshotter" -}}
-{{- $own := dict }}
-{{- if .Values.monitoring.serviceMonitor }}{{ $own = dict "metrics" (dict "listen" "[::]:4004") }}{{ end }}
+{{- $kubelets := list "/var/lib/k0s/kubelet" "/var/snap/microk8s/common/var/lib/kubelet" "/var/lib/kubelet" }}
+{{- $own := dict "volumes" (dict "kubeletDirectories" $kubelets) }}
+{{- if .Values.monitoring.serviceMonitor }}{{ $_ := set $own "metrics" (dict "listen" "[::]:4004") }}{{ end }}
 {{- mergeOverwrite $own (deepCopy .Values.node.snapshotter) | toJson }}
 {{- end }}
 

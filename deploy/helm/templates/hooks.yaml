@@ -178,7 +178,8 @@ metadata:
   name: d7y-uninstall
   {{- include "d7y.hook" (list . "pre-delete" -3) | nindent 2 }}
 rules:
-  - {apiGroups: [""], resources: [nodes], verbs: [list]}
+  - {apiGroups: [""], resources: [nodes, pods], verbs: [list]}
+  - {apiGroups: [storage.k8s.io], resources: [csidrivers], resourceNames: [d7y.io], verbs: [get, delete]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

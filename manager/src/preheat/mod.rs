@@ -14,6 +14,7 @@ mod outcome;
 pub(crate) mod pending_pods;
 mod place;
 mod placed;
+mod pod_models;
 mod request;
 mod resolve;
 mod schedules;

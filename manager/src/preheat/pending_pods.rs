@@ -1,4 +1,4 @@
-//! Has a seed index the images of Kubernetes pods that wait for a node, so that this is done when the node arrives.
+//! Has a seed fetch the images and public models of Kubernetes pods that wait for a node, so that this is done when the node arrives.
 //!
 //! The manager watches unscheduled pods and starts an ordinary preheat job for each image. The image is the cause of its job, so replicas
 //! of a pod and of the manager share one. A pod that finds no place is tried again while the watch stays open.
@@ -10,12 +10,14 @@ use std::time::Duration;
 use d7y_kubernetes::Client;
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState, Kind, Timestamp};
-use d7y_types::Sha256Digest;
+use d7y_origin::HUGGING_FACE;
+use d7y_types::{Content, Sha256Digest};
 use lru::LruCache;
 use serde_json::Value;
 
 use super::order::{Unwished, Wish};
-use super::request::PreheatArgs;
+use super::pod_models::{self, PodModel};
+use super::request::{self, PreheatArgs};
 use super::warm_up::NOBODY;
 use crate::auth::reach::Reach;
 use crate::config::PendingPodsConfig;
@@ -57,6 +59,11 @@ pub(crate) struct PendingPods {
     started: VecDeque<StartedJob>,
     /// The last event of each skipped pod, by the pod's UID.
     skipped: LruCache<String, Value>,
+}
+
+enum Wanted {
+    Image(PreheatArgs),
+    Model(PodModel),
 }
 
 struct StartedJob {
@@ -163,8 +170,17 @@ impl PendingPods {
         let created = Timestamp(created.map_or(0, |at| at.timestamp_millis()));
         // A pod that waits for days must not cost its registry a request every hour.
         let covered_from = Timestamp(created.0.min(self.app.clock.wall().minus(PERIOD).0));
-        for args in images(pod) {
-            let cause = Sha256Digest::of_fields([args.url.clone(), args.platform.clone()]);
+        let hub =
+            Some(self.config.hub_endpoint.as_str()).filter(|hub| !hub.is_empty()).unwrap_or(HUGGING_FACE);
+        let models =
+            pod_models::volumes(pod).filter_map(|volume| PodModel::of(volume, hub)).take(MAX_IMAGES_OF_A_POD);
+        let all: Vec<_> =
+            images(pod).into_iter().map(Wanted::Image).chain(models.map(Wanted::Model)).collect();
+        for args in all {
+            let cause = Sha256Digest::of_fields(match &args {
+                Wanted::Image(args) => [args.url.clone(), args.platform.clone()],
+                Wanted::Model(model) => [format!("{model:?}"), String::new()],
+            });
             let cause = format!("{CAUSE}{}", cause.to_hex());
             if self.known.get(&cause).is_none_or(|at| at.0 < covered_from.0) {
                 let at = self.job_for(&cause, covered_from, pod, args).await?;
@@ -180,7 +196,7 @@ impl PendingPods {
         cause: &str,
         covered_from: Timestamp,
         pod: &Value,
-        args: PreheatArgs,
+        wanted: Wanted,
     ) -> Result<Timestamp, Skipped> {
         let [namespace, name] = ["namespace", "name"].map(|key| text(&pod["metadata"][key]));
         self.check_rate(namespace)?;
@@ -190,21 +206,48 @@ impl PendingPods {
         {
             return Ok(Timestamp(job.created_at));
         }
-        let registry = args.url.split('/').next().unwrap_or_default().to_owned();
+        let registry = match &wanted {
+            Wanted::Image(args) => args.url.split('/').next().unwrap_or_default().to_owned(),
+            Wanted::Model(model) => model.endpoint.clone(),
+        };
         let cluster = self.cluster_with_room(namespace, &registry).await?;
+        let started = StartedJob {
+            at: self.app.clock.steady(),
+            cause: cause.to_owned(),
+            namespace: namespace.to_owned(),
+            registry,
+        };
+        let Some((args, resolved)) = self.resolve(wanted).await else {
+            // The model is not public. Its listing counts as a job, so that the same limits apply.
+            self.started.push_back(started);
+            return Ok(self.app.clock.wall());
+        };
         // A tenant's reach gives the job none of the manager's logins.
         let reach = if self.config.stored_logins { Reach::Whole } else { Reach::Only(vec![cluster]) };
-        let wish =
-            Wish { clusters: vec![cluster], ..Wish::new(args, format!("pod {namespace}/{name}"), TIMEOUT) };
+        let wish = Wish {
+            clusters: vec![cluster],
+            resolved,
+            ..Wish::new(args, format!("pod {namespace}/{name}"), TIMEOUT)
+        };
         let new = self.app.plan(NOBODY, &reach, wish).await?;
         if let Some(job) = earlier {
             self.app.db.release_cause(job.id).await?;
         }
         if self.app.begin_once(cause.to_owned(), new).await?.is_some() {
-            let (at, cause, namespace) = (self.app.clock.steady(), cause.to_owned(), namespace.to_owned());
-            self.started.push_back(StartedJob { at, cause, namespace, registry });
+            self.started.push_back(started);
         }
         Ok(self.app.clock.wall())
+    }
+
+    /// The job finds an image's layers itself. A model's files have to be listed first.
+    async fn resolve(&self, wanted: Wanted) -> Option<(PreheatArgs, Option<(String, Vec<Content>)>)> {
+        let model = match wanted {
+            Wanted::Image(args) => return Some((args, None)),
+            Wanted::Model(model) => model,
+        };
+        let files = model.files(&self.app.origin).await?;
+        let args = PreheatArgs { url: model.source, kind: request::Kind::File, ..PreheatArgs::default() };
+        Some((args.checked().ok()?, Some(files)))
     }
 
     fn check_rate(&mut self, namespace: &str) -> Result<(), Skipped> {
@@ -271,8 +314,10 @@ fn images(pod: &Value) -> Vec<PreheatArgs> {
     let volumes = items(&spec["volumes"]).map(|it| (&it["image"]["reference"], &it["image"]["pullPolicy"]));
     let named = containers.map(|it| (&it["image"], &it["imagePullPolicy"])).chain(volumes);
     let pulled = named.filter(|(_, policy)| **policy != "Never").filter_map(|(image, _)| image.as_str());
+    let artifacts =
+        pod_models::volumes(pod).filter_map(|volume| volume["source"].as_str()?.strip_prefix("oci://"));
     // A preheat also accepts URLs, and the kubelet does not.
-    let args = pulled.filter(|image| !image.contains("://")).filter_map(|image| {
+    let args = pulled.chain(artifacts).filter(|image| !image.contains("://")).filter_map(|image| {
         PreheatArgs { url: image.to_owned(), platform: platform.clone(), ..PreheatArgs::default() }
             .checked()
             .ok()

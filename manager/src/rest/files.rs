@@ -42,7 +42,7 @@ pub(super) fn tasks(files: &[FileRef]) -> Result<(String, Vec<Content>), ApiErro
     let tasks = files.iter().map(task).collect::<Option<Vec<_>>>();
     let tasks = tasks.ok_or_else(|| {
         ApiError::bad(
-            "each file needs an http or https url without a login, a length, and a digest, entity tag or date",
+            "each file needs an http or https url without a login, a length, and a digest, entity tag, date or commit",
         )
     })?;
     Ok((Sha256Digest::of_fields(tasks.iter().map(|task| task.task().to_hex())).to_string(), tasks))
@@ -55,7 +55,8 @@ fn task(file: &FileRef) -> Option<Content> {
         && [tag, application, title, &version.entity_tag, &version.modified]
             .iter()
             .all(|word| word.len() <= MAX_WORD_BYTES);
-    let is_fixed = version.bytes > Some(0) && (digest.is_some() || version.is_named());
+    let is_fixed =
+        version.bytes > Some(0) && (digest.is_some() || version.is_named() || file.commit_at_hub().is_some());
     let ignored_parameters = FileRef::ignorable(&url, &file.ignored_parameters);
     (is_short && is_fixed && !file.is_private)
         .then(|| Content::File(FileRef { url, ignored_parameters, ..file.clone() }))
