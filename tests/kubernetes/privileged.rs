@@ -115,6 +115,11 @@ mod nightly {
     }
 
     #[test]
+    fn model_volumes_from_installation_to_uninstall() {
+        run("models.sh", &[]);
+    }
+
+    #[test]
     fn setup_switches_docker_and_uninstall_restores_it() {
         run("docker.sh", &[]);
     }

@@ -65,6 +65,7 @@ step "helm uninstall, after the registry has deleted an image that pods use"
 untag app
 uninstall
 for node in n1 n2; do is -z "$(condition $node status)"; done
+is -z "$(kubectl get csidrivers -o name)"
 reads app app
 reads old old
 # The manager, the scheduler and the seed are gone, which is no fault now.

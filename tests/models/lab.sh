@@ -46,7 +46,7 @@ local: {socket: $HOME/$1.sock}
 transfer: {listen: 127.0.0.1:${PORT[$1]}00}
 observability: {listen: [127.0.0.1:${PORT[$1]}02]}
 $ORIGINS
-hub: {endpoint: $HTTP/hub, modelscopeEndpoint: $HTTP/ms, ${HUB:-}}
+hub: {endpoint: ${HUB_ENDPOINT:-$HTTP/hub}, modelscopeEndpoint: $HTTP/ms, ${HUB:-}}
 fetch: {originFallbackAfter: ${PATIENCE:-120s}}
 $(printf '%s\n' "${@:2}")
 END

@@ -99,3 +99,18 @@ fn signed_urls_are_renewed_by_every_command_and_endpoint() {
 fn users_without_root_share_the_swarm_and_no_private_content() {
     check("users", &["oras/bin/oras"]);
 }
+
+#[test]
+fn a_pinned_model_loads_without_its_hub() {
+    check("offline", &[PYTHON]);
+}
+
+#[test]
+fn a_model_that_exceeds_the_cache_costs_one_copy() {
+    check("oversize", &[]);
+}
+
+#[test]
+fn volumes_use_their_pods_credentials_and_survive_crashes() {
+    check("volumes", &[]);
+}
