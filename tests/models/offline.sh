@@ -3,6 +3,7 @@
 . "$(dirname "$0")/lab.sh"
 . "$HERE/hub.sh"
 repository org/open 2 3000000; repository org/gated 1 3000000; repository org/later 1 3000000; repository org/baked 1 3000000
+head -c 5000 /dev/urandom >repos/org/open/training_args.bin
 start_hub
 open=$(pinned org/open) gated=$(pinned org/gated) later=$(pinned org/later)
 export HF_HUB_DISABLE_PROGRESS_BARS=1 HF_HUB_DISABLE_TELEMETRY=1
@@ -52,6 +53,8 @@ is -z "$(find . -path './none/*' -type f)"
 # While the hub is up, it decides.
 rm repos/fault; start_hub; echo hf_other >repos/tokens
 HF_TOKEN=hf_good refused "needs HF_TOKEN" at one get "hf://$gated" -o none
+# Its refusal outlasts the next outage.
+echo 503 >repos/fault; HF_TOKEN=hf_good refused . at one get "hf://$gated" -o none; rm repos/fault
 
 # A client that knows a file's Xet hash from the hub's own listing gets a token for the peer.
 baked=$(pinned org/baked) hash=$(sha256 repos/org/baked/model-1.bin | rev)

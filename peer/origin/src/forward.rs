@@ -79,6 +79,7 @@ impl Origin {
     /// A forwarder that reaches the hosts from which a file with this access may be read.
     pub(crate) fn forwarder_for(&self, access: &FileAccess) -> Result<Arc<Forwarder>, OriginError> {
         let reach = match access.of_stranger {
+            true if access.of_pod => Reach::elsewhere(self.config.hosts()),
             true => Reach::guarded(self.config.hosts()),
             false => Reach::of(self.config.tenant_hosts()),
         };

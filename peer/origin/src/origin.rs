@@ -13,6 +13,7 @@ use crate::contact::Contact;
 use crate::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::error::{OriginError, ProtocolFault};
 use crate::fetch::{Fetcher, Object, ObjectAsk, Want};
+use crate::file::FileAccess;
 use crate::file::disk::FileRoots;
 use crate::grant::{PullAccess, PullToken};
 use crate::helper::Helpers;
@@ -123,6 +124,17 @@ impl Origin {
     #[must_use]
     pub fn for_strangers(&self) -> Self {
         Self { is_for_strangers: true, ..self.clone() }
+    }
+
+    /// The same origin for a blob that is read with this access.
+    ///
+    /// # Errors
+    /// A file of certificate authorities cannot be read any more.
+    pub fn for_access(&self, access: &FileAccess) -> Result<Self, OriginError> {
+        if !access.of_pod {
+            return Ok(self.clone());
+        }
+        Ok(Self { registries: self.for_proxy()?.registries.clone(), is_for_strangers: false, ..self.clone() })
     }
 
     /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget.

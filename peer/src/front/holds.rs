@@ -9,6 +9,7 @@ use bytesize::ByteSize;
 use d7y_chassis::tasks::OnEnd;
 use d7y_peer_client::Answer;
 use d7y_peer_engine::access::user::Requester;
+use d7y_proto::file_from_wire;
 use d7y_proto::local::{CacheRoom, HoldFiles, Reason, response};
 use d7y_store::{FileRoom, Shortage};
 use tokio::io::AsyncReadExt;
@@ -35,12 +36,17 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
     };
     let mut files = HashMap::new();
     for file in wanted.files {
-        match get::resolve(services, file, Requester::Pod).await {
-            Ok(resolved) => {
-                files.insert(resolved.file.task(), resolved.file.version.bytes.unwrap_or_default())
-            }
-            Err(failure) => return refuse(&failure),
+        // A blob's check asks its registry, which may be down when a hold is renewed. A hold gives out no bytes.
+        let blob = file.file.clone().and_then(|file| file_from_wire(file).ok());
+        let file = match blob.filter(|file| wanted.is_in_use && file.blob().is_some()) {
+            Some(blob) => blob,
+            None => match get::resolve(services, file, Requester::Pod).await {
+                Ok(resolved) => resolved.file,
+                Err(_) if wanted.is_in_use => continue,
+                Err(failure) => return refuse(&failure),
+            },
         };
+        files.insert(file.task(), file.version.bytes.unwrap_or_default());
     }
     let (cache, bytes) =
         (services.engine.cache.clone(), files.values().copied().fold(0, u64::saturating_add));

@@ -58,9 +58,7 @@ impl Publisher {
             mounted_ms: None,
             published_ms: None,
         });
-        // The kubelet asks again after each of its restarts.
-        let is_alive = |error: io::Error| error.kind() == io::ErrorKind::TimedOut;
-        if record.mounted_ms.is_none() || !progress_of(target).await.map_or_else(is_alive, |_| true) {
+        if !is_usable(&record, request).await {
             (record.identity, record.published_ms) = (request.identity(), None);
             let mounted = timeout_at(deadline, self.mount(&mut record, request)).await;
             let late = "timed out listing its files; check that the node reaches the origin";
@@ -122,6 +120,19 @@ impl Publisher {
         let turn = turns.get(identity).and_then(Weak::upgrade).unwrap_or_default();
         turns.insert(identity.to_owned(), Arc::downgrade(&turn));
         turn
+    }
+}
+
+/// True if an earlier call's mount can stay. The kubelet asks again after each of its restarts, and while a pod waits.
+async fn is_usable(record: &Record, request: &MountRequest) -> bool {
+    let is_waiting = record.published_ms.is_none();
+    // A waiting pod's Secret may have been corrected, and its service account's token may have expired.
+    if record.mounted_ms.is_none() || (is_waiting && record.identity != request.identity()) {
+        return false;
+    }
+    match progress_of(&record.target).await {
+        Ok(progress) => !(is_waiting && request.web_identity.is_some() && progress.error.is_some()),
+        Err(error) => error.kind() == io::ErrorKind::TimedOut,
     }
 }
 

@@ -1,9 +1,11 @@
 //! One file for each volume that the kubelet has asked for and not removed. Like the mounts, they outlive the snapshotter but not a reboot.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use d7y_types::Sha256Digest;
+use d7y_types::volume::DRIVER;
 use serde::{Deserialize, Serialize};
 
 use crate::place::write_whole;
@@ -39,19 +41,26 @@ impl Records {
         Self(run_directory.join("volumes"))
     }
 
-    /// `NAMESPACE/NAME` of each pod with a volume. The kubelet cannot remove such a pod without the driver.
-    pub fn pods(&self) -> Vec<String> {
-        let mut pods: Vec<_> =
-            self.all().iter().map(|it| format!("{}/{}", it.pod.namespace, it.pod.name)).collect();
-        pods.sort();
-        pods.dedup();
-        pods
+    /// Each pod with a volume, as `NAMESPACE/NAME` or by its UID. The kubelet cannot remove such a pod without the driver.
+    /// After a reboot, only the kubelet's own files show a volume that it has not asked for again.
+    pub fn pods(&self, kubelet_directories: &[PathBuf]) -> Vec<String> {
+        let mut pods: BTreeMap<_, _> = self
+            .all()
+            .into_iter()
+            .map(|it| (it.pod.uid, format!("{}/{}", it.pod.namespace, it.pod.name)))
+            .collect();
+        for pod in kubelet_directories.iter().flat_map(|top| entries(&top.join("pods"))) {
+            if entries(&pod.path().join("volumes/kubernetes.io~csi")).any(|volume| is_ours(&volume.path())) {
+                let uid = pod.file_name().to_string_lossy().into_owned();
+                pods.entry(uid.clone()).or_insert(uid);
+            }
+        }
+        pods.into_values().collect()
     }
 
     /// The latest first. It leaves out a volume whose directory the kubelet has removed by itself.
     pub(super) fn all(&self) -> Vec<Record> {
-        let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        let mut all: Vec<_> = files.filter_map(|file| read(&file.path())).collect();
+        let mut all: Vec<_> = entries(&self.0).filter_map(|file| read(&file.path())).collect();
         all.retain(|record| record.target.parent().is_some_and(Path::exists));
         all.sort_by_key(|record| std::cmp::Reverse(record.asked_ms));
         all
@@ -81,4 +90,30 @@ pub(super) fn unless_missing(error: io::Error) -> io::Result<()> {
 
 fn read(path: &Path) -> Option<Record> {
     serde_json::from_slice(&fs::read(path).ok().filter(|_| path.extension().is_none())?).ok()
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+/// True for the kubelet's directory of a volume of this driver.
+fn is_ours(volume: &Path) -> bool {
+    let data = fs::read(volume.join("vol_data.json")).unwrap_or_default();
+    serde_json::from_slice::<serde_json::Value>(&data).is_ok_and(|data| data["driverName"] == DRIVER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_are_known_after_a_reboot() {
+        let top = tempfile::tempdir().unwrap();
+        for (pod, driver) in [("one", DRIVER), ("two", "ebs.csi.aws.com")] {
+            let volume = top.path().join(format!("pods/{pod}/volumes/kubernetes.io~csi/model"));
+            fs::create_dir_all(&volume).unwrap();
+            fs::write(volume.join("vol_data.json"), format!(r#"{{"driverName":"{driver}"}}"#)).unwrap();
+        }
+        assert_eq!(Records::new(&top.path().join("run")).pods(&[top.path().to_owned()]), ["one"]);
+    }
 }

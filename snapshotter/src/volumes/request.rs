@@ -131,6 +131,11 @@ impl MountRequest {
                 false => drop(request.environment.insert(setting, value.to_owned())),
             }
         }
+        // Flags are visible in the process list, and systemd-run expands variables in them.
+        let has_login = value("endpoint").is_some_and(|endpoint| endpoint.contains('@'));
+        if has_login || request.flags.iter().any(|flag| flag.contains('$')) {
+            return Err("only the attribute source may contain a dollar sign or a login".to_owned());
+        }
         if value("roleArn").is_none() {
             request.add_secret(origin, secret)?;
             return Ok(request);
@@ -246,6 +251,8 @@ mod tests {
             ("source=hf://org/m compete=true", "", "\"compete\" is no attribute"),
             ("source=hf://org/m roleArn=a", "", "\"roleArn\" is no attribute"),
             ("source=hf://org/m complete=yes", "", "must be \"true\" or \"false\""),
+            ("source=hf://org/m endpoint=https://hub/${HTTPS_PROXY}", "", "dollar sign"),
+            ("source=hf://org/m endpoint=https://user:secret@hub", "", "a login"),
             ("source=hf://org/m", "token=a", "no valid HF_TOKEN"),
             ("source=https://host/a", "Authorization=a\nHost:b", "no valid Authorization"),
             ("source=s3://b/m/", "", "or the attribute roleArn"),

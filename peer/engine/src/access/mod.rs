@@ -204,12 +204,15 @@ impl Access {
 
     /// True when the hub gives a cached file to anybody under the name `asked`. The file is marked as public then.
     async fn is_public_at_hub(&self, layer: &Arc<Layer>, asked: &Content) -> bool {
+        let Some(file) = plain_file(asked).filter(|_| asked.is_anonymous_at_hub()) else { return false };
+        // The digest in a hub's header proves nothing: a repository can hold a pointer without its file.
         let probe = || async {
-            let is_public = Box::pin(self.origin.is_public_at_hub(asked));
-            tokio::time::timeout(ANONYMOUS_TIMEOUT, is_public).await.unwrap_or(false)
+            let anonymous = FileAccess::of_stranger();
+            let shown = Box::pin(key::at_origin(&self.origin, file, &anonymous));
+            let Ok(Ok(shown)) = tokio::time::timeout(ANONYMOUS_TIMEOUT, shown).await else { return false };
+            self.key_of(layer, KeyKind::MiddleAndEnd).await.is_ok_and(|held| held.0 == shown.0)
         };
-        let is_public =
-            asked.is_anonymous_at_hub() && self.checking_urls.once_for_all(id_of(asked), probe).await;
+        let is_public = self.checking_urls.once_for_all(id_of(asked), probe).await;
         if is_public {
             self.mark_public(layer).await;
         }
@@ -281,6 +284,8 @@ impl Access {
     pub(crate) fn is_known_public(&self, layer: &Layer) -> bool {
         !(layer.reference().is_blob() || is_guarded(layer.reference()))
             || layer.is_public()
+            // A small file has no mark on disk. It is stored under such a name only if the hub has shown its bytes to anybody.
+            || (layer.is_small() && layer.reference().is_anonymous_at_hub())
             || (layer.is_small() && self.small_public.lock().get(&layer.pack()).is_some())
     }
 

@@ -40,6 +40,16 @@ impl Access {
         }
     }
 
+    /// Classifies a cached file that was fetched with a signed URL and is now asked for under its hub's own URL.
+    pub(crate) fn classify_cached(self: &Arc<Self>, layer: &Arc<Layer>, name: &Content) {
+        if name.is_anonymous_at_hub() && !self.is_known_public(layer) {
+            let (this, layer, name) = (self.clone(), layer.clone(), name.clone());
+            background::spawn(&self.tasks, "classify a file", async move {
+                this.is_public_at_hub(&layer, &name).await;
+            });
+        }
+    }
+
     /// Classifies a task that this peer has read from its origin. A seed asks now, because the registry may be away when a node comes.
     pub(crate) async fn classify_read(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
         self.note_used_urls(name);

@@ -222,7 +222,8 @@ impl OriginReads {
         }
         let stream = match file.blob() {
             Some(blob) => {
-                RangedBlob::open(&self.origin, &blob, from, ranges.connections.or(self.layer_connections))
+                let origin = self.origin.for_access(access).map_err(|error| failure::of_origin(&error))?;
+                RangedBlob::open(&origin, &blob, from, ranges.connections.or(self.layer_connections))
                     .await
                     .map(Stream::from)
             }

@@ -195,6 +195,7 @@ impl Opener {
             self.downloader.recheck(&known);
             if asker != Asker::Peer {
                 if is_new_name {
+                    self.access.classify_cached(&known, content);
                     self.fetcher.tell(task, TaskEvent::Renewed).await;
                 }
                 self.downloader.engage(&known).await;

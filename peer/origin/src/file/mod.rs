@@ -87,6 +87,8 @@ pub struct FileAccess {
     pub(crate) headers: HeaderMap,
     /// Another peer has named the URL: what only this machine can reach is not for it.
     pub(crate) of_stranger: bool,
+    /// A pod's author has named it, and may not reach this machine under any address.
+    pub(crate) of_pod: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -116,11 +118,11 @@ impl FileAccess {
             }
             parsed.append(known, value);
         }
-        Ok(Self { headers: parsed, of_stranger: false })
+        Ok(Self { headers: parsed, ..Self::default() })
     }
 
     pub fn of_stranger() -> Self {
-        Self { headers: HeaderMap::new(), of_stranger: true }
+        Self::default().restricted()
     }
 
     /// The same headers, for a caller that may not reach what only this machine can reach.
@@ -129,10 +131,15 @@ impl FileAccess {
         Self { of_stranger: true, ..self }
     }
 
+    #[must_use]
+    pub fn for_pod(self) -> Self {
+        Self { of_pod: true, ..self.restricted() }
+    }
+
     /// The same reach without the caller's headers.
     #[must_use]
     pub fn anonymous(&self) -> Self {
-        Self { headers: HeaderMap::new(), of_stranger: self.of_stranger }
+        Self { headers: HeaderMap::new(), ..*self }
     }
 
     /// True when the caller gave headers, so the file may be one that not everybody can read.
@@ -381,7 +388,11 @@ impl Origin {
     fn file_client(&self, url: &str, access: &FileAccess) -> Result<FileClient, OriginError> {
         let (url, _) = file_url(url)?;
         let url = Url::parse(&url).map_err(|_| OriginError::Url(String::new()))?;
-        let registries = if access.of_stranger { self.strangers()? } else { self.registries.clone() };
+        let registries = match access {
+            FileAccess { of_pod: true, .. } => self.for_proxy()?.registries.clone(),
+            FileAccess { of_stranger: true, .. } => self.strangers()?,
+            _ => self.registries.clone(),
+        };
         let client = registries.client(&host_and_port(&url));
         let (transport, headers, retry) =
             (self.fetcher.transport.clone(), access.headers.clone(), self.retry.clone());

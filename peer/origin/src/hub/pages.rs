@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::header::LINK;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response};
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 use url::Url;
@@ -62,7 +62,8 @@ impl Hub {
         Ok(None)
     }
 
-    /// A document, and the URL of its next page. `None` for a refusal, and for a body that is too large or no JSON.
+    /// A document, and the URL of its next page. `None` for the hub's refusal, and for a body that is too large.
+    /// A maintenance page or a CDN's refusal is an error, because it says nothing about the repository.
     pub(super) async fn document(
         &self,
         url: Url,
@@ -70,15 +71,21 @@ impl Hub {
     ) -> Result<Option<(Value, Option<Url>)>, OriginError> {
         let (url, answer) = self.ask(Method::GET, url, authorization).await?;
         self.check_outage(&answer)?;
-        if answer.status() != StatusCode::OK {
-            return Ok(None);
+        let (host, status) = (host_and_port(&url), answer.status());
+        match status.as_u16() {
+            200 => {}
+            401 | 404 => return Ok(None),
+            403 if authorization.is_some() || answer.headers().contains_key("x-error-code") => {
+                return Ok(None);
+            }
+            _ => return Err(OriginError::NoFile { host, status }),
         }
-        let (next, host) = (self.next_page(&url, answer.headers())?, host_and_port(&url));
+        let next = self.next_page(&url, answer.headers())?;
         let body = Limited::new(answer.into_body(), MAX_DOCUMENT_BYTES).collect();
         match tokio::time::timeout(DOCUMENT_TIMEOUT, body).await {
-            Ok(Ok(body)) => {
-                Ok(serde_json::from_slice(&body.to_bytes()).ok().map(|document| (document, next)))
-            }
+            Ok(Ok(body)) => serde_json::from_slice(&body.to_bytes())
+                .map(|document| Some((document, next)))
+                .map_err(|_| OriginError::NoFile { host, status }),
             Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => Ok(None),
             _ => Err(OriginError::Timeout { host, wait: Wait::Response }),
         }

@@ -12,6 +12,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::time::Instant;
 use url::Url;
 
 use super::name::RepositoryName;
@@ -37,8 +38,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Each day of a proof's lifetime costs one lookup.
 const MAX_PROOF_DAYS: u64 = 366;
 /// After this time without the hub's answer, the kept document is used.
-const CURRENT_TIMEOUT: Duration = Duration::from_secs(5);
-const KEPT_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// For all reads that may wait for the hub. `huggingface_hub` gives up on a request after 10 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub struct Snapshot {
@@ -161,27 +163,31 @@ impl Hub {
             only_here: false,
         };
         let found = |document, permission| self.snapshot_of(name.at(&name.revision), document, permission);
-        let hour = now.as_secs() / PUBLIC_FOR.as_secs();
-        let current = parsed(read(wanted(format!("{CURRENT} {hour}"), false)), CURRENT_TIMEOUT).await;
-        if !matches!(current, Some(None)) {
-            // It is read even while the hub is up, so that the cache has it and counts it as used.
-            let kept = parsed(read(wanted(KEPT.to_owned(), false)), KEPT_TIMEOUT).await;
-            if let Some(document) = current.or(kept).flatten() {
-                return Some(found(document, Permission::Public));
-            }
+        let (hour, end) = (now.as_secs() / PUBLIC_FOR.as_secs(), Instant::now() + LOOKUP_TIMEOUT);
+        let get = |wanted| parsed(read(wanted), end.min(Instant::now() + READ_TIMEOUT));
+        // The kept one is read even while the hub is up, so that the cache has it and counts it as used.
+        let (current, kept) = tokio::join!(
+            get(wanted(format!("{CURRENT} {hour}"), false)),
+            get(wanted(KEPT.to_owned(), false))
+        );
+        if let Some(document) = current.or(kept).flatten() {
+            return Some(found(document, Permission::Public));
         }
-        let (today, days) = (now.as_secs() / DAY.as_secs(), proof_lifetime?.as_secs() / DAY.as_secs());
+        let (today, days) =
+            (now.as_secs() / DAY.as_secs(), proof_lifetime?.as_secs().div_ceil(DAY.as_secs()));
         let proof = |day| wanted(format!("{KEPT} {day}"), true);
-        let current = read(wanted(format!("{CURRENT} {}", now.as_nanos()), true));
-        if let Some(answer) = parsed(current, CURRENT_TIMEOUT).await {
-            let document = answer?;
-            parsed(read(proof(today)), KEPT_TIMEOUT).await;
-            return Some(found(document, Permission::Confirmed));
+        let refusal = |day| wanted(format!("{CURRENT} refusal {day}"), true);
+        if let Some(answer) = get(wanted(format!("{CURRENT} {}", now.as_nanos()), true)).await {
+            get(if answer.is_some() { proof(today) } else { refusal(today) }).await;
+            return Some(found(answer?, Permission::Confirmed));
         }
+        let here =
+            |wanted| parsed(read(SnapshotRead { only_here: true, ..wanted }), Instant::now() + READ_TIMEOUT);
         for day in (0..=today).rev().take(days.min(MAX_PROOF_DAYS) as usize) {
-            if let Some(document) =
-                parsed(read(SnapshotRead { only_here: true, ..proof(day) }), KEPT_TIMEOUT).await?
-            {
+            if matches!(here(refusal(day)).await, Some(None)) {
+                break;
+            }
+            if let Some(document) = here(proof(day)).await.flatten() {
                 return Some(found(document, Permission::Proven));
             }
         }
@@ -193,7 +199,8 @@ impl Hub {
     /// # Errors
     /// The hub is down, or limits requests.
     pub async fn public_snapshot(&self, name: &RepositoryName) -> Result<Option<Snapshot>, OriginError> {
-        let built = self.build_snapshot(name, None).await?;
+        // The caller can use its token instead of waiting for the limit on anonymous requests.
+        let built = Self { pause: None, ..self.clone() }.build_snapshot(name, None).await?;
         Ok(built.map(|(name, document)| self.snapshot_of(name, document, Permission::Public)))
     }
 
@@ -246,7 +253,7 @@ impl Origin {
         access: &FileAccess,
         from: u64,
     ) -> Result<BodyStream, OriginError> {
-        let hub = self.hub_of(file, access)?;
+        let hub = Hub::new(file.hub().unwrap_or_default(), self.forwarder_for(access)?)?;
         let path = file.url.strip_prefix(hub.endpoint());
         let name = path.and_then(|path| RepositoryName::in_path(path, "revision"));
         let name = name.ok_or_else(|| OriginError::Url("the listing of a repository".into()))?;
@@ -265,21 +272,6 @@ impl Origin {
         let rest = bytes.slice((from as usize).min(bytes.len())..);
         Ok(stream::iter([Ok(rest)]).boxed())
     }
-
-    /// True if the hub gives a file with this digest to anybody, under this name.
-    pub async fn is_public_at_hub(&self, content: &Content) -> bool {
-        let Content::File(file) = content else { return false };
-        let (Ok(hub), Ok(url)) = (self.hub_of(file, &FileAccess::of_stranger()), file.url.parse()) else {
-            return false;
-        };
-        content.is_anonymous_at_hub()
-            && file.digest.is_some()
-            && matches!(hub.resolve(url, None).await, Ok(Resolved::File(found)) if found.file.digest == file.digest)
-    }
-
-    fn hub_of(&self, file: &FileRef, access: &FileAccess) -> Result<Hub, OriginError> {
-        Hub::new(file.hub().unwrap_or_default(), self.forwarder_for(access)?)
-    }
 }
 
 fn document_file(endpoint: &Url, name: &RepositoryName, version: String) -> FileRef {
@@ -296,9 +288,9 @@ fn document_file(endpoint: &Url, name: &RepositoryName, version: String) -> File
 /// `None` if the read has failed, and `Some(None)` if the caller may not have the repository.
 async fn parsed(
     read: impl Future<Output = Option<Vec<u8>>>,
-    within: Duration,
+    end: Instant,
 ) -> Option<Option<SnapshotDocument>> {
-    serde_json::from_slice(&tokio::time::timeout(within, read).await.ok()??).ok()
+    serde_json::from_slice(&tokio::time::timeout_at(end, read).await.ok()??).ok()
 }
 
 /// `None` for a directory, and for an entry whose digest the hub hides.
@@ -309,3 +301,6 @@ fn file_of(entry: &Value) -> Option<SnapshotFile<'_>> {
     };
     Some(SnapshotFile { path: entry["path"].as_str()?, bytes: entry["size"].as_u64()?, digest, entry })
 }
+
+#[cfg(test)]
+mod tests;

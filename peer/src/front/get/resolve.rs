@@ -34,7 +34,11 @@ pub async fn resolve(
     let asked = wanted.file.unwrap_or_default();
     let file = file_from_wire(asked.clone()).map_err(|error| invalid(error.to_string()))?;
     services.engine.access.blocklist().admit(&Content::File(file.clone()))?;
-    let restrict = |access: FileAccess| if client == Requester::Owner { access } else { access.restricted() };
+    let restrict = |access: FileAccess| match client {
+        Requester::Owner => access,
+        Requester::User => access.restricted(),
+        Requester::Pod => access.for_pod(),
+    };
     if client != Requester::Owner {
         user::admit(&services.engine.access, &file).await?;
     }

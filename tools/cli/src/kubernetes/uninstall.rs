@@ -144,8 +144,8 @@ async fn remove_volume_driver(client: &Client) -> Result<()> {
     match volumes.filter(|volume| volume["csi"]["driver"] == DRIVER).count() {
         0 => client.delete(CSI_DRIVERS, &driver).await?,
         count => eprintln!(
-            "d7y: pods still have {count} model volume(s), which keep working. New pods cannot get one. When those pods are \
-             gone, run: kubectl delete csidriver {DRIVER}"
+            "d7y: pods still have {count} model volume(s), which keep working. Their nodes keep d7y. When those pods \
+             are gone, run: kubectl delete csidriver {DRIVER}"
         ),
     }
     Ok(())

@@ -219,7 +219,9 @@ impl Host {
     fn users(&self) -> Result<Vec<String>> {
         let mut users = self.switch.as_ref().map(Switch::containers_in_use).transpose()?.unwrap_or_default();
         users.extend(self.docker.as_ref().map(Docker::users).transpose()?.unwrap_or_default());
-        let with_volumes = Records::new(&self.settings.snapshotter.run_directory).pods();
+        let snapshotter = &self.settings.snapshotter;
+        let with_volumes =
+            Records::new(&snapshotter.run_directory).pods(&snapshotter.volumes.kubelet_directories);
         users.extend(with_volumes.iter().map(|pod| format!("the model volume of pod {pod}")));
         let configured = &self.settings.snapshotter.root_directory;
         let current = self.data.current(Data::Snapshots, Path::new("/"), Some(configured));
