@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{packages, run, setup, test};
 
-pub const GROUPS: [Group; 4] = [
+pub const GROUPS: [Group; 5] = [
     Group {
         name: "endpoints",
         directory: "tests/doors/judges",
@@ -18,6 +18,12 @@ pub const GROUPS: [Group; 4] = [
         directory: "tests/models/judges",
         installer: "install-modelpack",
         tests: &["modelpack"],
+    },
+    Group {
+        name: "loaders",
+        directory: "tests/models/judges",
+        installer: "install-loaders",
+        tests: &["csi-sanity", "interrupted"],
     },
     Group {
         name: "stargz",
@@ -81,6 +87,12 @@ pub fn run(names: &[String]) -> Result<ExitCode> {
 /// An installation or the build fails.
 pub fn prepare_group(name: &str) -> Result<()> {
     prepare()?;
+    install_group(name)
+}
+
+/// # Errors
+/// The installation of the group's tools fails.
+pub fn install_group(name: &str) -> Result<()> {
     GROUPS.iter().filter(|group| group.name == name).try_for_each(Group::install)
 }
 
