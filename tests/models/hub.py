@@ -6,6 +6,7 @@ DIRECTORY/ORG/NAME are the repositories. Files that end with .bin, .safetensors 
 The hub is at port 8100. Those named gated* need a token from the file DIRECTORY/tokens.
 Its storage, the buckets ORG and STS are at port 8101. The role NAMESPACE trusts that namespace's service accounts.
 While DIRECTORY/fault exists, both ports answer with the status in it.
+The variable FIRST_BYTE_MS delays each response.
 Each request is logged to DIRECTORY/requests as: hub|storage|s3|sts METHOD PATH STATUS BYTES
 """
 
@@ -14,6 +15,7 @@ import contextlib
 import functools
 import hashlib
 import json
+import os
 import re
 import socket
 import sys
@@ -65,6 +67,7 @@ class Origin(BaseHTTPRequestHandler):
         self.query = dict(parse_qsl(query, keep_blank_values=True))
         self.query.update(parse_qsl(self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()))
         self.kind = "hub" if self.server.server_port == 8100 else "storage"
+        time.sleep(int(os.environ.get("FIRST_BYTE_MS", 0)) / 1000)
         if (TOP / "fault").exists():
             self.reply(int((TOP / "fault").read_text()), headers={"Retry-After": 300})
         elif self.kind == "hub":

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::Parser;
 use d7y_bench::bench::{
     boot, cloud, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick,
-    spread, stages,
+    spread, stages, volume,
 };
-use d7y_bench::rig::interrupt;
 use d7y_bench::rig::places::Places;
+use d7y_bench::rig::{flows, interrupt};
 use d7y_bench::{chaos, demo, histories, inside, matrix, upgrade};
 
 #[derive(Parser, Debug)]
@@ -26,6 +26,13 @@ enum Command {
     Image(image::Options),
     Indexing(indexing::Options),
     Inside(inside::Options),
+    /// For scripts: limit the bytes per second of each connection at a process's port
+    #[command(hide = true)]
+    LimitFlows {
+        process: i32,
+        port: u16,
+        rate: u32,
+    },
     Manager(manager::Options),
     Matrix(matrix::Options),
     Miss(miss::Options),
@@ -38,6 +45,7 @@ enum Command {
     Spread(spread::Options),
     Stages(stages::Options),
     UpgradeTest(upgrade::Options),
+    Volume(volume::Options),
 }
 
 fn main() -> ExitCode {
@@ -62,6 +70,9 @@ fn main() -> ExitCode {
         Command::Image(options) => image::run(&options),
         Command::Indexing(options) => indexing::run(&options).map(drop),
         Command::Inside(options) => Places::find().and_then(|places| inside::run(&places, &options)),
+        Command::LimitFlows { process, port, rate } => {
+            flows::limit_each(nix::unistd::Pid::from_raw(process), port, rate)
+        }
         Command::Manager(options) => manager::run(&options),
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
@@ -74,6 +85,7 @@ fn main() -> ExitCode {
         Command::Spread(options) => spread::run(&options).map(drop),
         Command::Stages(options) => stages::run(&options).map(drop),
         Command::UpgradeTest(options) => upgrade::run(&options),
+        Command::Volume(options) => volume::run(&options).map(drop),
     };
     interrupt::wait_if_interrupted();
     match result {

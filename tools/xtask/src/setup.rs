@@ -118,7 +118,7 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
             }
         }
         Some("image") => packages::ensure(&["curl", "openssl", "time", "util-linux-extra", "zstd"])?,
-        Some("boot") => containerd(),
+        Some("boot" | "volume") => containerd(),
         Some("manager") => databases(),
         Some("soak" | "spread") => packages::ensure(&["iptables"])?,
         _ => {}

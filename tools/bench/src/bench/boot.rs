@@ -1,12 +1,9 @@
 //! The wait of a pod for a new Kubernetes node. `tests/kubernetes/boot-time.sh` makes the cluster and boots the nodes.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
-
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
 use super::figures::{Figures, Samples};
-use crate::rig::command::command;
+use super::scenario;
 use crate::rig::places::Places;
 
 pub(super) const PULL: &str = "s until the pull";
@@ -18,7 +15,6 @@ pub(super) const NODES: [(&str, &str); 4] = [
     ("installed", "d7y, installed beforehand"),
     ("unheld", "The same, not held for its agent"),
 ];
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/kubernetes/boot-time.sh");
 
 /// Time a pod that waits for a new Kubernetes node, with and without d7y, from the kubelet's start
 ///
@@ -40,18 +36,9 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<Samples> {
     let places = Places::find()?;
     let mut figures = Figures::new("boot", &places)?;
-    let mut script = command("bash", [SCRIPT]);
-    script.env_remove("LAB").env("BIN", &places.binaries).stdout(Stdio::piped());
-    script.env("MB", options.mb.to_string()).env("ROUNDS", options.rounds.to_string());
-    let mut child = script.spawn().context("failed to start bash")?;
-    for line in BufReader::new(child.stdout.take().context("the script has no output")?).lines() {
-        let line = line?;
-        println!("{line}");
-        if let ["result", kind, pull, output] = line.split(' ').collect::<Vec<_>>()[..] {
-            figures.add(kind, &[(PULL, pull.parse()?), (OUTPUT, output.parse()?)])?;
-        }
-    }
-    let status = child.wait()?;
-    ensure!(status.success(), "{SCRIPT} ended with {status}");
+    let settings = [("MB", options.mb.to_string()), ("ROUNDS", options.rounds.to_string())];
+    scenario::run("boot-time.sh", &places, &settings, |kind, [pull, output]| {
+        figures.add(kind, &[(PULL, pull), (OUTPUT, output)])
+    })?;
     Ok(figures.finish())
 }

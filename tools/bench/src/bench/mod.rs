@@ -136,3 +136,5 @@ mod tests {
         assert!(percentile([], 99).is_nan());
     }
 }
+mod scenario;
+pub mod volume;

@@ -90,7 +90,7 @@ fn all() -> Vec<Part> {
     }));
     parts.extend(judges::GROUPS.iter().map(|group| {
         let command = format!("judges {}", group.tests().join(" "));
-        Part::new(&format!("judges-{}", group.name()), Build::Conformance(group.name()), 5, &command)
+        Part::new(&format!("judges-{}", group.name()), Build::Conformance(group.name()), 10, &command)
     }));
     parts.extend(FORMATS.map(|format| {
         Part::new(&format!("matrix-{format}"), Build::Rig("matrix"), 20, "matrix --formats").with(format)

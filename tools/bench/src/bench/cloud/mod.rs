@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 
 use self::files::Reader;
-use self::limits::Limits;
+pub(super) use self::limits::Limits;
 use self::site::Site;
 pub use self::site::{COPIES, CPU_BUSY, MEGABYTES, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};

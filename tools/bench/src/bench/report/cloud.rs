@@ -5,6 +5,7 @@ use super::sources::FETCHED_SIZE;
 use crate::bench::cloud::{COPIES, CPU_BUSY, MEGABYTES, Row, SECONDS, SHARE};
 use crate::bench::figures::Samples;
 use crate::bench::stages::{RATE, STAGES};
+use crate::bench::volume::{OF_LINK, PODS};
 
 /// Each row with its name on the page.
 pub const ROWS: [(Row, &str); 9] = [
@@ -36,6 +37,19 @@ pub fn downloads(samples: &Samples) -> String {
             "Client | s | Share of the link | Lowest | Highest | Most copies from the origin | CPU busy",
             rows,
         )
+}
+
+pub fn volumes(samples: &Samples) -> String {
+    let rows = PODS.iter().filter_map(|(kind, name)| {
+        let of = |column| samples.spread(kind, column);
+        Some(format!(
+            "{name} | {:.1} | {} | {:.2}",
+            of(SECONDS)?.median,
+            cells(of(OF_LINK)?, 2),
+            of(COPIES)?.highest
+        ))
+    });
+    table("Pod | s | Multiple of the link's time | Lowest | Highest | Most copies from the origin", rows)
 }
 
 /// The largest median ratio of any row's time to that of `baseline`.

@@ -18,7 +18,7 @@ use clap::{Parser, ValueEnum};
 use self::section::{LAYOUT, Measured, Run, Section, Sizes};
 use self::sources::Sources;
 use super::figures::Samples;
-use super::{boot, fast, idle, indexing, rollout, spread, stages};
+use super::{boot, fast, idle, indexing, rollout, spread, stages, volume};
 use crate::rig::command::{command, output};
 use crate::rig::interrupt;
 use crate::rig::places::{Places, make_dir};
@@ -57,6 +57,7 @@ enum Bench {
     Rollout(rollout::Options),
     Spread(spread::Options),
     Stages(stages::Options),
+    Volume(volume::Options),
 }
 
 /// Runs the sections and writes the page.
@@ -113,6 +114,7 @@ fn bench<'a>(words: impl Iterator<Item = &'a str>) -> Result<Samples> {
         Bench::Rollout(options) => rollout::run(&options),
         Bench::Spread(options) => spread::run(&options),
         Bench::Stages(options) => stages::run(&options),
+        Bench::Volume(options) => volume::run(&options),
     }
 }
 

@@ -85,6 +85,7 @@ pub fn texts(sources: Sources<'_>) -> Result<[String; 2]> {
             "cloud-image",
             sources.table(Section::CloudImage, "An image whose weights are all read", cloud::downloads),
         ),
+        ("volume", sources.table(Section::Volume, "A pod loads a model", cloud::volumes)),
         ("stages", sources.table(Section::Stages, "Stages of a file's path", cloud::stages)),
         (
             "starts-chart",

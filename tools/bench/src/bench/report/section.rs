@@ -27,6 +27,8 @@ pub enum Section {
     CloudNodes,
     /// An image whose weights are all read, on the cloud network
     CloudImage,
+    /// Pods that load a model on the cloud network
+    Volume,
     /// The CPU time of each stage of a file's path
     Stages,
     /// All rollouts of the CUDA image
@@ -114,6 +116,7 @@ impl Section {
             Self::LargeImage => vec![format!("rollout --image {cuda} --nydus")],
             Self::RoundTrip => vec![format!("rollout --image {cuda} --rows first,new-node --round-trip 2")],
             Self::Jvm => vec!["rollout --image jvm --rows first,new-node,estargz,published".into()],
+            Self::Volume => vec!["volume".into()],
             Self::Boot => vec!["boot".into()],
             Self::SmallLayers => {
                 vec![

@@ -2,6 +2,7 @@ use super::super::section::{Measured, Run, Sizes};
 use super::*;
 use crate::bench::cloud::{COPIES, CPU_BUSY, MEGABYTES, SHARE};
 use crate::bench::stages::{RATE, STAGES};
+use crate::bench::volume;
 
 /// Both pages, written without earlier ones.
 fn text(measured: &[Measured]) -> Result<String> {
@@ -136,6 +137,9 @@ fn all_slower() -> Vec<Measured> {
         all.add(format!("{network}: {step}"), &[("MB/s", if step == CURL { 2000.0 } else { 1000.0 })]);
     }
     boot::NODES.into_iter().for_each(|(kind, _)| all.add(kind, &[(boot::PULL, 10.0), (boot::OUTPUT, 40.0)]));
+    for (kind, _) in volume::PODS {
+        all.add(kind, &[(SECONDS, 20.0), (volume::OF_LINK, 1.5), (COPIES, 1.0)]);
+    }
     STAGES.into_iter().for_each(|stage| all.add(stage, &[(RATE, 2.0)]));
     let measured = Section::value_variants().iter().map(|&name| {
         let samples = match name {
