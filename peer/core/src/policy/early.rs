@@ -18,3 +18,9 @@ pub fn is_far_ahead(distance: u64, bytes: u64, elapsed: Duration) -> bool {
     distance > FAR_AHEAD_BYTES
         && distance as f64 > bytes as f64 * SOON.div_duration_f64(elapsed.max(SOON / 4))
 }
+
+/// True if a download without clients goes on, because `early` of the `rest` of its bytes would have to be read again.
+/// So a loader that restarts costs its origin at most a sixteenth more, and a glance at a file's end does not download all of it.
+pub fn is_worth_finishing(early: u64, rest: u64) -> bool {
+    early.saturating_mul(16) > rest
+}

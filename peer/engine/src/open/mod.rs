@@ -242,13 +242,16 @@ impl Opener {
         self.cluster.announce(task, State::None);
         self.rates.charge(task, content.application());
         self.make_room_in_quota(&content).await;
+        let mut is_cancelled = false;
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
             () = reporter.given_up() => {
                 Err(OpenFailure::new(FailureCode::Unavailable, "no peer or registry supplied the layer in time, so it is pulled without d7y"))
             }
             () = reporter.deserted() => {
-                Err(OpenFailure::new(FailureCode::Unavailable, "the download was cancelled because no client waits for it"))
+                is_cancelled = true;
+                let problem = "the download was cancelled because no client waits for it";
+                Err(OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) })
             }
         };
         let outcome = match obtained {
@@ -282,7 +285,10 @@ impl Opener {
             }
         };
         self.upstream.tell(task, Headway::Ended).await;
-        self.openings.end(task, &reporter, outcome);
+        match is_cancelled {
+            true => self.openings.cancel(task, &reporter, outcome),
+            false => self.openings.end(task, &reporter, outcome),
+        }
     }
 
     async fn make_room_in_quota(&self, content: &Content) {

@@ -293,6 +293,12 @@ impl Openings {
         running.is_some_and(|opening| !names::is_same(&opening.content, content))
     }
 
+    /// Ends an opening whose clients have left. Its failure does not stand, so the next client resumes the download.
+    pub fn cancel(&self, task: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
+        self.table.lock().remove(task);
+        reporter.end(outcome);
+    }
+
     pub fn end(&self, layer: Sha256Digest, reporter: &Reporter, outcome: Outcome) {
         let mut openings = self.table.lock();
         // There is no origin to be spared, and the file may be imported the next moment.

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Seal};
 use d7y_origin::{Fetched, Run};
-use d7y_peer_core::policy::{EARLY_FAILURES, EARLY_GROUP_PIECES, EARLY_GROUPS, is_far_ahead};
+use d7y_peer_core::policy::{
+    EARLY_FAILURES, EARLY_GROUP_PIECES, EARLY_GROUPS, is_far_ahead, is_worth_finishing,
+};
 use d7y_store::{FrameLocation, Scratch, Store};
 use d7y_types::{ByteRange, TaskId};
 use futures_util::stream::BoxStream;
@@ -115,6 +117,12 @@ impl EarlyPieces {
 
     pub fn has_failed(&self) -> bool {
         self.shared.state.borrow().has_failed()
+    }
+
+    pub fn are_worth_keeping(&self) -> bool {
+        let (layout, state) = (self.layout(), self.shared.state.borrow());
+        let rest = layout.file_bytes.saturating_sub(layout.range(state.staged).offset);
+        is_worth_finishing(state.pieces.len() as u64 * layout.piece_bytes, rest)
     }
 
     /// Fetches the piece at `offset` and its neighbours, and waits for it. Never ends for a piece that will be staged soon, and returns

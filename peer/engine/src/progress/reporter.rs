@@ -32,14 +32,17 @@ impl Reporter {
         (progress, Self { progress: Arc::new(send), given_up, wanted_here, meter: Arc::default() })
     }
 
-    /// Returns when all who wanted the layer have gone, and none of them was this node's own.
+    /// Returns when all who wanted the layer have gone, and none of them was this node's own. A download from the origin goes on while
+    /// its early pieces, which would be lost, are worth it.
     pub async fn deserted(&self) {
         let mut followers = Followers::default();
         let mut every = tokio::time::interval_at(Instant::now() + LOOK_FOR_FOLLOWERS, LOOK_FOR_FOLLOWERS);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
-            if followers.are_gone(self.followers() > 0) {
+            let early =
+                Some(self.progress.borrow().clone()).filter(Progress::reads_origin).and_then(|it| it.early);
+            if followers.are_gone(self.followers() > 0 || early.is_some_and(|it| it.are_worth_keeping())) {
                 return;
             }
         }

@@ -149,3 +149,11 @@ async fn an_opening_ends_with_its_last_asker_unless_this_node_wants_it() {
     assert!(tokio::time::timeout(long, of_strangers.deserted()).await.is_ok());
     assert!(tokio::time::timeout(long, of_ours.deserted()).await.is_err());
 }
+
+#[tokio::test]
+async fn the_next_client_resumes_a_cancelled_opening() {
+    let (openings, wanted) = (Openings::default(), layer(1, "a"));
+    let cancelled = Outcome::Failed(OpenFailure::new(FailureCode::Unavailable, "cancelled"));
+    openings.cancel(wanted.task(), &lead(&openings, &wanted), cancelled);
+    assert!(matches!(openings.join(&wanted, Asker::Peer), Ok(Join::Lead(..))));
+}
