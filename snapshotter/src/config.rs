@@ -11,7 +11,7 @@ use prometheus_client::encoding::EncodeLabelValue;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::format::RootFormat;
+use crate::meta::format::RootFormat;
 
 /// overlayfs takes the paths of all layers in one page of mount options: a long directory would cost layers.
 const MAX_RUN_DIRECTORY_BYTES: usize = 64;

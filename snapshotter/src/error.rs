@@ -126,3 +126,10 @@ impl SnapshotError {
         move |source| Self::File { path, source }
     }
 }
+
+/// Runs what may wait for the disk where waiting is allowed.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
+) -> Result<T, SnapshotError> {
+    tokio::task::spawn_blocking(work).await.unwrap_or(Err(SnapshotError::Interrupted))
+}

@@ -11,7 +11,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use crate::config::Rootfs;
 use crate::daemon::DAEMON;
-use crate::starts::source_name;
+use crate::layers::starts::source_name;
 
 /// From a hit on the swarm's next machine to the read deadline, in seconds.
 const MISS_BUCKETS: [f64; 14] =

@@ -1,40 +1,106 @@
-//! containerd's side: `containerd.services.snapshots.v1.Snapshots`.
+//! containerd's calls (`containerd.services.snapshots.v1.Snapshots`), each passed to the folder that answers it.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
+use d7y_chassis::Spans;
+use d7y_chassis::obstacle::DirectoryLock;
 use d7y_chassis::spans::About;
 use d7y_proto::snapshots::snapshots_server::Snapshots;
 use d7y_proto::snapshots::{
     CleanupRequest, CommitSnapshotRequest, Info, Kind as WireKind, ListSnapshotsRequest,
-    ListSnapshotsResponse, MountsRequest, MountsResponse, PrepareSnapshotRequest, PrepareSnapshotResponse,
-    RemoveSnapshotRequest, StatSnapshotRequest, StatSnapshotResponse, UpdateSnapshotRequest,
-    UpdateSnapshotResponse, UsageRequest, UsageResponse, ViewSnapshotRequest, ViewSnapshotResponse,
+    ListSnapshotsResponse, Mount, MountsRequest, MountsResponse, PrepareSnapshotRequest,
+    PrepareSnapshotResponse, RemoveSnapshotRequest, StatSnapshotRequest, StatSnapshotResponse,
+    UpdateSnapshotRequest, UpdateSnapshotResponse, UsageRequest, UsageResponse, ViewSnapshotRequest,
+    ViewSnapshotResponse,
 };
 use futures_util::{Stream, stream};
 use tonic::{Code, Request, Response, Status};
 
-use crate::meta::{Committing, Kind, NewSnapshot, Snapshot, Timestamp, Updating, Usage};
-use crate::snapshotter::Snapshotter;
+use crate::container::Containers;
+use crate::error::{SnapshotError, blocking};
+use crate::images::Images;
+use crate::keys::{Answer, image_volume};
+use crate::meta::{
+    Committing, Filters, Kind, MetaError, NewSnapshot, Snapshot, Store, Timestamp, Updating, Usage,
+};
+use crate::parts::Parts;
+use crate::pull::{Puller, Unpacker};
+use crate::resolve::Hints;
+use crate::snapshots;
 
 /// Snapshots per message of a listing, as containerd's own server sends them.
 const LIST_BATCH: usize = 100;
 
-pub struct SnapshotsService(pub Arc<Snapshotter>);
+pub struct Snapshotter {
+    store: Arc<Store>,
+    snapshots: Arc<snapshots::Snapshots>,
+    spans: Spans,
+    puller: Arc<Puller>,
+    containers: Arc<Containers>,
+    images: Arc<Images>,
+    /// Of the run directory.
+    _lock: DirectoryLock,
+}
+
+impl Snapshotter {
+    pub fn new(
+        parts: &Parts<'_>,
+        puller: Puller,
+        containers: Arc<Containers>,
+        images: Arc<Images>,
+        lock: DirectoryLock,
+    ) -> Self {
+        let Parts { store, snapshots, spans, .. } = parts.clone();
+        Self { store, snapshots, spans, puller: Arc::new(puller), containers, images, _lock: lock }
+    }
+
+    /// Answers `AlreadyExists` for a lazy layer, so that containerd does not download it, and mounts for everything else.
+    async fn prepare_snapshot(&self, new: NewSnapshot) -> Result<Vec<Mount>, SnapshotError> {
+        if let Some(manifest) = image_volume(&new.name).filter(|_| new.parent.is_empty()) {
+            return self.containers.create_model_volume(new, manifest).await;
+        }
+        if let Some(hints) = Hints::from_labels(&new.labels) {
+            return match self.puller.prepare(&new, &hints).await? {
+                Unpacker::Peer => Err(MetaError::AlreadyExists(hints.chain_id.to_string()).into()),
+                Unpacker::Containerd => self.containers.create(Kind::Active, new).await,
+            };
+        }
+        match Answer::of(&new.name, &new.parent) {
+            Answer::Dropped => self.containers.create_container(new).await,
+            Answer::Written => self.containers.create_init_layer(new).await,
+            Answer::Read => self.containers.create(Kind::Active, new).await,
+        }
+    }
+
+    /// A snapshot's space without its parents. A lazy layer counts at least as its blob, because containerd's CRI plugin asks
+    /// only once, before most of it has arrived.
+    async fn usage_of(&self, key: &str) -> Result<Usage, SnapshotError> {
+        let (row, snapshots) = (self.store.get(key)?, Arc::clone(&self.snapshots));
+        match (&row.remote, row.usage) {
+            (Some(remote), _) => Ok(Usage {
+                bytes: self.images.stored_bytes(remote.layer.task()).max(remote.layer.size),
+                inodes: 1,
+            }),
+            (None, Some(usage)) => Ok(usage),
+            (None, None) => blocking(move || snapshots.measure(row.id)).await,
+        }
+    }
+}
 
 type Listing = Pin<Box<dyn Stream<Item = Result<ListSnapshotsResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Snapshots for SnapshotsService {
+impl Snapshots for Snapshotter {
     async fn prepare(
         &self,
         request: Request<PrepareSnapshotRequest>,
     ) -> Result<Response<PrepareSnapshotResponse>, Status> {
         let PrepareSnapshotRequest { key, parent, labels, .. } = request.into_inner();
         let new = NewSnapshot { name: key, parent, labels: labels.into_iter().collect() };
-        let (span, key) = (self.0.spans.own_root(), new.name.clone());
-        let prepared = self.0.prepare(new).await.map_err(Status::from);
-        self.0.spans.end(span, || about("Prepare", &key, &prepared));
+        let (span, key) = (self.spans.own_root(), new.name.clone());
+        let prepared = self.prepare_snapshot(new).await.map_err(Status::from);
+        self.spans.end(span, || about("Prepare", &key, &prepared));
         Ok(Response::new(PrepareSnapshotResponse { mounts: prepared? }))
     }
 
@@ -44,14 +110,14 @@ impl Snapshots for SnapshotsService {
     ) -> Result<Response<ViewSnapshotResponse>, Status> {
         let ViewSnapshotRequest { key, parent, labels, .. } = request.into_inner();
         let new = NewSnapshot { name: key, parent, labels: labels.into_iter().collect() };
-        let mounts = self.0.create(Kind::View, new).await?;
+        let mounts = self.containers.create(Kind::View, new).await?;
         Ok(Response::new(ViewSnapshotResponse { mounts }))
     }
 
     async fn mounts(&self, request: Request<MountsRequest>) -> Result<Response<MountsResponse>, Status> {
-        let (span, key) = (self.0.spans.own_root(), request.into_inner().key);
-        let mounts = self.0.mounts(&key).await.map_err(Status::from);
-        self.0.spans.end(span, || about("Mounts", &key, &mounts));
+        let (span, key) = (self.spans.own_root(), request.into_inner().key);
+        let mounts = self.containers.mounts(&key).await.map_err(Status::from);
+        self.spans.end(span, || about("Mounts", &key, &mounts));
         Ok(Response::new(MountsResponse { mounts: mounts? }))
     }
 
@@ -59,12 +125,12 @@ impl Snapshots for SnapshotsService {
         let CommitSnapshotRequest { key, name, labels, parent, .. } = request.into_inner();
         let labels = labels.into_iter().collect();
         let committing = Committing { key, name, labels, parent, usage: Usage::default() };
-        self.0.commit(committing).await?;
+        self.containers.commit(committing).await?;
         Ok(Response::new(()))
     }
 
     async fn remove(&self, request: Request<RemoveSnapshotRequest>) -> Result<Response<()>, Status> {
-        self.0.remove(request.into_inner().key).await?;
+        self.containers.remove(request.into_inner().key).await?;
         Ok(Response::new(()))
     }
 
@@ -72,7 +138,7 @@ impl Snapshots for SnapshotsService {
         &self,
         request: Request<StatSnapshotRequest>,
     ) -> Result<Response<StatSnapshotResponse>, Status> {
-        let row = self.0.stat(&request.into_inner().key)?;
+        let row = self.store.get(&request.into_inner().key).map_err(SnapshotError::from)?;
         Ok(Response::new(StatSnapshotResponse { info: Some(info(&row)) }))
     }
 
@@ -87,14 +153,19 @@ impl Snapshots for SnapshotsService {
             labels: given.labels.into_iter().collect(),
             paths: update_mask.unwrap_or_default().paths,
         };
-        let row = self.0.update(updating).await?;
+        let store = Arc::clone(&self.store);
+        let row = blocking(move || Ok(store.update(updating)?)).await?;
         Ok(Response::new(UpdateSnapshotResponse { info: Some(info(&row)) }))
     }
 
     type ListStream = Listing;
 
     async fn list(&self, request: Request<ListSnapshotsRequest>) -> Result<Response<Listing>, Status> {
-        let rows = self.0.list(&request.into_inner().filters)?;
+        let filters = Filters::parse(&request.into_inner().filters).map_err(MetaError::from);
+        let mut rows = self.store.list(&filters.map_err(SnapshotError::from)?);
+        // After a lazy Prepare, containerd uses the first listed snapshot with the layer's chain ID and parent. That must not be one
+        // that another namespace has unpacked, because no blob would be fetched for it.
+        rows.sort_by_key(|row| row.remote.is_none());
         let batches: Vec<_> = rows
             .chunks(LIST_BATCH)
             .map(|batch| Ok(ListSnapshotsResponse { info: batch.iter().map(|row| info(row)).collect() }))
@@ -103,13 +174,13 @@ impl Snapshots for SnapshotsService {
     }
 
     async fn usage(&self, request: Request<UsageRequest>) -> Result<Response<UsageResponse>, Status> {
-        let Usage { bytes, inodes } = self.0.usage(&request.into_inner().key).await?;
+        let Usage { bytes, inodes } = self.usage_of(&request.into_inner().key).await?;
         let wire = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
         Ok(Response::new(UsageResponse { size: wire(bytes), inodes: wire(inodes) }))
     }
 
     async fn cleanup(&self, _: Request<CleanupRequest>) -> Result<Response<()>, Status> {
-        self.0.clean_up().await?;
+        self.images.clean_up().await?;
         Ok(Response::new(()))
     }
 }

@@ -15,11 +15,11 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
 use crate::layers::device::{Device, DeviceError, DeviceSlot, remaining};
+use crate::layers::recorder::Recorder;
+use crate::layers::slow_reads::SlowReads;
+use crate::layers::starts::{Starts, Wait, source_name};
 use crate::layers::turns::Turns;
 use crate::metrics::{Metrics, ReadResult};
-use crate::pods::SlowReads;
-use crate::starts::{Starts, Wait, source_name};
-use crate::trace::Recorder;
 
 /// Before a refused range is asked for again, within the read's deadline.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

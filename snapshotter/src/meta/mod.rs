@@ -3,12 +3,13 @@
 //! The rows live in one redb file and, all of them, in memory: reads never touch the disk. Each has a copy in a file of
 //! its own, from which a damaged or older database is mended when it is opened. Numeric ids are never used twice, so a
 //! directory without a row is garbage, unless its number was never given out: then the database is not the one of its time
-//! (`strangers`).
+//! (`snapshots::unknown`).
 
 mod copies;
 mod error;
 mod file;
 mod filter;
+pub(crate) mod format;
 mod snapshot;
 mod store;
 

@@ -142,6 +142,11 @@ impl Store {
         Ok(chain)
     }
 
+    /// The chain of a new snapshot's parent. It is empty without a parent.
+    pub fn parents(&self, parent: &str) -> Result<Chained, MetaError> {
+        if parent.is_empty() { Ok(Chained::new()) } else { self.chain(parent) }
+    }
+
     pub fn list(&self, filters: &Filters) -> Vec<Arc<Snapshot>> {
         self.rows.read().by_name.values().filter(|row| filters.matches(row)).cloned().collect()
     }

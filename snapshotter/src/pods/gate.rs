@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::agent::{self, COMPLETE_IMAGES, Needs, Request};
 use super::rule::{Decision, Rule};
+use crate::agent::{self, COMPLETE_IMAGES, Needs, Request};
+use crate::layers::starts::{Starts, Step, What};
 use crate::meta::{Filters, Store, visible};
-use crate::starts::{Starts, Step, What};
 use crate::status::chain;
 
 /// The kubelet gives each pod this annotation, with the time in nanoseconds at which it saw the pod. Its other calls have none.

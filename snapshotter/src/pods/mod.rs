@@ -1,12 +1,9 @@
-//! Keeps lazy loading from surprising a Kubernetes pod (`docs/adr/0059`).
+//! The kubelet's image service, which keeps lazy loading from surprising a pod (`docs/adr/0059`).
 //!
-//! `Gate` delays the kubelet's calls for an image until the pod can start safely, by the rule in `rule`. `SlowReads` reports reads that
-//! wait long or fail. Both talk to the node's [`agent`], because only it can reach the API server.
+//! `gate` delays the kubelet's calls for an image until the pod can start safely, by the rule in `rule`.
 
-pub mod agent;
 mod gate;
+mod image_service;
 mod rule;
-mod slow_reads;
 
-pub(crate) use gate::{Gate, Incomplete};
-pub use slow_reads::SlowReads;
+pub(crate) use image_service::ImageService;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use d7y_proto::local::MissingBytes;
 
-use super::agent::Needs;
+use crate::agent::Needs;
 
 /// A container starts once the rest of its trace will arrive within this time. The download then overlaps with its own start-up work.
 const TRACE_TIME: Duration = Duration::from_secs(5);

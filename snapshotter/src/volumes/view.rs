@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::progress::Progress;
 use super::record::{PodName, Record, Records};
-use crate::pods::agent::{self, FailingVolume, Request};
+use crate::agent::{self, FailingVolume, Request};
 
 /// The interval at which running pods' volumes are checked for failing downloads.
 const REPORT_EVERY: Duration = Duration::from_secs(15);

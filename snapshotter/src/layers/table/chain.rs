@@ -19,7 +19,7 @@ use crate::layers::numbers::{FIRST_NARROW, Loader, Width};
 use crate::layers::prepared::{MountRequest, prepare};
 use crate::layers::registry::Backing;
 use crate::layers::session::Driver;
-use crate::starts::{Step, What};
+use crate::layers::starts::{Step, What};
 
 /// The longest wait for a peer that is not running. A restarted peer is back within seconds, and the caller may hold a lock of
 /// containerd's for which every other pull waits.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use d7y_origin::image::ImageName;
-use d7y_snapshotter::blobs::Blobs;
+use d7y_snapshotter::images::blobs::Blobs;
 use tokio_util::sync::CancellationToken;
 
 use crate::doctor::DEFAULT_SNAPSHOTTER;

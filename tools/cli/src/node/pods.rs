@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use d7y_kubernetes::{Client, is_node_name};
-use d7y_snapshotter::pods::agent::{
-    self, COMPLETE_IMAGES, FailingVolume, Needs, Request, SOCKET, SlowContainer,
-};
+use d7y_snapshotter::agent::{self, COMPLETE_IMAGES, FailingVolume, Needs, Request, SOCKET, SlowContainer};
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use tokio::net::{UnixListener, UnixStream};

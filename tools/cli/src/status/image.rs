@@ -1,7 +1,7 @@
 use anyhow::{Result, bail};
 use d7y_peer::status::{LayerView, StatusView};
-use d7y_snapshotter::images::ImageView;
-use d7y_snapshotter::left::LeftView;
+use d7y_snapshotter::report::images::ImageView;
+use d7y_snapshotter::report::left::LeftView;
 use serde::Serialize;
 
 use super::table::{Table, amount, percent, short};

@@ -14,8 +14,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, bail, ensure};
 use d7y_chassis::recent::RecentEvent;
 use d7y_peer::status::StatusView;
-use d7y_snapshotter::images::ImageView;
-use d7y_snapshotter::left::LeftView;
+use d7y_snapshotter::report::images::ImageView;
+use d7y_snapshotter::report::left::LeftView;
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 

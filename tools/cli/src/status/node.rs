@@ -3,7 +3,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use d7y_chassis::recent::RecentEvent;
 use d7y_peer::Role;
 use d7y_peer::status::{LayerView, StatusView};
-use d7y_snapshotter::images::ImageView;
+use d7y_snapshotter::report::images::ImageView;
 use d7y_snapshotter::volumes::VolumeView;
 use serde::Serialize;
 

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use d7y_chassis::config::{self, DaemonArgs};
-use d7y_snapshotter::why::StartView;
+use d7y_snapshotter::report::why::StartView;
 
 use crate::http;
 use crate::image_name::Known;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d7y_snapshotter::why::{ReadsView, StartView, StepView, WaitView};
+use d7y_snapshotter::report::why::{ReadsView, StartView, StepView, WaitView};
 
 use crate::status::table::{aligned, amount, short};
 

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use d7y_chassis::metrics::Views;
-use d7y_snapshotter::images::ImageView;
+use d7y_snapshotter::report::images::ImageView;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::daemons::{peer_config, snapshotter_with, tasks};

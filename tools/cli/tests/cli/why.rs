@@ -1,8 +1,8 @@
 //! `d7y why` against a snapshotter's documents.
 
 use d7y_chassis::metrics::Views;
-use d7y_snapshotter::left::LeftView;
-use d7y_snapshotter::why::StartView;
+use d7y_snapshotter::report::left::LeftView;
+use d7y_snapshotter::report::why::StartView;
 
 use crate::daemons::snapshotter_with;
 use crate::program::d7y;

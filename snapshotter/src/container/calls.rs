@@ -1,0 +1,157 @@
+//! Creates, mounts, commits and removes the snapshots that are not lazy layers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use d7y_proto::snapshots::Mount;
+
+use super::Containers;
+use crate::error::{SnapshotError, blocking};
+use crate::keys::{is_container, is_unpacking};
+use crate::layers::{Backing, Mounted};
+use crate::meta::{Committing, Kind, MetaError, NewSnapshot, Snapshot};
+use crate::snapshots::overlay::Stack;
+use crate::status::chain as chain_of;
+
+/// How long unpacking a layer may wait for the index of one below it, over which containerd holds a lock that in the end every
+/// pull on the node waits for. One pull that fails is less than that.
+const UNPACK_WAIT: Duration = Duration::from_secs(30);
+
+impl Containers {
+    /// Makes a writable snapshot or a view, its layers mounted.
+    pub async fn create(self: &Arc<Self>, kind: Kind, new: NewSnapshot) -> Result<Vec<Mount>, SnapshotError> {
+        self.snapshots.check_new(&new)?;
+        let chain = self.store.parents(&new.parent)?;
+        let most = if is_unpacking(&new.name) { UNPACK_WAIT } else { self.waits.start };
+        let mounted = self.mount_proven(&new.name, &chain, most.min(self.waits.start)).await?;
+        self.snapshots.create_on(mounted, kind, new).await
+    }
+
+    /// Makes a container's writable snapshot. Of an image that nobody has built yet the indexes may be minutes away, and
+    /// containerd holds a lock over this call that its collector and, behind that, every pull wait for. So the wait is
+    /// short: what cannot be mounted by then is mounted by [`Containers::mounts`], which no lock is held over, and which
+    /// every client asks before it starts the container (`docs/adr/0005`).
+    pub async fn create_container(self: &Arc<Self>, new: NewSnapshot) -> Result<Vec<Mount>, SnapshotError> {
+        self.snapshots.check_new(&new)?;
+        let chain = self.store.parents(&new.parent)?;
+        let began = Instant::now();
+        let within = self.waits.prepare.min(self.waits.start);
+        let mounting = self.mount_proven(&new.name, &chain, within).await;
+        match mounting {
+            Err(error) if error.is_of_time() => {
+                let error = chain_of(&error);
+                tracing::info!(
+                    snapshot = new.name,
+                    error,
+                    "the layers are not ready yet; they will be mounted when the container starts"
+                );
+                let this = Arc::clone(self);
+                blocking(move || {
+                    let row = this.store.create(Kind::Active, new)?;
+                    Ok(Stack {
+                        upper: None,
+                        lowers: vec![this.place.not_mounted(row.id)],
+                        id_maps: None,
+                        xino: None,
+                    }
+                    .mounts())
+                })
+                .await
+            }
+            mounting => {
+                self.reporter.note_start(&new.name, &chain, began, &mounting);
+                let (name, parent, mounted) = (new.name.clone(), new.parent.clone(), mounting?);
+                let is_served = mounted.is_served;
+                let mounts = self.snapshots.create_on(mounted, Kind::Active, new).await?;
+                self.container_stands(&name, &parent, is_served);
+                Ok(mounts)
+            }
+        }
+    }
+
+    /// The mounts of an active snapshot or view, its layers mounted again if they are not.
+    pub async fn mounts(self: &Arc<Self>, key: &str) -> Result<Vec<Mount>, SnapshotError> {
+        let chain = self.store.chain(key)?;
+        let row = Arc::clone(&chain[0]);
+        if row.kind == Kind::Committed {
+            return Err(MetaError::Committed(key.into()).into());
+        }
+        let (began, is_first) = (Instant::now(), !self.place.upper(row.id).exists());
+        let mounting = self.mount_proven(key, &chain[1..], self.waits.start).await;
+        if row.kind == Kind::Active && is_first {
+            self.reporter.note_start(key, &chain[1..], began, &mounting);
+        }
+        let mounted = mounting?;
+        let (is_served, width) = (mounted.is_served, mounted.width);
+        let (this, lowers) = (Arc::clone(self), mounted.lowers.clone());
+        let made = Arc::clone(&row);
+        let stack = blocking(move || {
+            this.snapshots.make_directories(&made, lowers.first().map(|lower| lower.as_path()))?;
+            this.snapshots.stack(&made, lowers, width)
+        });
+        let mounts = self.mounts_for_runtime(&chain, stack.await?, is_served).await?;
+        if row.kind == Kind::Active {
+            self.container_stands(&row.name, &row.parent, is_served);
+            // Only now is the runtime known. A guest has a page cache of its own.
+            if is_container(&row.name) && self.guests.rootfs(row.id).is_none() {
+                self.prefetcher.warm_page_cache(Arc::clone(&row), mounted.lowers.clone());
+            }
+        }
+        Ok(mounts)
+    }
+
+    /// What the start of a container sets off.
+    fn container_stands(self: &Arc<Self>, key: &str, parent: &str, is_served: bool) {
+        self.prefetcher.trace_start(key, parent);
+        if is_served {
+            self.promote_when_complete(parent);
+        }
+    }
+
+    pub async fn commit(self: &Arc<Self>, mut committing: Committing) -> Result<(), SnapshotError> {
+        let this = Arc::clone(self);
+        blocking(move || {
+            let row = this.store.get(&committing.key);
+            if let Some(active) = row.ok().filter(|row| row.kind == Kind::Active) {
+                this.guests.check_commit(active.id)?;
+                // Of one that was never mounted.
+                this.snapshots.make_directories(&active, None)?;
+                committing.usage = this.snapshots.measure(active.id)?;
+            }
+            let committed = this.store.commit(committing)?;
+            this.guests.release(committed.id);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Removes the row; the next clean-up does the rest.
+    pub async fn remove(self: &Arc<Self>, key: String) -> Result<(), SnapshotError> {
+        let this = Arc::clone(self);
+        blocking(move || {
+            let chain = this.store.chain(&key).unwrap_or_default();
+            let removed = this.store.remove(&key)?;
+            this.guests.release(removed.id);
+            if chain.first().is_some_and(|row| row.kind != Kind::Committed) {
+                let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task()));
+                this.layers.were_used(&layers.collect());
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn mount_chain(
+        &self,
+        chain: &[Arc<Snapshot>],
+        within: Duration,
+    ) -> Result<Mounted, SnapshotError> {
+        let deadline = Instant::now() + within;
+        let layers = self.snapshots.chain_layers(chain);
+        let backing = tokio::time::timeout_at(deadline.into(), self.prefetcher.backing(chain)).await;
+        let backing = backing.unwrap_or(Backing::Served);
+        let mounted = self.layers.mount(&layers, backing, deadline).await?;
+        super::init_layer::inherit(chain, &mounted.lowers).await?;
+        Ok(mounted)
+    }
+}

@@ -1,0 +1,281 @@
+//! Layers that containerd takes for unpacked, and that d7y turns out not to take.
+//!
+//! A layer that is still being read after `prepareWait` is answered with AlreadyExists, and containerd never downloads it.
+//! When it has been read it may break a limit of d7y's, or be an odd tar. Then whoever starts a container on it has
+//! containerd unpack it, as it would have without d7y: the peer reads the blob, containerd's content store checks its digest,
+//! and its differ unpacks it into the snapshot's own directory. From then on the snapshot is an ordinary one.
+//!
+//! This goes on when the start has waited for long enough; the next start joins it.
+
+use std::convert::Infallible;
+use std::fs;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use d7y_chassis::OnEnd;
+use d7y_peer_client::ClientError;
+use d7y_proto::local::Reason;
+use d7y_proto::snapshots::Mount;
+use d7y_types::{LayerRef, Sha256Digest};
+use futures_util::FutureExt;
+use tonic::Status;
+
+use super::{Containers, Unpacking};
+use crate::containerd::differ::{Differ, Lease};
+use crate::error::{SnapshotError, UnpackError, blocking};
+use crate::images::blobs;
+use crate::layers::{DeviceError, LayerError, Mounted};
+use crate::meta::{Chained, RemoteLayer, Snapshot, SnapshotId};
+use crate::report::left::LeftView;
+use crate::resolve::namespace_of;
+use crate::status::chain as chain_of;
+
+/// The id of an unpacking's lease is this and the snapshot's id.
+const LEASE_PREFIX: &str = "d7y-unpack-";
+/// The interval between searches for stale leases.
+const SWEEP_EVERY: Duration = Duration::from_secs(300);
+/// The same while containerd does not answer, as at a boot.
+const SWEEP_RETRY: Duration = Duration::from_secs(5);
+
+impl Containers {
+    /// Mounts a chain for a snapshot. What d7y does not take of it is unpacked first.
+    pub(super) async fn mount_all(
+        self: &Arc<Self>,
+        key: &str,
+        mut chain: Chained,
+        deadline: Instant,
+    ) -> Result<Mounted, SnapshotError> {
+        let mut offered = Vec::new();
+        loop {
+            let within = deadline.saturating_duration_since(Instant::now());
+            match self.mount_chain(&chain, within).await {
+                Err(SnapshotError::Layer(LayerError::Device(refused))) if refused.is_of_content() => {
+                    self.unpack_refused(key, &chain, refused.into(), deadline).await?;
+                }
+                Err(SnapshotError::Layer(
+                    refused @ (LayerError::Acls { .. } | LayerError::HardLinks { .. }),
+                )) => {
+                    self.unpack_refused(key, &chain, refused, deadline).await?;
+                }
+                Err(SnapshotError::Layer(LayerError::Device(DeviceError::Peer { layer, source })))
+                    if source.reason() != Reason::Deadline && !offered.contains(&layer) =>
+                {
+                    offered.push(layer);
+                    let supplied = match self.offer_local_blob(&chain, layer, deadline).await {
+                        None => self.images.open_elsewhere(layer, deadline).await,
+                        local => local,
+                    };
+                    let source = match supplied {
+                        Some(Ok(())) => continue,
+                        // Such as a full disk, without which the blob would have been enough.
+                        Some(Err(error))
+                            if matches!(
+                                error.reason(),
+                                Reason::Deadline | Reason::Unavailable | Reason::Internal
+                            ) =>
+                        {
+                            error
+                        }
+                        _ => source,
+                    };
+                    return Err(LayerError::Device(DeviceError::Peer { layer, source }).into());
+                }
+                mounted => return mounted,
+            }
+            for row in &mut chain {
+                *row = self.store.get(&row.name)?;
+            }
+        }
+    }
+
+    /// Deletes the leases of unpackings that a restart of this process or of containerd has interrupted. Never ends.
+    pub async fn end_stale_leases(&self, differ: &Differ) {
+        let is_running = |lease: &str| self.unpackings.lock().keys().any(|id| lease_id(*id) == lease);
+        let is_stale = |lease: &str| lease.starts_with(LEASE_PREFIX) && !is_running(lease);
+        loop {
+            let sweep = async {
+                for namespace in differ.namespaces().await? {
+                    differ.end_all(&namespace, is_stale).await?;
+                }
+                Ok::<_, Status>(())
+            };
+            let pause = if sweep.await.is_ok() { SWEEP_EVERY } else { SWEEP_RETRY };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn offer_local_blob(
+        &self,
+        chain: &[Arc<Snapshot>],
+        task: Sha256Digest,
+        deadline: Instant,
+    ) -> Option<Result<(), ClientError>> {
+        let layer = chain.iter().filter_map(|row| row.remote.as_ref()).find(|it| it.layer.task() == task)?;
+        self.images.offer_local_blob(&layer.layer, deadline.saturating_duration_since(Instant::now())).await
+    }
+
+    async fn unpack_refused(
+        self: &Arc<Self>,
+        key: &str,
+        chain: &[Arc<Snapshot>],
+        refused: LayerError,
+        deadline: Instant,
+    ) -> Result<(), SnapshotError> {
+        let (layer, cause) = match &refused {
+            LayerError::Device(DeviceError::Peer { layer, source }) => {
+                (layer, (source.reason(), chain_of(source)))
+            }
+            LayerError::Acls { layer, .. } | LayerError::HardLinks { layer, .. } => {
+                (layer, (Reason::NotTaken, chain_of(&refused)))
+            }
+            _ => return Err(self.stranded(refused)),
+        };
+        let is_it = |row: &Arc<Snapshot>| {
+            row.remote.as_ref().is_some_and(|row| row.layer.task() == *layer && row.layer.format.unpacks())
+        };
+        // Also for a wrong diff ID: that may be only the seed's verdict, and unpacking checks it.
+        let lowest = chain.iter().rposition(is_it);
+        let (Some(lowest), Some(differ), true) = (lowest, &self.differ, namespace_of(key).is_some()) else {
+            return Err(self.stranded(refused));
+        };
+        let unpacking = {
+            let mut unpackings = self.unpackings.lock();
+            let begin = || self.begin_unpacking(key, chain[lowest..].to_vec(), Arc::clone(differ), cause);
+            unpackings.entry(chain[lowest].id).or_insert_with(begin).clone()
+        };
+        match tokio::time::timeout_at(deadline.into(), unpacking).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(source)) => {
+                self.metrics.stranded_starts.inc();
+                Err(SnapshotError::NotUnpacked { layer: *layer, source })
+            }
+            Err(_) => Err(SnapshotError::Unpacking(*layer)),
+        }
+    }
+
+    fn stranded(&self, refused: LayerError) -> SnapshotError {
+        self.metrics.stranded_starts.inc();
+        SnapshotError::Stranded(refused)
+    }
+
+    /// `chain` has the snapshot to be unpacked first, and what it stands on.
+    fn begin_unpacking(
+        self: &Arc<Self>,
+        key: &str,
+        chain: Chained,
+        differ: Arc<Differ>,
+        (reason, why): (Reason, String),
+    ) -> Unpacking {
+        let (this, key, id) = (Arc::clone(self), key.to_owned(), chain[0].id);
+        let outcome = format!("{reason:?}");
+        let work = async move {
+            let unpacked = this.unpack(&key, &chain, &differ, &why).await;
+            if let (Ok(()), Some(remote)) = (&unpacked, &chain[0].remote) {
+                this.reporter.left().add(remote.chain_id, left_view(remote, outcome, why));
+            }
+            this.unpackings.lock().remove(&id);
+            unpacked.map_err(Arc::new)
+        };
+        let unpacking = work.boxed().shared();
+        let (going_on, stopping) = (unpacking.clone(), self.tasks.shutdown().stopping());
+        self.tasks.spawn("unpack a layer", OnEnd::Expected, async move {
+            stopping.run_until_cancelled(going_on).await;
+            Ok::<_, Infallible>(())
+        });
+        unpacking
+    }
+
+    async fn unpack(
+        self: &Arc<Self>,
+        key: &str,
+        chain: &[Arc<Snapshot>],
+        differ: &Differ,
+        why: &str,
+    ) -> Result<(), UnpackError> {
+        let row = self.store.get(&chain[0].name).map_err(SnapshotError::from)?;
+        // Whoever came here with an older look at it has what he wants.
+        let Some(remote) = &row.remote else { return Ok(()) };
+        let (layer, image) = (remote.layer.digest, &remote.reference);
+        tracing::warn!(%layer, image, "containerd is now unpacking a layer that was first accepted as lazy: {why}");
+        let lease = Lease { namespace: namespace_of(key).unwrap_or_default(), id: lease_id(row.id) };
+        differ.begin(&lease).await?;
+        let applied = self.apply_blob(differ, &lease, (&row, &remote.layer), &chain[1..]).await;
+        // If this fails, `end_stale_leases` deletes it later.
+        let _ = differ.end(&lease).await;
+        applied?;
+        self.is_unpacked(&row).await?;
+        self.metrics.unpacked_layers.inc();
+        Ok(())
+    }
+
+    /// Has containerd unpack a layer's blob into the snapshot's directory, on top of the snapshots `below`.
+    async fn apply_blob(
+        self: &Arc<Self>,
+        differ: &Differ,
+        lease: &Lease<'_>,
+        (row, layer): (&Arc<Snapshot>, &LayerRef),
+        below: &[Arc<Snapshot>],
+    ) -> Result<(), UnpackError> {
+        if !differ.has(lease, layer.digest).await? {
+            let blob = self.peer.read_blob(layer, self.waits.start.max(blobs::ANSWER)).await?;
+            differ.store(lease, layer, blob, None).await?;
+        }
+        let below = self
+            .mount_proven(&format!("{}/0/extract-late", lease.namespace), below, self.waits.start)
+            .await?;
+        let mounts = self.empty_directory(row, &below).await?;
+        let diff_id = differ.apply(lease.namespace, layer.digest, layer.size, mounts).await?;
+        if diff_id != layer.diff_id {
+            return Err(UnpackError::Misnamed(diff_id));
+        }
+        Ok(())
+    }
+
+    /// The mounts through which a snapshot's own directory is filled, without what an earlier attempt has left there.
+    async fn empty_directory(
+        self: &Arc<Self>,
+        row: &Arc<Snapshot>,
+        below: &Mounted,
+    ) -> Result<Vec<Mount>, SnapshotError> {
+        let (this, row, lowers) = (Arc::clone(self), Arc::clone(row), below.lowers.clone());
+        let width = below.width;
+        blocking(move || {
+            let directory = this.place.snapshot(row.id);
+            match fs::remove_dir_all(&directory) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(SnapshotError::file(&directory)(error));
+                }
+                _ => {}
+            }
+            this.snapshots.make_directories(&row, lowers.first().map(|lower| lower.as_path()))?;
+            Ok(this.snapshots.stack(&row, lowers, width)?.mounts())
+        })
+        .await
+    }
+
+    async fn is_unpacked(self: &Arc<Self>, row: &Arc<Snapshot>) -> Result<(), SnapshotError> {
+        let (this, row) = (Arc::clone(self), Arc::clone(row));
+        blocking(move || {
+            let usage = this.snapshots.measure(row.id)?;
+            this.store.unpacked(&row.name, usage)?;
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn lease_id(snapshot: SnapshotId) -> String {
+    format!("{LEASE_PREFIX}{snapshot}")
+}
+
+/// For `d7y image status`.
+fn left_view(remote: &RemoteLayer, outcome: String, why: String) -> LeftView {
+    LeftView {
+        reference: remote.reference.clone(),
+        manifest: remote.manifest.to_string(),
+        layer: Some(remote.layer.digest.to_string()),
+        outcome,
+        why,
+    }
+}

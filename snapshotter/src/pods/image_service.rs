@@ -1,0 +1,216 @@
+//! The kubelet's image service (`runtime.v1.ImageService` of the Container Runtime Interface), on its way to containerd.
+//!
+//! Image pull secrets and what the kubelet's credential providers give come with each pull, and containerd tells its snapshotters
+//! nothing of them. A kubelet that asks here (`imageServiceEndpoint`) lets this node's peer read private layers with the same
+//! login. All calls go on to containerd as they came, whatever they are; an image whose start was denied is asked for under a name that
+//! no image has, so that the kubelet pulls it. The answer to `ImageFsInfo` is raised to include the peer's store. The [`Gate`] may delay
+//! the answers about a pod's image.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_peer_client::LocalClient;
+use d7y_proto::cri::{AuthConfig, ImageFsInfoResponse, ImageRequest, ImageSpec, PullImageRequest};
+use d7y_proto::local::PutLogin;
+use futures_util::future::BoxFuture;
+use http_body_util::{BodyExt, Full, Limited};
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::server::NamedService;
+use tonic::transport::Channel;
+use tower::{Service, ServiceExt};
+
+use super::gate::{Gate, Incomplete};
+use crate::container::denied::Denied;
+use crate::layers::starts::Starts;
+use crate::meta::{Filters, Store};
+use crate::resolve::containerd;
+
+const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
+const IMAGE_STATUS: &str = "/runtime.v1.ImageService/ImageStatus";
+const IMAGE_FS_INFO: &str = "/runtime.v1.ImageService/ImageFsInfo";
+/// RFC 2606, section 2.
+const NO_IMAGE: &str = "d7y.invalid/denied:latest";
+/// containerd's own limit of a message (`defaults.DefaultMaxRecvMsgSize`), in bytes.
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// The pull waits for the peer no longer than this: containerd does it all the same.
+const PEER_DEADLINE: Duration = Duration::from_secs(1);
+/// The kubelet gives up a call other than a pull after two minutes by default. It repeats one that fails.
+const STATUS_LIMIT: Duration = Duration::from_secs(100);
+/// By default the kubelet pulls one image at a time, so other pods wait too, as they do for a plain pull.
+const PULL_LIMIT: Duration = Duration::from_secs(600);
+/// What stands before a message: whether it is compressed, and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
+const PREFIX_BYTES: usize = 5;
+
+#[derive(Clone)]
+pub struct ImageService {
+    containerd: Channel,
+    peer: LocalClient,
+    denied: Arc<Denied>,
+    store: Arc<Store>,
+    gate: Gate,
+}
+
+impl ImageService {
+    /// Must be called inside a tokio runtime.
+    pub fn new(
+        socket: PathBuf,
+        peer: LocalClient,
+        denied: Arc<Denied>,
+        store: Arc<Store>,
+        starts: Arc<Starts>,
+    ) -> Self {
+        let containerd = containerd(socket);
+        let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store), starts);
+        Self { containerd, peer, denied, store, gate }
+    }
+
+    async fn pass_on(mut self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let is_usage = request.uri().path() == IMAGE_FS_INFO;
+        let (request, pulled) = match request.uri().path() {
+            PULL_IMAGE | IMAGE_STATUS => self.look_into(request).await?,
+            _ => (request, None),
+        };
+        let away = |error: tonic::transport::Error| {
+            Status::unavailable(format!("containerd does not answer; check containerd.socket: {error}"))
+        };
+        let response = self.containerd.ready().await.map_err(away)?.call(request).await.map_err(away)?;
+        // An error has its status in the headers.
+        match pulled {
+            _ if response.headers().contains_key("grpc-status") => Ok(response),
+            Some(image) => match self.gate.wait(&image, PULL_LIMIT).await {
+                Ok(()) => Ok(response),
+                Err(incomplete) => Err(Status::unavailable(incomplete.to_string())),
+            },
+            None if is_usage => self.add_store(response).await,
+            None => Ok(response),
+        }
+    }
+
+    /// containerd asks for a layer's usage once, when little of it has arrived, and never hears of preheated data or files.
+    async fn add_store(&self, response: Response<Body>) -> Result<Response<Body>, Status> {
+        let Ok(peer) = self.peer.status(PEER_DEADLINE).await else { return Ok(response) };
+        let rows = self.store.list(&Filters::default());
+        let unpacked = rows.iter().filter(|row| row.remote.is_none()).filter_map(|row| row.usage.as_ref());
+        let used_bytes = peer.store_bytes + unpacked.map(|usage| usage.bytes).sum::<u64>();
+        let (mut head, body) = response.into_parts();
+        let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
+        let body = body.map_err(|error| Status::unavailable(error.to_string()))?;
+        let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
+        let body = Full::new(with_usage_of_at_least(body.to_bytes(), used_bytes));
+        head.headers.remove("content-length");
+        Ok(Response::from_parts(head, Body::new(body.with_trailers(std::future::ready(trailers)))))
+    }
+
+    /// Returns the request to pass on, and the image if it is a pull.
+    async fn look_into(&self, request: Request<Body>) -> Result<(Request<Body>, Option<ImageSpec>), Status> {
+        let (head, body) = request.into_parts();
+        let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
+        let mut body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
+        let mut pulled = None;
+        if head.uri.path() == PULL_IMAGE {
+            self.note_login(&body).await;
+            pulled = message_of::<PullImageRequest>(&body).and_then(|pull| pull.image);
+        } else if let Some(spec) = message_of::<ImageRequest>(&body).and_then(|status| status.image) {
+            let needs_pull = self.denied.take(&spec.image)
+                || match self.gate.wait(&spec, STATUS_LIMIT).await {
+                    Ok(()) => false,
+                    // The pull brings a new login, and reports the cause if that does not help.
+                    Err(Incomplete::Stuck(_)) => true,
+                    Err(incomplete) => return Err(Status::unavailable(incomplete.to_string())),
+                };
+            if needs_pull {
+                let image = Some(ImageSpec { image: NO_IMAGE.into(), ..ImageSpec::default() });
+                body = framed(&ImageRequest { image, verbose: false });
+            }
+        }
+        Ok((Request::from_parts(head, Body::new(Full::new(body))), pulled))
+    }
+
+    async fn note_login(&self, pull: &Bytes) {
+        let Some(login) = login_of(pull) else { return };
+        let image = login.image.clone();
+        if let Err(error) = self.peer.put_login(login, PEER_DEADLINE).await {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(image, error, "failed to pass the image's registry credentials to the peer");
+        }
+    }
+}
+
+impl NamedService for ImageService {
+    const NAME: &'static str = "runtime.v1.ImageService";
+}
+
+impl Service<Request<Body>> for ImageService {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let this = self.clone();
+        Box::pin(async move { Ok(this.pass_on(request).await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+/// A compressed message is not looked into.
+fn message_of<M: Message + Default>(body: &Bytes) -> Option<M> {
+    M::decode(body.get(PREFIX_BYTES..).filter(|_| body[0] == 0)?).ok()
+}
+
+fn framed(message: &impl Message) -> Bytes {
+    [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat().into()
+}
+
+/// The kubelet reads only the first file system, which is that of containerd's default snapshotter.
+fn with_usage_of_at_least(body: Bytes, used_bytes: u64) -> Bytes {
+    let Some(mut info) = message_of::<ImageFsInfoResponse>(&body) else { return body };
+    if let Some(first) = info.image_filesystems.first_mut() {
+        first.used_bytes = first.used_bytes.max(Some(used_bytes));
+    }
+    framed(&info)
+}
+
+/// The login in a pull, if there is one.
+fn login_of(body: &Bytes) -> Option<PutLogin> {
+    let PullImageRequest { image, auth } = message_of(body)?;
+    let AuthConfig { username, password, auth, server_address, identity_token } = auth?;
+    let login = PutLogin { image: image?.image, username, password, auth, server_address, identity_token };
+    let is_empty = [&login.username, &login.auth, &login.identity_token].iter().all(|text| text.is_empty());
+    (!is_empty).then_some(login)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_is_found_and_not_shown() {
+        let frame = |compressed, message: &PullImageRequest| {
+            let mut frame = vec![compressed, 0, 0, 0, 0];
+            frame.extend(message.encode_to_vec());
+            Bytes::from(frame)
+        };
+        let image = Some(ImageSpec { image: "registry.example/app:1".into(), ..ImageSpec::default() });
+        let auth =
+            AuthConfig { username: "robot".into(), password: "s3cret".into(), ..AuthConfig::default() };
+        let with = PullImageRequest { image: image.clone(), auth: Some(auth) };
+        let found = login_of(&frame(0, &with)).unwrap();
+        assert_eq!((found.image.as_str(), found.password.as_str()), ("registry.example/app:1", "s3cret"));
+        assert!(!format!("{with:?} {found:?}").contains("s3cret"));
+        let without = PullImageRequest { image, auth: None };
+        let empty = PullImageRequest { auth: Some(AuthConfig::default()), ..with.clone() };
+        for other in [frame(1, &with), frame(0, &without), frame(0, &empty), Bytes::new()] {
+            assert_eq!(login_of(&other), None);
+        }
+    }
+}

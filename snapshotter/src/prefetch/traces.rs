@@ -1,0 +1,105 @@
+//! Records which chunks a starting container reads, and sends that access trace to the peer.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_chassis::OnEnd;
+use d7y_proto::local::RecordTrace;
+use d7y_types::LayerRef;
+
+use super::Prefetcher;
+use crate::keys::{is_container, without_docker_init};
+use crate::layers::Backing;
+use crate::meta::{RemoteLayer, Snapshot, visible};
+
+/// A start that touches nothing new for this long is handed to the peer, so that the next node need not wait for the
+/// window's end.
+const TRACE_QUIET: Duration = Duration::from_secs(1);
+/// Quiet periods in a row after which the start is over: what comes later is the application's work.
+const TRACE_QUIET_PERIODS: u32 = 3;
+/// How long handing a trace to the peer may take.
+const TRACE_DEADLINE: Duration = Duration::from_secs(30);
+
+impl Prefetcher {
+    /// On what the layers of a chain may stand. Nobody sees the reads of direct mounts: an image whose accesses are still
+    /// to be recorded goes without them.
+    pub async fn backing(&self, chain: &[Arc<Snapshot>]) -> Backing {
+        let Some((top, layers)) = image_of(chain) else { return Backing::Direct };
+        if self.trace_window.is_zero() || self.recorder.is_done(top.manifest) {
+            return Backing::Direct;
+        }
+        match self.announcer.announce(top.manifest, &top.reference, &layers, None).await {
+            Ok(announced) if announced.has_trace => Backing::Direct,
+            _ => Backing::Served,
+        }
+    }
+
+    /// Records, in the background, what the container that starts now touches. The peer adds it to the image's trace.
+    pub fn trace_start(self: &Arc<Self>, key: &str, parent: &str) {
+        let Ok(chain) = self.store.parents(parent) else { return };
+        if !is_container(key) {
+            return;
+        }
+        let Some((top, layers)) = image_of(&chain) else { return };
+        // Before the container's first read.
+        let digests = layers.iter().map(|layer| layer.task());
+        if self.trace_window.is_zero() || !self.recorder.begin(top.manifest, digests) {
+            return;
+        }
+        let (this, stopping, key) = (Arc::clone(self), self.tasks.shutdown().stopping(), key.to_owned());
+        self.tasks.spawn("access trace", OnEnd::Expected, async move {
+            stopping.run_until_cancelled(this.trace(&key, top, layers)).await;
+            Ok::<_, Infallible>(())
+        });
+    }
+
+    async fn trace(&self, key: &str, top: RemoteLayer, layers: Vec<LayerRef>) {
+        let announced = self.announcer.announce(top.manifest, &top.reference, &layers, None).await;
+        let handed_over = if announced.is_ok() { self.watch_start(key, &top).await } else { u64::MAX };
+        let touched = self.recorder.touched(top.manifest);
+        if let Some(trace) = self.recorder.end(top.manifest).filter(|_| touched > handed_over) {
+            self.hand_over(trace, &top).await;
+        }
+    }
+
+    /// Returns when the start is over: nothing new is touched any more, the container is gone, or the window ends.
+    /// Tells how many chunks the peer has been told of by then.
+    async fn watch_start(&self, key: &str, top: &RemoteLayer) -> u64 {
+        let end = tokio::time::Instant::now() + self.trace_window;
+        let (mut before, mut quiet, mut handed_over) = (0, 0, 0);
+        while quiet < TRACE_QUIET_PERIODS && tokio::time::Instant::now() < end && self.store.get(key).is_ok()
+        {
+            tokio::time::sleep(TRACE_QUIET).await;
+            let touched = self.recorder.touched(top.manifest);
+            quiet = if touched == before && touched > 0 { quiet + 1 } else { 0 };
+            before = touched;
+            if quiet == 1
+                && let Some(trace) = self.recorder.so_far(top.manifest)
+            {
+                self.hand_over(trace, top).await;
+                handed_over = touched;
+            }
+        }
+        handed_over
+    }
+
+    async fn hand_over(&self, trace: RecordTrace, top: &RemoteLayer) {
+        if let Err(error) = self.peer.record_trace(trace, TRACE_DEADLINE).await {
+            let cause = &error as &dyn std::error::Error;
+            tracing::info!(
+                image = top.reference,
+                error = cause,
+                "failed to send an image's recorded read order (access trace) to the peer"
+            );
+        }
+    }
+}
+
+/// The topmost layer of an image, which names it, and all its layers, the bottom one first. `chain` has the topmost
+/// first.
+fn image_of(chain: &[Arc<Snapshot>]) -> Option<(RemoteLayer, Vec<LayerRef>)> {
+    let top = without_docker_init(chain).first()?.remote.clone()?;
+    let layers = visible(chain).iter().rev().filter_map(|row| Some(row.remote.as_ref()?.layer.clone()));
+    Some((top, layers.collect()))
+}

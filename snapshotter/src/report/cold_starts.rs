@@ -1,0 +1,28 @@
+//! The numbers of cold starts by their time, told to the peer for the console.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_peer_client::{ClientError, LocalClient};
+
+use crate::layers::starts::Starts;
+
+/// As often as the peer beats by default.
+const EVERY: Duration = Duration::from_secs(5);
+
+/// Tells each change, and a peer that has restarted all again; never ends.
+pub(crate) async fn tell(peer: LocalClient, starts: Arc<Starts>) {
+    let (link, mut told) = (peer.link(), None);
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let (connection, counts) = (*link.borrow(), starts.cold());
+        if counts.iter().all(|count| *count == 0) || told == Some((connection, counts)) {
+            continue;
+        }
+        // An older peer does not know the request.
+        if let Ok(()) | Err(ClientError::Refused { .. }) = peer.set_cold_starts(counts.to_vec(), EVERY).await
+        {
+            told = Some((connection, counts));
+        }
+    }
+}

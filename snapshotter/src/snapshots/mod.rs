@@ -1,0 +1,151 @@
+//! The directories of snapshots, and the overlay mounts that containerd is given for them.
+
+pub mod id_maps;
+pub mod overlay;
+pub mod unknown;
+mod upper;
+mod usage;
+
+use std::collections::HashSet;
+use std::fs;
+use std::sync::Arc;
+
+use d7y_fuse::mounts::{IdMappedMounts, Stacked};
+use d7y_proto::snapshots::Mount;
+
+use self::id_maps::IdMaps;
+use self::overlay::{Access, Stack, Upper};
+use crate::error::{SnapshotError, blocking};
+use crate::keys::image_volume;
+use crate::layers::{ChainLayer, LayerError, Mounted, Needs, Width};
+use crate::meta::{Filters, Kind, MetaError, NewSnapshot, Snapshot, SnapshotId, Store, as_mounted};
+use crate::place::{Place, numbers_in};
+
+/// All options of a mount have a page of 4 KiB. containerd shortens the names of layers, where they lie below one directory.
+const LONG_OPTION: usize = 3 << 10;
+
+pub struct Snapshots {
+    store: Arc<Store>,
+    place: Place,
+    id_mapped: IdMappedMounts,
+}
+
+impl Snapshots {
+    pub fn new(store: Arc<Store>, place: Place, id_mapped: IdMappedMounts) -> Self {
+        Self { store, place, id_mapped }
+    }
+
+    /// Refuses a snapshot that cannot be made, before any layer is mounted for it.
+    pub fn check_new(&self, new: &NewSnapshot) -> Result<(), SnapshotError> {
+        if self.store.get(&new.name).is_ok() {
+            return Err(MetaError::AlreadyExists(new.name.clone()).into());
+        }
+        self.check_id_maps(new)
+    }
+
+    pub async fn create_on(
+        self: &Arc<Self>,
+        mounted: Mounted,
+        kind: Kind,
+        new: NewSnapshot,
+    ) -> Result<Vec<Mount>, SnapshotError> {
+        let (this, lowers, width) = (Arc::clone(self), mounted.lowers.clone(), mounted.width);
+        let stack = blocking(move || {
+            let row = this.store.create(kind, new)?;
+            let made = this.make_directories(&row, lowers.first().map(|lower| lower.as_path()));
+            if let Err(error) = made {
+                this.store.remove(&row.name)?;
+                return Err(error);
+            }
+            this.stack(&row, lowers, width)
+        })
+        .await?;
+        Ok(stack.mounts())
+    }
+
+    pub fn needs(&self) -> Needs {
+        let all = self.store.list(&Filters::default());
+        let parts = |rows: &mut dyn Iterator<Item = &Arc<Snapshot>>| {
+            let chains = rows.filter_map(|row| self.store.chain(&row.name).ok());
+            chains
+                .flat_map(|chain| as_mounted(&chain))
+                .flatten()
+                .map(|remote| (remote.layer.task(), remote.chain_id))
+                .collect()
+        };
+        let parents: HashSet<_> = all.iter().map(|row| &row.parent).collect();
+        Needs {
+            containers: parts(&mut all.iter().filter(|row| row.kind != Kind::Committed)),
+            images: parts(&mut all.iter().filter(|row| !parents.contains(&row.name))),
+        }
+    }
+
+    /// A directory is made after its row, and numbers are never used twice: one without a row is garbage. Unless it is
+    /// marked as kept, or a container stands on it: then its row was lost. One that cannot be deleted does not keep the
+    /// others.
+    pub fn delete_garbage(&self) -> Result<(), SnapshotError> {
+        let directory = self.place.snapshots();
+        let found = numbers_in(&directory).map_err(SnapshotError::file(&directory))?;
+        let alive: HashSet<_> = self.store.list(&Filters::default()).iter().map(|row| row.id).collect();
+        let is_garbage = |id: &SnapshotId| !alive.contains(id) && !self.place.kept(*id).exists();
+        let garbage: Vec<_> = found.into_iter().map(SnapshotId).filter(is_garbage).collect();
+        if garbage.is_empty() {
+            return Ok(());
+        }
+        let (stacked, mut deleted) = (Stacked::read().map_err(LayerError::from)?, Ok(()));
+        for path in garbage.into_iter().map(|id| self.place.snapshot(id)).filter(|path| !stacked.has(path)) {
+            deleted = deleted.and(fs::remove_dir_all(&path).map_err(SnapshotError::file(&path)));
+        }
+        deleted
+    }
+
+    pub fn chain_layers(&self, chain: &[Arc<Snapshot>]) -> Vec<ChainLayer> {
+        let layers = as_mounted(chain).into_iter().zip(chain);
+        layers
+            .map(|(remote, row)| {
+                remote
+                    .map(Box::new)
+                    .map_or_else(|| ChainLayer::Directory(self.place.upper(row.id)), ChainLayer::Remote)
+            })
+            .collect()
+    }
+
+    pub fn stack(
+        &self,
+        row: &Snapshot,
+        lowers: Vec<std::path::PathBuf>,
+        width: Option<Width>,
+    ) -> Result<Stack, SnapshotError> {
+        let own =
+            |access| Upper { directory: self.place.upper(row.id), work: self.place.work(row.id), access };
+        let upper = match row.kind {
+            Kind::View if lowers.is_empty() => Some(own(Access::ReadOnly)),
+            Kind::View => None,
+            Kind::Active | Kind::Committed => Some(own(Access::ReadWrite)),
+        };
+        let is_copy = |id_maps: &IdMaps| lowers.first().is_some_and(|lower| id_maps.are_in(lower));
+        let id_maps = IdMaps::from_labels(&row.labels)?.filter(|id_maps| !is_copy(id_maps));
+        let is_long = lowers.iter().map(|lower| lower.as_os_str().len() + 1).sum::<usize>() > LONG_OPTION;
+        let lowers = match id_maps.is_some() || is_long {
+            true => self.place.below_one_directory(lowers).map_err(LayerError::from)?,
+            false => lowers,
+        };
+        // No container's record names an image volume, so any of them may be shared with a virtual machine.
+        let xino = width.map(|width| width == Width::Wide || image_volume(&row.name).is_some());
+        Ok(Stack { upper, lowers, id_maps, xino })
+    }
+
+    /// Refuses owners that cannot be given: better no container than one whose files belong to nobody.
+    fn check_id_maps(&self, new: &NewSnapshot) -> Result<(), SnapshotError> {
+        let (Some(id_maps), IdMappedMounts::Refused(why)) =
+            (IdMaps::from_labels(&new.labels)?, &self.id_mapped)
+        else {
+            return Ok(());
+        };
+        let is_copy = |parent: &Arc<Snapshot>| id_maps.are_in(&self.place.upper(parent.id));
+        match self.store.parents(&new.parent)?.first().is_some_and(is_copy) {
+            true => Ok(()),
+            false => Err(SnapshotError::NoIdMaps(why.clone())),
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Takes over from an earlier snapshotter, makes the owners of the folders, and spawns their tasks.
+
+mod session;
+mod sockets;
+
+use std::convert::Infallible;
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::sync::Arc;
+
+use anyhow::Context;
+use d7y_chassis::listen;
+use d7y_chassis::metrics::{self, Health};
+use d7y_chassis::obstacle::{self, Obstacle};
+use d7y_chassis::spans::{SpanCounts, Spans};
+use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_fuse::mounts::IdMappedMounts;
+use d7y_fuse::{Session, inherited};
+use d7y_peer_client::LocalClient;
+use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
+use d7y_types::Ids;
+use tokio::net::UnixListener;
+use tokio::runtime::Handle;
+use tokio_stream::wrappers::UnixListenerStream;
+use tokio_util::task::TaskTracker;
+use tonic::transport::Server;
+
+use self::sockets::{Inherited, Sockets};
+use crate::config::Config;
+use crate::container::{Containers, orphans};
+use crate::containerd::differ::Differ;
+use crate::daemon::DAEMON;
+use crate::images::Images;
+use crate::images::announce::Announcer;
+use crate::images::blobs::{AwaitedBlobs, BlobKeeper, Blobs};
+use crate::layers::recorder::Recorder;
+use crate::layers::slow_reads::SlowReads;
+use crate::layers::starts::Starts;
+use crate::layers::{
+    Connection, Disks, DisksParts, Driver, Failures, LayerFilesystem, Layers, LayersParts, Reader, Registry,
+    earlier, id_mapped_mounts,
+};
+use crate::meta::format::RootFormat;
+use crate::meta::{MetaError, Store};
+use crate::metrics::Metrics;
+use crate::parts::Parts;
+use crate::place::Place;
+use crate::pods::ImageService;
+use crate::pull::Puller;
+use crate::report::Reporter;
+use crate::resolve::{ContainerdContent, Resolver};
+use crate::service::Snapshotter;
+use crate::snapshots::{Snapshots, unknown};
+use crate::vm::Guests;
+use crate::volumes::{self, Records};
+
+/// Requests of one connection at once: containerd sends all of a node's over one.
+const MAX_CONCURRENT_REQUESTS: u32 = 1024;
+
+/// Takes over what an earlier snapshotter left, binds every socket, then spawns the snapshotter's tasks.
+pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
+    d7y_chassis::raise_descriptor_limit();
+    let mut inherited = inherited::take();
+    let sockets = Sockets::open(&config, &mut inherited)?;
+    let mut observability = Vec::new();
+    if let Some(address) = config.metrics.listen {
+        observability.push(listen::bind(address, "metrics.listen").await?);
+    }
+    let mut registry = metrics::registry(DAEMON.name, DAEMON.version);
+    let own_metrics = Metrics::new();
+    own_metrics.register(&mut registry);
+    let counts = SpanCounts::register(&mut registry);
+    let instance = nix::unistd::gethostname().unwrap_or_default();
+    let spans = Spans::start(&config.tracing, &DAEMON, &instance.to_string_lossy(), counts, &tasks)?;
+    let health = Health::new();
+
+    obstacle::writable_directory(&config.root_directory, "rootDirectory")?;
+    obstacle::writable_directory(&config.run_directory, "runDirectory")?;
+    // Before anything below it is touched: the FUSE mount there is one snapshotter's.
+    let lock = obstacle::lock(&config.run_directory, "runDirectory")?;
+    let format = RootFormat::check(&config.root_directory)?;
+    let (parts, session) = take_over(&config, &tasks, own_metrics, spans, inherited).await?;
+    let (images, reporter) = (Arc::new(Images::new(&parts)), Arc::new(Reporter::new(&parts)));
+    let containers = Arc::new(Containers::new(&parts, images.clone(), reporter.clone()));
+    let puller = Puller::new(&parts, images.clone(), reporter.clone());
+    images.look_at_images();
+    // After the last step that can refuse the start, and before the first request that mounts a layer.
+    format.raise()?;
+
+    let views = reporter.views(keep_images(&parts, &images, &containers));
+    metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
+    inform_peer(&parts, reporter, session);
+    if !config.volumes.kubelet_directories.is_empty() {
+        let (records, directories) =
+            (Records::new(&config.run_directory), config.volumes.kubelet_directories.clone());
+        supervise(&tasks, "model volumes", volumes::serve(directories, records.clone()));
+        supervise(&tasks, "failing volumes", volumes::report_failures(records));
+    }
+    let denied = containers.denied();
+    serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images, lock));
+    if let Some((listener, containerd)) = sockets.images.zip(config.containerd.socket.clone()) {
+        serve_kubelet(
+            &tasks,
+            listener,
+            ImageService::new(containerd, parts.peer, denied, parts.store, parts.starts),
+        );
+    }
+    Ok(())
+}
+
+fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>) {
+    let Parts { config, tasks, peer, layers, .. } = parts.clone();
+    supervise(&tasks, "peer watch", session::watch_peer(peer.clone(), config.peer.socket.clone()));
+    supervise(&tasks, "peer link", session::follow_peer(peer.clone(), session.clone(), layers.clone()));
+    session::watch_session(&tasks, session);
+    let informed = peer.clone();
+    supervise(&tasks, "starts", async move { reporter.inform(informed).await });
+    supervise(&tasks, "pins", async move {
+        layers.pins().tell(&peer, |tasks, deadline| peer.pin_layers(tasks, deadline)).await
+    });
+}
+
+/// Spawns the tasks that make images complete, at the peer and in containerd's content store, and that clean up after them.
+fn keep_images(parts: &Parts<'_>, images: &Arc<Images>, containers: &Arc<Containers>) -> Arc<AwaitedBlobs> {
+    let Parts { config, tasks, peer, store, layers, differ, .. } = parts.clone();
+    let ([listed, swept, stalled], containers) = ([images; 3].map(Arc::clone), Arc::clone(containers));
+    supervise(&tasks, "layers of images", async move { listed.inform_peer().await });
+    supervise(&tasks, "idle mounts", async move { swept.sweep_idle().await });
+    let Some((socket, differ)) = config.containerd.socket.as_ref().zip(differ) else { return Arc::default() };
+    supervise(&tasks, "stale leases", async move { containers.end_stale_leases(&differ).await });
+    supervise(&tasks, "local blobs", async move { stalled.offer_stalled().await });
+    let keeper = BlobKeeper::new(Blobs::new(socket, peer), config.containerd.clone(), store, layers);
+    let awaited = keeper.awaited();
+    supervise(&tasks, "blobs for containerd", keeper.run());
+    awaited
+}
+
+async fn take_over<'a>(
+    config: &'a Config,
+    tasks: &Tasks,
+    metrics: Metrics,
+    spans: Spans,
+    inherited: Inherited,
+) -> anyhow::Result<(Parts<'a>, Arc<Session>)> {
+    let place = Place::create(&config.root_directory, &config.run_directory)
+        .context("cannot make rootDirectory or runDirectory")?;
+    let peer = LocalClient::new(&config.peer.socket);
+    let store = open_rows(config, &place)?;
+    let registry = Arc::new(Registry::open(&place.records(), &place.mount_points())?);
+    let (recorder, starts) = (Arc::new(Recorder::default()), Arc::new(Starts::default()));
+    let reader = Arc::new(Reader {
+        peer: peer.clone(),
+        runtime: Handle::current(),
+        waiting: TaskTracker::new(),
+        deadline: config.read_deadline.get(),
+        metrics: metrics.clone(),
+        recorder: Arc::clone(&recorder),
+        starts: Arc::clone(&starts),
+        slow_reads: report_slow_reads(tasks, Arc::clone(&store)),
+        failures: Failures::default(),
+        turns: Default::default(),
+        warned: Default::default(),
+        spans: spans.clone(),
+        ids: Ids::new(RandomState::new().build_hasher().finish()),
+    });
+    let filesystem = Arc::new(LayerFilesystem::new(&place.fuse(), reader));
+    let connection = Connection::find(inherited, &peer, &place, config.driver).await?;
+    if !connection.is_live() {
+        orphans::kill_containers(tasks, config.containerd.socket.clone(), &place, &registry);
+    }
+    let (id_mapped, is_new) = (probe_driver(connection.driver, &place).await, !connection.is_live());
+    let parts = LayersParts {
+        peer: peer.clone(),
+        registry,
+        filesystem: Arc::clone(&filesystem),
+        driver: connection.driver,
+        inode_numbers: config.inode_numbers,
+        place: place.clone(),
+        metrics: metrics.clone(),
+    };
+    let (layers, disks, guests) = adopt(config, tasks, parts, !is_new)?;
+    let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
+    session::keep_at_service_manager(&session, is_new);
+    let parts = Parts {
+        config,
+        tasks: tasks.clone(),
+        snapshots: Arc::new(Snapshots::new(Arc::clone(&store), place.clone(), id_mapped)),
+        announcer: Arc::new(Announcer::new(peer.clone(), config.containerd.clone())),
+        resolver: resolver(config).map(Arc::new),
+        differ: config.containerd.socket.clone().map(Differ::new).map(Arc::new),
+        guests: Arc::new(guests),
+        peer,
+        metrics,
+        spans,
+        place,
+        store,
+        layers,
+        disks,
+        recorder,
+        starts,
+    };
+    Ok((parts, session))
+}
+
+fn report_slow_reads(tasks: &Tasks, store: Arc<Store>) -> Arc<SlowReads> {
+    let reads = Arc::new(SlowReads::default());
+    let reported = Arc::clone(&reads);
+    supervise(tasks, "slow reads", async move { reported.report(&store).await });
+    reads
+}
+
+fn resolver(config: &Config) -> Option<Resolver> {
+    let content = ContainerdContent::new(config.containerd.socket.clone()?);
+    Some(Resolver::new(Arc::new(content)).with_soci(config.soci_indexes))
+}
+
+/// Takes over the previous snapshotter's layers, disks and guests. `live` says that its FUSE connection outlived it.
+fn adopt(
+    config: &Config,
+    tasks: &Tasks,
+    parts: LayersParts,
+    live: bool,
+) -> anyhow::Result<(Arc<Layers>, Arc<Disks>, Guests)> {
+    let (registry, filesystem) = (Arc::clone(&parts.registry), Arc::clone(&parts.filesystem));
+    let (place, metrics) = (parts.place.clone(), parts.metrics.clone());
+    let layers = Arc::new(Layers::new(parts));
+    let parts = DisksParts {
+        layers: Arc::clone(&layers),
+        registry,
+        filesystem,
+        place: place.clone(),
+        metrics: metrics.clone(),
+    };
+    let disks = Arc::new(Disks::adopt(parts, live));
+    layers.adopt(live)?;
+    let (guests, without_disk) =
+        Guests::adopt(place.clone(), Arc::clone(&disks), metrics, config.vm.writable_disk_size.as_u64());
+    orphans::kill_guests(tasks, config.containerd.socket.clone(), &place, without_disk);
+    Ok((layers, disks, guests))
+}
+
+/// Finds out whether the driver supports idmapped mounts, and logs the result.
+async fn probe_driver(driver: Driver, place: &Place) -> IdMappedMounts {
+    tracing::info!(?driver, "selected the driver for mounting layers");
+    let id_mapped = id_mapped_mounts(driver, place).await;
+    match &id_mapped {
+        IdMappedMounts::Work => tracing::info!("containers with a user namespace start lazily"),
+        IdMappedMounts::Refused(why) => {
+            tracing::info!("{why}: containers with a user namespace do not start lazily");
+        }
+    }
+    id_mapped
+}
+
+fn open_rows(config: &Config, place: &Place) -> anyhow::Result<Arc<Store>> {
+    let store = Store::open(&place.database(), &place.rows());
+    let store = Arc::new(store.map_err(|error| database_obstacle(error, config))?);
+    unknown::keep(&store, place)?;
+    store.with_database(|database| earlier::bring_over(database, place))??;
+    Ok(store)
+}
+
+fn database_obstacle(error: MetaError, config: &Config) -> anyhow::Error {
+    match error {
+        MetaError::Database(redb::Error::DatabaseAlreadyOpen) => {
+            Obstacle::Twice { path: config.root_directory.clone(), key: "rootDirectory" }.into()
+        }
+        other => anyhow::Error::from(other).context("cannot open the snapshot database"),
+    }
+}
+
+fn serve_containerd(tasks: &Tasks, listener: UnixListener, snapshotter: Snapshotter) {
+    let closing = tasks.shutdown().closing();
+    let serving = Server::builder()
+        .max_concurrent_streams(MAX_CONCURRENT_REQUESTS)
+        .add_service(SnapshotsServer::new(snapshotter))
+        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing.cancelled_owned());
+    tasks.spawn("snapshots service", OnEnd::Fatal, tasks.shutdown().under_way(serving));
+}
+
+fn serve_kubelet(tasks: &Tasks, listener: UnixListener, images: ImageService) {
+    let closing = tasks.shutdown().closing();
+    let serving = Server::builder()
+        .add_service(images)
+        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), closing.cancelled_owned());
+    tasks.spawn("image service", OnEnd::Fatal, tasks.shutdown().under_way(serving));
+}
+
+fn supervise(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    let stopping = tasks.shutdown().stopping();
+    tasks.spawn(name, OnEnd::Fatal, async move {
+        stopping.run_until_cancelled(work).await;
+        Ok::<_, Infallible>(())
+    });
+}
