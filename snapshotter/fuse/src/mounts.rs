@@ -88,11 +88,12 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
         options.flag("directio");
     }
     let options = options.finish()?;
-    // A file-backed EROFS names its backing device info `erofs-N` with a number of its own, and nothing leads from
-    // the mount to it. So: the ones that appeared while mounting, one mount at a time.
-    static MOUNTING: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = MOUNTING.lock();
-    let before = erofs_backing_devices();
+    // A file-backed EROFS names its backing device info `erofs-N` with a rising number, and nothing leads from the mount to it.
+    // So one mount is made at a time, and it has the highest number. That is usually the last one's plus one.
+    static LAST_NUMBER: Mutex<u64> = Mutex::new(0);
+    let mut number = LAST_NUMBER.lock();
+    let exists = |number| Path::new(BACKING_DEVICES).join(erofs_name(number)).exists();
+    let was_free = !exists(*number + 1);
     let with = |options: &OsStr| {
         mount(Some(source.bootstrap), target, Some("erofs"), MsFlags::MS_RDONLY, Some(options))
     };
@@ -102,10 +103,9 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
         mounted => mounted,
     };
     mounted.map_err(mount_error("erofs", target))?;
-    for name in erofs_backing_devices().iter().filter(|name| !before.contains(name)) {
-        if let Err(error) = write_read_ahead(name, source.read_ahead_kb) {
-            tracing::warn!(%error, target = %target.display(), "failed to set the EROFS read-ahead; using the kernel's default");
-        }
+    *number = if was_free && exists(*number + 1) { *number + 1 } else { highest_erofs_number() };
+    if let Err(error) = write_read_ahead(&erofs_name(*number), source.read_ahead_kb) {
+        tracing::warn!(%error, target = %target.display(), "failed to set the EROFS read-ahead; using the kernel's default");
     }
     Ok(())
 }
@@ -268,10 +268,15 @@ fn mount_error(file_system: &'static str, target: &Path) -> impl FnOnce(Os) -> M
 
 const BACKING_DEVICES: &str = "/sys/class/bdi";
 
-fn erofs_backing_devices() -> Vec<OsString> {
-    let Ok(entries) = std::fs::read_dir(BACKING_DEVICES) else { return Vec::new() };
-    let names = entries.filter_map(|entry| Some(entry.ok()?.file_name()));
-    names.filter(|name| name.as_encoded_bytes().starts_with(b"erofs-")).collect()
+fn erofs_name(number: u64) -> OsString {
+    format!("erofs-{number}").into()
+}
+
+fn highest_erofs_number() -> u64 {
+    let entries = std::fs::read_dir(BACKING_DEVICES).into_iter().flatten().flatten();
+    let numbers =
+        entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("erofs-")?.parse().ok());
+    numbers.max().unwrap_or_default()
 }
 
 fn write_read_ahead(backing_device: &OsStr, kb: u32) -> io::Result<()> {

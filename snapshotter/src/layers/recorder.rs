@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 /// Runs per trace; a trace is advice, and the later part of it is worth the least.
 pub const MAX_RUNS: usize = 64 << 10;
-/// Images recorded at once; others go without a trace.
-const MAX_RECORDINGS: usize = 16;
+/// Images recorded at once; others go without a trace. A node has at most 110 pods by default.
+const MAX_RECORDINGS: usize = 128;
 /// Images remembered as recorded; when there are more, some may be recorded again.
 const MAX_DONE: usize = 4096;
 /// The starts of one image that are recorded. The first may be an init container or a debug shell.
