@@ -45,6 +45,9 @@ END
     awk "BEGIN { print \"result $1\", $ended - $began, $(sent_of safetensors) / $BYTES }"
 }
 
+# use_cubic PID: it is the default of the usual cloud images. A namespace may choose it only for its routes.
+use_cubic() { nsenter -t "$1" -n sh -c 'ip route | sed "s/ linkdown//; s/.*/route change & congctl cubic/" | ip -batch -'; }
+
 remove() { kubectl delete pod "$@" >/dev/null; }
 is_unused() { ! cluster on n2 pgrep -f 'd7y mount --volume'; }
 load() { echo "python $LOADERS/weights.py $*"; }
@@ -79,7 +82,7 @@ cp "$HERE/weights.py" share/loaders/
 mkdir -p images/shell
 for name in bin lib lib64; do ln -s "usr/$name" "images/shell/$name"; done
 cluster push shell:1 images/shell
-sysctl -qw net.ipv4.tcp_congestion_control=cubic
+use_cubic $$
 FIRST_BYTE_MS=30 start_hub "$ORIGIN_CONNECTION"
 publish
 kubectl label node n1 central=yes >/dev/null
@@ -90,7 +93,7 @@ rolled_out
 await_swarm n1 n2
 await_driver n2
 for peer in $(pgrep -x d7y-peer); do
-    nsenter -t "$peer" -n sysctl -qw net.ipv4.tcp_congestion_control=cubic
+    use_cubic "$peer"
     "$BENCH" limit-flows "$peer" 4000 "$FLOW"
 done
 for node in n1 n2; do shape $node "${LINK_MBIT}mbit"; done
