@@ -32,16 +32,32 @@ impl EarlyParent {
         let (task, this) = (self.content.task(), Arc::new(self));
         let source = move |numbers: Range<u32>| {
             let next = move |(this, stream, mut numbers): (Arc<Self>, Option<OpenStream>, Range<u32>)| async move {
-                let mut stream = match stream {
-                    Some(stream) => stream,
-                    None => this.request(numbers.clone()).await?,
+                let rest = numbers.clone();
+                numbers.next()?;
+                // A parent frees a piece's scratch space when it stages the piece, perhaps while sending it. It then has it in order.
+                let (piece, stream) = match this.take(stream, layout, rest.clone()).await {
+                    None => this.take(None, layout, rest).await?,
+                    taken => taken?,
                 };
-                let piece = this.receive(&mut stream, layout, numbers.next()?).await?;
                 Some((piece, (this, Some(stream), numbers)))
             };
             stream::unfold((this.clone(), None, numbers), next).boxed()
         };
         Some(EarlyPieces::new(store, task, layout, staging.len(), Box::new(source)))
+    }
+
+    /// The first of these pieces, from a new request unless one is open.
+    async fn take(
+        &self,
+        stream: Option<OpenStream>,
+        layout: Layout,
+        numbers: Range<u32>,
+    ) -> Option<((u32, Signed, Bytes), OpenStream)> {
+        let mut stream = match stream {
+            Some(stream) => stream,
+            None => self.request(numbers.clone()).await?,
+        };
+        Some((self.receive(&mut stream, layout, numbers.start).await?, stream))
     }
 
     async fn request(&self, numbers: Range<u32>) -> Option<OpenStream> {
