@@ -4,7 +4,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use d7y_chassis::Spans;
-use d7y_chassis::obstacle::DirectoryLock;
 use d7y_chassis::spans::About;
 use d7y_proto::snapshots::snapshots_server::Snapshots;
 use d7y_proto::snapshots::{
@@ -39,20 +38,12 @@ pub struct Snapshotter {
     puller: Arc<Puller>,
     containers: Arc<Containers>,
     images: Arc<Images>,
-    /// Of the run directory.
-    _lock: DirectoryLock,
 }
 
 impl Snapshotter {
-    pub fn new(
-        parts: &Parts<'_>,
-        puller: Puller,
-        containers: Arc<Containers>,
-        images: Arc<Images>,
-        lock: DirectoryLock,
-    ) -> Self {
+    pub fn new(parts: &Parts<'_>, puller: Puller, containers: Arc<Containers>, images: Arc<Images>) -> Self {
         let Parts { store, snapshots, spans, .. } = parts.clone();
-        Self { store, snapshots, spans, puller: Arc::new(puller), containers, images, _lock: lock }
+        Self { store, snapshots, spans, puller: Arc::new(puller), containers, images }
     }
 
     /// Answers `AlreadyExists` for a lazy layer, so that containerd does not download it, and mounts for everything else.

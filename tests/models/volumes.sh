@@ -19,6 +19,7 @@ shows() { status | grep -E "$1"; }
 publish a source=hf://org/open & publish b source=hf://org/open; wait $!
 shows '^hf://org/open +[0-9]{1,2} % .* team/a +downloading'
 is "$(device a)" = "$(device b)"
+is "$(grep -c "/pods/[ab]/mount fuse.d7y ro,nosuid,nodev" /proc/mounts)" = 2
 hurry seed
 await shows '100 % .* team/a +complete after'
 is "$(received seed origin)" -lt $((33 << 20))
@@ -30,7 +31,8 @@ refused Read-only touch pods/b/mount/new
 publish gated source=hf://org/gated complete=true +HF_TOKEN=hf_good
 shows '100 % .* team/gated'
 has_files gated org/gated
-refused '401 Unauthorized' publish none source=hf://org/gated
+refused '401 Unauthorized.*no nodePublishSecretRef' publish none source=hf://org/gated
+refused 'the attributes include and exclude leave none' publish none source=hf://org/open include='*.pt'
 refused '401 Unauthorized' publish none source=hf://org/gated +HF_TOKEN=hf_wrong
 publish other source=hf://org/gated +HF_TOKEN=hf_other include='*.bin' exclude=model-2.bin
 is "$(ls pods/other/mount)" = model-1.bin

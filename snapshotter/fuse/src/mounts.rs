@@ -103,9 +103,13 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
         mounted => mounted,
     };
     mounted.map_err(mount_error("erofs", target))?;
-    *number = if was_free && exists(*number + 1) { *number + 1 } else { highest_erofs_number() };
-    if let Err(error) = write_read_ahead(&erofs_name(*number), source.read_ahead_kb) {
-        tracing::warn!(%error, target = %target.display(), "failed to set the EROFS read-ahead; using the kernel's default");
+    // Another process may have mounted one meanwhile.
+    let first = if was_free && exists(*number + 1) { *number + 1 } else { highest_erofs_number() };
+    for new in (first..).take_while(|new| *new == first || exists(*new)) {
+        *number = new;
+        if let Err(error) = write_read_ahead(&erofs_name(new), source.read_ahead_kb) {
+            tracing::warn!(%error, target = %target.display(), "failed to set the EROFS read-ahead; using the kernel's default");
+        }
     }
     Ok(())
 }
@@ -168,9 +172,18 @@ pub fn mount_overlay_with_xino(
 
 /// Makes `source` visible at `target`, read-only.
 pub fn bind_read_only(source: &Path, target: &Path) -> Result<(), MountError> {
+    bind(source, target, MsFlags::empty())
+}
+
+/// The same for a mount of data, which keeps `nosuid` and `nodev`.
+pub fn bind_data(source: &Path, target: &Path) -> Result<(), MountError> {
+    bind(source, target, MsFlags::MS_NOSUID | MsFlags::MS_NODEV)
+}
+
+fn bind(source: &Path, target: &Path, flags: MsFlags) -> Result<(), MountError> {
     const NONE: Option<&str> = None;
     mount(Some(source), target, NONE, MsFlags::MS_BIND, NONE).map_err(mount_error("bind", target))?;
-    let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
+    let flags = flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
     mount(NONE, target, NONE, flags, NONE).map_err(|errno| {
         if let Err(error) = unmount_lazy(target) {
             tracing::warn!(%error, "failed to remove a writable bind mount");

@@ -204,7 +204,7 @@ fn driver_of(mount: &MountPoint) -> Option<Driver> {
     }
 }
 
-/// Leaves the overlays of guests to `lost::kill_containers`, because those on complete layers still work.
+/// Leaves the overlays of guests to `container::orphans::kill_containers`, because those on complete layers still work.
 fn clear(place: &Place) -> Result<(), SessionError> {
     for directory in [place.disk_mount_points(), place.mount_points(), place.fuse()] {
         for mount in mounts::mount_points_below(&directory)? {

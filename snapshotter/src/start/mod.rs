@@ -77,6 +77,10 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     obstacle::writable_directory(&config.run_directory, "runDirectory")?;
     // Before anything below it is touched: the FUSE mount there is one snapshotter's.
     let lock = obstacle::lock(&config.run_directory, "runDirectory")?;
+    tasks.on_flush("lock of the run directory", async move {
+        drop(lock);
+        Ok(())
+    });
     let format = RootFormat::check(&config.root_directory)?;
     let (parts, session) = take_over(&config, &tasks, own_metrics, spans, inherited).await?;
     let (images, reporter) = (Arc::new(Images::new(&parts)), Arc::new(Reporter::new(&parts)));
@@ -96,7 +100,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         supervise(&tasks, "failing volumes", volumes::report_failures(records));
     }
     let denied = containers.denied();
-    serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images, lock));
+    serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images));
     if let Some((listener, containerd)) = sockets.images.zip(config.containerd.socket.clone()) {
         serve_kubelet(
             &tasks,

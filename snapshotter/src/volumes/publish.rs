@@ -194,7 +194,12 @@ fn last_error(stderr: &str) -> String {
     let message = stderr.rsplit_once("d7y: cannot mount: ").or_else(|| stderr.rsplit_once("d7y: "));
     let lines = message.map_or(stderr, |(_, message)| message).lines().map(str::trim);
     let lines = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>();
-    if lines.is_empty() { "d7y mount has ended without a message".to_owned() } else { lines.join("; ") }
+    let text =
+        if lines.is_empty() { "d7y mount has ended without a message".to_owned() } else { lines.join("; ") };
+    // A pod has attributes and a Secret instead of flags and variables.
+    text.replace("--include and --exclude", "the attributes include and exclude")
+        .replace("; add -r", "")
+        .replace("none was given", "the volume has no nodePublishSecretRef")
 }
 
 fn now_ms() -> u64 {

@@ -33,8 +33,8 @@ struct Thresholds {
 pub fn frees_the_disk(lab: &Lab, cluster: &Cluster, node: &D7yNode) -> Result<()> {
     let (cri, mountpoint) = (Cri::default(), Cri::default().image_fs(&node.node)?.mountpoint);
     let (capacity, _) = disk(&mountpoint)?;
-    wait_until("half of the disk is the limit", || {
-        Ok(metric(&node.peer.service, "d7y_peer_store_limit_bytes", &[])? == capacity / 2)
+    wait_until("three quarters of the disk are the limit", || {
+        Ok(metric(&node.peer.service, "d7y_peer_store_limit_bytes", &[])? == capacity / 4 * 3)
     })?;
 
     let images = (0..IMAGES).map(|number| pod(lab, number)).collect::<Result<Vec<_>>>()?;

@@ -207,7 +207,7 @@ impl Access {
         let Some(file) = plain_file(asked).filter(|_| asked.is_anonymous_at_hub()) else { return false };
         // The digest in a hub's header proves nothing: a repository can hold a pointer without its file.
         let probe = || async {
-            let anonymous = FileAccess::of_stranger();
+            let anonymous = FileAccess::default().for_pod();
             let shown = Box::pin(key::at_origin(&self.origin, file, &anonymous));
             let Ok(Ok(shown)) = tokio::time::timeout(ANONYMOUS_TIMEOUT, shown).await else { return false };
             self.key_of(layer, KeyKind::MiddleAndEnd).await.is_ok_and(|held| held.0 == shown.0)
@@ -319,18 +319,22 @@ impl Access {
 
     /// True when the origin gives this content without a login.
     async fn is_given_to_anybody(&self, name: &Content) -> bool {
+        self.is_given_by(&self.origin, name).await
+    }
+
+    async fn is_given_by(&self, origin: &Origin, name: &Content) -> bool {
         let id = id_of(name);
         if let Some(Err(asked)) = self.public.cell(id).get()
             && clock::now().since(*asked) >= ASK_AGAIN_EVERY
         {
             self.public.forget(id);
         }
-        let ask = || async { self.ask_anonymously(name).await.ok_or_else(clock::now) };
+        let ask = || async { self.ask_anonymously(origin, name).await.ok_or_else(clock::now) };
         *self.public.cell(id).get_or_init(ask).await == Ok(Visibility::Public)
     }
 
     /// Requests one byte without a login. `None` when the registry is unreachable, fails or is too slow.
-    async fn ask_anonymously(&self, name: &Content) -> Option<Visibility> {
+    async fn ask_anonymously(&self, origin: &Origin, name: &Content) -> Option<Visibility> {
         if is_guarded(name) {
             return Some(Visibility::Private);
         }
@@ -338,7 +342,7 @@ impl Access {
         if self.origin_reads.suppliers.are_needed(name) {
             return None;
         }
-        let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(self.origin.is_public(&blob))).await;
+        let answer = tokio::time::timeout(ANONYMOUS_TIMEOUT, Box::pin(origin.is_public(&blob))).await;
         Some(if answer.ok()?.ok()? { Visibility::Public } else { Visibility::Private })
     }
 

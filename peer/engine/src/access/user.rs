@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use d7y_origin::TreeProtocol;
+use d7y_origin::{FileAccess, TreeProtocol};
 use d7y_store::Layer;
 use d7y_types::{Content, FailureCode, FileRef};
 
@@ -23,9 +23,11 @@ pub enum Requester {
 }
 
 /// Refuses what the peer would read with its own logins or file permissions, or with another user's `ssh`.
-pub async fn admit(access: &Access, file: &FileRef) -> Result<(), OpenFailure> {
+pub async fn admit(access: &Access, file: &FileRef, reach: &FileAccess) -> Result<(), OpenFailure> {
     let problem = if file.blob().is_some() {
-        if access.is_given_to_anybody(&file.clone().into()).await {
+        if let Ok(origin) = access.origin.for_access(reach)
+            && access.is_given_by(&origin, &file.clone().into()).await
+        {
             return Ok(());
         }
         "the peer serves only public artifacts to users without root and to pods"

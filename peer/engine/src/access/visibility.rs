@@ -27,7 +27,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 impl Access {
     /// Asks the registry without a login and records its answer. `None` when it gives none.
     pub(super) async fn classify(&self, layer: &Arc<Layer>, name: &Content) -> Option<Visibility> {
-        let visibility = self.ask_anonymously(name).await?;
+        let visibility = self.ask_anonymously(&self.origin, name).await?;
         self.record_visibility(layer, name, visibility).await;
         Some(visibility)
     }
@@ -98,12 +98,12 @@ impl Access {
         if answers.cell(id).get().is_some_and(|(asked, ..)| is_stale(*asked)) {
             answers.forget(id);
         }
-        let ask = || async { (clock::now(), name.task(), self.ask_anonymously(name).await) };
+        let ask = || async { (clock::now(), name.task(), self.ask_anonymously(&self.origin, name).await) };
         let (_, task, answer) = *answers.cell(id).get_or_init(ask).await;
         if task == name.task() || answer == Some(Visibility::Private) {
             return answer;
         }
-        self.ask_anonymously(name).await
+        self.ask_anonymously(&self.origin, name).await
     }
 
     /// Only the repository that a layer came from can make it public for everybody. Another one speaks for its own images.

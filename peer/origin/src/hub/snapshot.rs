@@ -3,6 +3,7 @@
 //! With a [`Snapshot`], a cached model loads without its hub. [`Hub::find_snapshot`] says which documents to read from the cache, and
 //! [`Origin::read_snapshot`] builds one for the peer that reads the origin.
 
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -39,6 +40,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const MAX_PROOF_DAYS: u64 = 366;
 /// After this time without the hub's answer, the kept document is used.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The head start of the current document.
+const KEPT_AFTER: Duration = Duration::from_secs(1);
 /// For all reads that may wait for the hub. `huggingface_hub` gives up on a request after 10 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -165,11 +168,14 @@ impl Hub {
         let found = |document, permission| self.snapshot_of(name.at(&name.revision), document, permission);
         let (hour, end) = (now.as_secs() / PUBLIC_FOR.as_secs(), Instant::now() + LOOKUP_TIMEOUT);
         let get = |wanted| parsed(read(wanted), end.min(Instant::now() + READ_TIMEOUT));
-        // The kept one is read even while the hub is up, so that the cache has it and counts it as used.
-        let (current, kept) = tokio::join!(
-            get(wanted(format!("{CURRENT} {hour}"), false)),
-            get(wanted(KEPT.to_owned(), false))
-        );
+        let mut current = pin!(get(wanted(format!("{CURRENT} {hour}"), false)));
+        // The kept one is read even while the hub is up, so that the cache has it and counts it as used. A gated repository has none.
+        let kept = get(wanted(KEPT.to_owned(), false));
+        let (current, kept) = match tokio::time::timeout(KEPT_AFTER, &mut current).await {
+            Ok(Some(None)) => (Some(None), None),
+            Ok(current) => (current, kept.await),
+            Err(_) => tokio::join!(current, kept),
+        };
         if let Some(document) = current.or(kept).flatten() {
             return Some(found(document, Permission::Public));
         }

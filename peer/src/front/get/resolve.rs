@@ -40,7 +40,7 @@ pub async fn resolve(
         Requester::Pod => access.for_pod(),
     };
     if client != Requester::Owner {
-        user::admit(&services.engine.access, &file).await?;
+        user::admit(&services.engine.access, &file, &restrict(FileAccess::default())).await?;
     }
     let mut it =
         Resolved { file, access: restrict(FileAccess::default()), is_stale: false, notice: None, asked };

@@ -17,7 +17,7 @@ pub fn share(others: &[PathBuf], content: &str, target: &Path) -> Result<bool> {
     for other in others.iter().filter(|other| is_usable(other)) {
         std::fs::create_dir_all(target)?;
         // The other pod may have gone meanwhile, and left an empty directory or none.
-        if mounts::bind_read_only(other, target).is_ok() && is_usable(target) {
+        if mounts::bind_data(other, target).is_ok() && is_usable(target) {
             return Ok(true);
         }
         mounts::unmount_lazy(target)?;

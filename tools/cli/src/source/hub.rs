@@ -189,7 +189,12 @@ impl Repository {
             answer.headers().get("x-error-message").map(|said| format!(": {said:?}")).unwrap_or_default();
         let said = format!("the hub answers {status} for {owner}/{repository}@{revision}{said}");
         match status.as_u16() {
-            401 | 403 => bail!("{said}; check the name; a private or gated repository needs HF_TOKEN"),
+            401 | 403 if self.authorization.is_some() => bail!(
+                "{said}; check the name; a private or gated repository needs HF_TOKEN with access, and the hub has refused the one given"
+            ),
+            401 | 403 => bail!(
+                "{said}; check the name; a private or gated repository needs HF_TOKEN, and none was given"
+            ),
             404 => bail!("{said}; check the name, the revision and the path, and end a directory with /"),
             429 => bail!(
                 "{said}; its rate limit is used up, so try again later or set HF_TOKEN for a higher one"

@@ -17,7 +17,7 @@ const LARGEST: &[(&str, usize)] = &[
     ("proto/identity", 2),
     ("proto/image", 4),
     ("scheduler", 8),
-    ("snapshotter", 4),
+    ("snapshotter", 2),
     ("snapshotter/fuse", 5),
     ("tests/sim", 5),
     ("tools/bench", 12),
