@@ -83,7 +83,7 @@ mkdir -p images/shell
 for name in bin lib lib64; do ln -s "usr/$name" "images/shell/$name"; done
 cluster push shell:1 images/shell
 use_cubic $$
-FIRST_BYTE_MS=30 start_hub "$ORIGIN_CONNECTION"
+FIRST_BYTE_MS=30 HUB_RATE=$ORIGIN_CONNECTION start_hub
 publish
 kubectl label node n1 central=yes >/dev/null
 values=(--set "node.peer.hub.endpoint=$HUB_URL")

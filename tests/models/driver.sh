@@ -12,7 +12,8 @@ start_driver() {
             volumes: {kubeletDirectories: [/none, $HOME/kubelet]}}" >snapshotter.yaml
     fi
     d7y-snapshotter --config snapshotter.yaml >>snapshotter.log 2>&1 &
-    PID[snapshotter]=$!
+    # shellcheck disable=SC2034 # lab.sh uses it.
+    PID['snapshotter']=$!
     await python3 "$HERE/csi.py" "$DRIVER" unpublish /none/none
 }
 

@@ -67,7 +67,7 @@ class Origin(BaseHTTPRequestHandler):
         self.query = dict(parse_qsl(query, keep_blank_values=True))
         self.query.update(parse_qsl(self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()))
         self.kind = "hub" if self.server.server_port == 8100 else "storage"
-        time.sleep(int(os.environ.get("FIRST_BYTE_MS", 0)) / 1000)
+        time.sleep(int(os.environ.get("FIRST_BYTE_MS", "0")) / 1000)
         if (TOP / "fault").exists():
             self.reply(int((TOP / "fault").read_text()), headers={"Retry-After": 300})
         elif self.kind == "hub":

@@ -4,10 +4,10 @@ HUB_HOST=${HUB_HOST:-127.0.0.1}
 HUB_URL=http://$HUB_HOST:8100 STORE_URL=http://$HUB_HOST:8101
 export HUB_URL STORE_URL
 
-# start_hub [BYTES PER SECOND AND CONNECTION]
+# HUB_RATE limits the bytes per second of each connection.
 start_hub() {
     mkdir -p repos && echo hf_good hf_other >repos/tokens && : >repos/requests
-    python3 "$(dirname "${BASH_SOURCE[0]}")/hub.py" repos "$HUB_HOST" "$@" 2>>hub.log &
+    python3 "$(dirname "${BASH_SOURCE[0]}")/hub.py" repos "$HUB_HOST" ${HUB_RATE:+"$HUB_RATE"} 2>>hub.log &
     HUB_PID=$!
     await curl -s "$HUB_URL"
 }

@@ -54,7 +54,7 @@ is -z "$(find . -path './none/*' -type f)"
 rm repos/fault; start_hub; echo hf_other >repos/tokens
 HF_TOKEN=hf_good refused "needs HF_TOKEN" at one get "hf://$gated" -o none
 # Its refusal outlasts the next outage.
-echo 503 >repos/fault; HF_TOKEN=hf_good refused . at one get "hf://$gated" -o none; rm repos/fault
+stop_hub; HF_TOKEN=hf_good refused . at one get "hf://$gated" -o none; start_hub
 
 # A client that knows a file's Xet hash from the hub's own listing gets a token for the peer.
 baked=$(pinned org/baked) hash=$(sha256 repos/org/baked/model-1.bin | rev)

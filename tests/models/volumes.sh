@@ -43,7 +43,7 @@ publish bucket source=s3://org/gated "+AWS_ENDPOINT_URL=$STORE_URL" +AWS_ACCESS_
 has_files bucket org/gated
 refused 403 publish none source=s3://org/gated/ "endpoint=$STORE_URL" +AWS_ACCESS_KEY_ID=other +AWS_SECRET_ACCESS_KEY=secret
 claims=$(printf '{"aud": ["sts.amazonaws.com"], "sub": "system:serviceaccount:team:default"}' | basenc --base64url -w0 | tr -d =)
-role=(source=s3://org/gated/ {endpoint,stsEndpoint}="$STORE_URL"
+role=(source=s3://org/gated/ "endpoint=$STORE_URL" "stsEndpoint=$STORE_URL"
     "csi.storage.k8s.io/serviceAccount.tokens={\"sts.amazonaws.com\": {\"token\": \"e30.$claims.e30\"}}")
 publish role "${role[@]}" roleArn=arn:aws:iam::1:role/team complete=true
 has_files role org/gated

@@ -141,7 +141,11 @@ impl Doors {
     /// Some S3 clients put the whole URL into the request line (RFC 9112, section 3.2.2). Beside a proxy, only the port tells their
     /// requests from those that the proxy is to send to a store.
     fn is_for_s3_gateway(&self, request: &Request<Incoming>) -> bool {
-        let is_here = self.proxy.is_none() || request.uri().port_u16().or(Some(80)) == self.port;
+        // A Service may have another port. The gateway refuses Signature Version 2 in any case.
+        let is_version_2 = web::text(request.headers(), http::header::AUTHORIZATION)
+            .is_some_and(|it| it.starts_with("AWS "));
+        let is_here =
+            request.uri().port_u16().or(Some(80)) == self.port || (self.proxy.is_none() && !is_version_2);
         self.s3.is_some() && is_here && request.uri().scheme_str() == Some("http") && s3::is_signed(request)
     }
 

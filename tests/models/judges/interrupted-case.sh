@@ -52,7 +52,7 @@ start_origin() {
     mkdir -p $MODEL && "$JUDGES/python" "$HERE/judges/generate.py" $format $MODEL
     BYTES=$(cat $MODEL/model* | wc -c) HUB_ENDPOINT=$HUB_URL
     local files=("$MODEL"/model*)
-    start_hub $((BYTES / ${#files[@]} / FILE_SECONDS))
+    HUB_RATE=$((BYTES / ${#files[@]} / FILE_SECONDS)) start_hub
     # The origin hashes the files for its first listing. On a busy machine that takes longer than clients wait for a response.
     curl -fsS "$HUB_URL/api/models/org/model/tree/main" -o listing.json
     [ $format != gguf ] || start_front

@@ -318,6 +318,8 @@ impl Files {
         {
             if !self.may_cache(number) {
                 self.rationing.lock().note_uncached_read(number);
+                let why = "is read from its origin: the cache has no room for it; free disk space or raise store.limit";
+                self.say(file, &file.said[0], why);
                 let direct = timeout(ANSWER_TIMEOUT, admitted.direct.part(range)).await;
                 // Without its origin, or without ranges, the file can still come through the cache.
                 if let Ok(Ok(bytes)) = direct {
