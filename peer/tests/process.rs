@@ -201,7 +201,8 @@ fn a_reload_takes_over_what_it_can_and_names_the_rest() {
     let mut running = Running::start(place.peer(&[]));
     let config = place.path("peer.yaml");
     let before = fs::read_to_string(&config).unwrap();
-    assert_eq!(store_limit(&place), 100 << 30);
+    let disk = rustix::fs::statvfs(&config).unwrap();
+    assert_eq!(store_limit(&place), disk.f_blocks * disk.f_frsize / 4 * 3);
 
     let changed = before
         .replace("store:\n", "store:\n  limit: 5GiB\n  scrub:\n    rate: 1MiB\n")
