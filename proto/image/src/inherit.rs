@@ -66,7 +66,7 @@ impl Tree {
             let NodeKind::Directory { children, implied } = &self.node(here.id).kind else { continue };
             let below = here.path.as_ref().filter(|_| !self.node(here.id).is_opaque());
             for (name, child) in children.iter().filter(|(_, child)| self.node(**child).is_directory()) {
-                let path = below.map(|path| [path.as_slice(), name.as_slice()].join(&b'/'));
+                let path = below.map(|path| [path.as_slice(), name].join(&b'/'));
                 open.push(Implied { id: *child, parent: here.id, path });
             }
             if *implied {

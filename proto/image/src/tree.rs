@@ -49,7 +49,7 @@ pub struct Node {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeKind {
     Directory {
-        children: BTreeMap<Vec<u8>, NodeId>,
+        children: BTreeMap<Box<[u8]>, NodeId>,
         /// The tar names something inside this directory but not the directory: its attributes come from the
         /// layers below ([`Tree::inherit_implied`]).
         implied: bool,
@@ -192,7 +192,7 @@ impl Tree {
     }
 
     /// The names in a directory, in byte order; `None` for anything else.
-    pub fn children(&self, directory: NodeId) -> Option<&BTreeMap<Vec<u8>, NodeId>> {
+    pub fn children(&self, directory: NodeId) -> Option<&BTreeMap<Box<[u8]>, NodeId>> {
         match &self.node(directory).kind {
             NodeKind::Directory { children, .. } => Some(children),
             _ => None,
@@ -256,7 +256,7 @@ impl Tree {
         if children.contains_key(name) {
             return Err(TreeError::Exists);
         }
-        children.insert(name.to_vec(), id);
+        children.insert(name.into(), id);
         Ok(())
     }
 }

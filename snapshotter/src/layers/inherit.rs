@@ -61,7 +61,7 @@ fn implied_paths(tree: &Tree) -> Vec<Vec<u8>> {
     while let Some((id, path)) = open.pop() {
         let NodeKind::Directory { children, implied } = &tree.node(id).kind else { continue };
         for (name, child) in children.iter().filter(|(_, child)| tree.node(**child).is_directory()) {
-            let below = if path.is_empty() { name.clone() } else { [path.as_slice(), name].join(&b'/') };
+            let below = if path.is_empty() { name.to_vec() } else { [path.as_slice(), name].join(&b'/') };
             open.push((*child, below));
         }
         if *implied {

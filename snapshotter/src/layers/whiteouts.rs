@@ -30,7 +30,7 @@ pub fn drop_idle_whiteouts(tree: &mut Tree, lowers: &[PathBuf]) -> io::Result<bo
         let Some(below) = merged_below(tree, &path, lowers)? else { continue };
         for (name, child) in tree.children(directory).into_iter().flatten() {
             if tree.node(*child).is_whiteout() && !shows(&below, name)? {
-                idle.push((directory, name.clone()));
+                idle.push((directory, name.to_vec()));
             }
         }
     }
@@ -53,7 +53,7 @@ fn directories_with_whiteouts(tree: &Tree) -> Vec<(NodeId, Vec<u8>)> {
             let node = tree.node(*child);
             has_whiteout |= node.is_whiteout();
             if node.is_directory() {
-                let below = if path.is_empty() { name.clone() } else { [path.as_slice(), name].join(&b'/') };
+                let below = if path.is_empty() { name.to_vec() } else { [path.as_slice(), name].join(&b'/') };
                 open.push((*child, below));
             }
         }

@@ -226,7 +226,7 @@ impl<'i> Reader<'i> {
         let refuse = |what| ReadError::Directory { nid, what };
         let inode = self.directory_inode(nid);
         let [blocks, tail] = self.content(&inode)?;
-        let mut entries: Vec<(Vec<u8>, NodeId)> = Vec::new();
+        let mut entries: Vec<(Box<[u8]>, NodeId)> = Vec::new();
         let (mut last, mut dots): (&[u8], u32) = (b"", 0);
         for block in blocks.chunks(BLOCK).chain(tail.chunks(BLOCK)) {
             for entry in Dirents::parse(block).ok_or(refuse("its entries do not fit their block"))? {
@@ -239,7 +239,7 @@ impl<'i> Reader<'i> {
                     b"." if target == nid => dots += 1,
                     b".." if target == parent_nid => dots += 1,
                     b"." | b".." => return Err(refuse("its . or .. entry points to the wrong directory")),
-                    _ => entries.push((name.to_vec(), self.resolve(id, name, target, kind)?)),
+                    _ => entries.push((name.into(), self.resolve(id, name, target, kind)?)),
                 }
             }
         }

@@ -105,8 +105,7 @@ impl DevicePlace {
 fn write(tree: &Tree, uuid: ImageUuid, device: DevicePlace) -> Result<Bootstrap, WriteError> {
     let plan = Plan::new(tree, device)?;
     let bytes = plan.write(tree, uuid)?;
-    let nids = plan.places.iter().map(|place| place.as_ref().map_or(0, Place::nid)).collect();
-    Ok(Bootstrap { bytes, nids })
+    Ok(Bootstrap { bytes, nids: plan.nids })
 }
 
 /// All but the checksum.
@@ -120,6 +119,7 @@ fn write_planned(tree: &Tree, plan: &Plan, uuid: ImageUuid) -> Result<Vec<u8>, W
 }
 
 /// Where a node's parts go.
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Place {
     inode: usize,
     /// The end of the inode's extended attributes and of its inline tail or chunk indexes.
@@ -134,6 +134,13 @@ struct Place {
 }
 
 impl Place {
+    /// The place of a regular file that has no extended attributes and one chunk index.
+    fn of_plain_file(nid: u64) -> Self {
+        let inode = nid as usize * NID_BYTES;
+        let end = inode + INODE_BYTES + CHUNK_INDEX_BYTES;
+        Self { inode, end, xattr_bytes: 0, content: 0, first_block: 0, inline: true, parent: NodeId::ROOT }
+    }
+
     fn nid(&self) -> u64 {
         (self.inode / NID_BYTES) as u64
     }
@@ -161,7 +168,10 @@ pub(super) struct Numbers {
 pub(super) struct Plan {
     /// Nodes that a name leads to, in the order of their inodes: the inodes of one directory lie together.
     order: Vec<NodeId>,
-    places: Vec<Option<Place>>,
+    /// By `NodeId`. It is 0 for a node without a place.
+    nids: Vec<u64>,
+    /// Leaves out plain files, because a layer may have a million of them.
+    places: HashMap<NodeId, Place>,
     inodes_end: usize,
     blocks: usize,
     /// Blocks of the device that files reach into.
@@ -200,10 +210,10 @@ impl Plan {
     }
 
     fn new(tree: &Tree, device: DevicePlace) -> Result<Self, WriteError> {
-        let places = std::iter::repeat_with(|| None).take(tree.nodes.len()).collect();
         let mut plan = Self {
             order: Vec::new(),
-            places,
+            nids: vec![0; tree.nodes.len()],
+            places: HashMap::new(),
             inodes_end: device.first_inode(),
             blocks: 0,
             device_blocks: 0,
@@ -216,7 +226,7 @@ impl Plan {
             let children = tree.children(directory).expect("only directories are opened");
             let first_new = plan.order.len();
             for child in children.values() {
-                if plan.places[child.index()].is_none() {
+                if plan.nids[child.index()] == 0 {
                     plan.place(tree, *child, directory)?;
                 }
             }
@@ -254,12 +264,15 @@ impl Plan {
         if inline {
             tail += content % BLOCK;
         }
-        let first_block = self.blocks;
+        let (first_block, parent) = if content > 0 { (self.blocks, parent) } else { (0, NodeId::ROOT) };
         let place =
             Place { inode, end: inode + head + tail, xattr_bytes, content, first_block, inline, parent };
         self.blocks += place.blocks();
         self.inodes_end = place.end.next_multiple_of(NID_BYTES);
-        self.places[id.index()] = Some(place);
+        self.nids[id.index()] = place.nid();
+        if place != Place::of_plain_file(place.nid()) {
+            self.places.insert(id, place);
+        }
         self.order.push(id);
         Ok(())
     }
@@ -294,8 +307,8 @@ impl Plan {
         }
     }
 
-    fn get(&self, id: NodeId) -> &Place {
-        self.places[id.index()].as_ref().expect("every node in the order has a place")
+    fn get(&self, id: NodeId) -> Place {
+        self.places.get(&id).copied().unwrap_or_else(|| Place::of_plain_file(self.nids[id.index()]))
     }
 
     fn block_address(&self, place: &Place) -> usize {
@@ -314,7 +327,7 @@ fn device_end(offset: u64, size: u64) -> Option<u32> {
 fn dirents(tree: &Tree, id: NodeId, parent: NodeId) -> Vec<(&[u8], NodeId)> {
     let children = tree.children(id).expect("only directories have entries");
     let mut entries = Vec::with_capacity(children.len() + 2);
-    entries.extend(children.iter().map(|(name, child)| (name.as_slice(), *child)));
+    entries.extend(children.iter().map(|(name, child)| (&**name, *child)));
     for (name, target) in [(b".".as_slice(), id), (b"..", parent)] {
         let at = entries.partition_point(|(other, _)| *other < name);
         entries.insert(at, (name, target));
@@ -379,7 +392,7 @@ fn write_super(image: &mut [u8], plan: &Plan, uuid: ImageUuid) {
 }
 
 fn write_node(tree: &Tree, plan: &Plan, id: NodeId, order: usize, image: &mut [u8]) {
-    let (node, place) = (tree.node(id), plan.get(id));
+    let (node, place) = (tree.node(id), &plan.get(id));
     let (type_bits, layout, size, union) = shape(node, plan, place);
     let inode = &mut image[place.inode..][..INODE_BYTES];
     let mut put = |at: usize, value: &[u8]| inode[at..at + value.len()].copy_from_slice(value);
@@ -451,7 +464,7 @@ fn write_chunk_indexes(device_offset: u64, size: u64, out: &mut [u8]) {
 }
 
 fn write_directory(tree: &Tree, plan: &Plan, id: NodeId, image: &mut [u8]) {
-    let place = plan.get(id);
+    let place = &plan.get(id);
     let (tail, first) = (place.inode + INODE_BYTES + place.xattr_bytes, plan.block_address(place));
     let entries = dirents(tree, id, place.parent);
     for (n, block) in dirent_blocks(&entries, plan.device).enumerate() {
@@ -463,7 +476,7 @@ fn write_directory(tree: &Tree, plan: &Plan, id: NodeId, image: &mut [u8]) {
 fn write_dirents(tree: &Tree, plan: &Plan, block: &[(&[u8], NodeId)], out: &mut [u8]) {
     let mut name_at = DIRENT_BYTES * block.len();
     for (n, (name, target)) in block.iter().enumerate() {
-        let place = plan.get(*target);
+        let place = &plan.get(*target);
         let entry = &mut out[n * DIRENT_BYTES..][..DIRENT_BYTES];
         entry[..8].copy_from_slice(&plan.nid(*target).to_le_bytes());
         entry[8..10].copy_from_slice(&(name_at as u16).to_le_bytes());

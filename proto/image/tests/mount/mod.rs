@@ -103,10 +103,8 @@ pub fn compare_with_tree(tree: &Tree, device: &File, root: &Path) {
         assert_eq!(*inodes.entry(id).or_insert(inode), inode, "hard links of {path:?}");
         compare_node(tree, device, id, &path);
         let Some(children) = tree.children(id) else { continue };
-        let mut listed: Vec<_> = fs::read_dir(&path)
-            .unwrap()
-            .map(|entry| entry.unwrap().file_name().as_bytes().to_vec())
-            .collect();
+        let mut listed: Vec<Box<[u8]>> =
+            fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().file_name().as_bytes().into()).collect();
         listed.sort();
         assert!(listed.iter().eq(children.keys()), "names in {path:?}");
         open.extend(children.iter().map(|(name, child)| (*child, path.join(OsStr::from_bytes(name)))));
