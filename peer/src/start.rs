@@ -166,7 +166,8 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
     let fd_store = FdStore::new(inherited::take(), peer_metrics);
-    let service = LocalService { peer_id, services, traces, logins, fd_store, spans };
+    let closing = tasks.shutdown().closing();
+    let service = LocalService { peer_id, services, traces, logins, fd_store, spans, closing };
     serve_node(&tasks, local, users, service);
     // Last: who asks whether the peer is healthy wants to use it.
     metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);

@@ -12,10 +12,11 @@
 //! | [`volumes`] | `Publisher` | Mounts models for pods. |
 //! | `prefetch` | `Prefetcher` | Records and uses access traces. |
 //! | [`images`] | `Images` | Completes images, and cleans up after them. |
+//! | `containerd` | `Differ` | Writes containerd's content store. |
 //! | `vm` | `Guests` | Makes the mounts of virtual machines. |
 //! | `snapshots` | `Snapshots` | Makes snapshots' directories and overlays. |
 //! | [`layers`] | `Layers` | Mounts layers, and answers their reads. |
-//! | `containerd`, [`resolve`] | `Differ`, `Resolver` | Write and read containerd's content store. |
+//! | [`resolve`] | `Resolver` | Reads containerd's content store. |
 //! | [`meta`] | `Store` | Stores the snapshots' metadata before each reply. |
 
 pub mod agent;

@@ -11,7 +11,6 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use crate::config::Rootfs;
 use crate::daemon::DAEMON;
-use crate::layers::starts::source_name;
 
 /// From a hit on the swarm's next machine to the read deadline, in seconds.
 const MISS_BUCKETS: [f64; 14] =
@@ -285,4 +284,16 @@ pub fn described() -> Vec<Described> {
     Metrics::new().register(&mut registry);
     SpanCounts::register(&mut registry);
     registry.described().to_vec()
+}
+
+/// As metrics and timelines name it.
+pub fn source_name(source: Source) -> &'static str {
+    match source {
+        // Another read, or a prefetch, had it brought meanwhile.
+        Source::Unspecified => "shared",
+        Source::Origin => "origin",
+        Source::Seed => "seed",
+        Source::Node => "node",
+        Source::Layer => "layer",
+    }
 }

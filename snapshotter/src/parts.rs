@@ -7,7 +7,7 @@ use d7y_peer_client::LocalClient;
 
 use crate::config::Config;
 use crate::containerd::differ::Differ;
-use crate::images::announce::Announcer;
+use crate::layers::announce::Announcer;
 use crate::layers::recorder::Recorder;
 use crate::layers::starts::Starts;
 use crate::layers::{Disks, Layers};

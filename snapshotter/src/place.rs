@@ -6,8 +6,18 @@ use std::str::FromStr;
 use d7y_fuse::mounts::{MountError, bind_read_only};
 use parking_lot::Mutex;
 
-use crate::layers::MountId;
 use crate::meta::SnapshotId;
+
+/// The number of a mounted layer: the name of its device file, its mount point and its bootstrap, and its FUSE node
+/// id. Never used for two different layers until the next boot, so that the kernel cannot take one layer for another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct MountId(pub u32);
+
+impl std::fmt::Display for MountId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// The extension of a file while [`write_whole`] writes it.
 const PARTIAL: &str = "partial";

@@ -70,7 +70,7 @@ impl Snapshotter {
         let (row, snapshots) = (self.store.get(key)?, Arc::clone(&self.snapshots));
         match (&row.remote, row.usage) {
             (Some(remote), _) => Ok(Usage {
-                bytes: self.images.stored_bytes(remote.layer.task()).max(remote.layer.size),
+                bytes: self.images.stored_bytes(remote.layer.task()).await.max(remote.layer.size),
                 inodes: 1,
             }),
             (None, Some(usage)) => Ok(usage),

@@ -5,10 +5,10 @@ use std::error::Error;
 use d7y_proto::local::Reason;
 use tonic::{Code, Status};
 
+use crate::error::VmError;
 use crate::error::{SnapshotError, UnpackError};
 use crate::layers::{DeviceError, LayerError};
 use crate::meta::MetaError;
-use crate::vm::VmError;
 
 impl From<SnapshotError> for Status {
     fn from(error: SnapshotError) -> Self {

@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod blobs;
+mod layer_lists;
 mod rules;
 mod scopes;
 

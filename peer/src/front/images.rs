@@ -1,20 +1,21 @@
 //! The snapshotter's requests about the images of this node: which layers they have, and the blobs of those layers.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_peer_client::{Answer, digest_from_wire, layer_from_wire};
-use d7y_peer_engine::cache::completion::ImageLayers;
+use d7y_peer_client::{Answer, digest_from_wire, layer_from_wire, layers_checksum};
 use d7y_peer_engine::failure::chain;
 use d7y_peer_engine::fetch::downloader::missing::{ImageChunks, Scope};
 use d7y_peer_engine::traces::{Traces, chunks_of};
 use d7y_proto::local::{
-    BlobDestination, FetchImage, MissingBytes, OfferBlob, ReadBlob, Reason, SetImageLayers, response,
+    BlobDestination, ChangeLayers, FetchImage, Layer, MissingBytes, OfferBlob, ReadBlob, Reason,
+    SetImageLayers, response,
 };
 use d7y_store::Destination;
-use d7y_types::OpenFailure;
+use d7y_types::{Content, OpenFailure, TaskId};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,15 +24,42 @@ use tokio::net::UnixStream;
 use crate::front::answers::{done, done_or_refused, refuse};
 use crate::services::Services;
 
+const MALFORMED: &str = "a digest or a layer reference is malformed";
+
 pub async fn set_layers(services: &Services, wanted: SetImageLayers) -> Answer {
-    let tasks = wanted.digests.iter().map(|raw| digest_from_wire(raw).map(|task| (task, None)));
-    let layers = wanted.layers.into_iter().map(layer_from_wire).collect::<Result<Vec<_>, _>>();
-    let (Ok(mut all), Ok(layers)) = (tasks.collect::<Result<ImageLayers, _>>(), layers) else {
-        return Answer::failure(Reason::Invalid, "a digest or a layer reference is malformed");
+    let (Some(tasks), Some(layers)) = (tasks_of(&wanted.digests), contents_of(wanted.layers)) else {
+        return Answer::failure(Reason::Invalid, MALFORMED);
     };
-    all.extend(layers.into_iter().map(|layer| (layer.task(), Some(layer.into()))));
-    services.engine.completer.set_layers(all).await;
+    services.engine.completer.set_layers(tasks, layers).await;
     done()
+}
+
+pub async fn change_layers(services: &Services, change: ChangeLayers) -> Answer {
+    let (Some(added), Some(removed), Some(layers)) =
+        (tasks_of(&change.added), tasks_of(&change.removed), contents_of(change.layers))
+    else {
+        return Answer::failure(Reason::Invalid, MALFORMED);
+    };
+    let engine = &services.engine;
+    let mut tasks = if change.of_images { engine.completer.layers() } else { engine.cache.mounted() };
+    tasks.retain(|task| !removed.contains(task));
+    tasks.extend(added);
+    if layers_checksum(&tasks) != change.checksum {
+        return Answer::failure(Reason::NotFound, "the peer has another list of layers; send the whole list");
+    }
+    match change.of_images {
+        true => engine.completer.set_layers(tasks, layers).await,
+        false => engine.cache.set_mounted(tasks),
+    }
+    done()
+}
+
+fn tasks_of(digests: &[Vec<u8>]) -> Option<BTreeSet<TaskId>> {
+    digests.iter().map(|raw| digest_from_wire(raw).ok()).collect()
+}
+
+fn contents_of(layers: Vec<Layer>) -> Option<Vec<Content>> {
+    layers.into_iter().map(|layer| Some(layer_from_wire(layer).ok()?.into())).collect()
 }
 
 pub async fn fetch(services: &Services, traces: &Traces, wanted: FetchImage) -> Answer {

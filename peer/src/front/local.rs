@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use d7y_chassis::spans::{About, Spans};
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_proto::local::{
-    CheckAccess, EnsureRange, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer, PutLogin,
-    RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
+    CheckAccess, EnsureRange, GetStatus, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer,
+    PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
 };
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
+use tokio_util::sync::CancellationToken;
 
 use crate::front::answers::{done, done_or_refused, refuse};
 use crate::front::fd_store::FdStore;
@@ -45,6 +46,8 @@ pub struct LocalService {
     pub logins: Arc<Logins>,
     pub fd_store: FdStore,
     pub spans: Spans,
+    /// Ends the requests that only wait for a change, because the peer's shutdown waits for every answer.
+    pub closing: CancellationToken,
 }
 
 impl Handler for LocalService {
@@ -62,8 +65,9 @@ impl Handler for LocalService {
                 images::fetch(&self.services, &self.traces, wanted).await
             }
             Some(request::Kind::PinLayers(pin)) => self.pin(&pin.digests),
-            Some(request::Kind::GetStatus(_)) => self.status(),
+            Some(request::Kind::GetStatus(wanted)) => self.status(wanted).await,
             Some(request::Kind::SetImageLayers(layers)) => images::set_layers(&self.services, layers).await,
+            Some(request::Kind::ChangeLayers(change)) => images::change_layers(&self.services, change).await,
             Some(request::Kind::ReadBlob(read)) => images::read_blob(&self.services, read).await,
             Some(request::Kind::OfferBlob(offer)) => {
                 images::take_blob(&self.services, offer, descriptor).await
@@ -303,9 +307,17 @@ impl LocalService {
         }
     }
 
-    fn status(&self) -> Answer {
-        let (usage, incomplete) =
-            (self.services.engine.cache.usage(), self.services.engine.completer.incomplete());
+    async fn status(&self, wanted: GetStatus) -> Answer {
+        let engine = &self.services.engine;
+        if wanted.wait_ms > 0 {
+            let trouble = engine.completer.trouble(wanted.lacked_room);
+            let wait = tokio::time::timeout(Duration::from_millis(wanted.wait_ms.into()), trouble);
+            self.closing.run_until_cancelled(wait).await;
+        }
+        let (usage, incomplete) = (engine.cache.usage(), engine.completer.incomplete());
+        let named = wanted.layers.iter().filter_map(|raw| engine.cache.peek(digest_from_wire(raw).ok()?));
+        let is_all = wanted.layers.is_empty() && wanted.wait_ms == 0;
+        let layers = if is_all { engine.cache.layers() } else { named.collect() };
         let layer_status = |layer: Arc<Layer>| LayerStatus {
             digest: layer.digest().0.to_vec(),
             chunks: layer.chunk_count(),
@@ -317,7 +329,7 @@ impl LocalService {
         Answer::of(response::Kind::Status(Status {
             peer_id: self.peer_id.to_string(),
             scheduler_connected: self.services.cluster.is_connected(),
-            layers: self.services.engine.cache.layers().into_iter().map(layer_status).collect(),
+            layers: layers.into_iter().map(layer_status).collect(),
             store_bytes: usage.kept_bytes,
             store_limit_bytes: usage.limit_bytes,
             lacked_room: usage.lacked_room,

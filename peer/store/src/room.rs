@@ -1,6 +1,6 @@
 //! The store's share of its disk, and the room that is left there for others.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -103,7 +103,7 @@ impl LastUse {
 /// The layers that images of this node have, and whether they stay whatever the limit is.
 #[derive(Debug, Default)]
 pub(crate) struct OfImages {
-    known: Mutex<(HashSet<Sha256Digest>, bool)>,
+    known: Mutex<(BTreeSet<Sha256Digest>, bool)>,
     /// The bytes of the layers that are spared.
     pub bytes: Arc<AtomicU64>,
     /// The part of the file system that the cache leaves free, or 0.
@@ -115,8 +115,11 @@ pub(crate) struct OfImages {
 }
 
 impl OfImages {
-    pub fn set(&self, layers: impl IntoIterator<Item = Sha256Digest>) {
-        self.known.lock().0 = layers.into_iter().collect();
+    /// Returns the layers that were added or removed.
+    pub fn set(&self, layers: BTreeSet<Sha256Digest>) -> Vec<Sha256Digest> {
+        let mut known = self.known.lock();
+        let before = std::mem::replace(&mut known.0, layers);
+        before.symmetric_difference(&known.0).copied().collect()
     }
 
     pub fn spare(&self, spared: bool) {

@@ -1,3 +1,4 @@
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -65,8 +66,7 @@ impl Store {
 
     /// Waits for no disk, and so finds no small file that is at rest: [`Self::load`] does.
     pub fn layer(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
-        let layer = self.contents.layers.lock().get(&digest).cloned();
-        let layer = layer.or_else(|| self.contents.loaded.lock().get(&digest).cloned())?;
+        let layer = self.peek(digest)?;
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         Some(layer)
     }
@@ -187,9 +187,19 @@ impl Store {
         self.clones
     }
 
-    /// Layers that must not be evicted: those that are mounted. Replaces the earlier set.
-    pub fn pin(&self, digests: impl IntoIterator<Item = Sha256Digest>) {
-        *self.contents.pinned.lock() = digests.into_iter().collect();
+    /// Layers that must not be evicted: those that are mounted. Replaces the earlier set, and returns it.
+    pub fn pin(&self, digests: impl IntoIterator<Item = Sha256Digest>) -> HashSet<Sha256Digest> {
+        std::mem::replace(&mut self.contents.pinned.lock(), digests.into_iter().collect())
+    }
+
+    pub fn pinned_tasks(&self) -> BTreeSet<Sha256Digest> {
+        self.contents.pinned.lock().iter().copied().collect()
+    }
+
+    /// Finds a layer without counting that as a use.
+    pub fn peek(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
+        let layer = self.contents.layers.lock().get(&digest).cloned();
+        layer.or_else(|| self.contents.loaded.lock().get(&digest).cloned())
     }
 
     pub fn pinned(&self) -> Vec<Arc<Layer>> {

@@ -3,6 +3,7 @@ pub(crate) mod files;
 mod images;
 
 pub use driver::LinkState;
+pub use images::layers_checksum;
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -234,7 +235,17 @@ impl LocalClient {
     }
 
     pub async fn status(&self, deadline: Duration) -> Result<local::Status, ClientError> {
-        match self.kind(request::Kind::GetStatus(local::GetStatus {}), deadline).await? {
+        self.status_of(local::GetStatus::default(), deadline).await
+    }
+
+    /// `deadline` counts from the end of the wait that `wanted` asks for.
+    pub async fn status_of(
+        &self,
+        wanted: local::GetStatus,
+        deadline: Duration,
+    ) -> Result<local::Status, ClientError> {
+        let deadline = deadline + Duration::from_millis(wanted.wait_ms.into());
+        match self.kind(request::Kind::GetStatus(wanted), deadline).await? {
             response::Kind::Status(status) => Ok(status),
             _ => Err(ClientError::Malformed),
         }

@@ -42,7 +42,7 @@ impl Containers {
 
     async fn promote(self: &Arc<Self>, top: (Sha256Digest, Sha256Digest), chain: &[Arc<Snapshot>]) {
         let (layers, began, mut attempts) = (self.snapshots.chain_layers(chain), Instant::now(), 0);
-        while attempts < ATTEMPTS && self.snapshots.needs().containers.contains(&top) {
+        while attempts < ATTEMPTS && self.snapshots.needs().of_container(top.0, Some(top.1)) {
             tokio::time::sleep((began.elapsed() / 20).clamp(LOOK_AGAIN, LOOK_AT_LEAST)).await;
             if !self.layers.is_complete(&layers) || self.prefetcher.backing(chain).await != Backing::Direct {
                 continue;

@@ -1,21 +1,21 @@
 //! Unmounts idle layers, and frees the space of removed images.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_peer_client::{LinkState, digest_from_wire};
-use d7y_proto::local::Status;
-use d7y_types::Sha256Digest;
+use d7y_proto::local::GetStatus;
 
-use super::{Images, layer_list};
+use super::Images;
 use crate::error::{SnapshotError, blocking};
 use crate::meta::{Filters, Kind};
 
 /// Between looks for layers that have been idle long enough to be unmounted.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
-/// Between questions whether the peer lacks the room that idle layers take.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+/// The longest wait for the peer's next report, in milliseconds.
+const WATCH_MS: u32 = 60_000;
+/// The least time between two reports. A stalled layer is reported as long as it stays so, and an older peer never waits.
+const REPORT_PAUSE: Duration = Duration::from_secs(1);
 /// How long containerd's collector waits for the space of the layers that no image has any more.
 const FREED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -37,7 +37,7 @@ impl Images {
     async fn free_removed(&self) {
         let (deadline, is_there) =
             (Instant::now() + FREED_WITHIN, *self.peer.link().borrow() != LinkState::Down);
-        if is_there && !self.image_layers.are(&self.layers_of_images()) {
+        if is_there && !self.image_layers.are(&self.store.tasks()) {
             // The peer keeps what it takes for mounted.
             self.layers.pins().agreed(deadline).await;
         }
@@ -49,52 +49,47 @@ impl Images {
 
     /// Tells the peer which layers images have now.
     pub fn look_at_images(&self) {
-        self.image_layers.replace_with(|| self.layers_of_images());
+        self.image_layers.replace_with(|| self.store.tasks());
     }
 
-    fn layers_of_images(&self) -> BTreeSet<Sha256Digest> {
-        layer_list::by_task(&self.store).into_keys().collect()
-    }
-
-    /// Unmounts the layers that nothing needs any more, from time to time: containerd asks for it only when something was
-    /// removed. At once what no container needs, when the peer has no room for what one waits for. Never ends.
+    /// Unmounts the layers that have been idle long enough. containerd asks for a clean-up only after a removal. Never ends.
     pub async fn sweep_idle(self: &Arc<Self>) {
-        let (mut swept_at, mut lacked_before) = (Instant::now(), 0);
         loop {
-            tokio::time::sleep(ASK_EVERY).await;
-            let status = self.peer.status(ASK_EVERY).await;
-            let lacked = status.map_or(lacked_before, |status| self.take_in(&status));
-            let lacks_room = lacked > lacked_before;
-            lacked_before = lacked;
-            if !lacks_room && swept_at.elapsed() < SWEEP_EVERY {
-                continue;
-            }
-            let idle = if lacks_room { Duration::ZERO } else { self.idle_mounts };
-            swept_at = Instant::now();
-            let this = Arc::clone(self);
-            let swept = blocking(move || {
-                let _alone = this.cleaning.lock();
-                this.sweep(idle);
-                this.layers.end_double_caching();
-                Ok(())
-            });
-            if let Err(error) = swept.await {
-                tracing::debug!(error = &error as &dyn std::error::Error, "failed to unmount idle layers");
-            }
-            self.look_at_images();
+            tokio::time::sleep(SWEEP_EVERY).await;
+            self.unmount_unused(self.idle_mounts).await;
         }
     }
 
-    /// How often the peer lacked room. What it keeps of each layer is noted: containerd and through it the kubelet ask every
-    /// few seconds for the usage of each snapshot, and clean up by the answers.
-    fn take_in(&self, status: &Status) -> u64 {
-        let task = |raw: &Vec<u8>| digest_from_wire(raw).ok();
-        let stored = status.layers.iter().filter_map(|layer| Some((task(&layer.digest)?, layer.kept_bytes)));
-        *self.stored.lock() = stored.collect();
-        if !status.stalled_layers.is_empty() {
-            self.stalled.send_replace(status.stalled_layers.iter().filter_map(task).collect());
+    /// Acts on the peer's reports: passes on stalled layers, and unmounts all unused layers when the peer lacks space. Never ends.
+    pub async fn follow_peer(self: &Arc<Self>) {
+        let mut lacked_room = 0;
+        loop {
+            let wanted = GetStatus { wait_ms: WATCH_MS, lacked_room, ..GetStatus::default() };
+            let pause = tokio::time::sleep(REPORT_PAUSE);
+            let (status, ()) = tokio::join!(self.peer.status_of(wanted, REPORT_PAUSE), pause);
+            let Ok(status) = status else { continue };
+            if !status.stalled_layers.is_empty() {
+                let stalled = status.stalled_layers.iter().filter_map(|raw| digest_from_wire(raw).ok());
+                self.stalled.send_replace(stalled.collect());
+            }
+            if status.lacked_room > std::mem::replace(&mut lacked_room, status.lacked_room) {
+                self.unmount_unused(Duration::ZERO).await;
+            }
         }
-        status.lacked_room
+    }
+
+    async fn unmount_unused(self: &Arc<Self>, idle: Duration) {
+        let this = Arc::clone(self);
+        let swept = blocking(move || {
+            let _alone = this.cleaning.lock();
+            this.sweep(idle);
+            this.layers.end_double_caching();
+            Ok(())
+        });
+        if let Err(error) = swept.await {
+            tracing::debug!(error = &error as &dyn std::error::Error, "failed to unmount idle layers");
+        }
+        self.look_at_images();
     }
 
     fn sweep(&self, idle: Duration) {

@@ -11,8 +11,7 @@ use d7y_peer_client::ClientError;
 use d7y_proto::local::Reason;
 use d7y_types::{LayerRef, Sha256Digest};
 
-use super::{Images, layer_list};
-use crate::meta::Filters;
+use super::Images;
 
 /// The time that the peer may take to read one blob.
 const READ_DEADLINE: Duration = Duration::from_secs(3600);
@@ -27,12 +26,12 @@ impl Images {
         let (store, mut searched) = (&self.store, HashMap::<_, Instant>::new());
         let (mut stalled, mut offered) = (self.stalled.subscribe(), HashMap::<_, Instant>::new());
         while stalled.changed().await.is_ok() {
-            let (tasks, layers) = (stalled.borrow_and_update().clone(), layer_list::by_task(store));
+            let tasks = stalled.borrow_and_update().clone();
             offered.retain(|task, at| at.elapsed() < OFFER_AGAIN && tasks.contains(task));
             searched.retain(|_, at| at.elapsed() < OFFER_AGAIN);
-            for layer in tasks.iter().filter_map(|task| layers.get(task)) {
+            for layer in tasks.iter().filter_map(|task| store.lazy_layer(*task)) {
                 if !offered.contains_key(&layer.task())
-                    && self.offer_local_blob(layer, READ_DEADLINE).await.is_some()
+                    && self.offer_local_blob(&layer, READ_DEADLINE).await.is_some()
                 {
                     offered.insert(layer.task(), Instant::now());
                 } else if let Entry::Vacant(entry) = searched.entry(layer.task()) {
@@ -59,9 +58,7 @@ impl Images {
         deadline: Instant,
     ) -> Option<Result<(), ClientError>> {
         let (resolver, differ) = (self.resolver.as_ref()?, self.differ.as_ref()?);
-        let rows = self.store.list(&Filters::default());
-        let remotes = rows.iter().filter_map(|row| row.remote.as_ref());
-        let remotes: Vec<_> = remotes.filter(|remote| remote.layer.task() == task).collect();
+        let remotes = self.store.of_task(task);
         let own = &remotes.first()?.layer;
         let chain_ids: Vec<_> = remotes.iter().map(|remote| remote.chain_id).collect();
         let search = async {

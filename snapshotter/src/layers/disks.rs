@@ -19,31 +19,23 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::layers::disk_file::DiskFile;
-use crate::layers::filesystem::{DISK_FILE, DISKS, LayerFilesystem, TREES};
+use crate::layers::filesystem::{DISK_FILE, DISKS, TREES};
 use crate::layers::needs::Needs;
 use crate::layers::numbers::write_sparse;
 use crate::layers::reads::Source;
-use crate::layers::registry::{MountId, MountRecord, Registry, RegistryError};
+use crate::layers::registry::{MountId, MountRecord, RegistryError};
 use crate::layers::session::switch_flush_off;
-use crate::layers::table::Layers;
-use crate::metrics::Metrics;
-use crate::place::{Place, is_mount_point, numbers_in, remove_partial_files, write_whole};
+use crate::layers::table::{Layers, LayersParts};
+use crate::place::{is_mount_point, numbers_in, remove_partial_files, write_whole};
 
 /// All merged disks of the node.
 pub struct Disks {
-    parts: DisksParts,
+    parts: LayersParts,
+    layers: Arc<Layers>,
     /// By [`identity`].
     known: Mutex<HashMap<Sha256Digest, Arc<Disk>>>,
     /// One merge runs at a time. That bounds the memory for trees, and concurrent starts of one image share the result.
     merging: Mutex<()>,
-}
-
-pub struct DisksParts {
-    pub layers: Arc<Layers>,
-    pub registry: Arc<Registry>,
-    pub filesystem: Arc<LayerFilesystem>,
-    pub place: Place,
-    pub metrics: Metrics,
 }
 
 /// A disk is served, and its layers are pinned, for at least as long as a reference to it exists.
@@ -89,8 +81,8 @@ impl Disk {
 impl Disks {
     /// Serves the previous snapshotter's disks again if its FUSE connection is `live`, and deletes them otherwise. Must run before the
     /// session starts and before [`Layers::adopt`], which decides the first pins.
-    pub fn adopt(parts: DisksParts, live: bool) -> Self {
-        let disks = Self { parts, known: Mutex::default(), merging: Mutex::default() };
+    pub fn adopt(parts: LayersParts, layers: Arc<Layers>, live: bool) -> Self {
+        let disks = Self { parts, layers, known: Mutex::default(), merging: Mutex::default() };
         let place = &disks.parts.place;
         remove_partial_files(&place.disk_heads());
         remove_partial_files(&place.disk_records());
@@ -157,11 +149,11 @@ impl Disks {
     }
 
     /// Deletes unused disks: at once if their image is gone, and otherwise after `idle`. Blocks.
-    pub fn sweep(&self, needs: impl Fn() -> Needs, idle: Duration) {
+    pub fn sweep(&self, needs: impl Fn() -> Arc<Needs>, idle: Duration) {
         if self.known.lock().is_empty() {
             return;
         }
-        let of_images: HashSet<_> = needs().images.into_iter().map(|(layer, _)| layer).collect();
+        let needs = needs();
         self.known.lock().retain(|_, disk| {
             let Some(mut used) = disk.used.try_lock() else { return true };
             if Arc::strong_count(disk) > 1 {
@@ -169,7 +161,7 @@ impl Disks {
                 return true;
             }
             let is_recent =
-                used.elapsed() < idle && disk.layers.iter().all(|layer| of_images.contains(layer));
+                used.elapsed() < idle && disk.layers.iter().all(|layer| needs.of_image(*layer, None));
             let stays = is_recent || mounts::unmount(&self.parts.place.disk_mount_point(disk.id)).is_err();
             if !stays {
                 self.delete(disk.id);
@@ -221,7 +213,7 @@ impl Disks {
     ) -> io::Result<Arc<Disk>> {
         // The slots pin the layers at the peer, complete ones too.
         let source = |(layer, layout): &(LayerRef, Sha256Digest)| {
-            Arc::new(Source { slot: self.parts.layers.slot(layer), layout: *layout })
+            Arc::new(Source { slot: self.layers.slot(layer), layout: *layout })
         };
         let head = File::open(self.parts.place.disk_head(id))?;
         self.parts

@@ -25,6 +25,7 @@
 //! bootstraps that were parsed and written again on this node.
 
 pub(crate) mod aliases;
+pub(crate) mod announce;
 mod chunks;
 mod device;
 mod disk_file;
@@ -51,14 +52,14 @@ mod turns;
 mod whiteouts;
 
 pub use device::{Device, DeviceError, DeviceSlot};
-pub use disks::{Disk, DiskError, Disks, DisksParts};
+pub use disks::{Disk, DiskError, Disks};
 pub use error::LayerError;
 pub use filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 pub use inherit::inherit_on_disk;
 pub use needs::Needs;
 pub use numbers::Width;
-pub use pins::Pins;
-pub use reads::{Failures, Reader, Source};
+pub use pins::{List, Pins};
+pub use reads::{Reader, Source};
 pub use registry::{Backing, MountId, MountKey, MountRecord, Registry, RegistryError};
 pub use session::{Connection, Driver, FUSE_DESCRIPTOR, SessionError, id_mapped_mounts};
 pub use table::{ChainLayer, Layers, LayersParts, Mounted};

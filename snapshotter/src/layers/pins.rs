@@ -1,10 +1,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use d7y_peer_client::{ClientError, LocalClient};
-use d7y_types::Sha256Digest;
+use d7y_peer_client::{ClientError, LocalClient, layer_to_wire, layers_checksum};
+use d7y_proto::local::{ChangeLayers, Reason};
+use d7y_types::{Format, LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use crate::meta::Store;
 
 /// How long one attempt to tell the peer may take.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -63,24 +66,22 @@ impl Pins {
         tokio::time::timeout_at(deadline.into(), wait).await.is_ok_and(|waited| waited.is_ok())
     }
 
-    /// Keeps the peer informed with `send`, which gets the layers and a deadline. Never ends.
-    pub async fn tell<F>(&self, peer: &LocalClient, send: impl Fn(BTreeSet<Sha256Digest>, Duration) -> F)
-    where
-        F: Future<Output = Result<(), ClientError>>,
-    {
-        let (mut version, mut link) = (self.version.subscribe(), peer.link());
+    /// Sends the peer each change, and the whole list after a reconnect or a failure. Never ends.
+    pub async fn tell(&self, peer: &LocalClient, list: List<'_>) {
+        let (mut version, mut link, mut told) = (self.version.subscribe(), peer.link(), None);
         loop {
             let (telling, layers) = {
                 link.mark_unchanged();
                 let wanted = self.wanted.lock();
                 (*version.borrow_and_update(), wanted.clone())
             };
-            match send(layers, ATTEMPT).await {
+            match list.send(peer, told.take(), &layers).await {
                 Ok(()) => {
                     self.agreed.send_replace(telling);
                     tokio::select! {
-                        _ = version.changed() => {}
+                        biased;
                         _ = link.changed() => {}
+                        _ = version.changed() => told = Some(layers),
                     }
                 }
                 Err(error) => {
@@ -92,5 +93,50 @@ impl Pins {
                 }
             }
         }
+    }
+}
+
+/// One of the two lists that the peer keeps for the snapshotter.
+pub enum List<'a> {
+    Mounted,
+    /// The peer also downloads what it lacks of these.
+    OfImages(&'a Store),
+}
+
+impl List<'_> {
+    async fn send(
+        &self,
+        peer: &LocalClient,
+        told: Option<BTreeSet<Sha256Digest>>,
+        tasks: &BTreeSet<Sha256Digest>,
+    ) -> Result<(), ClientError> {
+        if let Some(told) = told {
+            let change = ChangeLayers {
+                of_images: matches!(self, Self::OfImages(_)),
+                added: tasks.difference(&told).map(|task| task.0.to_vec()).collect(),
+                layers: self.readable(tasks.difference(&told)).iter().map(layer_to_wire).collect(),
+                removed: told.difference(tasks).map(|task| task.0.to_vec()).collect(),
+                checksum: layers_checksum(tasks),
+            };
+            match peer.change_layers(change, ATTEMPT).await {
+                // The peer has another list, or is too old for changes.
+                Err(ClientError::Refused { .. }) => {}
+                changed => return changed,
+            }
+        }
+        if let Self::Mounted = self {
+            return peer.pin_layers(tasks.iter().copied(), ATTEMPT).await;
+        }
+        match peer.set_image_layers(tasks.iter().copied(), &self.readable(tasks.iter()), ATTEMPT).await {
+            // An older peer does not know the request.
+            Err(ClientError::Refused { reason: Reason::Invalid, .. }) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    fn readable<'a>(&self, tasks: impl Iterator<Item = &'a Sha256Digest>) -> Vec<LayerRef> {
+        let Self::OfImages(store) = self else { return Vec::new() };
+        // The data of a Nydus blob belongs to the bootstrap above it.
+        tasks.filter_map(|task| store.lazy_layer(*task)).filter(|it| it.format != Format::NydusBlob).collect()
     }
 }

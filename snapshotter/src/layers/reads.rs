@@ -1,4 +1,5 @@
 use std::collections::VecDeque;
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -17,9 +18,9 @@ use tokio_util::task::TaskTracker;
 use crate::layers::device::{Device, DeviceError, DeviceSlot, remaining};
 use crate::layers::recorder::Recorder;
 use crate::layers::slow_reads::SlowReads;
-use crate::layers::starts::{Starts, Wait, source_name};
+use crate::layers::starts::{Starts, Wait};
 use crate::layers::turns::Turns;
-use crate::metrics::{Metrics, ReadResult};
+use crate::metrics::{Metrics, ReadResult, source_name};
 
 /// Before a refused range is asked for again, within the read's deadline.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -39,7 +40,7 @@ const MAX_FAILURES: usize = 8192;
 
 /// Reads that have failed just now.
 #[derive(Debug, Default)]
-pub struct Failures(Mutex<VecDeque<Failure>>);
+struct Failures(Mutex<VecDeque<Failure>>);
 
 #[derive(Debug)]
 struct Failure {
@@ -89,21 +90,21 @@ pub struct Part {
 
 /// Answers reads of layer devices: at once what is there, later what the peer must fetch first.
 pub struct Reader {
-    pub peer: LocalClient,
-    pub runtime: Handle,
+    peer: LocalClient,
+    runtime: Handle,
     /// Reads that wait for the peer; the kernel bounds them (FUSE `max_background`).
-    pub waiting: TaskTracker,
-    pub deadline: Duration,
-    pub metrics: Metrics,
-    pub recorder: Arc<Recorder>,
-    pub starts: Arc<Starts>,
-    pub slow_reads: Arc<SlowReads>,
-    pub failures: Failures,
-    pub turns: Turns,
+    waiting: TaskTracker,
+    deadline: Duration,
+    metrics: Metrics,
+    recorder: Arc<Recorder>,
+    starts: Arc<Starts>,
+    slow_reads: Arc<SlowReads>,
+    failures: Failures,
+    turns: Turns,
     /// The time of the last warning about a stalled read.
-    pub warned: Mutex<Option<Instant>>,
-    pub ids: Ids,
-    pub spans: Spans,
+    warned: Mutex<Option<Instant>>,
+    ids: Ids,
+    spans: Spans,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -176,6 +177,31 @@ impl Miss<'_> {
 }
 
 impl Reader {
+    pub fn new(peer: LocalClient, deadline: Duration, metrics: Metrics, spans: Spans) -> Self {
+        let (waiting, recorder, starts, slow_reads, failures, turns, warned) = Default::default();
+        let (runtime, ids) = (Handle::current(), Ids::new(RandomState::new().build_hasher().finish()));
+        Self {
+            peer,
+            runtime,
+            waiting,
+            deadline,
+            metrics,
+            recorder,
+            starts,
+            slow_reads,
+            failures,
+            turns,
+            warned,
+            ids,
+            spans,
+        }
+    }
+
+    /// The parts that learn of each read.
+    pub(crate) fn observers(&self) -> (Arc<Recorder>, Arc<Starts>, Arc<SlowReads>) {
+        (self.recorder.clone(), self.starts.clone(), self.slow_reads.clone())
+    }
+
     /// Answers a read of a range inside the device. Hits are answered on the caller's thread, without allocation.
     pub fn read(self: &Arc<Self>, source: &Arc<Source>, range: ByteRange, reply: ReadReply) {
         let (reply, unreadable) = match self.hit(source, range) {

@@ -4,7 +4,6 @@
 //! run directory. There no restore of an older state can come between the kernel and the numbers that it knows.
 
 use std::collections::hash_map::{Entry, HashMap};
-use std::fmt;
 use std::fs;
 use std::io::{self, Write as _};
 use std::ops::Range;
@@ -14,6 +13,7 @@ use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub use crate::place::MountId;
 use crate::place::{numbers_in, write_whole};
 
 /// The file with the next number.
@@ -27,17 +27,6 @@ pub const FIRST_ID: u32 = 16;
 const DERIVED: &str = "derived";
 /// The ids that are derived from content. With six digits, the paths of 500 layers fit into the options of one overlay.
 const DERIVED_IDS: Range<u32> = 100_000..1_000_000;
-
-/// The number of a mounted layer: the name of its device file, its mount point and its bootstrap, and its FUSE node
-/// id. Never used for two different layers until the next boot, so that the kernel cannot take one layer for another.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct MountId(pub u32);
-
-impl fmt::Display for MountId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// What stands below a mounted layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use crate::config::InodeNumbers;
 use crate::layers::device::DeviceSlot;
 use crate::layers::error::LayerError;
 use crate::layers::filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
-use crate::layers::needs::{Needs, needs_mount};
+use crate::layers::needs::Needs;
 use crate::layers::numbers::{FuseNumbers, Loader, write_sparse};
 use crate::layers::page_cache::MountedLayer;
 use crate::layers::pins::Pins;
@@ -56,6 +56,7 @@ pub struct Layers {
     decided: Mutex<HashMap<DecidedFor, Decided>>,
 }
 
+#[derive(Clone)]
 pub struct LayersParts {
     pub peer: LocalClient,
     pub registry: Arc<Registry>,
@@ -299,28 +300,28 @@ impl Layers {
     ///
     /// `needs` is asked again under the lock of each layer that is to go: a snapshot may have come since. What a container
     /// stands on stays in any case, whether its snapshot is known or not.
-    pub fn sweep(&self, needs: impl Fn() -> Needs, idle: Duration) {
+    pub fn sweep(&self, needs: impl Fn() -> Arc<Needs>, idle: Duration) {
         let all: Vec<_> = self.entries.lock().iter().map(|(key, entry)| (*key, Arc::clone(entry))).collect();
         let at_first = needs();
         let stacked = LazyCell::new(|| Stacked::read().ok());
         let is_stacked = |path: &Path| stacked.as_ref().is_none_or(|stacked| stacked.has(path));
         for (key, entry) in all {
             let is_needed = |needs: &Needs, mounted: &mut MountedAt| {
-                if needs_mount(&needs.containers, &key) {
+                if needs.of_container(key.layer, key.chain) {
                     mounted.used = Instant::now();
                     return true;
                 }
-                let is_recent = mounted.used.elapsed() < idle && needs_mount(&needs.images, &key);
+                let is_recent = mounted.used.elapsed() < idle && needs.of_image(key.layer, key.chain);
                 is_recent && !self.is_superseded(&key)
             };
             self.unmount(&key, &entry, |mounted| {
                 is_needed(&at_first, mounted) || is_needed(&needs(), mounted) || is_stacked(&mounted.path)
             });
         }
-        let layers: HashSet<_> = needs().containers.into_iter().map(|(layer, _)| layer).collect();
+        let needs = needs();
         self.decided.lock().retain(|_, decided| self.entries.lock().contains_key(&decided.key));
         let mut slots = self.slots.lock();
-        slots.retain(|layer, slot| layers.contains(layer) || Arc::strong_count(slot) > 1);
+        slots.retain(|layer, slot| Arc::strong_count(slot) > 1 || needs.of_container(*layer, None));
         self.pins.replace(slots.keys().copied().collect::<BTreeSet<_>>());
     }
 

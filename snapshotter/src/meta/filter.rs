@@ -55,6 +55,15 @@ impl Filters {
         self.0.is_empty()
     }
 
+    /// The parent that every match has, if the filters name one.
+    pub fn parent(&self) -> Option<&str> {
+        let [selectors] = self.0.as_slice() else { return None };
+        selectors.iter().find_map(|selector| match &selector.test {
+            Test::Equal(parent) if selector.path == ["parent"] => Some(parent.as_str()),
+            _ => None,
+        })
+    }
+
     pub fn matches(&self, snapshot: &Snapshot) -> bool {
         self.match_all() || self.0.iter().any(|all| all.iter().all(|selector| selector.matches(snapshot)))
     }

@@ -10,13 +10,15 @@ mod error;
 mod file;
 mod filter;
 pub(crate) mod format;
+mod rows;
 mod snapshot;
 mod store;
 
 pub use error::MetaError;
 pub use filter::{FilterError, Filters};
 pub use snapshot::{
-    Chained, Kind, Labels, RemoteLayer, Snapshot, SnapshotId, Timestamp, Usage, as_mounted, visible,
+    Chained, Kind, Labels, RemoteLayer, Snapshot, SnapshotId, Timestamp, Usage, as_mounted, mount_keys,
+    visible,
 };
 pub use store::{Committing, NewSnapshot, Store, Updating};
 

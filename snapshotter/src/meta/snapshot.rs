@@ -116,15 +116,23 @@ pub fn visible(chain: &[Arc<Snapshot>]) -> &[Arc<Snapshot>] {
 /// For each visible row its layer, with the chain id under which it is mounted. A mount takes attributes from the layers below: where one of
 /// those is unproven, its task counts too, so that nothing of a forged one stays with the true one's chain.
 pub fn as_mounted(chain: &[Arc<Snapshot>]) -> Vec<Option<RemoteLayer>> {
-    let mut layers: Vec<_> = visible(chain).iter().map(|row| row.remote.clone()).collect();
+    let keyed = mount_keys(chain).into_iter().zip(chain);
+    keyed.map(|(key, row)| Some(RemoteLayer { chain_id: key?.1, ..row.remote.clone()? })).collect()
+}
+
+/// The tasks and chain ids of [`as_mounted`].
+pub fn mount_keys(chain: &[Arc<Snapshot>]) -> Vec<Option<(Sha256Digest, Sha256Digest)>> {
     let mut unproven: Option<Sha256> = None;
-    for remote in layers.iter_mut().rev().flatten() {
-        if let Some(below) = unproven.clone() {
-            remote.chain_id = Sha256Digest(below.chain_update(remote.chain_id.0).finalize().into());
+    let key = |row: &Arc<Snapshot>| {
+        let RemoteLayer { layer, chain_id, .. } = row.remote.as_ref()?;
+        let with_below = |below: Sha256| Sha256Digest(below.chain_update(chain_id.0).finalize().into());
+        let chain_id = unproven.clone().map_or(*chain_id, with_below);
+        if layer.format.has_toc() {
+            unproven.get_or_insert_default().update(layer.task().0);
         }
-        if remote.layer.format.has_toc() {
-            unproven.get_or_insert_default().update(remote.layer.task().0);
-        }
-    }
-    layers
+        Some((layer.task(), chain_id))
+    };
+    let mut keys: Vec<_> = visible(chain).iter().rev().map(key).collect();
+    keys.reverse();
+    keys
 }

@@ -1,12 +1,14 @@
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::{Mutex, RwLock};
 use redb::{Database, TableDefinition, WriteTransaction};
 
 use crate::meta::copies::Copies;
 use crate::meta::file::{self, Opened};
+use crate::meta::rows::Rows;
 use crate::meta::snapshot::{Chained, Kind, Labels, RemoteLayer, Snapshot, SnapshotId, Timestamp, Usage};
 use crate::meta::{Filters, MetaError};
 
@@ -27,13 +29,6 @@ struct Writing {
     /// None since a write failed: redb takes no further one then, even when the disk is well again.
     database: Option<Database>,
     next_id: u64,
-}
-
-#[derive(Default)]
-struct Rows {
-    by_name: BTreeMap<String, Arc<Snapshot>>,
-    /// How many snapshots have this one as their parent.
-    children: HashMap<String, usize>,
 }
 
 /// A snapshot to be made.
@@ -148,7 +143,26 @@ impl Store {
     }
 
     pub fn list(&self, filters: &Filters) -> Vec<Arc<Snapshot>> {
-        self.rows.read().by_name.values().filter(|row| filters.matches(row)).cloned().collect()
+        self.rows.read().list(filters)
+    }
+
+    /// The tasks of all lazy layers.
+    pub fn tasks(&self) -> BTreeSet<Sha256Digest> {
+        self.rows.read().tasks().collect()
+    }
+
+    /// The snapshots of a lazy layer. It has one for each chain that it lies on.
+    pub fn of_task(&self, task: Sha256Digest) -> Vec<RemoteLayer> {
+        self.rows.read().of_task(task).filter_map(|row| row.remote.clone()).collect()
+    }
+
+    pub fn lazy_layer(&self, task: Sha256Digest) -> Option<LayerRef> {
+        Some(self.rows.read().of_task(task).last()?.remote.as_ref()?.layer.clone())
+    }
+
+    /// Changes whenever a snapshot does.
+    pub fn version(&self) -> u64 {
+        self.rows.read().version()
     }
 
     /// Makes an active snapshot or a view.
@@ -236,7 +250,7 @@ impl Store {
     pub fn remove(&self, name: &str) -> Result<Arc<Snapshot>, MetaError> {
         let mut writing = self.writing.lock();
         let row = self.get(name)?;
-        if self.rows.read().children.contains_key(name) {
+        if self.rows.read().has_children(name) {
             return Err(MetaError::HasChildren(name.into()));
         }
         // First: a copy without a row would be one again at the next start.
@@ -301,9 +315,7 @@ impl Store {
         row.revision += 1;
         self.write(writing, |transaction| put(transaction, &row))?;
         self.copies.put(&row);
-        let row = Arc::new(row);
-        self.rows.write().by_name.insert(row.name.clone(), Arc::clone(&row));
-        Ok(row)
+        Ok(self.rows.write().insert(row))
     }
 
     fn write(
@@ -325,9 +337,10 @@ impl Store {
         }
         let Opened { database, rows: found, next_id, .. } = file::open(&self.path)?;
         let rows = self.rows.read();
-        let gone: Vec<_> = found.iter().filter(|row| !rows.by_name.contains_key(&row.name)).collect();
+        let gone: Vec<_> = found.iter().filter(|row| rows.get(&row.name).is_err()).collect();
         let found: HashMap<_, _> = found.iter().map(|row| (&row.name, row)).collect();
-        let lacking = || rows.by_name.values().filter(|row| found.get(&row.name) != Some(&&***row));
+        let all = rows.list(&Filters::default());
+        let lacking = || all.iter().filter(|row| found.get(&row.name) != Some(&&***row));
         if gone.is_empty() && lacking().next().is_none() && next_id >= writing.next_id {
             return Ok(database);
         }
@@ -351,47 +364,6 @@ fn commit(
     let transaction = database.begin_write()?;
     change(&transaction)?;
     Ok(transaction.commit()?)
-}
-
-impl Rows {
-    fn get(&self, name: &str) -> Result<Arc<Snapshot>, MetaError> {
-        self.by_name.get(name).cloned().ok_or_else(|| MetaError::NotFound(name.into()))
-    }
-
-    fn vacant(&self, name: &str) -> Result<(), MetaError> {
-        match name {
-            "" => Err(MetaError::NoName),
-            taken if self.by_name.contains_key(taken) => Err(MetaError::AlreadyExists(taken.into())),
-            _ => Ok(()),
-        }
-    }
-
-    fn committed_parent(&self, parent: &str) -> Result<(), MetaError> {
-        match parent {
-            "" => Ok(()),
-            parent if self.get(parent)?.kind == Kind::Committed => Ok(()),
-            parent => Err(MetaError::ParentNotCommitted(parent.into())),
-        }
-    }
-
-    fn insert(&mut self, row: Snapshot) -> Arc<Snapshot> {
-        if !row.parent.is_empty() {
-            *self.children.entry(row.parent.clone()).or_default() += 1;
-        }
-        let row = Arc::new(row);
-        self.by_name.insert(row.name.clone(), Arc::clone(&row));
-        row
-    }
-
-    fn remove(&mut self, name: &str) {
-        let Some(row) = self.by_name.remove(name) else { return };
-        if let Some(count) = self.children.get_mut(&row.parent) {
-            *count -= 1;
-            if *count == 0 {
-                self.children.remove(&row.parent);
-            }
-        }
-    }
 }
 
 fn put(transaction: &WriteTransaction, row: &Snapshot) -> Result<(), MetaError> {

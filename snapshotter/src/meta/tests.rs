@@ -393,3 +393,24 @@ fn of_an_older_database_and_later_copies_the_later_state_of_each_row_counts() {
     let fixture = fixture.reopen_after(|directory| fs::remove_dir_all(directory.join("rows")).unwrap());
     assert_eq!(fixture.store.chain("container").unwrap(), today, "the database was not brought up to date");
 }
+
+#[test]
+fn a_list_by_parent_follows_every_change() {
+    let fixture = Fixture::new();
+    let below = |filters: &[&str]| -> Vec<_> {
+        fixture.store.list(&Filters::parse(filters).unwrap()).iter().map(|row| row.name.clone()).collect()
+    };
+    fixture.create(Kind::Active, "a", "");
+    fixture.commit("a", "base");
+    fixture.create(Kind::Active, "b", "");
+    fixture.create(Kind::View, "view", "base");
+    assert_eq!(below(&["parent==\"\""]), ["b", "base"]);
+    fixture.commit_on("b", "top", "base");
+    assert_eq!(below(&["parent==base"]), ["top", "view"]);
+    let labels = Labels::from([("key".to_owned(), "value".to_owned())]);
+    fixture.store.update(Updating { name: "top".into(), labels, paths: Vec::new() }).unwrap();
+    assert_eq!(below(&["labels.key==value,parent==base"]), ["top"]);
+    fixture.store.remove("view").unwrap();
+    assert_eq!(below(&["parent==base", "name==base"]), ["base", "top"]);
+    assert_eq!(below(&["parent!=base"]), ["base"]);
+}

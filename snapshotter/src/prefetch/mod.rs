@@ -12,8 +12,8 @@ use d7y_peer_client::LocalClient;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
-use crate::images::announce::Announcer;
 use crate::layers::Layers;
+use crate::layers::announce::Announcer;
 use crate::layers::recorder::Recorder;
 use crate::meta::Store;
 use crate::parts::Parts;

@@ -13,8 +13,8 @@ use d7y_types::{Format, LayerRef, Sha256Digest};
 
 use self::history::{Pulling, Pulls};
 use crate::error::{SnapshotError, blocking};
-use crate::images::announce::Announcer;
-use crate::images::{Images, layer_list};
+use crate::images::Images;
+use crate::layers::announce::Announcer;
 use crate::layers::starts::{Starts, Step, What};
 use crate::meta::{Chained, MetaError, NewSnapshot, RemoteLayer, Snapshot, Store};
 use crate::metrics::{Metrics, PrepareOutcome};
@@ -280,8 +280,8 @@ impl Puller {
             return Ok((LayerRef { format: Format::NydusBlob, ..layer.clone() }, false));
         }
         // The peer downloads every announced layer, also one that containerd has already unpacked.
-        let (lazy, coming) = (layer_list::by_task(&self.store), &image.layers[position..]);
-        layers.retain(|one| lazy.contains_key(&one.task()) || coming.iter().flatten().any(|it| it == one));
+        let is_coming = |one: &LayerRef| image.layers[position..].iter().flatten().any(|it| it == one);
+        layers.retain(|one| is_coming(one) || self.store.lazy_layer(one.task()).is_some());
         let began = Instant::now();
         let announced =
             self.announcer.announce(image.manifest, &image.reference, &layers, namespace_of(key)).await;

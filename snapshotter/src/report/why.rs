@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::layers::starts::{Pull, Reads, Start, Starts, Step, Wait, What, source_name};
+use crate::layers::starts::{Pull, Reads, Start, Starts, Step, Wait, What};
 use crate::layers::{Backing, Layers};
+use crate::metrics::source_name;
 use crate::volumes::{Records, VolumeView};
 
 /// A container started this long after the last Prepare of its image was pulled for; time counts from the pull.

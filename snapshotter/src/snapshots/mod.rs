@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use d7y_fuse::mounts::{IdMappedMounts, Stacked};
 use d7y_proto::snapshots::Mount;
+use parking_lot::Mutex;
 
 use self::id_maps::IdMaps;
 use self::overlay::{Access, Stack, Upper};
@@ -28,11 +29,12 @@ pub struct Snapshots {
     store: Arc<Store>,
     place: Place,
     id_mapped: IdMappedMounts,
+    needs: Mutex<Arc<Needs>>,
 }
 
 impl Snapshots {
     pub fn new(store: Arc<Store>, place: Place, id_mapped: IdMappedMounts) -> Self {
-        Self { store, place, id_mapped }
+        Self { store, place, id_mapped, needs: Mutex::default() }
     }
 
     /// Refuses a snapshot that cannot be made, before any layer is mounted for it.
@@ -63,21 +65,13 @@ impl Snapshots {
         Ok(stack.mounts())
     }
 
-    pub fn needs(&self) -> Needs {
-        let all = self.store.list(&Filters::default());
-        let parts = |rows: &mut dyn Iterator<Item = &Arc<Snapshot>>| {
-            let chains = rows.filter_map(|row| self.store.chain(&row.name).ok());
-            chains
-                .flat_map(|chain| as_mounted(&chain))
-                .flatten()
-                .map(|remote| (remote.layer.task(), remote.chain_id))
-                .collect()
-        };
-        let parents: HashSet<_> = all.iter().map(|row| &row.parent).collect();
-        Needs {
-            containers: parts(&mut all.iter().filter(|row| row.kind != Kind::Committed)),
-            images: parts(&mut all.iter().filter(|row| !parents.contains(&row.name))),
+    /// Computed again only after a snapshot has changed.
+    pub fn needs(&self) -> Arc<Needs> {
+        let mut needs = self.needs.lock();
+        if !needs.is_current(&self.store) {
+            *needs = Arc::new(Needs::of(&self.store));
         }
+        Arc::clone(&needs)
     }
 
     /// A directory is made after its row, and numbers are never used twice: one without a row is garbage. Unless it is

@@ -4,7 +4,6 @@ mod session;
 mod sockets;
 
 use std::convert::Infallible;
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -17,11 +16,8 @@ use d7y_fuse::mounts::IdMappedMounts;
 use d7y_fuse::{Session, inherited};
 use d7y_peer_client::LocalClient;
 use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
-use d7y_types::Ids;
 use tokio::net::UnixListener;
-use tokio::runtime::Handle;
 use tokio_stream::wrappers::UnixListenerStream;
-use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
 use self::sockets::{Inherited, Sockets};
@@ -30,14 +26,11 @@ use crate::container::{Containers, orphans};
 use crate::containerd::differ::Differ;
 use crate::daemon::DAEMON;
 use crate::images::Images;
-use crate::images::announce::Announcer;
 use crate::images::blobs::{AwaitedBlobs, BlobKeeper, Blobs};
-use crate::layers::recorder::Recorder;
-use crate::layers::slow_reads::SlowReads;
-use crate::layers::starts::Starts;
+use crate::layers::announce::Announcer;
 use crate::layers::{
-    Connection, Disks, DisksParts, Driver, Failures, LayerFilesystem, Layers, LayersParts, Reader, Registry,
-    earlier, id_mapped_mounts,
+    Connection, Disks, Driver, LayerFilesystem, Layers, LayersParts, List, Reader, Registry, earlier,
+    id_mapped_mounts,
 };
 use crate::meta::format::RootFormat;
 use crate::meta::{MetaError, Store};
@@ -118,9 +111,7 @@ fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>
     session::watch_session(&tasks, session);
     let informed = peer.clone();
     supervise(&tasks, "starts", async move { reporter.inform(informed).await });
-    supervise(&tasks, "pins", async move {
-        layers.pins().tell(&peer, |tasks, deadline| peer.pin_layers(tasks, deadline)).await
-    });
+    supervise(&tasks, "pins", async move { layers.pins().tell(&peer, List::Mounted).await });
 }
 
 /// Spawns the tasks that make images complete, at the peer and in containerd's content store, and that clean up after them.
@@ -128,7 +119,7 @@ fn keep_images(parts: &Parts<'_>, images: &Arc<Images>, containers: &Arc<Contain
     let Parts { config, tasks, peer, store, layers, differ, .. } = parts.clone();
     let ([listed, swept, stalled], containers) = ([images; 3].map(Arc::clone), Arc::clone(containers));
     supervise(&tasks, "layers of images", async move { listed.inform_peer().await });
-    supervise(&tasks, "idle mounts", async move { swept.sweep_idle().await });
+    supervise(&tasks, "idle mounts", async move { tokio::join!(swept.sweep_idle(), swept.follow_peer()).0 });
     let Some((socket, differ)) = config.containerd.socket.as_ref().zip(differ) else { return Arc::default() };
     supervise(&tasks, "stale leases", async move { containers.end_stale_leases(&differ).await });
     supervise(&tasks, "local blobs", async move { stalled.offer_stalled().await });
@@ -150,23 +141,10 @@ async fn take_over<'a>(
     let peer = LocalClient::new(&config.peer.socket);
     let store = open_rows(config, &place)?;
     let registry = Arc::new(Registry::open(&place.records(), &place.mount_points())?);
-    let (recorder, starts) = (Arc::new(Recorder::default()), Arc::new(Starts::default()));
-    let reader = Arc::new(Reader {
-        peer: peer.clone(),
-        runtime: Handle::current(),
-        waiting: TaskTracker::new(),
-        deadline: config.read_deadline.get(),
-        metrics: metrics.clone(),
-        recorder: Arc::clone(&recorder),
-        starts: Arc::clone(&starts),
-        slow_reads: report_slow_reads(tasks, Arc::clone(&store)),
-        failures: Failures::default(),
-        turns: Default::default(),
-        warned: Default::default(),
-        spans: spans.clone(),
-        ids: Ids::new(RandomState::new().build_hasher().finish()),
-    });
-    let filesystem = Arc::new(LayerFilesystem::new(&place.fuse(), reader));
+    let reader = Reader::new(peer.clone(), config.read_deadline.get(), metrics.clone(), spans.clone());
+    let ((recorder, starts, slow_reads), rows) = (reader.observers(), Arc::clone(&store));
+    supervise(tasks, "slow reads", async move { slow_reads.report(&rows).await });
+    let filesystem = Arc::new(LayerFilesystem::new(&place.fuse(), Arc::new(reader)));
     let connection = Connection::find(inherited, &peer, &place, config.driver).await?;
     if !connection.is_live() {
         orphans::kill_containers(tasks, config.containerd.socket.clone(), &place, &registry);
@@ -205,13 +183,6 @@ async fn take_over<'a>(
     Ok((parts, session))
 }
 
-fn report_slow_reads(tasks: &Tasks, store: Arc<Store>) -> Arc<SlowReads> {
-    let reads = Arc::new(SlowReads::default());
-    let reported = Arc::clone(&reads);
-    supervise(tasks, "slow reads", async move { reported.report(&store).await });
-    reads
-}
-
 fn resolver(config: &Config) -> Option<Resolver> {
     let content = ContainerdContent::new(config.containerd.socket.clone()?);
     Some(Resolver::new(Arc::new(content)).with_soci(config.soci_indexes))
@@ -224,17 +195,9 @@ fn adopt(
     parts: LayersParts,
     live: bool,
 ) -> anyhow::Result<(Arc<Layers>, Arc<Disks>, Guests)> {
-    let (registry, filesystem) = (Arc::clone(&parts.registry), Arc::clone(&parts.filesystem));
     let (place, metrics) = (parts.place.clone(), parts.metrics.clone());
-    let layers = Arc::new(Layers::new(parts));
-    let parts = DisksParts {
-        layers: Arc::clone(&layers),
-        registry,
-        filesystem,
-        place: place.clone(),
-        metrics: metrics.clone(),
-    };
-    let disks = Arc::new(Disks::adopt(parts, live));
+    let layers = Arc::new(Layers::new(parts.clone()));
+    let disks = Arc::new(Disks::adopt(parts, Arc::clone(&layers), live));
     layers.adopt(live)?;
     let (guests, without_disk) =
         Guests::adopt(place.clone(), Arc::clone(&disks), metrics, config.vm.writable_disk_size.as_u64());

@@ -10,12 +10,12 @@ use d7y_proto::snapshots::Mount;
 use parking_lot::Mutex;
 
 use crate::config::Rootfs;
+use crate::error::VmError;
 use crate::layers::{Disk, DiskError, Disks, MountId};
 use crate::meta::{Snapshot, SnapshotId};
 use crate::metrics::{FallbackReason, Metrics};
 use crate::place::{Place, is_mount_point};
 use crate::snapshots::overlay::{Access, Stack, bind};
-use crate::vm::error::VmError;
 use crate::vm::record::GuestRecord;
 use crate::vm::runtimes::VmContainer;
 use crate::vm::writable;

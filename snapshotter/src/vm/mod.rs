@@ -3,13 +3,11 @@
 //! [`Runtimes`] asks containerd which runtime a snapshot belongs to. [`Guests`] gives such a container the mounts that its runtime
 //! expects, and keeps a [`GuestRecord`] of them until the snapshot is removed.
 
-mod error;
 mod guests;
 mod record;
 mod runtimes;
 mod writable;
 
-pub use error::VmError;
 pub use guests::Guests;
 pub use record::GuestRecord;
 pub use runtimes::Runtimes;

@@ -5,9 +5,9 @@ use std::fs;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Rootfs;
+use crate::error::VmError;
 use crate::meta::SnapshotId;
 use crate::place::{Place, numbers_in, write_whole};
-use crate::vm::error::VmError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

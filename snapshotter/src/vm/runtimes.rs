@@ -12,9 +12,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::config::{KATA, Rootfs, VmConfig};
+use crate::error::VmError;
 use crate::keys::client_key;
 use crate::resolve::{containerd, in_namespace, namespace_of};
-use crate::vm::error::VmError;
 
 /// containerd is the caller, so it is running, and a read of its database takes milliseconds.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(10);

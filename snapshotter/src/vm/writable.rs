@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::config::WRITABLE_DISK_BYTES;
+use crate::error::VmError;
 use crate::meta::Labels;
-use crate::vm::error::VmError;
 
 const MAX_SIZE_LABEL: &str = "containerd.io/snapshot/max-size";
 const BLOCK_BYTES: u64 = 4096;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use d7y_peer_client::{Answer, Handler, Stop, digest_from_wire, layer_from_wire, serve};
+use d7y_peer_client::{Answer, Handler, Stop, digest_from_wire, layer_from_wire, layers_checksum, serve};
 use d7y_proto::local::{
-    Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, RangePresent, Reason, RecordTrace, Request,
-    Status, request, response,
+    ChangeLayers, Done, EnsureRange, ImageOpened, LayerOpened, LayerStatus, RangePresent, Reason,
+    RecordTrace, Request, Status, request, response,
 };
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use parking_lot::Mutex;
@@ -45,6 +45,10 @@ pub struct FakePeer {
     pub pinned: watch::Sender<BTreeSet<Sha256Digest>>,
     /// The layers that images have.
     pub image_layers: watch::Sender<BTreeSet<Sha256Digest>>,
+    /// How often one of those two lists was sent whole.
+    pub whole_lists: AtomicU64,
+    /// Refuses changes of the lists, as the peer of 0.2.0 does.
+    pub is_old: AtomicBool,
     pub announced: Mutex<BTreeSet<Sha256Digest>>,
     pub parked: watch::Sender<u64>,
     /// Request id and span of every range asked for.
@@ -196,7 +200,30 @@ impl Kept {
     }
 }
 
+fn tasks(digests: &[Vec<u8>]) -> BTreeSet<Sha256Digest> {
+    digests.iter().map(|raw| digest_from_wire(raw).unwrap()).collect()
+}
+
 impl FakePeer {
+    fn replace(&self, list: &watch::Sender<BTreeSet<Sha256Digest>>, digests: &[Vec<u8>]) -> Answer {
+        self.whole_lists.fetch_add(1, Ordering::Relaxed);
+        list.send_replace(tasks(digests));
+        Answer::of(response::Kind::Done(Done {}))
+    }
+
+    fn change(&self, change: &ChangeLayers) -> Answer {
+        if self.is_old.load(Ordering::Relaxed) {
+            return Answer::failure(Reason::Invalid, "this peer does not support the request");
+        }
+        let list = if change.of_images { &self.image_layers } else { &self.pinned };
+        let changed = &(&*list.borrow() - &tasks(&change.removed)) | &tasks(&change.added);
+        if layers_checksum(&changed) != change.checksum {
+            return Answer::failure(Reason::NotFound, "the peer has another list");
+        }
+        list.send_replace(changed);
+        Answer::of(response::Kind::Done(Done {}))
+    }
+
     fn check_access(&self, check: &d7y_proto::local::CheckAccess) -> Answer {
         match *self.mood.lock() {
             Mood::AdmitsOnly(_) if check.deadline_ms == 0 => Answer::failure(Reason::Deadline, "it is asked"),
@@ -246,16 +273,9 @@ impl Handler for FakePeer {
                 done()
             }
             request::Kind::GetTrace(_) => Answer::of(response::Kind::Trace(self.known_trace.lock().clone())),
-            request::Kind::PinLayers(pins) => {
-                let layers = pins.digests.iter().map(|raw| digest_from_wire(raw).unwrap());
-                self.pinned.send_replace(layers.collect());
-                done()
-            }
-            request::Kind::SetImageLayers(images) => {
-                let layers = images.digests.iter().map(|raw| digest_from_wire(raw).unwrap());
-                self.image_layers.send_replace(layers.collect());
-                done()
-            }
+            request::Kind::PinLayers(pins) => self.replace(&self.pinned, &pins.digests),
+            request::Kind::SetImageLayers(images) => self.replace(&self.image_layers, &images.digests),
+            request::Kind::ChangeLayers(change) => self.change(&change),
             request::Kind::ReadBlob(read) => {
                 self.blobs_read.fetch_add(1, Ordering::Relaxed);
                 let layer = layer_from_wire(read.layer.unwrap()).unwrap();

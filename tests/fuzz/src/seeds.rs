@@ -104,7 +104,12 @@ pub fn local() -> Seeds {
             layers: Vec::new(),
         }),
         request::Kind::PinLayers(local::PinLayers { digests: vec![digest.clone()] }),
-        request::Kind::GetStatus(local::GetStatus {}),
+        request::Kind::GetStatus(local::GetStatus::default()),
+        request::Kind::ChangeLayers(local::ChangeLayers {
+            added: vec![digest.clone()],
+            checksum: digest.clone(),
+            ..Default::default()
+        }),
         request::Kind::SetImageLayers(local::SetImageLayers {
             digests: vec![digest.clone()],
             layers: vec![layer.clone()],

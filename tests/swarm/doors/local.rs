@@ -77,6 +77,7 @@ async fn what_is_malformed_is_refused_as_invalid() {
         // Taken in part, the list would have the layers of images dropped.
         Kind::SetImageLayers(SetImageLayers { digests: vec![digest, short], layers: Vec::new() }),
         Kind::SetImageLayers(SetImageLayers { digests: Vec::new(), layers: vec![Layer::default()] }),
+        Kind::ChangeLayers(d7y_proto::local::ChangeLayers { removed: vec![vec![1]], ..Default::default() }),
         Kind::OfferBlob(Default::default()),
         Kind::PutLogin(PutLogin::default()),
         Kind::PutDescriptor(PutDescriptor { name: "fuse".into() }),

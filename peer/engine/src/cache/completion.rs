@@ -4,7 +4,7 @@
 //! the seed and the registry were away. [`Completer`] therefore checks each incomplete layer every second. It opens a layer that has no index,
 //! and tells the core that the rest of a layer is owed. The core's [`Completion`] decides when to try again and when a layer is at risk.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use d7y_peer_core::policy::{COMPLETION_EVERY, PULL_ABANDONED_AFTER};
@@ -12,6 +12,7 @@ use d7y_peer_core::{Completion, TaskEvent};
 use d7y_store::{Layer, Shortage, Store, StoreError};
 use d7y_types::{Content, FailureCode, Moment, OpenFailure, TaskId};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use super::images::{Images, blob_task};
@@ -24,9 +25,6 @@ use crate::metrics::Metrics;
 use crate::open::Opener;
 use crate::progress::Outcome;
 
-/// The layers of this node's images. A snapshotter of an earlier release names only their tasks.
-pub type ImageLayers = BTreeMap<TaskId, Option<Content>>;
-
 pub struct Completer {
     config: EngineConfig,
     store: Arc<Store>,
@@ -34,9 +32,10 @@ pub struct Completer {
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
     images: Arc<Images>,
-    layers: Mutex<Arc<ImageLayers>>,
+    /// The layers of this node's images. A snapshotter of an earlier release names only their tasks.
+    layers: Mutex<BTreeMap<TaskId, Option<Content>>>,
     pulled: Mutex<Pulled>,
-    incomplete: Mutex<Arc<[Incomplete]>>,
+    incomplete: watch::Sender<Arc<[Incomplete]>>,
 }
 
 /// The layers that are fetched only for a pull, and that no snapshot names yet.
@@ -82,17 +81,28 @@ impl Completer {
         Arc::new(Self { config, store, metrics, opener, downloader, images, layers, pulled, incomplete })
     }
 
-    /// Replaces the list of layers. Returns when the space of those that no image has any more is free.
-    pub async fn set_layers(&self, layers: ImageLayers) {
+    pub fn layers(&self) -> BTreeSet<TaskId> {
+        self.layers.lock().keys().copied().collect()
+    }
+
+    /// Replaces the list of layers. `contents` may leave out those that an earlier call described.
+    /// Returns when the space of the layers that no image has any more is free.
+    pub async fn set_layers(&self, mut tasks: BTreeSet<TaskId>, contents: Vec<Content>) {
         // A seed has its layers for other peers.
         if self.config.seed {
             return;
         }
-        let tasks = layers.keys().copied().collect();
-        let layers = Arc::new(layers);
-        let before = std::mem::replace(&mut *self.layers.lock(), layers.clone());
-        self.pulled.lock().layers.retain(|task| !layers.contains_key(task));
-        before.keys().filter(|task| !layers.contains_key(task)).for_each(|task| self.opener.release(*task));
+        tasks.extend(contents.iter().map(Content::task));
+        let known = self.layers();
+        let removed: Vec<_> = known.difference(&tasks).copied().collect();
+        {
+            let mut layers = self.layers.lock();
+            removed.iter().for_each(|task| drop(layers.remove(task)));
+            layers.extend(tasks.difference(&known).map(|task| (*task, None)));
+            layers.extend(contents.into_iter().map(|content| (content.task(), Some(content))));
+        }
+        self.pulled.lock().layers.retain(|task| !tasks.contains(task));
+        removed.into_iter().for_each(|task| self.opener.release(task));
         self.images.have(tasks).await.closed().await;
     }
 
@@ -118,7 +128,14 @@ impl Completer {
 
     /// The result of the last check.
     pub fn incomplete(&self) -> Arc<[Incomplete]> {
-        self.incomplete.lock().clone()
+        self.incomplete.borrow().clone()
+    }
+
+    /// Waits until a layer is stalled, or until the store's count of `lacked_room` is another.
+    pub async fn trouble(&self, lacked_room: u64) {
+        let is_short = || self.store.usage().lacked_room != lacked_room;
+        let mut checks = self.incomplete.subscribe();
+        let _ = checks.wait_for(|layers| layers.iter().any(|it| it.is_stalled) || is_short()).await;
     }
 
     /// False with `fetch.background: false`. Layers then stay incomplete by the operator's choice, and are not at risk.
@@ -138,7 +155,7 @@ impl Completer {
             let at_risk = incomplete.iter().filter(|layer| layer.risk.is_some()).count();
             self.metrics.incomplete_image_layers.set(incomplete.len() as i64);
             self.metrics.image_layers_at_risk.set(at_risk as i64);
-            *self.incomplete.lock() = incomplete.into();
+            self.incomplete.send_replace(incomplete.into());
         }
     }
 
@@ -196,11 +213,9 @@ impl Completer {
 
     /// The incomplete layers, each with the part that the store has.
     fn missing(&self) -> Vec<(Content, Option<Arc<Layer>>)> {
-        let layers = self.layers.lock().clone();
+        let layers = self.layers.lock();
         // `Store::layer` would count as a use, and keep the tables of idle layers in memory.
-        let stored = self.store.layers().into_iter();
-        let mut stored: HashMap<_, _> = stored.map(|layer| (layer.digest(), layer)).collect();
-        let missing = layers.iter().filter_map(|(task, content)| match stored.remove(task) {
+        let missing = layers.iter().filter_map(|(task, content)| match self.store.peek(*task) {
             Some(layer) => (layer.missing_chunks() > 0).then(|| (layer.reference().clone(), Some(layer))),
             None => Some((content.clone()?, None)),
         });

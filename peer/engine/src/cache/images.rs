@@ -6,6 +6,8 @@
 //! they may be removed while no peer runs.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -69,9 +71,9 @@ impl Images {
     /// Takes a new list in the place of the last one, and drops the layers that are in no image any more.
     pub async fn have(self: &Arc<Self>, layers: BTreeSet<Sha256Digest>) -> Dropped {
         self.in_turn(|images, of_images| {
-            let known = of_images.ever.len();
-            of_images.ever.extend(&layers);
-            if of_images.ever.len() > known {
+            let new: BTreeSet<_> = layers.difference(&of_images.ever).copied().collect();
+            of_images.ever.extend(&new);
+            if !new.is_empty() && images.append(&new).is_err() {
                 images.remember(&of_images.ever);
             }
             images.store.budget().set_images(layers.iter().copied());
@@ -165,11 +167,21 @@ impl Images {
 
     /// Without this file they stay until the store has no room.
     fn remember(&self, layers: &BTreeSet<Sha256Digest>) {
-        let text: String = layers.iter().map(|layer| format!("{layer}\n")).collect();
-        if let Err(error) = durable::replace(&self.file, text.as_bytes(), Readers::None) {
+        if let Err(error) = durable::replace(&self.file, lines(layers).as_bytes(), Readers::None) {
             tracing::debug!(%error, "failed to save the list of layers that images use");
         }
     }
+
+    fn append(&self, layers: &BTreeSet<Sha256Digest>) -> io::Result<()> {
+        let mut file = File::options().append(true).open(&self.file)?;
+        // The line before may be incomplete after a full disk or a power failure.
+        file.write_all(format!("\n{}", lines(layers)).as_bytes())?;
+        file.sync_data()
+    }
+}
+
+fn lines(layers: &BTreeSet<Sha256Digest>) -> String {
+    layers.iter().map(|layer| format!("{layer}\n")).collect()
 }
 
 /// The task under which the store keeps a blob as a file.
@@ -245,6 +257,17 @@ mod tests {
         assert!(test.store.holds(&removed), "nobody has said yet which images there are");
         images.have(names(&[&kept])).await;
         assert_eq!([&removed, &kept].map(|layer| test.store.holds(layer)), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn a_layer_is_remembered_behind_an_incomplete_line() {
+        let test = TestStore::new();
+        let layer = test.commit(1);
+        let open = || Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
+        std::fs::write(test.store.directory().join("image-layers"), "sha256:12").unwrap();
+        open().have(names(&[&layer])).await;
+        open().have(names(&[])).await;
+        assert!(!test.store.holds(&layer));
     }
 
     #[tokio::test]

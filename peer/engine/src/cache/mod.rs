@@ -8,6 +8,7 @@ mod images;
 mod inventory;
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -80,9 +81,19 @@ impl Cache {
         }
     }
 
+    /// Finds a layer without counting that as a use.
+    pub fn peek(&self, task: TaskId) -> Option<Arc<Layer>> {
+        self.store.peek(task)
+    }
+
+    pub fn mounted(&self) -> BTreeSet<TaskId> {
+        self.store.pinned_tasks()
+    }
+
     /// Replaces the list of mounted layers. Their missing chunks are fetched, also after a restart of the peer.
-    pub fn set_mounted(self: &Arc<Self>, tasks: Vec<TaskId>) {
-        self.store.pin(tasks.iter().copied());
+    pub fn set_mounted(self: &Arc<Self>, mut tasks: BTreeSet<TaskId>) {
+        let before = self.store.pin(tasks.iter().copied());
+        tasks.retain(|task| !before.contains(task));
         let this = self.clone();
         background::finish(&self.tasks, "engage pinned layers", async move {
             for layer in tasks.into_iter().filter_map(|task| this.store.layer(task)) {

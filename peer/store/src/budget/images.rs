@@ -27,8 +27,11 @@ const LEAST_CACHE_BYTES: u64 = 1 << 30;
 impl Budget {
     /// The layers that images of this node have. Replaces the earlier set.
     pub fn set_images(&self, layers: impl IntoIterator<Item = Sha256Digest>) {
-        self.contents.images.set(layers);
-        self.contents.count_anew();
+        let changed = self.contents.images.set(layers.into_iter().collect());
+        let stored = self.contents.layers.lock();
+        for layer in changed.iter().filter_map(|task| stored.get(task)) {
+            layer.kept.join(self.contents.total_of(layer.digest()));
+        }
     }
 
     /// Pins these tasks until a time in seconds since 1970, and waits for the disk.

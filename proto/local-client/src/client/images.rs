@@ -1,5 +1,6 @@
 //! The calls about the layers of this node's images, and about their blobs.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,21 @@ use super::{ClientError, LocalClient};
 /// The time that the peer gets to look up a trace and to read chunk tables, besides the time of a download.
 const COUNTING_TIME: Duration = Duration::from_secs(3);
 
+/// The checksum of a list of layers in a `ChangeLayers` request.
+pub fn layers_checksum(list: &BTreeSet<Sha256Digest>) -> Vec<u8> {
+    let xor = |sum: [u8; 32], task: &Sha256Digest| std::array::from_fn(|n| sum[n] ^ task.0[n]);
+    list.iter().fold([0; 32], xor).to_vec()
+}
+
 impl LocalClient {
+    pub async fn change_layers(
+        &self,
+        change: local::ChangeLayers,
+        deadline: Duration,
+    ) -> Result<(), ClientError> {
+        self.done(request::Kind::ChangeLayers(change), deadline).await
+    }
+
     /// Tells which layers the images of this node have, and which of them the peer is to complete. Returns when the space of those that
     /// have gone is free.
     pub async fn set_image_layers(

@@ -216,7 +216,7 @@ async fn a_call_that_has_given_up_is_not_sent_to_the_successor() {
     }
     wire.reconnect().await;
     let (_, asked) = tokio::join!(client.status(LONG), wire.answer(&[]));
-    assert_eq!(asked, request::Kind::GetStatus(local::GetStatus {}));
+    assert_eq!(asked, request::Kind::GetStatus(local::GetStatus::default()));
 }
 
 #[tokio::test]

@@ -25,7 +25,6 @@ use super::{Blobs, BlobsError, Wanted, start};
 use crate::config::ContainerdConfig;
 use crate::containerd::differ::Lease;
 use crate::error::UnpackError;
-use crate::images::layer_list;
 use crate::layers::Layers;
 use crate::meta::Store;
 use crate::status::chain;
@@ -218,8 +217,8 @@ impl BlobKeeper {
         removed: &CancellationToken,
     ) -> Result<(), BlobsError> {
         // Layers that another snapshotter has unpacked are not d7y's to fetch.
-        let lazy: HashMap<_, _> =
-            layer_list::by_task(&self.store).into_values().map(|it| (it.digest, it)).collect();
+        let lazy = self.store.tasks().into_iter().filter_map(|task| self.store.lazy_layer(task));
+        let lazy: HashMap<_, _> = lazy.map(|it| (it.digest, it)).collect();
         let diff_ids: HashSet<_> = lazy.values().map(|layer| layer.diff_id).collect();
         if lazy.is_empty() || removed.is_cancelled() {
             return Ok(());
@@ -278,7 +277,7 @@ impl BlobKeeper {
 
     /// Waits for a layer's index. The peer that builds it keeps the blob, so an earlier request could cost the registry a second download.
     async fn index_of(&self, layer: &LayerRef) -> Result<(), ClientError> {
-        if !layer.format.proves_diff_id() || !layer_list::by_task(&self.store).contains_key(&layer.task()) {
+        if !layer.format.proves_diff_id() || self.store.lazy_layer(layer.task()).is_none() {
             return Ok(());
         }
         loop {

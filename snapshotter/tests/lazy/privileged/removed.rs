@@ -1,5 +1,7 @@
 //! What the peer hears of images that come and go: it drops the layers that none has any more.
 
+use std::sync::atomic::Ordering;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,6 +23,30 @@ async fn the_peer_knows_which_layers_images_have() {
     setting.containerd.collect().await;
     // Whoever removes images looks at the disk when containerd has answered.
     assert!(names.borrow().is_empty() && setting.peer.pinned.borrow().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_are_sent_whole_only_to_a_peer_that_refuses_their_changes() {
+    for (is_old, has_other_list) in [(false, false), (true, false), (false, true)] {
+        let setting = Setting::new("auto", &[]).await;
+        let peer = &setting.peer;
+        peer.is_old.store(is_old, Ordering::Relaxed);
+        setting.run("c1").await;
+        wait_until(&peer.image_layers, "the layers of the image", |layers| *layers == setting.layers).await;
+        if has_other_list {
+            peer.image_layers.send_modify(|layers| _ = layers.insert(Sha256Digest([7; 32])));
+        }
+        crate::node::unmount(&setting.node.path().join("c1"));
+        setting.containerd.remove("c1").await.unwrap();
+        for chain_id in setting.chain_ids.iter().rev() {
+            setting.containerd.remove(&chain_id.to_string()).await.unwrap();
+        }
+        setting.containerd.collect().await;
+        assert!(peer.image_layers.borrow().is_empty() && peer.pinned.borrow().is_empty());
+        // Each list is whole at least once, when the snapshotter connects.
+        let whole = peer.whole_lists.load(Ordering::Relaxed);
+        assert_eq!(whole > 2, is_old || has_other_list, "{whole} lists");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

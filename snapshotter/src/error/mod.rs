@@ -1,3 +1,5 @@
+mod vm;
+
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +10,8 @@ use tonic::Status;
 
 use crate::layers::LayerError;
 use crate::meta::MetaError;
-use crate::vm::VmError;
+
+pub use vm::VmError;
 
 /// Why an operation of the snapshotter failed.
 #[derive(Debug, thiserror::Error)]

@@ -1,0 +1,67 @@
+//! The snapshotter's lists of layers and the peer's reports, as they pass between the two.
+
+use d7y_peer_client::layers_checksum;
+use d7y_proto::local::{ChangeLayers, GetStatus, Reason};
+
+use super::*;
+
+fn wire(layers: &[&LayerRef]) -> Vec<Vec<u8>> {
+    layers.iter().map(|layer| layer.task().0.to_vec()).collect()
+}
+
+fn change(of_images: bool, [added, removed, result]: [&[&LayerRef]; 3]) -> ChangeLayers {
+    let checksum = layers_checksum(&result.iter().map(|layer| layer.task()).collect());
+    ChangeLayers { of_images, added: wire(added), removed: wire(removed), checksum, layers: Vec::new() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_applies_only_to_the_list_that_its_sender_has() {
+    let (site, registry, ..) = Site::with_image().await;
+    let [first, second, mounted] = &[1, 2, 3].map(|files| TestLayer::random(files, 20 << 10).push(&registry));
+    let _seed = site.join("seed", Role::Seed).await;
+    let node = site.join("one", Role::Node).await;
+    for layer in [first, second, mounted] {
+        node.client.open_layer(layer, PATIENCE).await.unwrap();
+    }
+    let held = async || {
+        let layers = node.client.status(PATIENCE).await.unwrap().layers;
+        [first, second, mounted].map(|one| layers.iter().any(|layer| layer.digest == one.task().0))
+    };
+    let send = async |change| node.client.change_layers(change, PATIENCE).await.map_err(|it| it.reason());
+    node.client.set_image_layers([first.task()], &[], PATIENCE).await.unwrap();
+    send(change(true, [&[second, mounted], &[], &[first, second, mounted]])).await.unwrap();
+    send(change(false, [&[mounted], &[], &[mounted]])).await.unwrap();
+
+    assert_eq!(send(change(true, [&[], &[first], &[]])).await, Err(Reason::NotFound));
+    assert_eq!(held().await, [true; 3]);
+    // A client sends a request again after a reconnect.
+    for _ in 0..2 {
+        send(change(true, [&[], &[first, mounted], &[second]])).await.unwrap();
+        assert_eq!(held().await, [false, true, true]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_lists_the_named_layers_and_waits_for_news() {
+    let (site, registry, ..) = Site::with_image().await;
+    let [named, other] = &[1, 2].map(|files| TestLayer::random(files, 20 << 10).push(&registry));
+    let _seed = site.join("seed", Role::Seed).await;
+    let node = site.join("one", Role::Node).await;
+    for layer in [named, other] {
+        node.client.open_layer(layer, PATIENCE).await.unwrap();
+    }
+    let ask = |wanted| node.client.status_of(wanted, PATIENCE);
+    let endless = GetStatus { wait_ms: u32::MAX, ..GetStatus::default() };
+    let others = async {
+        let status = ask(GetStatus { layers: wire(&[named]), ..GetStatus::default() }).await.unwrap();
+        assert_eq!(Vec::from_iter(status.layers.into_iter().map(|layer| layer.digest)), wire(&[named]));
+        let outdated = tokio::time::timeout(PATIENCE, ask(GetStatus { lacked_room: 1, ..endless.clone() }));
+        let status = outdated.await.unwrap().unwrap();
+        assert_eq!((status.lacked_room, status.layers.len()), (0, 0));
+    };
+    tokio::select! {
+        biased;
+        early = ask(endless.clone()) => panic!("the peer answered without news: {early:?}"),
+        () = others => {}
+    }
+}
