@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
+use d7y_command::table::amount;
 use d7y_origin::image::{ImageName, TITLE, Version};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use serde_json::json;
 
 use crate::node_peer::NodePeer;
 use crate::source::artifact::CACHE_LAYER;
-use crate::status::table::amount;
 use crate::{get, source};
 
 const CONFIG: &str = "application/vnd.d7y.cache.config.v1+json";

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
+use d7y_command::signals;
 use d7y_origin::Origin;
 use d7y_proto::dfdaemon::dfdaemon_download_server::{DfdaemonDownload, DfdaemonDownloadServer};
 use d7y_proto::dfdaemon::download_task_response::Response as Said;
@@ -19,10 +20,10 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
 use tonic::{Request, Response, Status};
 
+use crate::get;
 use crate::node_peer::NodePeer;
 use crate::source::found::agreed;
 use crate::source::{self, Download};
-use crate::{get, signals};
 
 /// They copy files out of the peer's store.
 const THREADS: usize = 4;

@@ -3,37 +3,26 @@
 //! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not done within `--timeout` (get, preheat); of the manager's resources
 //! also 4 not there, 5 not allowed, 6 in conflict. What a command prints for programs or for pipes goes to standard output, everything said to the person goes to standard error.
 
-// First, so that its macros are those of all other modules.
 #[macro_use]
-mod printing;
+extern crate d7y_command;
 
 mod cache;
-mod cluster;
-mod containerd;
 mod dfdaemon;
 mod dfget;
-mod doctor;
 mod get;
 mod help;
-mod http;
 mod image;
 mod image_name;
-mod kubernetes;
 mod login;
 mod manager;
 mod manuals;
-mod mirror;
 mod mount;
 mod names;
-mod node;
 mod node_peer;
-mod output;
 mod preheat;
 mod proxy;
 mod reference;
 mod resource;
-mod setup;
-mod signals;
 mod source;
 mod status;
 mod task;
@@ -44,6 +33,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use d7y_command::printing;
+use d7y_installer::{cluster, containerd_command, doctor, kubernetes, mirror, node, setup};
 
 #[derive(Parser, Debug)]
 #[command(name = "d7y", version, about = "Starts containers before their images have been downloaded")]
@@ -63,7 +54,7 @@ enum Command {
         shell: clap_complete::Shell,
     },
     /// Configure this node's containerd to use d7y
-    Containerd(containerd::Args),
+    Containerd(containerd_command::Args),
     /// Configure CRI-O to pull through this node's peer
     #[command(subcommand)]
     Crio(mirror::OfOne),
@@ -170,7 +161,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Completions { shell } => manuals::completions(shell),
         Command::Man { directory } => manuals::pages(&directory),
         Command::Cluster(args) => cluster::run(&args),
-        Command::Containerd(args) => containerd::run(args),
+        Command::Containerd(args) => containerd_command::run(args),
         Command::ConfigReference => reference::print(reference::CONFIGURATION),
         Command::Dfdaemon(args) => dfdaemon::run(&args),
         Command::Doctor(args) => doctor::run(&args),

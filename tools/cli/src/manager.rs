@@ -10,11 +10,11 @@ use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_chassis::config::secret_in;
+use d7y_command::http;
 use d7y_identity::{Component, Identity, Stream, connect_to_web};
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::http;
 use crate::login::{self, Login};
 use crate::node_peer;
 

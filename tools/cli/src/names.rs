@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use containerd_client::services::v1::{InfoRequest, ListImagesRequest};
-
-use crate::containerd::Api;
+use d7y_installer::containerd::Api;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The labels by which an index in the content store refers to its manifests.

@@ -6,9 +6,8 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use anyhow::Result;
+use d7y_command::output::Form;
 use serde_json::Value;
-
-use crate::output::Form;
 
 pub const CONFIGURATION: &str = include_str!("../../../docs/reference/configuration.md");
 pub const METRICS: &str = include_str!("../../../docs/reference/metrics.md");

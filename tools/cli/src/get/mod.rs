@@ -25,9 +25,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
+use d7y_command::signals;
+use d7y_command::table::amount;
 use d7y_origin::{Origin, OriginError, file_url};
 use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_core::{Fallback, PeerFailure, WholeFile};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
 use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::OnceCell;
@@ -38,11 +41,10 @@ use self::checksum::hex;
 use self::draft::Draft;
 use self::output::Target;
 use self::peer::Peer;
+use crate::node_peer;
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
 use crate::source::{self, Download, Located, Source};
-use crate::status::table::amount;
-use crate::{node_peer, signals};
 
 /// How often a file may change while it is being read.
 const CHANGES: usize = 3;
@@ -66,15 +68,7 @@ enum Given {
 }
 
 /// Why the peer did not bring the file.
-enum Failed {
-    /// It is not there, or cannot take the file: the origin may still give it.
-    Peer(String),
-    /// The origin would say the same.
-    File(String),
-    /// The bytes do not have the digest, or a response is not of the version that the origin named before.
-    Mismatch(String),
-    Denied(String),
-}
+struct Failed(PeerFailure, String);
 
 /// What all files of one call have in common.
 struct Getter<'a> {
@@ -209,11 +203,13 @@ impl<'a> Getter<'a> {
                 position = bar.position();
                 located.url().note_progress();
             }
-            if !matches!(answer, Err(Failed::Denied(_))) || !located.url().renew(&current.url).await {
+            if !matches!(answer, Err(Failed(PeerFailure::Denied, _)))
+                || !located.url().renew(&current.url).await
+            {
                 break answer;
             }
         };
-        let failed = match answer {
+        let Failed(failure, mut problem) = match answer {
             Ok(brought) => {
                 bar.finish_and_clear();
                 self.bars.remove(&bar);
@@ -222,20 +218,21 @@ impl<'a> Getter<'a> {
                 self.bars.suspend(|| say(target, &progress, began.elapsed()));
                 return Ok(());
             }
-            // The peer has its own logins for registries.
-            Err(Failed::Denied(problem)) if download.blob().is_some() => problem,
-            Err(Failed::Denied(problem)) => return Err(self.source.denied(problem)),
-            Err(Failed::File(problem)) => bail!("{problem}"),
-            Err(Failed::Mismatch(problem)) => {
-                let expected = download.digest.map(|digest| format!("; expected {digest}"));
-                let problem = format!("{problem}{}", expected.unwrap_or_default());
-                let may_retry = download.digest.is_some() && !self.args.disable_back_to_source;
-                ensure!(may_retry && direct::get_contradicts_head(&located, &self.config).await, problem);
+            Err(failed) => failed,
+        };
+        if let Some(digest) = download.digest.filter(|_| failure == PeerFailure::Mismatch) {
+            problem = format!("{problem}; expected {digest}");
+        }
+        let (has_digest, is_blob) = (download.digest.is_some(), download.blob().is_some());
+        let whole = WholeFile { may_use_origin: !self.args.disable_back_to_source, has_digest, is_blob };
+        let failed = match whole.after(failure) {
+            Fallback::Origin => problem,
+            Fallback::InconsistentOrigin if direct::get_contradicts_head(&located, &self.config).await => {
                 "the origin's responses to HEAD and GET describe different files".to_owned()
             }
-            Err(Failed::Peer(problem)) => problem,
+            _ if failure == PeerFailure::Denied && !is_blob => return Err(self.source.denied(problem)),
+            _ => bail!("{problem}"),
         };
-        ensure!(!self.args.disable_back_to_source, failed);
         let say_and_make = async || {
             self.bars.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
             source::origin(&self.config)
@@ -250,7 +247,9 @@ impl<'a> Getter<'a> {
 
     async fn ask_peer(&self, wanted: GetFile, target: &Target, bar: &ProgressBar) -> Result<Brought, Failed> {
         if !self.peer.is_connected() {
-            node_peer::answers(&self.config.local.socket).await.map_err(Failed::Peer)?;
+            node_peer::answers(&self.config.local.socket)
+                .await
+                .map_err(|problem| Failed(PeerFailure::Peer, problem))?;
         }
         from_peer(wanted, &self.peer, target, bar).await
     }
@@ -349,11 +348,13 @@ fn single_response(first: &GetFile) -> Option<GetFile> {
 
 fn failed(error: ClientError) -> Failed {
     match error {
-        ClientError::Refused { reason: Reason::Unauthorized, message } => Failed::Denied(message),
-        ClientError::Refused { reason: Reason::NotFound, message } => Failed::File(message),
-        ClientError::Refused { reason: Reason::Misnamed, message } => Failed::Mismatch(message),
-        ClientError::Refused { message, .. } => Failed::Peer(message),
-        other => Failed::Peer(other.to_string()),
+        ClientError::Refused { reason: Reason::Unauthorized, message } => {
+            Failed(PeerFailure::Denied, message)
+        }
+        ClientError::Refused { reason: Reason::NotFound, message } => Failed(PeerFailure::File, message),
+        ClientError::Refused { reason: Reason::Misnamed, message } => Failed(PeerFailure::Mismatch, message),
+        ClientError::Refused { message, .. } => Failed(PeerFailure::Peer, message),
+        other => Failed(PeerFailure::Peer, other.to_string()),
     }
 }
 

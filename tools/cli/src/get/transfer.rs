@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::{Result, anyhow};
+use d7y_command::signals;
 use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_core::PeerFailure;
 use d7y_proto::local::{FileProgress, GetFile};
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
@@ -16,7 +18,6 @@ use super::draft::Draft;
 use super::output::Target;
 use super::peer::Peer;
 use super::{Failed, bar, failed, from_peer, say};
-use crate::signals;
 
 /// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
 pub async fn export(
@@ -36,12 +37,7 @@ pub async fn export(
                     say(&target, &brought.put(&target).await?, began.elapsed());
                     return Ok(ExitCode::SUCCESS);
                 }
-                Err(
-                    Failed::Peer(problem)
-                    | Failed::File(problem)
-                    | Failed::Mismatch(problem)
-                    | Failed::Denied(problem),
-                ) => {
+                Err(Failed(_, problem)) => {
                     first_problem.get_or_insert(problem);
                 }
             }
@@ -62,7 +58,7 @@ pub(super) async fn receive(
     target: &Target,
     bar: &ProgressBar,
 ) -> Result<Draft, Failed> {
-    let mut draft = target.begin().map_err(|error| Failed::File(format!("{error:#}")))?;
+    let mut draft = target.begin().map_err(|error| Failed(PeerFailure::File, format!("{error:#}")))?;
     let (mut part, mut hash, mut at) = (std::mem::take(&mut whole.sent), Sha256::new(), 0);
     let mut reports = peer.reports();
     bar.set_length(whole.bytes_total);
@@ -71,7 +67,7 @@ pub(super) async fn receive(
         draft
             .file
             .write_all(&part)
-            .map_err(|error| Failed::File(format!("cannot write the file: {error}")))?;
+            .map_err(|error| Failed(PeerFailure::File, format!("cannot write the file: {error}")))?;
         at += part.len() as u64;
         bar.set_position(at);
         if at >= whole.bytes_total {
@@ -87,9 +83,12 @@ pub(super) async fn receive(
     }
     if hash.finalize()[..] != whole.digest[..] {
         let digest = hex(&whole.digest);
-        return Err(Failed::Peer(format!(
-            "the peer's copy is damaged: it does not hash to sha256:{digest}; remove it with `d7y task rm {digest}`"
-        )));
+        return Err(Failed(
+            PeerFailure::Peer,
+            format!(
+                "the peer's copy is damaged: it does not hash to sha256:{digest}; remove it with `d7y task rm {digest}`"
+            ),
+        ));
     }
     Ok(draft)
 }

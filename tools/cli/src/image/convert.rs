@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read};
 
 use anyhow::{Context, Result, ensure};
+use d7y_command::table::{amount, short};
 use d7y_image::{
     EstargzLayer, Hashed, ImageUuid, RafsImage, Tree, layer_tree, write_estargz, write_image_head,
 };
@@ -13,7 +14,6 @@ use serde_json::{Value, json};
 
 use super::registry::Registry;
 use super::source::Source;
-use crate::status::table::{amount, short};
 
 const TAR_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const BUFFER_BYTES: usize = 1 << 20;

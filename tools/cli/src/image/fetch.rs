@@ -5,14 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use d7y_command::signals;
+use d7y_command::table::amount;
+use d7y_installer::doctor::DEFAULT_SNAPSHOTTER;
+use d7y_installer::doctor::settings::Settings;
 use d7y_origin::image::ImageName;
 use d7y_snapshotter::images::blobs::Blobs;
 use tokio_util::sync::CancellationToken;
 
-use crate::doctor::DEFAULT_SNAPSHOTTER;
-use crate::doctor::settings::Settings;
-use crate::status::table::amount;
-use crate::{node_peer, signals};
+use crate::node_peer;
 
 /// The wait for containerd to delete the leases of an interrupted fetch. They would keep its partial blobs for a day.
 const RELEASE_WITHIN: Duration = Duration::from_secs(5);

@@ -15,11 +15,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use d7y_command::output::Output;
 use d7y_image::IndexSigner;
 use d7y_origin::image::{Image, ImageName, Platform};
 
 use crate::node_peer::NodePeer;
-use crate::output::Output;
 use crate::status;
 use convert::TargetFormat;
 use publish::Existing;

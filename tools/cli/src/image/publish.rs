@@ -3,13 +3,13 @@
 use std::io;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use d7y_command::table::amount;
 use d7y_image::{BuildOptions, Chunk, ChunkSink, IndexSigner, LayerIndex, Spans};
 use d7y_origin::image::Pushed;
 use d7y_types::{ByteRange, LayerRef, Span};
 
 use super::registry::Registry;
 use super::source::Source;
-use crate::status::table::amount;
 
 /// Of one blob of the pack. It is held in memory, and sent again whole after a failure.
 const PART_BYTES: usize = 16 << 20;

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_command::output::Output;
+use d7y_command::table::{Table, amount, short};
 use d7y_image::{LayerIndex, TOC_ELSEWHERE, layer_tree};
 use d7y_origin::image::{ImageName, Platform};
 use d7y_types::{Format, LayerRef, Sha256Digest};
@@ -15,8 +17,6 @@ use super::listing::Listing;
 use super::registry::Registry;
 use super::source::Source;
 use crate::node_peer::NodePeer;
-use crate::output::Output;
-use crate::status::table::{Table, amount, short};
 
 #[derive(clap::Args, Debug)]
 pub struct Viewed {

@@ -11,6 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use d7y_command::signals;
 use d7y_fuse::mounts::{self, MountPoint};
 use d7y_fuse::{FuseDevice, Privileges, Start};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -18,7 +19,6 @@ use rustix::process::{PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
 
 use super::plan::Plan;
-use crate::signals;
 
 const ROLE: &str = "D7Y_MOUNT_ROLE";
 const ROLES: [(&str, Role); 4] = [

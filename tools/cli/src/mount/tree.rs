@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use d7y_command::table::amount;
 use d7y_fuse::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
     ReadReply, Statistics, Timestamp,
@@ -15,7 +16,6 @@ use d7y_types::ByteRange;
 
 use super::files::{Files, node_of};
 use crate::source::found::Found;
-use crate::status::table::amount;
 
 const MAX_NAME_BYTES: usize = 255;
 

@@ -5,13 +5,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use d7y_command::output::Form;
+use d7y_command::table::amount;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
 use super::Job;
 use crate::manager::Api;
-use crate::output::Form;
-use crate::status::table::amount;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The manager ends a job that is overdue itself; one that is away so long is not waited for.

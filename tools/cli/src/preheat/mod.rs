@@ -13,12 +13,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_command::output::Form;
 use d7y_origin::{TreeProtocol, origin_url};
 use serde_json::{Value, json};
 
 use self::renewal::Renewal;
 use crate::manager::{Api, At};
-use crate::output::Form;
 use crate::source::args::{Choice, Purpose};
 
 /// The manager gives a job no more.

@@ -3,11 +3,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
+use d7y_command::output::Form;
+use d7y_command::table::{Table, amount};
 use serde_json::Value;
 
 use crate::manager::Api;
-use crate::output::Form;
-use crate::status::table::{Table, amount};
 
 /// As many as the manager gives at once.
 const ROWS: usize = 50;

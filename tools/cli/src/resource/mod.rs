@@ -12,11 +12,11 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{ArgMatches, Args as _, Command, FromArgMatches};
+use d7y_command::output::Form;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::manager::{Api, At, Refused};
-use crate::output::Form;
 use crate::reference::openapi;
 use field::{Field, Part};
 

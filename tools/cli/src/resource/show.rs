@@ -3,10 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use d7y_command::output::Form;
+use d7y_command::table::{aligned, amount};
 use serde_json::{Value, json};
-
-use crate::output::Form;
-use crate::status::table::{aligned, amount};
 
 /// The API keeps Dragonfly's names for the types of peers. Tables show the manual's.
 const PEER_TYPES: [(&str, &str); 2] = [("super", "seed"), ("normal", "node")];

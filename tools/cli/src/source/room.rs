@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use d7y_command::table::amount;
 use d7y_peer::Config;
 use d7y_peer_client::LocalClient;
-
-use crate::status::table::amount;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -1,10 +1,10 @@
 use anyhow::{Result, bail};
+use d7y_command::table::{Table, amount, percent, short};
 use d7y_peer::status::{LayerView, StatusView};
 use d7y_snapshotter::report::images::ImageView;
 use d7y_snapshotter::report::left::LeftView;
 use serde::Serialize;
 
-use super::table::{Table, amount, percent, short};
 use crate::image_name::Known;
 use crate::names::Names;
 

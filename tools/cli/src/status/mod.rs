@@ -2,7 +2,6 @@
 
 mod image;
 mod node;
-pub mod table;
 pub mod volumes;
 
 use std::io::{ErrorKind, IsTerminal, Write};
@@ -13,18 +12,18 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_chassis::recent::RecentEvent;
+use d7y_command::http;
+use d7y_command::output::Output;
+use d7y_installer::doctor::DEFAULT_PEER;
+use d7y_installer::doctor::settings::Settings;
 use d7y_peer::status::StatusView;
 use d7y_snapshotter::report::images::ImageView;
 use d7y_snapshotter::report::left::LeftView;
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::doctor::DEFAULT_PEER;
-use crate::doctor::settings::Settings;
-use crate::http;
 use crate::image_name::Known;
 use crate::names::Names;
-use crate::output::Output;
 use node::Node;
 
 /// Between two looks of --watch.

@@ -1,6 +1,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d7y_chassis::recent::RecentEvent;
+use d7y_command::table::{Table, amount, counted, percent, short};
+use d7y_installer::installed;
 use d7y_peer::Role;
 use d7y_peer::status::{LayerView, StatusView};
 use d7y_snapshotter::report::images::ImageView;
@@ -8,11 +10,9 @@ use d7y_snapshotter::volumes::VolumeView;
 use serde::Serialize;
 
 use super::image::{Status, share};
-use super::table::{Table, amount, counted, percent, short};
 use super::{Places, volumes};
 use crate::image_name::Known;
 use crate::names::Names;
-use crate::setup::uninstall;
 
 /// An incomplete layer that received something within this time is being downloaded.
 const UNDER_WAY_MS: u64 = 5_000;
@@ -66,7 +66,7 @@ impl Node {
             }
             _ => None,
         };
-        let uninstall_pending = places.are_installed && uninstall::is_pending();
+        let uninstall_pending = places.are_installed && installed::is_uninstalling();
         let volumes = match places.snapshotter.filter(|_| images.is_some()) {
             Some(snapshotter) => volumes::at(snapshotter).await,
             None => Vec::new(),
@@ -83,7 +83,7 @@ impl Node {
         if self.uninstall_pending {
             text.push_str(&format!(
                 "{}; journalctl -u d7y-uninstall names the containers\n",
-                uninstall::PENDING
+                installed::UNINSTALLING
             ));
         }
         if let Some(peer) = &self.peer {

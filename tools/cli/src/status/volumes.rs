@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 
+use d7y_command::http;
+use d7y_command::table::{aligned, amount, counted, percent};
 use d7y_snapshotter::volumes::{Progress, VolumeView};
-
-use super::table::{aligned, amount, counted, percent};
-use crate::http;
 
 /// An older snapshotter has none.
 pub async fn at(snapshotter: SocketAddr) -> Vec<VolumeView> {

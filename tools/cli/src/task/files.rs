@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use d7y_command::table::amount;
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::file_to_wire;
 use d7y_proto::local::locate_task::Name;
@@ -16,7 +17,6 @@ use sha2::{Digest, Sha256};
 
 use super::{ANSWER_WITHIN, lacks, means, whole_digest};
 use crate::source::args::digest;
-use crate::status::table::amount;
 use crate::{get, node_peer};
 
 const HASHED_BYTES: usize = 1 << 20;

@@ -8,14 +8,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use d7y_command::output::Output;
+use d7y_command::table::short;
 use d7y_peer_client::LocalClient;
 use d7y_proto::local::{Change, Task};
 use d7y_types::Sha256Digest;
 
 use crate::cache;
 use crate::node_peer::{self, NodePeer};
-use crate::output::Output;
-use crate::status::table::short;
 
 /// Deleting a large file takes a disk some seconds.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);

@@ -4,6 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use d7y_command::output::Output;
+use d7y_command::table::{Table, amount, percent, short};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::digest_from_wire;
 use d7y_proto::local::locate_task::Name;
@@ -12,8 +14,6 @@ use d7y_types::FileRef;
 use serde_json::{Value, json};
 
 use super::{ANSWER_WITHIN, lacks, means, whole_digest};
-use crate::output::Output;
-use crate::status::table::{Table, amount, percent, short};
 
 /// All that is known of a task.
 enum Stat<'a> {

@@ -9,12 +9,12 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use d7y_chassis::config::{self, DaemonArgs};
+use d7y_command::http;
+use d7y_command::output::Output;
 use d7y_snapshotter::report::why::StartView;
 
-use crate::http;
 use crate::image_name::Known;
 use crate::names::Names;
-use crate::output::Output;
 use crate::status;
 
 /// Of the ids that nerdctl and the kubelet's containerd make.

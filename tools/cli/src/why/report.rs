@@ -2,9 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use d7y_command::table::{aligned, amount, short};
 use d7y_snapshotter::report::why::{ReadsView, StartView, StepView, WaitView};
-
-use crate::status::table::{aligned, amount, short};
 
 const LIMIT: &str = "These times end at the mount, or at the last read that waited for data. The whole start may be much longer: d7y cannot see when the application is ready.";
 

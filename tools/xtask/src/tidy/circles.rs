@@ -21,7 +21,8 @@ const LARGEST: &[(&str, usize)] = &[
     ("snapshotter/fuse", 5),
     ("tests/sim", 5),
     ("tools/bench", 12),
-    ("tools/cli", 17),
+    ("tools/cli", 3),
+    ("tools/installer", 5),
 ];
 const TABLE: &str = "LARGEST in tools/xtask/src/tidy/circles.rs";
 

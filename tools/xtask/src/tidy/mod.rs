@@ -7,6 +7,7 @@ mod circles;
 mod crates;
 mod docs;
 mod features;
+mod order;
 mod paths;
 mod peer;
 mod promises;
@@ -36,6 +37,7 @@ pub fn run() -> Result<ExitCode> {
         docs::check,
         features::check,
         rooms::check,
+        order::check,
         peer::check,
     ]
     .into_iter()
