@@ -315,9 +315,7 @@ impl LocalService {
             self.closing.run_until_cancelled(wait).await;
         }
         let (usage, incomplete) = (engine.cache.usage(), engine.completer.incomplete());
-        let named = wanted.layers.iter().filter_map(|raw| engine.cache.peek(digest_from_wire(raw).ok()?));
-        let is_all = wanted.layers.is_empty() && wanted.wait_ms == 0;
-        let layers = if is_all { engine.cache.layers() } else { named.collect() };
+        let layers = if wanted.wait_ms == 0 { engine.cache.layers() } else { Vec::new() };
         let layer_status = |layer: Arc<Layer>| LayerStatus {
             digest: layer.digest().0.to_vec(),
             chunks: layer.chunk_count(),

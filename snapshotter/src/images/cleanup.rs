@@ -64,7 +64,7 @@ impl Images {
     pub async fn follow_peer(self: &Arc<Self>) {
         let mut lacked_room = 0;
         loop {
-            let wanted = GetStatus { wait_ms: WATCH_MS, lacked_room, ..GetStatus::default() };
+            let wanted = GetStatus { wait_ms: WATCH_MS, lacked_room };
             let pause = tokio::time::sleep(REPORT_PAUSE);
             let (status, ()) = tokio::join!(self.peer.status_of(wanted, REPORT_PAUSE), pause);
             let Ok(status) = status else { continue };

@@ -4,11 +4,11 @@ pub mod blobs;
 mod cleanup;
 mod sources;
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use d7y_peer_client::{LinkState, LocalClient};
-use d7y_proto::local::GetStatus;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -23,6 +23,10 @@ use crate::snapshots::Snapshots;
 use crate::vm::Guests;
 
 const USAGE_DEADLINE: Duration = Duration::from_secs(1);
+/// containerd asks for the usage of one snapshot after another. One answer of the peer serves all calls for this long.
+const USAGE_STANDS: Duration = Duration::from_secs(1);
+/// The same after a failure, so that a frozen peer does not delay each call.
+const USAGE_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Images {
     store: Arc<Store>,
@@ -38,10 +42,18 @@ pub(crate) struct Images {
     idle_mounts: Duration,
     /// The layers that images have.
     image_layers: Pins,
+    stored: tokio::sync::Mutex<Stored>,
     /// The layers of which nothing arrives at the peer.
     stalled: watch::Sender<Vec<Sha256Digest>>,
     /// One clean-up runs at a time. Two would take each other's mounts for used ones, and delete each other's directories.
     cleaning: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Stored {
+    /// By task.
+    bytes: HashMap<Vec<u8>, u64>,
+    until: Option<Instant>,
 }
 
 impl Images {
@@ -49,7 +61,8 @@ impl Images {
         let Parts { config, store, snapshots, layers, disks, guests, peer, resolver, differ, .. } =
             parts.clone();
         let local_blobs = differ.clone().map(|differ| LocalBlobs::new(differ, peer.clone()));
-        let (idle_mounts, (image_layers, stalled, cleaning)) = (config.idle_mounts.get(), Default::default());
+        let (idle_mounts, (image_layers, stored, stalled, cleaning)) =
+            (config.idle_mounts.get(), Default::default());
         Self {
             store,
             snapshots,
@@ -62,6 +75,7 @@ impl Images {
             local_blobs,
             idle_mounts,
             image_layers,
+            stored,
             stalled,
             cleaning,
         }
@@ -71,16 +85,18 @@ impl Images {
         self.image_layers.add([task]);
     }
 
-    /// The space that the layer takes on this node's disk. Without a quick answer of the peer, only a mounted layer's is known.
+    /// The space that the layer takes on this node's disk, by the peer's last answer.
     pub async fn stored_bytes(&self, task: Sha256Digest) -> u64 {
-        let wanted = GetStatus { layers: vec![task.0.to_vec()], ..GetStatus::default() };
-        if *self.peer.link().borrow() != LinkState::Down
-            && let Ok(status) = self.peer.status_of(wanted, USAGE_DEADLINE).await
-            && let Some(layer) = status.layers.iter().find(|layer| layer.digest == task.0)
-        {
-            return layer.kept_bytes;
+        let mut stored = self.stored.lock().await;
+        let is_outdated = stored.until.is_none_or(|until| until <= Instant::now());
+        if is_outdated && *self.peer.link().borrow() != LinkState::Down {
+            let status = self.peer.status(USAGE_DEADLINE).await;
+            stored.until = Some(Instant::now() + if status.is_ok() { USAGE_STANDS } else { USAGE_PAUSE });
+            if let Ok(status) = status {
+                stored.bytes = status.layers.into_iter().map(|it| (it.digest, it.kept_bytes)).collect();
+            }
         }
-        self.layers.stored_bytes(task)
+        stored.bytes.get(&task.0[..]).copied().unwrap_or_else(|| self.layers.stored_bytes(task))
     }
 
     /// Tells the peer of each change of the layers that images have. Never ends.

@@ -24,9 +24,9 @@ static DECODED: Semaphore = Semaphore::const_new(MOST_DECODED_MIB as usize);
 
 /// An index, and its share of the memory that all of them may take.
 pub struct Decoded {
-    pub index: LayerIndex,
+    pub(super) index: LayerIndex,
     /// To be held until nothing is left that was made of the index.
-    pub share: SemaphorePermit<'static>,
+    pub(super) share: SemaphorePermit<'static>,
 }
 
 /// A store that is too small may evict a layer between the peer's answer and the look at the files that it names: so often the
@@ -37,7 +37,7 @@ const OPENINGS: u32 = 5;
 #[derive(Debug)]
 pub struct Device {
     /// Says where everything lies: two indexes of one layer may differ in that.
-    pub layout: Sha256Digest,
+    pub(super) layout: Sha256Digest,
     /// The connection over which it was opened: another peer process may have another index.
     link: LinkState,
     file: File,
@@ -137,8 +137,8 @@ impl Device {
 /// A layer whose device may be open already; opening happens when it is needed, and again after the peer restarted.
 #[derive(Debug)]
 pub struct DeviceSlot {
-    pub layer: LayerRef,
-    pub task: Sha256Digest,
+    pub(super) layer: LayerRef,
+    pub(super) task: Sha256Digest,
     open: RwLock<Option<Arc<Device>>>,
     /// The kernel does not mount the device itself.
     refuses_direct: AtomicBool,

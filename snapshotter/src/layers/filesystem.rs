@@ -40,10 +40,10 @@ const DISK_FILE_NODES: u32 = 2;
 
 /// One mounted layer as the FUSE mount shows it.
 pub struct LayerNode {
-    pub source: Arc<Source>,
-    pub device_bytes: u64,
+    pub(super) source: Arc<Source>,
+    pub(super) device_bytes: u64,
     /// With the FUSE driver: the layer's files.
-    pub tree: Option<Arc<ServedTree>>,
+    pub(super) tree: Option<Arc<ServedTree>>,
 }
 
 /// The node's one FUSE file system.

@@ -45,9 +45,9 @@ const MAX_PATH_BYTES: usize = 8 << 20;
 
 /// A layer as a container has it mounted.
 pub struct MountedLayer {
-    pub path: PathBuf,
-    pub bootstrap: PathBuf,
-    pub device: Arc<Device>,
+    pub(super) path: PathBuf,
+    pub(super) bootstrap: PathBuf,
+    pub(super) device: Arc<Device>,
 }
 
 pub type Mounts = HashMap<Sha256Digest, MountedLayer>;

@@ -7,7 +7,7 @@ use d7y_types::{Format, LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::meta::Store;
+use crate::meta::{SnapshotId, Store};
 
 /// How long one attempt to tell the peer may take.
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -76,12 +76,12 @@ impl Pins {
                 (*version.borrow_and_update(), wanted.clone())
             };
             match list.send(peer, told.take(), &layers).await {
-                Ok(()) => {
+                Ok(sent) => {
                     self.agreed.send_replace(telling);
                     tokio::select! {
                         biased;
                         _ = link.changed() => {}
-                        _ = version.changed() => told = Some(layers),
+                        _ = version.changed() => told = Some(sent),
                     }
                 }
                 Err(error) => {
@@ -103,34 +103,42 @@ pub enum List<'a> {
     OfImages(&'a Store),
 }
 
+/// The tasks of a list, each with the version of the snapshot that described it.
+type Told = BTreeSet<(Sha256Digest, Option<(SnapshotId, u32)>)>;
+
 impl List<'_> {
     async fn send(
         &self,
         peer: &LocalClient,
-        told: Option<BTreeSet<Sha256Digest>>,
+        told: Option<Told>,
         tasks: &BTreeSet<Sha256Digest>,
-    ) -> Result<(), ClientError> {
+    ) -> Result<Told, ClientError> {
+        let store = if let Self::OfImages(store) = self { Some(store) } else { None };
+        // After an image's removal, a layer that it shared is described by another image, whose repository may be the only one left.
+        let now: Told = tasks.iter().map(|task| (*task, store.and_then(|it| it.version_of(*task)))).collect();
         if let Some(told) = told {
+            let added: Vec<_> = now.difference(&told).map(|(task, _)| task).collect();
+            let removed = told.difference(&now).filter(|(task, _)| !tasks.contains(task));
             let change = ChangeLayers {
-                of_images: matches!(self, Self::OfImages(_)),
-                added: tasks.difference(&told).map(|task| task.0.to_vec()).collect(),
-                layers: self.readable(tasks.difference(&told)).iter().map(layer_to_wire).collect(),
-                removed: told.difference(tasks).map(|task| task.0.to_vec()).collect(),
+                of_images: store.is_some(),
+                added: added.iter().map(|task| task.0.to_vec()).collect(),
+                layers: self.readable(added.into_iter()).iter().map(layer_to_wire).collect(),
+                removed: removed.map(|(task, _)| task.0.to_vec()).collect(),
                 checksum: layers_checksum(tasks),
             };
             match peer.change_layers(change, ATTEMPT).await {
                 // The peer has another list, or is too old for changes.
                 Err(ClientError::Refused { .. }) => {}
-                changed => return changed,
+                changed => return changed.map(|()| now),
             }
         }
-        if let Self::Mounted = self {
-            return peer.pin_layers(tasks.iter().copied(), ATTEMPT).await;
+        if store.is_none() {
+            return peer.pin_layers(tasks.iter().copied(), ATTEMPT).await.map(|()| now);
         }
         match peer.set_image_layers(tasks.iter().copied(), &self.readable(tasks.iter()), ATTEMPT).await {
             // An older peer does not know the request.
-            Err(ClientError::Refused { reason: Reason::Invalid, .. }) => Ok(()),
-            sent => sent,
+            Ok(()) | Err(ClientError::Refused { reason: Reason::Invalid, .. }) => Ok(now),
+            Err(error) => Err(error),
         }
     }
 

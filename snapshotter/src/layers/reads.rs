@@ -75,17 +75,17 @@ impl Failures {
 /// What a read needs to know about its layer.
 #[derive(Debug)]
 pub struct Source {
-    pub slot: Arc<DeviceSlot>,
+    pub(super) slot: Arc<DeviceSlot>,
     /// The layout that the bootstrap in use was made for: a device of another one must not be read through it.
-    pub layout: Sha256Digest,
+    pub(super) layout: Sha256Digest,
 }
 
 /// A range of a layer's device that makes up part of a reply.
 pub struct Part {
-    pub source: Arc<Source>,
-    pub range: ByteRange,
+    pub(super) source: Arc<Source>,
+    pub(super) range: ByteRange,
     /// Its offset in the reply.
-    pub position: usize,
+    pub(super) position: usize,
 }
 
 /// Answers reads of layer devices: at once what is there, later what the peer must fetch first.

@@ -160,6 +160,11 @@ impl Store {
         Some(self.rows.read().of_task(task).last()?.remote.as_ref()?.layer.clone())
     }
 
+    /// Changes whenever [`Self::lazy_layer`] may.
+    pub fn version_of(&self, task: Sha256Digest) -> Option<(SnapshotId, u32)> {
+        self.rows.read().of_task(task).last().map(|row| (row.id, row.revision))
+    }
+
     /// Changes whenever a snapshot does.
     pub fn version(&self) -> u64 {
         self.rows.read().version()

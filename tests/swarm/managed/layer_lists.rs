@@ -42,26 +42,20 @@ async fn a_change_applies_only_to_the_list_that_its_sender_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_lists_the_named_layers_and_waits_for_news() {
+async fn status_waits_for_news() {
     let (site, registry, ..) = Site::with_image().await;
-    let [named, other] = &[1, 2].map(|files| TestLayer::random(files, 20 << 10).push(&registry));
+    let layer = TestLayer::random(1, 20 << 10).push(&registry);
     let _seed = site.join("seed", Role::Seed).await;
     let node = site.join("one", Role::Node).await;
-    for layer in [named, other] {
-        node.client.open_layer(layer, PATIENCE).await.unwrap();
-    }
-    let ask = |wanted| node.client.status_of(wanted, PATIENCE);
-    let endless = GetStatus { wait_ms: u32::MAX, ..GetStatus::default() };
+    let ask = |lacked_room| node.client.status_of(GetStatus { wait_ms: u32::MAX, lacked_room }, PATIENCE);
     let others = async {
-        let status = ask(GetStatus { layers: wire(&[named]), ..GetStatus::default() }).await.unwrap();
-        assert_eq!(Vec::from_iter(status.layers.into_iter().map(|layer| layer.digest)), wire(&[named]));
-        let outdated = tokio::time::timeout(PATIENCE, ask(GetStatus { lacked_room: 1, ..endless.clone() }));
-        let status = outdated.await.unwrap().unwrap();
+        node.client.open_layer(&layer, PATIENCE).await.unwrap();
+        let status = tokio::time::timeout(PATIENCE, ask(1)).await.unwrap().unwrap();
         assert_eq!((status.lacked_room, status.layers.len()), (0, 0));
     };
     tokio::select! {
         biased;
-        early = ask(endless.clone()) => panic!("the peer answered without news: {early:?}"),
+        early = ask(0) => panic!("the peer answered without news: {early:?}"),
         () = others => {}
     }
 }

@@ -40,10 +40,8 @@ impl Detours {
     }
 
     pub fn after(&mut self, miss: Stall, range: ByteRange, waited: Duration) -> Detour {
-        if matches!(miss.allowance(), Allowance::Nothing) {
-            return Detour::Wait;
-        }
-        if matches!(miss.allowance(), Allowance::Little) && waited < DETOUR_AFTER {
+        // A read cannot wait without end, so it gets a little even at a limit.
+        if !matches!(miss.allowance(), Allowance::All) && waited < DETOUR_AFTER {
             if self.places.len() <= DETOUR_PLACES {
                 self.places.retain(|place| place.abs_diff(range.offset) > DETOUR_STEP_BYTES);
                 self.places.push(range.offset);

@@ -93,14 +93,13 @@ impl Completer {
             return;
         }
         tasks.extend(contents.iter().map(Content::task));
-        let known = self.layers();
-        let removed: Vec<_> = known.difference(&tasks).copied().collect();
-        {
+        let removed: Vec<_> = {
             let mut layers = self.layers.lock();
-            removed.iter().for_each(|task| drop(layers.remove(task)));
+            let known: BTreeSet<_> = layers.keys().copied().collect();
             layers.extend(tasks.difference(&known).map(|task| (*task, None)));
             layers.extend(contents.into_iter().map(|content| (content.task(), Some(content))));
-        }
+            known.difference(&tasks).copied().filter(|task| layers.remove(task).is_some()).collect()
+        };
         self.pulled.lock().layers.retain(|task| !tasks.contains(task));
         removed.into_iter().for_each(|task| self.opener.release(task));
         self.images.have(tasks).await.closed().await;

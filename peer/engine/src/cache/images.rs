@@ -41,6 +41,8 @@ struct OfImages {
     now: Option<BTreeSet<Sha256Digest>>,
     /// Those of all its lists that have not been dropped since.
     ever: BTreeSet<Sha256Digest>,
+    /// The file lacks some of `ever`, so appending to it is not enough.
+    is_unsaved: bool,
 }
 
 /// Layers that have been dropped, and may still be open.
@@ -64,7 +66,7 @@ impl Images {
             is_coming: Box::new(is_coming),
             mirrored,
             file,
-            layers: Arc::new(Mutex::new(OfImages { now: None, ever })),
+            layers: Arc::new(Mutex::new(OfImages { now: None, ever, is_unsaved: false })),
         }
     }
 
@@ -73,8 +75,8 @@ impl Images {
         self.in_turn(|images, of_images| {
             let new: BTreeSet<_> = layers.difference(&of_images.ever).copied().collect();
             of_images.ever.extend(&new);
-            if !new.is_empty() && images.append(&new).is_err() {
-                images.remember(&of_images.ever);
+            if !new.is_empty() && (of_images.is_unsaved || images.append(&new).is_err()) {
+                of_images.is_unsaved = !images.remember(&of_images.ever);
             }
             images.store.budget().set_images(layers.iter().copied());
             of_images.now = Some(layers);
@@ -86,7 +88,7 @@ impl Images {
     /// Notes a layer that has reached the store for an image, which may have been removed meanwhile.
     pub async fn adopt(self: &Arc<Self>, layer: Sha256Digest) {
         self.in_turn(move |images, of_images| {
-            of_images.ever.insert(layer);
+            of_images.is_unsaved |= of_images.ever.insert(layer);
             images.drop_removed(of_images)
         })
         .await;
@@ -106,7 +108,7 @@ impl Images {
         dropped.await.unwrap_or_default()
     }
 
-    fn drop_removed(&self, OfImages { now, ever }: &mut OfImages) -> Dropped {
+    fn drop_removed(&self, OfImages { now, ever, is_unsaved }: &mut OfImages) -> Dropped {
         let Some(now) = now else { return Dropped(Vec::new()) };
         let (mut dropped, known) = (Vec::new(), ever.len());
         let removed: Vec<_> = ever
@@ -127,7 +129,7 @@ impl Images {
             }
         }
         if ever.len() < known {
-            self.remember(ever);
+            *is_unsaved = !self.remember(ever);
         }
         Dropped(dropped)
     }
@@ -165,11 +167,12 @@ impl Images {
         has_ended
     }
 
-    /// Without this file they stay until the store has no room.
-    fn remember(&self, layers: &BTreeSet<Sha256Digest>) {
-        if let Err(error) = durable::replace(&self.file, lines(layers).as_bytes(), Readers::None) {
-            tracing::debug!(%error, "failed to save the list of layers that images use");
-        }
+    /// Returns false if it fails. Without this file the layers stay until the store has no room.
+    fn remember(&self, layers: &BTreeSet<Sha256Digest>) -> bool {
+        let saved = durable::replace(&self.file, lines(layers).as_bytes(), Readers::None);
+        saved
+            .inspect_err(|error| tracing::debug!(%error, "failed to save the list of layers that images use"))
+            .is_ok()
     }
 
     fn append(&self, layers: &BTreeSet<Sha256Digest>) -> io::Result<()> {
@@ -268,6 +271,21 @@ mod tests {
         open().have(names(&[&layer])).await;
         open().have(names(&[])).await;
         assert!(!test.store.holds(&layer));
+    }
+
+    #[tokio::test]
+    async fn a_layer_that_could_not_be_saved_is_saved_with_the_next_one() {
+        let test = TestStore::new();
+        let [first, second] = [1, 2].map(|name| test.commit(name));
+        let open = || Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
+        let (images, file) = (open(), test.store.directory().join("image-layers"));
+        std::fs::create_dir(&file).unwrap();
+        images.have(names(&[&first])).await;
+        std::fs::remove_dir(&file).unwrap();
+        std::fs::write(&file, "").unwrap();
+        images.have(names(&[&first, &second])).await;
+        open().have(names(&[])).await;
+        assert_eq!([&first, &second].map(|layer| test.store.holds(layer)), [false; 2]);
     }
 
     #[tokio::test]

@@ -81,11 +81,6 @@ impl Cache {
         }
     }
 
-    /// Finds a layer without counting that as a use.
-    pub fn peek(&self, task: TaskId) -> Option<Arc<Layer>> {
-        self.store.peek(task)
-    }
-
     pub fn mounted(&self) -> BTreeSet<TaskId> {
         self.store.pinned_tasks()
     }
@@ -93,6 +88,8 @@ impl Cache {
     /// Replaces the list of mounted layers. Their missing chunks are fetched, also after a restart of the peer.
     pub fn set_mounted(self: &Arc<Self>, mut tasks: BTreeSet<TaskId>) {
         let before = self.store.pin(tasks.iter().copied());
+        // A layer was in use until it is unmounted.
+        before.iter().filter(|task| !tasks.contains(task)).for_each(|task| drop(self.store.layer(*task)));
         tasks.retain(|task| !before.contains(task));
         let this = self.clone();
         background::finish(&self.tasks, "engage pinned layers", async move {

@@ -134,10 +134,10 @@ struct Place {
 }
 
 impl Place {
-    /// The place of a regular file that has no extended attributes and one chunk index.
-    fn of_plain_file(nid: u64) -> Self {
+    /// The place of a regular file that has no extended attributes and one chunk.
+    fn of_plain_file(nid: u64, device: DevicePlace) -> Self {
         let inode = nid as usize * NID_BYTES;
-        let end = inode + INODE_BYTES + CHUNK_INDEX_BYTES;
+        let end = inode + INODE_BYTES + if device == DevicePlace::Behind { 0 } else { CHUNK_INDEX_BYTES };
         Self { inode, end, xattr_bytes: 0, content: 0, first_block: 0, inline: true, parent: NodeId::ROOT }
     }
 
@@ -270,7 +270,7 @@ impl Plan {
         self.blocks += place.blocks();
         self.inodes_end = place.end.next_multiple_of(NID_BYTES);
         self.nids[id.index()] = place.nid();
-        if place != Place::of_plain_file(place.nid()) {
+        if place != Place::of_plain_file(place.nid(), self.device) {
             self.places.insert(id, place);
         }
         self.order.push(id);
@@ -308,7 +308,9 @@ impl Plan {
     }
 
     fn get(&self, id: NodeId) -> Place {
-        self.places.get(&id).copied().unwrap_or_else(|| Place::of_plain_file(self.nids[id.index()]))
+        let nid = self.nids[id.index()];
+        assert!(nid != 0, "every node in the order has a place");
+        self.places.get(&id).copied().unwrap_or_else(|| Place::of_plain_file(nid, self.device))
     }
 
     fn block_address(&self, place: &Place) -> usize {
