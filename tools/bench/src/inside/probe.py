@@ -310,7 +310,11 @@ def sendfile(name: str, offset: str) -> str:
 
 @call(f"{OPEN} READ|COPY|WRITE", 3)
 def mapping(name: str, mode: str) -> str:
-    """The mapping of a descriptor that stays open is kept for `mapped`."""
+    """The mapping of a descriptor that stays open is kept for `mapped`.
+
+    A descriptor from before a copy-up maps the lower file, but reports the upper file's size. The kernel therefore
+    reads and writes the mapping, which gives an error instead of SIGBUS beyond the lower file's end.
+    """
     with opened(name, os.O_RDWR if mode == "WRITE" else os.O_RDONLY) as fd, open("/proc/self/maps") as maps:
         s, before = os.fstat(fd), set(maps)
         if not stat.S_ISREG(s.st_mode) or s.st_size == 0:
@@ -319,18 +323,24 @@ def mapping(name: str, mode: str) -> str:
         maps.seek(0)
         shown = [line.split()[3:5] for line in set(maps) - before if " /data" in line]
     if mode != "READ":
-        memory[-1:] = b"m"
+        with opened("/tmp", os.O_TMPFILE | os.O_RDWR) as source:
+            os.write(source, b"m")
+            os.preadv(source, [memoryview(memory)[-1:]], 0)
     if name in held:
         mappings[name] = memory
     if file := observe(name):
         file["rules"]["/proc/self/maps agrees with stat"] = [f"{os.major(s.st_dev):02x}:{os.minor(s.st_dev):02x}", str(s.st_ino)] in shown
-    return digest(memory[:])
+    return content(memory)
+
+
+def content(memory: mmap.mmap) -> str:
+    return transfer("/", lambda _, target: os.write(target, memory))
 
 
 @call("")
 def mapped() -> list[str]:
     """The kernel reads the mappings, so that a truncated file gives an error instead of SIGBUS."""
-    return [attempt(transfer, "/", lambda _, target, memory=memory: os.write(target, memory)) for _, memory in sorted(mappings.items())]
+    return [attempt(content, memory) for _, memory in sorted(mappings.items())]
 
 
 @call(f"{OPEN} SH|EX|UN", 2)
