@@ -134,10 +134,10 @@ struct Place {
 }
 
 impl Place {
-    /// The place of a regular file that has no extended attributes and one chunk.
-    fn of_plain_file(nid: u64, device: DevicePlace) -> Self {
+    /// The place of a file that has no extended attributes, no content in the image, and at most one chunk index.
+    fn of_plain_file(nid: u64, has_index: bool) -> Self {
         let inode = nid as usize * NID_BYTES;
-        let end = inode + INODE_BYTES + if device == DevicePlace::Behind { 0 } else { CHUNK_INDEX_BYTES };
+        let end = inode + INODE_BYTES + usize::from(has_index) * CHUNK_INDEX_BYTES;
         Self { inode, end, xattr_bytes: 0, content: 0, first_block: 0, inline: true, parent: NodeId::ROOT }
     }
 
@@ -170,6 +170,8 @@ pub(super) struct Plan {
     order: Vec<NodeId>,
     /// By `NodeId`. It is 0 for a node without a place.
     nids: Vec<u64>,
+    /// By `NodeId`: whether a plain file has a chunk index. An empty file has none.
+    has_index: Vec<bool>,
     /// Leaves out plain files, because a layer may have a million of them.
     places: HashMap<NodeId, Place>,
     inodes_end: usize,
@@ -213,6 +215,7 @@ impl Plan {
         let mut plan = Self {
             order: Vec::new(),
             nids: vec![0; tree.nodes.len()],
+            has_index: vec![false; tree.nodes.len()],
             places: HashMap::new(),
             inodes_end: device.first_inode(),
             blocks: 0,
@@ -270,7 +273,8 @@ impl Plan {
         self.blocks += place.blocks();
         self.inodes_end = place.end.next_multiple_of(NID_BYTES);
         self.nids[id.index()] = place.nid();
-        if place != Place::of_plain_file(place.nid(), self.device) {
+        self.has_index[id.index()] = tail > 0;
+        if place != Place::of_plain_file(place.nid(), tail > 0) {
             self.places.insert(id, place);
         }
         self.order.push(id);
@@ -310,7 +314,7 @@ impl Plan {
     fn get(&self, id: NodeId) -> Place {
         let nid = self.nids[id.index()];
         assert!(nid != 0, "every node in the order has a place");
-        self.places.get(&id).copied().unwrap_or_else(|| Place::of_plain_file(nid, self.device))
+        self.places.get(&id).copied().unwrap_or_else(|| Place::of_plain_file(nid, self.has_index[id.index()]))
     }
 
     fn block_address(&self, place: &Place) -> usize {
