@@ -101,7 +101,9 @@ impl<'a> Runner<'a> {
 
     fn commit(&self) -> Result<String> {
         let git = |args: &[&str]| -> Result<String> {
-            let output = Command::new("git").args(args).current_dir(&self.checkout).output();
+            let mut git = Command::new("git");
+            // Otherwise `status` refreshes the index, and all programs are linked again.
+            let output = git.arg("--no-optional-locks").args(args).current_dir(&self.checkout).output();
             let output = output.context("failed to start git")?;
             ensure!(
                 output.status.success(),
@@ -205,6 +207,17 @@ mod tests {
             assert!(site.results().table(&parts).contains(DIRTY), "{before}; {during}");
             assert_eq!(site.due(&parts, &[]), "a", "{before}; {during}");
         }
+    }
+
+    /// The programs are rebuilt when the index changes, because their version names the commit.
+    #[test]
+    fn run_does_not_rewrite_the_git_index() {
+        let site = Site::new();
+        site.shell(&format!("touch file && git add file && {COMMIT} && touch -d 2020-01-01 file"));
+        let index = || std::fs::read(site.checkout().join(".git/index")).unwrap();
+        let before = index();
+        assert_eq!(site.run(&[part("a", 1, "true")], None).unwrap(), [Passed]);
+        assert_eq!(index(), before);
     }
 
     #[test]
