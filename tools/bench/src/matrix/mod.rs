@@ -98,6 +98,7 @@ pub fn play(lab: &Lab, options: &Options) -> Result<Findings> {
             let lab = Lab::open(lab.places.clone())?;
             lab.keep_logs(play_format(&lab, format, &samples, options, &mut findings))
         });
+        crate::rig::interrupt::wait_if_interrupted();
         if let Err(error) = played {
             findings.fail(format!("{error:#}"));
         }

@@ -2,7 +2,7 @@
 //! two come easily, and what stays behind stays until the next lab opens.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, Once, Weak};
+use std::sync::{Arc, Mutex, Once, Weak};
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -15,8 +15,8 @@ static LABS: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 static LISTENER: Once = Once::new();
 
-/// Has the lab ended when a signal comes.
-pub(super) fn watch(lab: Weak<Inner>) {
+/// Closes the lab when a signal comes, or at once if one has come.
+pub(super) fn watch(lab: &Arc<Inner>) {
     LISTENER.call_once(|| {
         std::thread::Builder::new()
             .name("signals".into())
@@ -25,7 +25,11 @@ pub(super) fn watch(lab: Weak<Inner>) {
     });
     let mut labs = LABS.lock().expect("no holder of this lock panics");
     labs.retain(|lab| lab.strong_count() > 0);
-    labs.push(lab);
+    labs.push(Arc::downgrade(lab));
+    // `close_all` sets the flag before it takes the lock, so either it sees this lab or the flag is set here.
+    if INTERRUPTED.load(Ordering::SeqCst) {
+        lab.close();
+    }
 }
 
 /// Waits until the process is told to end; the labs are ended elsewhere.
@@ -48,7 +52,6 @@ fn listen() {
         .build()
         .expect("a runtime for signals needs no more than a few descriptors");
     runtime.block_on(next_signal());
-    INTERRUPTED.store(true, Ordering::SeqCst);
     let closing = std::thread::spawn(close_all);
     eprintln!("\ninterrupted: cleaning up");
     runtime.block_on(async {
@@ -77,7 +80,12 @@ async fn next_signal() {
     }
 }
 
-fn close_all() {
+/// Closes the labs of this process, as a signal does. No lab can be opened afterwards.
+///
+/// # Panics
+/// A thread has panicked while it registered a lab.
+pub fn close_all() {
+    INTERRUPTED.store(true, Ordering::SeqCst);
     let labs: Vec<_> =
         LABS.lock().expect("no holder of this lock panics").iter().filter_map(Weak::upgrade).collect();
     for lab in labs {

@@ -39,7 +39,7 @@ impl Lab {
     /// Opens a lab with an empty bridge, after removing what killed runs have left.
     ///
     /// # Errors
-    /// Not root, or the kernel has no bridges, veths or namespaces.
+    /// Not root, the process was interrupted, or the kernel has no bridges, veths or namespaces.
     pub fn open(places: Places) -> Result<Self> {
         if !nix::unistd::geteuid().is_root() {
             bail!("a lab makes network namespaces and mounts: run this as root");
@@ -54,14 +54,16 @@ impl Lab {
             subnet: free_subnet()?,
             state: Mutex::default(),
         });
-        interrupt::watch(Arc::downgrade(&inner));
+        interrupt::watch(&inner);
         let lab = Self { inner, places, is_plaintext: false };
+        let state = lab.inner.open_state()?;
         let (bridge, address) = (lab.id(), lab.address());
         // By default a bridge takes the lowest address of its ports. A host that joins later could then make it unreachable for the others.
         ip(&format!("link add {bridge} address 02:d7:00:00:00:01 type bridge"))
             .context("cannot make a network bridge")?;
         ip(&format!("addr add {address}/24 dev {bridge}"))?;
         ip(&format!("link set {bridge} up"))?;
+        drop(state);
         Ok(lab)
     }
 
