@@ -1,4 +1,4 @@
 # The application's image.
 image: registry.example/app:1
 # The image from which d7y was installed.
-d7yImage: registry.example/d7y:0.2.0
+d7yImage: registry.example/d7y:0.3.0
