@@ -61,7 +61,7 @@ impl Containers {
             mounting => {
                 self.reporter.note_start(&new.name, &chain, began, &mounting);
                 let (name, parent, mounted) = (new.name.clone(), new.parent.clone(), mounting?);
-                let is_served = mounted.is_served;
+                let is_served = mounted.is_served();
                 let mounts = self.snapshots.create_on(mounted, Kind::Active, new).await?;
                 self.container_stands(&name, &parent, is_served);
                 Ok(mounts)
@@ -82,8 +82,8 @@ impl Containers {
             self.reporter.note_start(key, &chain[1..], began, &mounting);
         }
         let mounted = mounting?;
-        let (is_served, width) = (mounted.is_served, mounted.width);
-        let (this, lowers) = (Arc::clone(self), mounted.lowers.clone());
+        let (is_served, width) = (mounted.is_served(), mounted.width());
+        let (this, lowers) = (Arc::clone(self), mounted.lowers().to_vec());
         let made = Arc::clone(&row);
         let stack = blocking(move || {
             this.snapshots.make_directories(&made, lowers.first().map(|lower| lower.as_path()))?;
@@ -94,7 +94,7 @@ impl Containers {
             self.container_stands(&row.name, &row.parent, is_served);
             // Only now is the runtime known. A guest has a page cache of its own.
             if is_container(&row.name) && self.guests.rootfs(row.id).is_none() {
-                self.prefetcher.warm_page_cache(Arc::clone(&row), mounted.lowers.clone());
+                self.prefetcher.warm_page_cache(Arc::clone(&row), mounted.lowers().to_vec());
             }
         }
         Ok(mounts)
@@ -151,7 +151,7 @@ impl Containers {
         let backing = tokio::time::timeout_at(deadline.into(), self.prefetcher.backing(chain)).await;
         let backing = backing.unwrap_or(Backing::Served);
         let mounted = self.layers.mount(&layers, backing, deadline).await?;
-        super::init_layer::inherit(chain, &mounted.lowers).await?;
+        super::init_layer::inherit(chain, mounted.lowers()).await?;
         Ok(mounted)
     }
 }

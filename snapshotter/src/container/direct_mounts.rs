@@ -49,7 +49,7 @@ impl Containers {
             }
             attempts += 1;
             match self.mount_chain(chain, MOUNT_DEADLINE).await {
-                Ok(mounted) if mounted.is_served => {}
+                Ok(mounted) if mounted.is_served() => {}
                 Ok(_) => {
                     return tracing::debug!(
                         "a fully downloaded image is now mounted directly from disk, without FUSE"

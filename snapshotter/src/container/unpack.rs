@@ -238,8 +238,8 @@ impl Containers {
         row: &Arc<Snapshot>,
         below: &Mounted,
     ) -> Result<Vec<Mount>, SnapshotError> {
-        let (this, row, lowers) = (Arc::clone(self), Arc::clone(row), below.lowers.clone());
-        let width = below.width;
+        let (this, row, lowers) = (Arc::clone(self), Arc::clone(row), below.lowers().to_vec());
+        let width = below.width();
         blocking(move || {
             let directory = this.place.snapshot(row.id);
             match fs::remove_dir_all(&directory) {

@@ -46,10 +46,9 @@ pub type ColdCounts = [u64; Vitals::COLD_START_CLASSES];
 /// The Prepares of an image's layers, until containerd had them all.
 #[derive(Debug, Clone)]
 pub struct Pull {
-    pub manifest: Sha256Digest,
-    pub reference: String,
-    pub began: Instant,
-    pub steps: Vec<Step>,
+    manifest: Sha256Digest,
+    began: Instant,
+    steps: Vec<Step>,
     /// Its time, until a container has started from it.
     unspent: Option<Duration>,
 }
@@ -135,7 +134,7 @@ pub struct Wait {
 
 impl Starts {
     /// Notes a step of an image's pull.
-    pub fn pulling(&self, manifest: Sha256Digest, reference: &str, step: Step) {
+    pub fn pulling(&self, manifest: Sha256Digest, step: Step) {
         let mut images = self.images.lock();
         let known = images.iter().position(|pull| pull.manifest == manifest);
         if let Some(at) = known {
@@ -149,8 +148,8 @@ impl Starts {
         if images.len() == MAX_IMAGES {
             images.pop_front();
         }
-        let (reference, began) = (reference.to_owned(), step.began);
-        images.push_back(Pull { manifest, reference, began, unspent: Some(step.took), steps: vec![step] });
+        let began = step.began;
+        images.push_back(Pull { manifest, began, unspent: Some(step.took), steps: vec![step] });
     }
 
     /// Notes a container that starts.
@@ -232,6 +231,14 @@ impl Step {
 }
 
 impl Pull {
+    pub fn began(&self) -> Instant {
+        self.began
+    }
+
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
     /// Some is asked again for each layer: what the first one waited for is what was waited for.
     fn note(&mut self, step: Step) {
         let same =
@@ -331,8 +338,8 @@ mod tests {
     fn a_cold_start_is_the_first_after_a_pull_and_stays_counted() {
         let (starts, began) = (Starts::default(), Instant::now());
         let step = |what, ms| Step { what, layer: None, began, took: Duration::from_millis(ms) };
-        starts.pulling(Sha256Digest([9; 32]), "app", step(What::Resolve, 10));
-        starts.pulling(Sha256Digest([9; 32]), "app", step(What::Index, 200));
+        starts.pulling(Sha256Digest([9; 32]), step(What::Resolve, 10));
+        starts.pulling(Sha256Digest([9; 32]), step(What::Index, 200));
         starts.starting(Start { steps: vec![step(What::Failed(String::new()), 1)], ..start(began, LAYER) });
         assert_eq!(starts.cold(), ColdCounts::default());
         starts.starting(Start { steps: vec![step(What::Index, 200)], ..start(began, LAYER) });
@@ -349,8 +356,8 @@ mod tests {
             Step { what: What::Index, layer: Some(LAYER), began: Instant::now(), took: Duration::ZERO };
         for n in 0..=u8::MAX {
             starts.starting(start(Instant::now(), LAYER));
-            starts.pulling(Sha256Digest([n; 32]), "app", step.clone());
-            starts.pulling(Sha256Digest([n; 32]), "app", step.clone());
+            starts.pulling(Sha256Digest([n; 32]), step.clone());
+            starts.pulling(Sha256Digest([n; 32]), step.clone());
         }
         assert_eq!((starts.all().len(), starts.images.lock().len()), (MAX_STARTS, MAX_IMAGES));
         assert!(starts.images.lock().iter().all(|pull| pull.steps.len() == 1));

@@ -76,7 +76,7 @@ impl Gate {
                 self.download(FetchImage { completes: needs.complete_images, ..wanted }, needs, limit).await;
             if let Some(manifest) = digest_from_wire(&key.1).ok().filter(|_| began.elapsed() >= STEP) {
                 let step = Step { what: What::Download, layer: None, began, took: began.elapsed() };
-                self.starts.pulling(manifest, &spec.image, step);
+                self.starts.pulling(manifest, step);
             }
             // A lazy container's data may be cached, so no fault keeps it from starting.
             waited.or_else(|error| if needs.complete_images { Err(error) } else { Ok(()) })?;

@@ -325,7 +325,7 @@ impl Puller {
 
     fn note(&self, image: &Image, layer: Option<Sha256Digest>, what: What, began: Instant) {
         let step = Step { what, layer, began, took: began.elapsed() };
-        self.starts.pulling(image.manifest, &image.reference, step);
+        self.starts.pulling(image.manifest, step);
     }
 
     /// The same layer may be there already, brought by another namespace; or another layer, whose image claims the same

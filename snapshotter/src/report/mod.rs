@@ -79,7 +79,7 @@ impl Reporter {
         let Some(top) = top.filter(|_| is_container(name)) else { return };
         let took = began.elapsed();
         let steps = match mounting {
-            Ok(mounted) => mounted.steps.clone(),
+            Ok(mounted) => mounted.steps().to_vec(),
             Err(error) => vec![Step { what: What::Failed(causes(error)), layer: None, began, took }],
         };
         let layers = chain.iter().filter_map(|row| Some(row.remote.as_ref()?.layer.task())).collect();
@@ -110,7 +110,7 @@ impl Reporter {
         mounting: &Result<Mounted, SnapshotError>,
     ) {
         let Some(start) = self.spans.own_root() else { return };
-        for step in mounting.iter().flat_map(|mounted| &mounted.steps) {
+        for step in mounting.iter().flat_map(Mounted::steps) {
             let Some(span) = self.spans.child(Some(start.caller())) else { continue };
             self.spans.write(span.at(step.began), step.took, || {
                 let (what, detail) = named(&step.what);

@@ -200,11 +200,11 @@ impl From<&VolumeView> for StartView {
 
 fn start_view(start: Start, pull: Option<Pull>, names: &Names) -> StartView {
     let pull = pull.filter(|pull| {
-        let end = pull.steps.last().map_or(pull.began, |step| step.began + step.took);
-        pull.began <= start.began && start.began < end + SAME_RUN
+        let end = pull.steps().last().map_or(pull.began(), |step| step.began + step.took);
+        pull.began() <= start.began && start.began < end + SAME_RUN
     });
-    let zero = pull.as_ref().map_or(start.began, |pull| pull.began);
-    let steps = pull.iter().flat_map(|pull| &pull.steps).chain(&start.steps);
+    let zero = pull.as_ref().map_or(start.began, Pull::began);
+    let steps = pull.iter().flat_map(Pull::steps).chain(&start.steps);
     StartView {
         unix_ms: start.at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_millis() as u64),
         steps: steps.map(|step| step_view(step, zero)).collect(),

@@ -18,7 +18,7 @@ pub struct IdMaps {
     uids: String,
     gids: String,
     /// On the host: the owner of the writable directory, which is not idmapped.
-    pub root: (u32, u32),
+    root: (u32, u32),
 }
 
 impl IdMaps {

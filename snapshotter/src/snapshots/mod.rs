@@ -51,7 +51,7 @@ impl Snapshots {
         kind: Kind,
         new: NewSnapshot,
     ) -> Result<Vec<Mount>, SnapshotError> {
-        let (this, lowers, width) = (Arc::clone(self), mounted.lowers.clone(), mounted.width);
+        let (this, lowers, width) = (Arc::clone(self), mounted.lowers().to_vec(), mounted.width());
         let stack = blocking(move || {
             let row = this.store.create(kind, new)?;
             let made = this.make_directories(&row, lowers.first().map(|lower| lower.as_path()));

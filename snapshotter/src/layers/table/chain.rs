@@ -28,14 +28,10 @@ const PEER_COMES: Duration = Duration::from_secs(30);
 /// A chain that is mounted. While this lives nothing of it is swept away.
 #[derive(Debug, Default)]
 pub struct Mounted {
-    /// overlayfs's `lowerdir`: the topmost first, no directory twice.
-    pub lowers: Vec<PathBuf>,
-    /// What was waited for.
-    pub steps: Vec<Step>,
-    /// Whether a layer stands on FUSE.
-    pub is_served: bool,
-    /// None if no layer is lazy.
-    pub width: Option<Width>,
+    lowers: Vec<PathBuf>,
+    steps: Vec<Step>,
+    is_served: bool,
+    width: Option<Width>,
     leases: Vec<Arc<Entry>>,
     /// For a narrow image, the first inode number of the next layer.
     next_number: Option<u32>,
@@ -51,6 +47,26 @@ struct Standing {
 }
 
 impl Mounted {
+    /// The `lowerdir` of overlayfs, from the top down and without duplicates.
+    pub fn lowers(&self) -> &[PathBuf] {
+        &self.lowers
+    }
+
+    /// The waits during the mount.
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
+    /// Whether a layer is read through FUSE.
+    pub fn is_served(&self) -> bool {
+        self.is_served
+    }
+
+    /// `None` if no layer is lazy.
+    pub fn width(&self) -> Option<Width> {
+        self.width
+    }
+
     fn empty(width: Width) -> Self {
         Self { next_number: (width == Width::Narrow).then_some(FIRST_NARROW), ..Self::default() }
     }
