@@ -52,6 +52,8 @@ fn listen() {
         .build()
         .expect("a runtime for signals needs no more than a few descriptors");
     runtime.block_on(next_signal());
+    // The signal also kills children, so this cannot wait for the thread.
+    INTERRUPTED.store(true, Ordering::SeqCst);
     let closing = std::thread::spawn(close_all);
     eprintln!("\ninterrupted: cleaning up");
     runtime.block_on(async {
