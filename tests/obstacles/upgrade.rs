@@ -3,13 +3,17 @@
 mod privileged {
     use std::process::{Command, Stdio};
 
-    const RELEASES: [&str; 4] = ["75fd835", "7c55f28", "1ee44634", "f4b37489"];
+    const RELEASES: [&str; 5] = ["75fd835", "7c55f28", "1ee44634", "f4b37489", "b4bb11d8"];
 
     fn check(case: &str) {
+        check_since(RELEASES[0], case);
+    }
+
+    fn check_since(first: &str, case: &str) {
         if !crate::privileged::is_root() {
             return;
         }
-        for release in RELEASES {
+        for release in RELEASES.into_iter().skip_while(|release| *release != first) {
             let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/upgrade/open-fixture.sh"));
             script.arg(&d7y_tests::built().binaries).args([release, case]).stdin(Stdio::null());
             let output = script.output().unwrap();
@@ -20,6 +24,11 @@ mod privileged {
     #[test]
     fn old_store_and_snapshots_open_whole() {
         check("node_data");
+    }
+
+    #[test]
+    fn old_model_volume_mounts_while_its_hub_is_down() {
+        check_since("b4bb11d8", "model_volume");
     }
 
     #[test]

@@ -9,9 +9,10 @@ set -euo pipefail
 
 # The checkout may lie in a directory that is covered below.
 mount -t tmpfs tmpfs /run
-mkdir -p /run/test/{programs,fixtures,etc,etc-work,logs}
+mkdir -p /run/test/{programs,fixtures,models,etc,etc-work,logs}
 mount --bind "$1" /run/test/programs
 mount --bind "$(dirname "$0")/fixtures" /run/test/fixtures
+mount --bind "$(dirname "$0")/../models" /run/test/models
 cd /run/test
 mount -t tmpfs tmpfs /var/lib
 mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/test/etc,workdir=/run/test/etc-work /etc
@@ -128,6 +129,13 @@ push() {
 mount_snapshot() {
     mkdir -p "$1"
     ctr snapshots mounts "$PWD/$1" "$1" | sh -e
+}
+
+# csi publish|unpublish [ATTRIBUTE=VALUE]...: calls the driver for the volume of the pod team/loader.
+VOLUME=/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/model/mount
+csi() {
+    python3 models/csi.py /var/lib/kubelet/plugins_registry/d7y.io@csi.sock "$1" $VOLUME \
+        "csi.storage.k8s.io/pod."{namespace=team,name=loader,uid=1} "${@:2}"
 }
 
 # api METHOD PATH [JSON]: as root, or as the USER:PASSWORD in $login.

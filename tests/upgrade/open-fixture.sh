@@ -36,6 +36,17 @@ node_data() {
     if grep damaged logs/peer logs/snapshotter; then fail 'stored data was taken for damage'; fi
 }
 
+# The hub is down, so the listing must come from the stored snapshot.
+model_volume() {
+    start peer snapshotter
+    d7y why loader | grep -F hf://org/model
+    wait_for csi publish "source=$(cat "$expected/model")" endpoint=http://node:8100
+    cmp "$VOLUME/model.safetensors" <(content weights)
+    cmp "$VOLUME/config.json" <(content config)
+    csi unpublish
+    expect 'the records after the unmount' '' "$(ls /run/d7y/volumes)"
+}
+
 # The second round shows that the first start has not used up the permission.
 public_image_offline() {
     local key

@@ -8,11 +8,16 @@
 release=$2
 expected=/var/lib/expected
 
+has_volumes() {
+    [[ $release != @(75fd835|7c55f28|1ee44634|f4b37489) ]]
+}
+
 write_configuration() {
     local origin='origin:
   registries:
     - {host: "registry.example:5000", scheme: http}
-    - {host: "private.example:5000", scheme: http}'
+    - {host: "private.example:5000", scheme: http}
+    - {host: node, scheme: http}'
     cat >/etc/d7y/manager.yaml <<END
 initialRootPassword: test-only password
 jobs: {keepFor: 100years}
@@ -40,6 +45,7 @@ store: {limit: 1GiB}
 $origin
 END
     echo 'idleMounts: 5m' >/etc/d7y/snapshotter.yaml
+    ! has_volumes || echo 'volumes: {kubeletDirectories: [/var/lib/kubelet]}' >>/etc/d7y/snapshotter.yaml
     mkdir "$HOME/.docker"
     jq -n '{auths: {"private.example:5000": {auth: ("robot:hunter2" | @base64)}}}' >"$HOME/.docker/config.json"
     chmod 600 "$HOME/.docker/config.json"
@@ -118,7 +124,22 @@ fill_newer_state() {
     wait_for test -s /var/lib/d7y/cluster.json
 }
 
-mkdir "$expected"
+# Leaves a hub snapshot in the store, and a volume's record in the run directory.
+fill_volume() {
+    mkdir -p repos/org/model "${VOLUME%/*}"
+    content weights >repos/org/model/model.safetensors
+    content config >repos/org/model/config.json
+    touch repos/tokens
+    spawn hub python3 models/hub.py repos node
+    wait_for curl -f node:8100/api/models/org/model/revision/main
+    curl -fs node:8100/api/models/org/model/revision/main | jq -r '"hf://org/model@" + .sha' >"$expected/model"
+    wait_for csi publish "source=$(cat "$expected/model")" endpoint=http://node:8100 complete=true
+    diff -r repos/org/model "$VOLUME"
+    umount "$VOLUME"
+    volume_files=(var/lib/kubelet run/d7y/volumes)
+}
+
+mkdir -p "$expected" /var/lib/kubelet/plugins_registry
 write_configuration
 start_registry registry.example
 start_registry private.example
@@ -129,6 +150,7 @@ start_cluster
 fill_manager
 fill_node
 [ "$release" = 75fd835 ] || fill_newer_state
+! has_volumes || fill_volume
 for list in "${LISTS[@]}"; do
     api GET "$list" >"$expected/$list.json"
 done
@@ -140,4 +162,4 @@ for boot in /var/lib/d7y/peer/layers/*/boot; do
     printf 'an earlier boot' >"$boot"
 done
 tar -C / -cJf "fixtures/$release.tar.xz" --sparse --sort=name --mtime=2020-01-01 --numeric-owner \
-    etc/d7y var/lib/{d7y,operator,expected} var/lib/containerd/io.containerd.{metadata.v1.bolt,content.v1.content}
+    etc/d7y var/lib/{d7y,operator,expected} var/lib/containerd/io.containerd.{metadata.v1.bolt,content.v1.content} "${volume_files[@]}"
