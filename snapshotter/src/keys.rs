@@ -60,6 +60,21 @@ fn is_docker_id(key: &str, suffix: &str) -> bool {
     id.is_some_and(|id| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// Whether BuildKit made the snapshot. Its ids have 25 digits of base 36.
+pub(crate) fn is_buildkit(key: &str) -> bool {
+    is_buildkit_id(client_key(key)) || is_buildkit_view(key)
+}
+
+/// BuildKit keeps the view `PARENT-view` of an image or a finished step for as long as it uses them.
+pub(crate) fn is_buildkit_view(key: &str) -> bool {
+    let parent = client_key(key).strip_suffix("-view");
+    parent.is_some_and(|parent| is_buildkit_id(parent) || parent.parse::<Sha256Digest>().is_ok())
+}
+
+fn is_buildkit_id(id: &str) -> bool {
+    id.len() == 25 && id.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
+}
+
 /// Whether containerd keeps what is made in the snapshot, for all images that have its chain id.
 pub(crate) fn is_for_all_images(key: &str) -> bool {
     is_unpacking(key) || key.ends_with("-remap")

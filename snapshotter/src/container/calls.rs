@@ -48,13 +48,7 @@ impl Containers {
                 let this = Arc::clone(self);
                 blocking(move || {
                     let row = this.store.create(Kind::Active, new)?;
-                    Ok(Stack {
-                        upper: None,
-                        lowers: vec![this.place.not_mounted(row.id)],
-                        id_maps: None,
-                        xino: None,
-                    }
-                    .mounts())
+                    Ok(Stack { lowers: vec![this.place.not_mounted(row.id)], ..Stack::default() }.mounts())
                 })
                 .await
             }
@@ -141,15 +135,17 @@ impl Containers {
         .await
     }
 
+    /// With `Backing::Direct` as `best`, complete layers are mounted without FUSE once their image has a trace.
     pub(super) async fn mount_chain(
         &self,
         chain: &[Arc<Snapshot>],
+        best: Backing,
         within: Duration,
     ) -> Result<Mounted, SnapshotError> {
         let deadline = Instant::now() + within;
         let layers = self.snapshots.chain_layers(chain);
         let backing = tokio::time::timeout_at(deadline.into(), self.prefetcher.backing(chain)).await;
-        let backing = backing.unwrap_or(Backing::Served);
+        let backing = if backing == Ok(Backing::Direct) { best } else { Backing::Served };
         let mounted = self.layers.mount(&layers, backing, deadline).await?;
         super::init_layer::inherit(chain, mounted.lowers()).await?;
         Ok(mounted)

@@ -48,7 +48,7 @@ impl Containers {
                 continue;
             }
             attempts += 1;
-            match self.mount_chain(chain, MOUNT_DEADLINE).await {
+            match self.mount_chain(chain, Backing::Direct, MOUNT_DEADLINE).await {
                 Ok(mounted) if mounted.is_served() => {}
                 Ok(_) => {
                     return tracing::debug!(

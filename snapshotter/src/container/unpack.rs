@@ -25,7 +25,8 @@ use super::{Containers, Unpacking};
 use crate::containerd::differ::{Differ, Lease};
 use crate::error::{SnapshotError, UnpackError, blocking};
 use crate::images::blobs;
-use crate::layers::{DeviceError, LayerError, Mounted};
+use crate::keys::is_buildkit_view;
+use crate::layers::{Backing, DeviceError, LayerError, Mounted};
 use crate::meta::{Chained, RemoteLayer, Snapshot, SnapshotId};
 use crate::report::left::LeftView;
 use crate::resolve::namespace_of;
@@ -46,10 +47,12 @@ impl Containers {
         mut chain: Chained,
         deadline: Instant,
     ) -> Result<Mounted, SnapshotError> {
+        // BuildKit reads a whole image if two views have different paths for a layer, as they would once the layer is complete.
+        let best = if is_buildkit_view(key) { Backing::Served } else { Backing::Direct };
         let mut offered = Vec::new();
         loop {
             let within = deadline.saturating_duration_since(Instant::now());
-            match self.mount_chain(&chain, within).await {
+            match self.mount_chain(&chain, best, within).await {
                 Err(SnapshotError::Layer(LayerError::Device(refused))) if refused.is_of_content() => {
                     self.unpack_refused(key, &chain, refused.into(), deadline).await?;
                 }

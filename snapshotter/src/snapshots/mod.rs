@@ -15,15 +15,12 @@ use d7y_proto::snapshots::Mount;
 use parking_lot::Mutex;
 
 use self::id_maps::IdMaps;
-use self::overlay::{Access, Stack, Upper};
+use self::overlay::{Access, Client, Stack, Upper, is_long};
 use crate::error::{SnapshotError, blocking};
-use crate::keys::image_volume;
+use crate::keys::{image_volume, is_buildkit};
 use crate::layers::{ChainLayer, LayerError, Mounted, Needs, Width};
 use crate::meta::{Filters, Kind, MetaError, NewSnapshot, Snapshot, SnapshotId, Store, as_mounted};
 use crate::place::{Place, numbers_in};
-
-/// All options of a mount have a page of 4 KiB. containerd shortens the names of layers, where they lie below one directory.
-const LONG_OPTION: usize = 3 << 10;
 
 pub struct Snapshots {
     store: Arc<Store>,
@@ -119,14 +116,14 @@ impl Snapshots {
         };
         let is_copy = |id_maps: &IdMaps| lowers.first().is_some_and(|lower| id_maps.are_in(lower));
         let id_maps = IdMaps::from_labels(&row.labels)?.filter(|id_maps| !is_copy(id_maps));
-        let is_long = lowers.iter().map(|lower| lower.as_os_str().len() + 1).sum::<usize>() > LONG_OPTION;
-        let lowers = match id_maps.is_some() || is_long {
+        let lowers = match id_maps.is_some() || is_long(&lowers) {
             true => self.place.below_one_directory(lowers).map_err(LayerError::from)?,
             false => lowers,
         };
         // No container's record names an image volume, so any of them may be shared with a virtual machine.
         let xino = width.map(|width| width == Width::Wide || image_volume(&row.name).is_some());
-        Ok(Stack { upper, lowers, id_maps, xino })
+        let client = if is_buildkit(&row.name) { Client::BuildKit } else { Client::Other };
+        Ok(Stack { upper, lowers, id_maps, xino, client })
     }
 
     /// Refuses owners that cannot be given: better no container than one whose files belong to nobody.

@@ -7,8 +7,11 @@ use d7y_proto::snapshots::Mount;
 
 use crate::snapshots::id_maps::IdMaps;
 
+/// All options of a mount have a page of 4 KiB. containerd shortens the names of layers, where they lie below one directory.
+const LONG_OPTION: usize = 3 << 10;
+
 /// The directories of one snapshot.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Stack {
     /// The snapshot's own directory and overlayfs's work directory; a view has none where it has a parent.
     pub upper: Option<Upper>,
@@ -17,6 +20,15 @@ pub struct Stack {
     pub id_maps: Option<IdMaps>,
     /// The overlay's `xino` option (`docs/adr/0056`). Without lazy layers it has none, as in containerd's own snapshotter.
     pub xino: Option<bool>,
+    pub client: Client,
+}
+
+/// The program that reads the mounts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Client {
+    BuildKit,
+    #[default]
+    Other,
 }
 
 #[derive(Debug, Clone)]
@@ -45,12 +57,31 @@ impl Stack {
             (upper, lowers) => overlay(upper.as_ref(), lowers, *INDEX_OFF),
         };
         if let Some(xino) = self.xino.filter(|_| mount.r#type == "overlay") {
-            mount.options.insert(0, if xino { "xino=on" } else { "xino=off" }.into());
+            self.add_xino(&mut mount.options, if xino { "xino=on" } else { "xino=off" });
         }
         let id_maps = self.id_maps.iter().flat_map(IdMaps::options);
         mount.options.splice(0..0, id_maps);
         vec![mount]
     }
+
+    /// BuildKit does not know `xino`. It would fail `COPY --link`, and read the whole base image to find each step's changes. So its
+    /// `xino` shares a list entry with an option that it skips. The kernel gets all entries joined by commas.
+    fn add_xino(&self, options: &mut Vec<String>, xino: &str) {
+        if self.client == Client::Other || self.id_maps.is_some() {
+            options.insert(0, xino.into());
+        } else if !is_long(&self.lowers) {
+            // Like the kernel, BuildKit uses the last `lowerdir`.
+            options.insert(0, format!("lowerdir={},{xino}", text(&self.lowers[0])));
+        } else if let Some(work) = options.iter_mut().find(|option| option.starts_with("workdir=")) {
+            // containerd shortens only the first `lowerdir`. A read-only mount has no `workdir`, and so no `xino`.
+            *work = format!("{work},{xino}");
+        }
+    }
+}
+
+/// Whether containerd may have to shorten these paths.
+pub fn is_long(lowers: &[PathBuf]) -> bool {
+    lowers.iter().map(|lower| lower.as_os_str().len() + 1).sum::<usize>() > LONG_OPTION
 }
 
 pub fn bind(directory: &Path, access: Access) -> Mount {
@@ -105,7 +136,7 @@ mod tests {
             ),
         ];
         for (upper, lowers, expected) in table {
-            let mounts = Stack { upper, lowers, id_maps: None, xino: None }.mounts();
+            let mounts = Stack { upper, lowers, ..Stack::default() }.mounts();
             let options = mounts[0].options.iter().filter(|option| *option != "index=off").cloned();
             let options = options.collect::<Vec<_>>().join(",");
             assert_eq!(format!("{} {} {options}", mounts[0].r#type, mounts[0].source), expected);

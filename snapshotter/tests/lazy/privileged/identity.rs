@@ -81,6 +81,27 @@ async fn files_have_distinct_numbers_on_one_device() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn buildkit_gets_known_options_and_stable_paths() {
+    const STEP: &str = "k3v8ojd0yq6m1x7c2rfe9wz4t";
+    for driver in DRIVERS {
+        let setting = Setting::with(vec![packages("a"), packages("b")], driver, &["trace.window=0s"]).await;
+        let (step, top) = (setting.run(STEP).await, setting.chain_ids[1].to_string());
+        let key = format!("{top}-view");
+        let view = setting.containerd.view(&key, &top).await.unwrap();
+        for option in view[0].options.iter().chain(&setting.containerd.mounts(STEP).await.unwrap()[0].options)
+        {
+            let known = ["lowerdir=", "upperdir=", "workdir=", "index=off"];
+            assert!(known.iter().any(|name| option.starts_with(name)), "{option}");
+        }
+        for root in [step, setting.node.mount("view", &view)] {
+            blocking(move || assert_like_overlayfs(&root, driver)).await;
+        }
+        setting.peer.fill();
+        assert_eq!(setting.containerd.mounts(&key).await.unwrap(), view);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_hard_links_stay_distinct_for_node_js() {
     let mut entries = vec![directory("a/", 0o755, 0), directory("b/", 0o755, 0)];
     for number in 0..5000 {
