@@ -28,8 +28,8 @@ pub mod fuzzing {
 }
 
 pub use bootstrap::{
-    Bootstrap, FLOAT_SPACING, ImageUuid, NUMBERS_PER_BLOCK, ReadError, SparseImage, WriteError, layer_tree,
-    linked_files, read_bootstrap, write_bootstrap, write_bootstrap_as, write_image_head,
+    Bootstrap, FLOAT_SPACING, ImageUuid, ReadError, Spacing, SparseImage, WriteError, layer_tree,
+    read_bootstrap, write_bootstrap, write_bootstrap_as, write_image_head,
 };
 pub use build::{
     BuildError, BuildOptions, CHUNK_BYTES, ChunkSink, Fault, LARGE_CHUNK_BYTES, LARGE_FILE_BYTES, Limit,

@@ -1,12 +1,13 @@
 //! The kernel and `fsck.erofs` judge what the builder writes. Mounting needs root.
 
 use crate::trees;
+use std::collections::HashSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use crate::fixture::{Built, Item, build, build_with, noise, tar};
 use crate::mount::{Mounted, compare_with_tree, fsck, is_root};
-use d7y_image::{BuildOptions, ImageUuid, NodeId, NodeKind, SparseImage, Tree, layer_tree, write_bootstrap};
+use d7y_image::{BuildOptions, ImageUuid, NodeId, Spacing, SparseImage, Tree, layer_tree, write_bootstrap};
 use d7y_skip::Extent;
 use d7y_types::Compression;
 use proptest::strategy::{Strategy, ValueTree};
@@ -54,11 +55,22 @@ fn acl() -> Vec<u8> {
 }
 
 fn compare_renumbered(tree: &Tree, device: &File) {
-    let is_linked =
-        |id: &NodeId| matches!(tree.node(*id).kind, NodeKind::Regular { .. }) && tree.node(*id).nlink > 1;
-    let spaced: Vec<_> = (0..tree.node_count() as u32).map(NodeId).filter(is_linked).collect();
-    let image = SparseImage::write(tree, ImageUuid::NIL, 1 << 24, &spaced).expect("the tree fits");
-    compare_with_tree(tree, device, Mounted::sparse(&image, device).path());
+    const FIRST: u32 = 0xc000_07ab;
+    for spacing in [Spacing::Dense, Spacing::Sparse, Spacing::Aliased] {
+        if spacing == Spacing::Aliased && !std::path::Path::new("/sys/fs/erofs/features/metabox").exists() {
+            // The snapshotter does not use this spacing on such a kernel.
+            continue;
+        }
+        let image = SparseImage::write(tree, ImageUuid::NIL, FIRST, spacing).expect("the tree fits");
+        let mut numbers = compare_with_tree(tree, device, Mounted::sparse(&image, device).path());
+        numbers.remove(&NodeId::ROOT);
+        let distinct = |key: fn(u64) -> u64| numbers.values().copied().map(key).collect::<HashSet<_>>();
+        let offsets = distinct(|number| u64::from(number as u32 - FIRST));
+        let span = spacing.span(tree, write_bootstrap(tree).expect("the tree fits").bytes.len());
+        assert!(offsets.len() == numbers.len() && offsets.iter().all(|offset| *offset < span), "{spacing:?}");
+        let doubles = distinct(|number| ((number | 1 << 63) as f64).to_bits());
+        assert!(spacing == Spacing::Dense || doubles.len() == numbers.len(), "{spacing:?}");
+    }
 }
 
 fn judge(built: &Built) {

@@ -122,8 +122,10 @@ pub struct Attributes {
     pub rdev: u32,
     /// In bytes.
     pub size: u64,
-    /// Modification time; access, change and birth time are reported as the same.
+    /// The modification time, which is also the access time.
     pub modified: Timestamp,
+    /// The change time and the birth time, if they are not the modification time.
+    pub changed: Option<Timestamp>,
 }
 
 /// Seconds since the epoch, negative before it, and nanoseconds below 1,000,000,000.

@@ -448,16 +448,16 @@ impl Encoder<'_> {
 
     /// `fuse_attr`, with the inode's `number`.
     fn attributes(self, number: u64, attributes: &Attributes) -> Self {
-        let modified = attributes.modified;
+        let (modified, changed) = (attributes.modified, attributes.changed.unwrap_or(attributes.modified));
         self.u64(number)
             .u64(attributes.size)
             .u64(attributes.size.div_ceil(512))
             .u64(modified.seconds as u64)
             .u64(modified.seconds as u64)
-            .u64(modified.seconds as u64)
+            .u64(changed.seconds as u64)
             .u32(modified.nanoseconds)
             .u32(modified.nanoseconds)
-            .u32(modified.nanoseconds)
+            .u32(changed.nanoseconds)
             .u32(attributes.kind.mode_bits() | u32::from(attributes.permissions & 0o7777))
             .u32(attributes.links)
             .u32(attributes.uid)
@@ -467,9 +467,10 @@ impl Encoder<'_> {
             .u32(0)
     }
 
-    /// `fuse_statx`. All four times are the modification time.
+    /// `fuse_statx`.
     fn extended_status(self, number: u64, attributes: &Attributes) -> Self {
         let &Attributes { modified, rdev, size, .. } = attributes;
+        let changed = attributes.changed.unwrap_or(modified);
         let counts = self
             .u32(libc::STATX_BASIC_STATS | libc::STATX_BTIME)
             .u32(PAGE_BYTES)
@@ -483,8 +484,9 @@ impl Encoder<'_> {
             .u64(size)
             .u64(size.div_ceil(512))
             .u64(0); // the mask of the attributes
-        let times =
-            (0..4).fold(counts, |out, _| out.u64(modified.seconds as u64).u32(modified.nanoseconds).u32(0));
+        let times = [modified, changed, changed, modified]
+            .iter()
+            .fold(counts, |out, time| out.u64(time.seconds as u64).u32(time.nanoseconds).u32(0));
         times.u32(rdev >> 8 & 0xfff).u32(rdev & 0xff | rdev >> 12 & !0xff)
     }
 }

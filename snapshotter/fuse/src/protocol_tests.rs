@@ -131,6 +131,7 @@ fn attributes_fill_their_structure() {
         rdev: 0x103,
         size: 1025,
         modified: Timestamp { seconds: -1, nanoseconds: 5 },
+        changed: Some(Timestamp { seconds: 8, nanoseconds: 0 }),
     };
     let reply = entry_reply(&Entry { node: NodeId(9), attributes }, 6);
     assert_eq!(reply[..8], 9u64.to_ne_bytes());
@@ -138,6 +139,7 @@ fn attributes_fill_their_structure() {
     assert_eq!(attr[..8], 6u64.to_ne_bytes());
     assert_eq!(attr[16..24], 3u64.to_ne_bytes());
     assert_eq!(attr[32..40], (-1i64).to_ne_bytes());
+    assert_eq!(attr[40..48], 8i64.to_ne_bytes());
     assert_eq!(attr[60..80], words(&[0o024_755, 2, 3, 4, 0x103])[..]);
     assert_eq!(attributes_reply(6, &attributes)[16..], attr[..]);
 }

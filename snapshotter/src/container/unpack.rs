@@ -57,7 +57,7 @@ impl Containers {
                     self.unpack_refused(key, &chain, refused.into(), deadline).await?;
                 }
                 Err(SnapshotError::Layer(
-                    refused @ (LayerError::Acls { .. } | LayerError::HardLinks { .. }),
+                    refused @ (LayerError::Acls { .. } | LayerError::TooManyFiles { .. }),
                 )) => {
                     self.unpack_refused(key, &chain, refused, deadline).await?;
                 }
@@ -129,7 +129,7 @@ impl Containers {
             LayerError::Device(DeviceError::Peer { layer, source }) => {
                 (layer, (source.reason(), chain_of(source)))
             }
-            LayerError::Acls { layer, .. } | LayerError::HardLinks { layer, .. } => {
+            LayerError::Acls { layer, .. } | LayerError::TooManyFiles { layer, .. } => {
                 (layer, (Reason::NotTaken, chain_of(&refused)))
             }
             _ => return Err(self.stranded(refused)),

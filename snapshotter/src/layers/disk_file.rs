@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use d7y_fuse::{Errno, ReadReply};
-use d7y_image::DiskExtent;
-use d7y_types::ByteRange;
+use d7y_image::{DiskExtent, SparseImage};
+use d7y_types::{BLOCK_BYTES, ByteRange};
 
 use crate::layers::reads::{Part, Reader, Source};
 
@@ -15,19 +15,38 @@ use crate::layers::reads::{Part, Reader, Source};
 pub struct DiskFile {
     head: File,
     head_bytes: u64,
+    /// The device of these is `head`.
+    head_extents: Vec<DiskExtent>,
     extents: Vec<DiskExtent>,
     /// Indexed by [`DiskExtent::layer`].
     sources: Vec<Arc<Source>>,
 }
 
 impl DiskFile {
-    pub fn new(head: File, extents: Vec<DiskExtent>, sources: Vec<Arc<Source>>) -> io::Result<Self> {
-        let head_bytes = head.metadata()?.len();
+    /// `packed` are the offsets and lengths from [`pack`]. Without any, `head` has its holes.
+    pub fn new(
+        head: File,
+        packed: &[(u64, u64)],
+        extents: Vec<DiskExtent>,
+        sources: Vec<Arc<Source>>,
+    ) -> io::Result<Self> {
+        let (whole, mut stored) = ([(0, head.metadata()?.len())], 0_u64);
+        let extent = |&(offset, length): &(u64, u64)| {
+            let device_offset = stored;
+            stored = stored.saturating_add(length);
+            DiskExtent { offset, length, layer: 0, device_offset }
+        };
+        let head_extents: Vec<_> =
+            if packed.is_empty() { &whole } else { packed }.iter().map(extent).collect();
         let follows = |end: u64, extent: &DiskExtent| {
             (end <= extent.offset && extent.layer < sources.len()).then(|| extent.end())
         };
+        let head_end = head_extents.iter().try_fold(0, follows);
+        let head_bytes = head_end
+            .and_then(|end| end.checked_next_multiple_of(BLOCK_BYTES))
+            .ok_or(io::ErrorKind::InvalidData)?;
         extents.iter().try_fold(head_bytes, follows).ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self { head, head_bytes, extents, sources })
+        Ok(Self { head, head_bytes, head_extents, extents, sources })
     }
 
     pub fn bytes(&self) -> u64 {
@@ -42,8 +61,11 @@ impl DiskFile {
             return reader.read(&self.sources[whole.layer], on_device, reply);
         }
         let mut bytes = vec![0; range.length as usize];
-        let from_head = self.head_bytes.saturating_sub(range.offset).min(range.length) as usize;
-        if let Err(error) = self.head.read_exact_at(&mut bytes[..from_head], range.offset) {
+        let from_head = |extent: DiskExtent| {
+            let part = &mut bytes[(extent.offset - range.offset) as usize..][..extent.length as usize];
+            self.head.read_exact_at(part, extent.device_offset)
+        };
+        if let Err(error) = clip(&self.head_extents, range).try_for_each(from_head) {
             tracing::error!(%error, "failed to read the metadata of a virtual machine's image disk");
             return reply.error(Errno::IO);
         }
@@ -54,6 +76,15 @@ impl DiskFile {
         });
         reader.read_parts(parts.collect(), bytes, reply);
     }
+}
+
+/// A disk's metadata without its holes, and the offset and length of each part. A sparse file would take a block for each inode.
+pub fn pack(head: &SparseImage) -> (Vec<u8>, Vec<(u64, u64)>) {
+    let mut parts: Vec<_> = head.parts().filter(|(_, bytes)| !bytes.is_empty()).collect();
+    parts.sort_by_key(|(offset, _)| *offset);
+    let (bytes, extents): (Vec<_>, _) =
+        parts.into_iter().map(|(offset, bytes)| (bytes, (offset, bytes.len() as u64))).unzip();
+    (bytes.concat(), extents)
 }
 
 /// The parts of the extents that lie within a range of the disk.

@@ -18,10 +18,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::layers::disk_file::DiskFile;
+use crate::layers::disk_file::{DiskFile, pack};
 use crate::layers::filesystem::{DISK_FILE, DISKS, TREES};
 use crate::layers::needs::Needs;
-use crate::layers::numbers::write_sparse;
 use crate::layers::reads::Source;
 use crate::layers::registry::{MountId, MountRecord, RegistryError};
 use crate::layers::session::switch_flush_off;
@@ -69,6 +68,9 @@ struct DiskRecord {
     identity: Sha256Digest,
     /// Each layer with the layout of its device, the lowest first.
     layers: Vec<(LayerRef, Sha256Digest)>,
+    /// Where the bytes of the metadata file lie on the disk. Earlier releases have none, and their file is the beginning of the disk.
+    #[serde(default)]
+    head_extents: Vec<(u64, u64)>,
     extents: Vec<DiskExtent>,
 }
 
@@ -190,26 +192,28 @@ impl Disks {
         let uuid = ImageUuid::derived(identity, identity, None);
         let MergedDisk { head, extents } = merge_layers(&trees.iter().collect::<Vec<_>>(), uuid)?;
         drop(trees);
+        let (packed, head_extents) = pack(&head);
         let layers = layers.iter().map(|(_, record)| (record.layer.clone(), record.key.layout)).collect();
-        let (id, record) = (self.parts.registry.reserve()?, DiskRecord { identity, layers, extents });
+        let (id, record) =
+            (self.parts.registry.reserve()?, DiskRecord { identity, layers, head_extents, extents });
         let encoded = serde_json::to_vec(&record).expect("a record is plain data");
         DirBuilder::new().recursive(true).mode(0o700).create(place.disk_heads())?;
         // A head counts only once its record exists.
-        let disk = write_sparse(&place.disk_head(id), &head)
+        let disk = fs::write(place.disk_head(id), &packed)
             .and_then(|()| write_whole(&place.disk_record(id), &encoded))
             .and_then(|()| self.serve(id, record))
             .inspect_err(|_| self.delete(id))?;
         // A hypervisor must be able to close the disk while no snapshotter runs.
         switch_flush_off(&self.path(&disk))?;
         self.parts.metrics.disk_merged(began.elapsed());
-        tracing::info!(%id, metadata_bytes = head.size(), took = ?began.elapsed(), "merged an image's layers into one disk for virtual machines");
+        tracing::info!(%id, metadata_bytes = packed.len(), took = ?began.elapsed(), "merged an image's layers into one disk for virtual machines");
         Ok(disk)
     }
 
     fn serve(
         &self,
         id: MountId,
-        DiskRecord { identity, layers, extents }: DiskRecord,
+        DiskRecord { identity, layers, head_extents, extents }: DiskRecord,
     ) -> io::Result<Arc<Disk>> {
         // The slots pin the layers at the peer, complete ones too.
         let source = |(layer, layout): &(LayerRef, Sha256Digest)| {
@@ -218,7 +222,7 @@ impl Disks {
         let head = File::open(self.parts.place.disk_head(id))?;
         self.parts
             .filesystem
-            .show_disk(id, DiskFile::new(head, extents, layers.iter().map(source).collect())?);
+            .show_disk(id, DiskFile::new(head, &head_extents, extents, layers.iter().map(source).collect())?);
         let layers = layers.iter().map(|(layer, _)| layer.task()).collect();
         let disk = Arc::new(Disk { id, layers, used: Mutex::new(Instant::now()) });
         self.known.lock().insert(identity, Arc::clone(&disk));

@@ -29,9 +29,9 @@ pub enum LayerError {
     Acls { layer: Sha256Digest, source: WriteError },
     /// containerd must unpack the layer.
     #[error(
-        "layer {layer} has {files} hard-linked files, which is over the limit or too many for the free disk space"
+        "layer {layer} has {files} files, which is over the limit for this kernel or too many for the free disk space"
     )]
-    HardLinks { layer: Sha256Digest, files: usize },
+    TooManyFiles { layer: Sha256Digest, files: usize },
     #[error("cannot prepare the mount of layer {layer}")]
     File { layer: Sha256Digest, source: io::Error },
     #[error(transparent)]

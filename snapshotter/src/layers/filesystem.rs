@@ -201,7 +201,7 @@ impl Filesystem for LayerFilesystem {
             Place::Top(_) | Place::DiskDirectory(_) => Ok(plain(FileKind::Directory, 0o700, 0)),
             Place::Disk(disk) => Ok(plain(FileKind::Regular, 0o400, disk.bytes())),
             Place::Device(layer) => Ok(plain(FileKind::Regular, 0o400, layer.device_bytes)),
-            Place::Tree(_, _, tree, node) => Ok(tree::attributes(tree.node(node))),
+            Place::Tree(_, _, tree, node) => Ok(tree.attributes(node)),
         }
     }
 
@@ -333,5 +333,5 @@ fn node_id(high: u32, low: u32) -> NodeId {
 fn plain(kind: FileKind, permissions: u16, size: u64) -> Attributes {
     let links = if kind == FileKind::Directory { 2 } else { 1 };
     let modified = Timestamp::default();
-    Attributes { kind, permissions, links, uid: 0, gid: 0, rdev: 0, size, modified }
+    Attributes { kind, permissions, links, uid: 0, gid: 0, rdev: 0, size, modified, changed: None }
 }

@@ -31,6 +31,7 @@ mod device;
 mod disk_file;
 mod disks;
 pub(crate) mod earlier;
+mod erofs;
 mod error;
 mod filesystem;
 mod inherit;
@@ -53,6 +54,7 @@ mod whiteouts;
 
 pub use device::{Device, DeviceError, DeviceSlot};
 pub use disks::{Disk, DiskError, Disks};
+pub use erofs::probe_spacing;
 pub use error::LayerError;
 pub use filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 pub use inherit::inherit_on_disk;

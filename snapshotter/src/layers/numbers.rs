@@ -1,29 +1,29 @@
 //! The inode numbers of a container's files (`docs/adr/0056`).
 //!
 //! [`Width`] is decided for each image. A wide overlay puts a file's layer into the top bits of its number, and shows one device number.
-//! A narrow overlay shows the layers' numbers as they are, so each layer gets its own range below 2^32.
+//! A narrow overlay shows the layers' numbers as they are. In both, each layer has a [`NumberRange`] of its own in the low 32 bits.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use d7y_image::{FLOAT_SPACING, ImageUuid, NUMBERS_PER_BLOCK, NodeId, SparseImage, Tree, WriteError};
+use d7y_image::{FLOAT_SPACING, ImageUuid, NodeId, Tree};
 
 use crate::layers::registry::{Form, MountId, MountKey};
 
-/// The first number of a narrow image. The files that a container writes have smaller ones, except on very large disks.
-pub(super) const FIRST_NARROW: u32 = 1 << 31;
+/// The low 32 bits of an image's numbers. The files that a container writes have smaller ones, except on very large disks.
+pub(super) const NUMBERS: Range<u32> = (1 << 31) + (1 << 14)..u32::MAX;
 /// The loaders of glibc's 32-bit programs on x86 and Arm. Programs that use musl always have large-file support.
 const LOADERS: [&str; 3] = ["ld-linux.so.2", "ld-linux-armhf.so.3", "ld-linux.so.3"];
 const LOADER_DIRECTORIES: [&str; 2] = ["lib", "usr/lib"];
-/// The most hard-linked files of a layer that containerd could unpack instead. Each takes 4 KiB of disk while it is mounted.
+/// The most sparse inodes of a layer that containerd could unpack instead. Each takes 4 KiB of disk while it is mounted.
 const MAX_SPACED_FILES: usize = 1 << 18;
 /// So many are spaced on any disk, because unpacking the layer would take more of it.
 const FEW_FILES: usize = 4096;
 
 /// The size of an image's inode numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Width {
     /// 64 bits.
     Wide,
@@ -62,39 +62,46 @@ impl Loader {
     }
 }
 
-/// The image that EROFS must mount in place of a layer's bootstrap, if the bootstrap's own numbers do not suit.
-///
-/// Programs match hard links by their numbers, and some keep only part of a wide number. Node.js rounds it to a floating-point number,
-/// and cpio drops the top 32 bits. So linked files are spaced apart, and each layer that has any starts at a number of its own.
-pub(super) fn renumber(
-    tree: &Tree,
-    uuid: ImageUuid,
-    first_number: Option<u32>,
-    linked: &[NodeId],
-) -> Result<Option<SparseImage>, WriteError> {
-    if let Some(first) = first_number {
-        return SparseImage::write(tree, uuid, first / NUMBERS_PER_BLOCK, &[]).map(Some);
-    }
-    if linked.is_empty() {
-        return Ok(None);
-    }
-    // Two numbers that are each halfway between floating-point numbers could be rounded to the same one.
-    let random = u32::from_le_bytes([uuid.0[0], uuid.0[1], uuid.0[2], uuid.0[3]]) & !(FLOAT_SPACING / 2);
-    let first = random % FIRST_NARROW + FLOAT_SPACING * FLOAT_SPACING;
-    SparseImage::write(tree, uuid, first / NUMBERS_PER_BLOCK, linked).map(Some)
+/// The low 32 bits of a layer's inode numbers, which are all that git and cpio keep.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NumberRange {
+    owner: ImageUuid,
+    first: u32,
+    end: u32,
 }
 
-/// Whether so many linked files are within the limit, and their blocks take at most a quarter of the free space in `directory`.
-pub(super) fn can_space(files: usize, directory: &Path) -> bool {
+impl NumberRange {
+    /// Derives the range from the layer's content. So it survives a reboot, and a changed file gets another number in the next release.
+    /// If the layers `below` leave no gap, which only sparse numbers can cause, the numbers go between theirs.
+    pub(super) fn choose(owner: ImageUuid, span: u64, below: &[Self]) -> Self {
+        let span = u32::try_from(span).unwrap_or(u32::MAX);
+        let candidate = |attempt| {
+            let first = owner.pick(NUMBERS.start..NUMBERS.end - span, attempt);
+            Self { owner, first, end: first.saturating_add(span) }
+        };
+        let is_apart =
+            |old: &Self, new: &Self| old.owner == owner || old.end <= new.first || new.end <= old.first;
+        let offset = |range: &Self| (range.first % (FLOAT_SPACING / 2)) | 1;
+        let find = |fits: &dyn Fn(&Self, &Self) -> bool| {
+            (0..=u8::MAX).map(candidate).find(|new| below.iter().all(|old| fits(old, new)))
+        };
+        let between = || find(&|old, new| is_apart(old, new) || offset(old) != offset(new));
+        find(&is_apart).or_else(between).unwrap_or_else(|| candidate(0))
+    }
+
+    pub(super) fn first(self) -> u32 {
+        self.first
+    }
+}
+
+/// Whether a layer's sparse inodes are within the limit, and take at most a quarter of the free space in `directory`, or not much more
+/// than unpacking its `content_bytes` would.
+pub(super) fn can_space(files: usize, content_bytes: u64, directory: &Path) -> bool {
     let free =
         || rustix::fs::statvfs(directory).map_or(0, |found| found.f_bavail.saturating_mul(found.f_frsize));
-    files <= FEW_FILES || (files <= MAX_SPACED_FILES && files as u64 * d7y_types::BLOCK_BYTES <= free() / 4)
-}
-
-pub(super) fn write_sparse(path: &Path, image: &SparseImage) -> io::Result<()> {
-    let file = File::create(path)?;
-    file.set_len(image.size())?;
-    image.parts().try_for_each(|(position, bytes)| file.write_all_at(bytes, position))
+    files <= FEW_FILES
+        || (files <= MAX_SPACED_FILES
+            && files as u64 * d7y_types::BLOCK_BYTES <= (free() / 4).max(2 * content_bytes))
 }
 
 /// The inode numbers of a layer that the FUSE driver serves. All layers are one file system there.
@@ -106,19 +113,42 @@ pub struct FuseNumbers {
 
 impl FuseNumbers {
     pub(super) fn new(id: MountId, key: &MountKey) -> Self {
-        let id = u64::from(id.0);
-        match key.first_number {
-            Some(first) => Self { first: first.into(), step: 1 },
-            None if key.form < Form::RENUMBERED => Self { first: id << 32, step: 1 },
-            // overlayfs takes the top three bits. The id also goes into the low 32 bits, for the reasons given at `renumber`.
-            None => {
-                let step = u64::from(FLOAT_SPACING);
-                Self { first: (id << 39) + (id * 0x9e37_79b9 % (1 << 21)) * step + id % (step / 2), step }
-            }
+        let (id, step) = (u64::from(id.0), u64::from(FLOAT_SPACING));
+        match (key.first_number, key.first_wide) {
+            (Some(first), _) => Self { first: first.into(), step: 1 },
+            // overlayfs takes the top three bits. An odd number is never halfway between two floating-point numbers, where a pair
+            // would be rounded to the same one.
+            (_, Some(first)) => Self { first: id << 39 | u64::from(first) | 1, step },
+            // The mounts of earlier releases keep their numbers.
+            _ if key.form < Form::RENUMBERED => Self { first: id << 32, step: 1 },
+            _ => Self { first: (id << 39) + (id * 0x9e37_79b9 % (1 << 21)) * step + id % (step / 2), step },
         }
     }
 
     pub(super) fn of(self, node: NodeId) -> u64 {
         self.first + u64::from(node.0) * self.step
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_of_an_image_do_not_overlap() {
+        // Half a million sparse inodes in all.
+        let (span, mut ranges) = (5000 * u64::from(FLOAT_SPACING), Vec::new());
+        for layer in 0..100 {
+            ranges.push(NumberRange::choose(ImageUuid([layer; 16]), span, &ranges));
+        }
+        assert_eq!(NumberRange::choose(ImageUuid([7; 16]), span, &ranges).first, ranges[7].first);
+        ranges.sort_by_key(|range| range.first);
+        assert!(ranges.windows(2).all(|pair| pair[0].end <= pair[1].first));
+        for layer in 100..200 {
+            let large = NumberRange::choose(ImageUuid([layer; 16]), 1 << 30, &ranges);
+            let mut overlapped = ranges.iter().filter(|old| old.first < large.end && large.first < old.end);
+            assert!(overlapped.all(|old| old.first % 1024 != large.first % 1024));
+        }
+        assert_eq!(NumberRange::choose(ImageUuid([200; 16]), u64::MAX, &ranges).first, NUMBERS.start);
     }
 }

@@ -1,18 +1,16 @@
 //! What is mounted of a layer: its bootstrap, resolved against the layers below it.
 
-use std::fs;
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use d7y_image::{ImageUuid, NUMBERS_PER_BLOCK, SparseImage, layer_tree, linked_files, write_bootstrap_as};
-use d7y_types::BLOCK_BYTES;
+use d7y_image::{ImageUuid, Spacing, SparseImage, layer_tree, write_bootstrap_as};
 use sha2::{Digest, Sha256};
 
 use crate::layers::device::{Decoded, Device, DeviceSlot};
 use crate::layers::error::LayerError;
 use crate::layers::inherit::inherit;
-use crate::layers::numbers::{Loader, can_space, renumber};
+use crate::layers::numbers::{Loader, NumberRange, Width, can_space};
 use crate::layers::registry::{Backing, Form, MountKey, MountRecord};
 use crate::layers::session::Driver;
 use crate::layers::whiteouts::drop_idle_whiteouts;
@@ -25,31 +23,28 @@ pub(super) struct MountRequest {
     pub(super) slot: Arc<DeviceSlot>,
     /// The best that its user can take.
     pub(super) backing: Backing,
-    /// See [`MountKey::first_number`].
-    pub(super) first_number: Option<u32>,
+    pub(super) width: Width,
+    /// The inode numbers of the layers below.
+    pub(super) taken: Vec<NumberRange>,
 }
 
 /// A bootstrap ready to be mounted.
 pub(super) struct Prepared {
     pub(super) record: MountRecord,
     pub(super) bootstrap: Vec<u8>,
-    /// The image that EROFS mounts, unless that is the bootstrap.
+    /// The image that EROFS mounts. The FUSE driver has none.
     pub(super) renumbered: Option<SparseImage>,
     pub(super) device: Arc<Device>,
     pub(super) loader: Option<Loader>,
+    pub(super) numbers: NumberRange,
 }
 
 impl Prepared {
-    /// How many inode numbers the bootstrap covers.
-    pub(super) fn numbers(&self) -> u32 {
-        let blocks = u32::try_from(self.bootstrap.len() as u64 / BLOCK_BYTES).unwrap_or(u32::MAX);
-        blocks.saturating_mul(NUMBERS_PER_BLOCK)
-    }
-
     /// Covers all that the mount shows. The bootstrap's UUID stands for the layer's data.
     pub(super) fn fingerprint(&self) -> u64 {
-        let first_number = self.record.key.first_number.unwrap_or(0).to_le_bytes();
-        let hash = Sha256::new().chain_update(&self.bootstrap).chain_update(first_number).finalize();
+        let MountKey { first_number, first_wide, .. } = self.record.key;
+        let firsts = [first_number, first_wide].map(|first| first.unwrap_or(0).to_le_bytes());
+        let hash = Sha256::new().chain_update(&self.bootstrap).chain_update(firsts.as_flattened()).finalize();
         hash[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte))
     }
 }
@@ -60,9 +55,9 @@ pub(super) fn prepare(
     device: Arc<Device>,
     Decoded { index, share }: Decoded,
     lowers: &[PathBuf],
-    (driver, place): (Driver, &Place),
+    (driver, wide, place): (Driver, Spacing, &Place),
 ) -> Result<Prepared, LayerError> {
-    let &MountRequest { ref remote, ref slot, backing, first_number } = request;
+    let &MountRequest { ref remote, ref slot, backing, width, ref taken } = request;
     let layer = remote.layer.task();
     let mut tree = layer_tree(&index).map_err(|source| LayerError::Read { layer, source })?;
     drop(index);
@@ -79,25 +74,31 @@ pub(super) fn prepare(
         tree.apply_acls().map_err(|source| LayerError::Acls { layer, source })?;
     }
     let bootstrap = write_bootstrap_as(&tree, uuid).map_err(unwritable)?.bytes;
+    let spacing = if width == Width::Wide { wide } else { Spacing::Dense };
+    let numbers = NumberRange::choose(uuid, spacing.span(&tree, bootstrap.len()), taken);
     let renumbered = match driver {
         Driver::Erofs => {
-            let linked = if first_number.is_none() { linked_files(&tree) } else { Vec::new() };
-            if remote.layer.format.unpacks() && !can_space(linked.len(), &place.bootstraps()) {
-                return Err(LayerError::HardLinks { layer, files: linked.len() });
+            let files = tree.node_count();
+            if spacing == Spacing::Sparse
+                && remote.layer.format.unpacks()
+                && !can_space(files, device.bytes(), &place.bootstraps())
+            {
+                return Err(LayerError::TooManyFiles { layer, files });
             }
-            renumber(&tree, uuid, first_number, &linked).map_err(unwritable)?
+            Some(SparseImage::write(&tree, uuid, numbers.first(), spacing).map_err(unwritable)?)
         }
         Driver::Fuse => None,
     };
     let loader = Loader::in_tree(&tree);
     drop((tree, share));
     let backing = slot.backing(&device, backing);
-    let key = MountKey { layer, layout: device.layout, chain, backing, form: Form::NOW, first_number };
-    let record = MountRecord { key, layer: remote.layer.clone(), device_bytes: device.bytes(), ends_chain };
-    Ok(Prepared { record, bootstrap, renumbered, device, loader })
-}
-
-/// Names an open file for as long as it is open, even when its own name is gone.
-pub(super) fn path_of_descriptor(file: &fs::File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+    let [first_number, first_wide] =
+        [Width::Narrow, Width::Wide].map(|of| (width == of).then_some(numbers.first()));
+    let key =
+        MountKey { layer, layout: device.layout, chain, backing, form: Form::NOW, first_number, first_wide };
+    let created = device.file().metadata().and_then(|found| found.created());
+    let arrived = created.unwrap_or_else(|_| SystemTime::now()).duration_since(UNIX_EPOCH).ok();
+    let record =
+        MountRecord { key, layer: remote.layer.clone(), device_bytes: device.bytes(), ends_chain, arrived };
+    Ok(Prepared { record, bootstrap, renumbered, device, loader, numbers })
 }

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
@@ -58,6 +59,9 @@ pub struct MountKey {
     /// The first of the mount's inode numbers, if they have 32 bits. It depends on the layers below.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_number: Option<u32>,
+    /// The same for the low 32 bits of wide numbers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_wide: Option<u32>,
 }
 
 /// The rules by which bootstraps are written.
@@ -66,9 +70,9 @@ pub struct MountKey {
 pub struct Form(pub u32);
 
 impl Form {
-    /// From 1 on, a bootstrap has a UUID, and its whiteouts and its root are resolved.
-    pub const NOW: Self = Self::RENUMBERED;
-    /// From this form on, the inode numbers are those of [`super::numbers`].
+    /// From 1 on, a bootstrap has a UUID, and its whiteouts and its root are resolved. From 3 on, all inode numbers are spaced.
+    pub const NOW: Self = Self(3);
+    /// From this form on, the FUSE driver spaces its inode numbers.
     pub const RENUMBERED: Self = Self(2);
 }
 
@@ -82,6 +86,9 @@ pub struct MountRecord {
     /// The layer hides all that lies below it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_chain: bool,
+    /// When the layer came to this node, since the epoch. The FUSE driver shows it as each file's ctime, as a plain pull would.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived: Option<Duration>,
 }
 
 /// The numbers of mounts: they outlive the process, and never come twice while a mount stands.
@@ -238,6 +245,7 @@ mod tests {
             backing: Backing::Served,
             form: Form::NOW,
             first_number: None,
+            first_wide: None,
         };
         let layer = LayerRef {
             registry: "r.example".into(),
@@ -248,7 +256,7 @@ mod tests {
             compression: Compression::Gzip,
             format: d7y_types::Format::Tar,
         };
-        MountRecord { key, layer, device_bytes: 4096, ends_chain: false }
+        MountRecord { key, layer, device_bytes: 4096, ends_chain: false, arrived: None }
     }
 
     #[test]

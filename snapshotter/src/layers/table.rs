@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_fuse::mounts::{self, DeviceReads, ErofsSource, Stacked};
-use d7y_image::{Tree, read_bootstrap};
+use d7y_fuse::mounts::{self, DeviceReads, ErofsSource, MountError, Stacked};
+use d7y_image::{Spacing, SparseImage, Tree, read_bootstrap};
 use d7y_peer_client::LocalClient;
 use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
@@ -18,13 +18,14 @@ pub use chain::Mounted;
 
 use crate::config::InodeNumbers;
 use crate::layers::device::DeviceSlot;
+use crate::layers::erofs::{self, path_of_descriptor};
 use crate::layers::error::LayerError;
 use crate::layers::filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 use crate::layers::needs::Needs;
-use crate::layers::numbers::{FuseNumbers, Loader, write_sparse};
+use crate::layers::numbers::{FuseNumbers, Loader, NumberRange, Width};
 use crate::layers::page_cache::MountedLayer;
 use crate::layers::pins::Pins;
-use crate::layers::prepared::{Prepared, path_of_descriptor};
+use crate::layers::prepared::Prepared;
 use crate::layers::reads::Source;
 use crate::layers::registry::{Backing, MountId, MountKey, MountRecord, Registry};
 use crate::layers::session::{Driver, switch_flush_off};
@@ -63,6 +64,8 @@ pub struct LayersParts {
     pub filesystem: Arc<LayerFilesystem>,
     pub driver: Driver,
     pub inode_numbers: InodeNumbers,
+    /// How wide inode numbers are kept apart.
+    pub spacing: Spacing,
     pub place: Place,
     pub metrics: Metrics,
 }
@@ -83,13 +86,13 @@ struct MountedAt {
     slot: Arc<DeviceSlot>,
 }
 
-/// A layer on a chain, with a backing and the first of its narrow inode numbers.
+/// A layer on a chain, with a backing and the width of its inode numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct DecidedFor(Sha256Digest, Sha256Digest, Backing, Option<u32>);
+struct DecidedFor(Sha256Digest, Sha256Digest, Backing, Width);
 
 impl DecidedFor {
-    fn new(remote: &RemoteLayer, backing: Backing, first_number: Option<u32>) -> Self {
-        Self(remote.layer.task(), remote.chain_id, backing, first_number)
+    fn new(remote: &RemoteLayer, backing: Backing, width: Width) -> Self {
+        Self(remote.layer.task(), remote.chain_id, backing, width)
     }
 }
 
@@ -100,8 +103,7 @@ struct Decided {
     /// The layer hides all that lies below it.
     ends_chain: bool,
     loader: Option<Loader>,
-    /// How many narrow inode numbers the layer takes.
-    numbers: u32,
+    numbers: NumberRange,
 }
 
 impl Layers {
@@ -189,20 +191,20 @@ impl Layers {
         let file = |source| LayerError::File { layer, source };
         let place = &self.parts.place;
         write_whole(&place.bootstrap(id), bootstrap).map_err(file)?;
-        let (path, reads) = match (self.parts.driver, record.key.backing) {
-            (Driver::Fuse, _) => {
+        let (path, reads) = match (&prepared.renumbered, record.key.backing) {
+            (None, _) => {
                 let tree = read_bootstrap(bootstrap).map_err(|source| LayerError::Read { layer, source })?;
                 self.show(id, record, slot, Some(tree));
                 switch_flush_off(&self.served_device(id)).map_err(file)?;
                 (place.fuse().join(TREES).join(id.to_string()), DeviceReads::Direct)
             }
-            (Driver::Erofs, Backing::Served) => {
+            (Some(image), Backing::Served) => {
                 self.show(id, record, slot, None);
-                self.mount_erofs(id, prepared, &self.served_device(id), mounts::LAZY_READ_AHEAD_KB)?
+                self.mount_erofs(id, prepared, image, &self.served_device(id))?
             }
             // By its descriptor: under the path another peer process may have put another layout meanwhile.
-            (Driver::Erofs, Backing::Direct) => {
-                self.mount_erofs(id, prepared, &path_of_descriptor(device.file()), mounts::READ_AHEAD_KB)?
+            (Some(image), Backing::Direct) => {
+                self.mount_erofs(id, prepared, image, &path_of_descriptor(device.file()))?
             }
         };
         let used = Instant::now();
@@ -214,27 +216,27 @@ impl Layers {
         &self,
         id: MountId,
         prepared: &Prepared,
+        image: &SparseImage,
         device: &Path,
-        read_ahead_kb: u32,
     ) -> Result<(PathBuf, DeviceReads), LayerError> {
         let (place, key) = (&self.parts.place, prepared.record.key);
         let file = |source| LayerError::File { layer: key.layer, source };
         let target = place.mount_point(id);
         fs::create_dir_all(&target).map_err(file)?;
         let device_reads = caching::device_reads(&prepared.device, key.backing);
-        let mount = |bootstrap: &Path| {
-            let source = ErofsSource { bootstrap, devices: &[device], device_reads, read_ahead_kb };
-            Ok::<_, LayerError>(mounts::mount_erofs(&source, &target)?)
+        let read_ahead_kb = match key.backing {
+            Backing::Served => mounts::LAZY_READ_AHEAD_KB,
+            Backing::Direct => mounts::READ_AHEAD_KB,
         };
-        match &prepared.renumbered {
-            None => mount(&place.bootstrap(id))?,
-            // Only the kernel needs this file, and its size of up to 128 GiB would alarm backup tools.
-            Some(image) => {
-                let path = place.renumbered_bootstrap(id);
-                let mounted = write_sparse(&path, image).map_err(file).and_then(|()| mount(&path));
-                let _ = fs::remove_file(&path);
-                mounted?;
-            }
+        let bootstrap = &place.renumbered_bootstrap(id);
+        match erofs::mount(
+            image,
+            ErofsSource { bootstrap, devices: &[device], device_reads, read_ahead_kb },
+            &target,
+        ) {
+            // A full disk must not count as the kernel's refusal of a direct mount.
+            Err(MountError::Image(source)) => return Err(file(source)),
+            mounted => mounted?,
         }
         Ok((target, device_reads))
     }
@@ -245,7 +247,8 @@ impl Layers {
 
     fn show(&self, id: MountId, record: &MountRecord, slot: &Arc<DeviceSlot>, tree: Option<Tree>) {
         let source = Arc::new(Source { slot: Arc::clone(slot), layout: record.key.layout });
-        let tree = tree.map(|tree| Arc::new(ServedTree::new(tree, FuseNumbers::new(id, &record.key))));
+        let tree = tree
+            .map(|tree| Arc::new(ServedTree::new(tree, FuseNumbers::new(id, &record.key), record.arrived)));
         self.parts.filesystem.show(id, LayerNode { source, device_bytes: record.device_bytes, tree });
     }
 

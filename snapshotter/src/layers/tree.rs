@@ -1,6 +1,7 @@
 //! A layer's files as FUSE sees them: the driver for kernels that do not mount EROFS from plain files.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use d7y_fuse::{Attributes, Errno, FileKind, NodeId, Timestamp};
 use d7y_image::{Node, NodeKind, Tree};
@@ -13,12 +14,14 @@ use crate::layers::registry::MountId;
 pub struct ServedTree {
     tree: Tree,
     numbers: FuseNumbers,
+    /// The ctime of all files. In the mounts of earlier releases, it is the mtime.
+    changed: Option<Timestamp>,
     /// The parent of each directory but the root.
     parents: HashMap<d7y_image::NodeId, d7y_image::NodeId>,
 }
 
 impl ServedTree {
-    pub fn new(tree: Tree, numbers: FuseNumbers) -> Self {
+    pub fn new(tree: Tree, numbers: FuseNumbers, arrived: Option<Duration>) -> Self {
         let (mut parents, mut open) = (HashMap::new(), vec![d7y_image::NodeId::ROOT]);
         while let Some(directory) = open.pop() {
             for child in tree.children(directory).into_iter().flat_map(|children| children.values()) {
@@ -28,7 +31,13 @@ impl ServedTree {
                 }
             }
         }
-        Self { tree, numbers, parents }
+        let changed = arrived
+            .map(|time| Timestamp { seconds: time.as_secs() as i64, nanoseconds: time.subsec_nanos() });
+        Self { tree, numbers, changed, parents }
+    }
+
+    pub fn attributes(&self, node: d7y_image::NodeId) -> Attributes {
+        attributes(self.node(node), self.changed)
     }
 
     pub fn inode_number(&self, node: d7y_image::NodeId) -> u64 {
@@ -64,7 +73,7 @@ pub fn kind(node: &Node) -> FileKind {
     }
 }
 
-pub fn attributes(node: &Node) -> Attributes {
+fn attributes(node: &Node, changed: Option<Timestamp>) -> Attributes {
     let (rdev, size) = match &node.kind {
         NodeKind::Regular { size, .. } => (0, *size),
         NodeKind::Symlink(target) => (0, target.len() as u64),
@@ -81,6 +90,7 @@ pub fn attributes(node: &Node) -> Attributes {
         rdev,
         size,
         modified: Timestamp { seconds, nanoseconds },
+        changed,
     }
 }
 

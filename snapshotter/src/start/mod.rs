@@ -14,6 +14,7 @@ use d7y_chassis::spans::{SpanCounts, Spans};
 use d7y_chassis::tasks::{OnEnd, Tasks};
 use d7y_fuse::mounts::IdMappedMounts;
 use d7y_fuse::{Session, inherited};
+use d7y_image::Spacing;
 use d7y_peer_client::LocalClient;
 use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
 use tokio::net::UnixListener;
@@ -30,7 +31,7 @@ use crate::images::blobs::{AwaitedBlobs, BlobKeeper, Blobs};
 use crate::layers::announce::Announcer;
 use crate::layers::{
     Connection, Disks, Driver, LayerFilesystem, Layers, LayersParts, List, Reader, Registry, earlier,
-    id_mapped_mounts,
+    id_mapped_mounts, probe_spacing,
 };
 use crate::meta::format::RootFormat;
 use crate::meta::{MetaError, Store};
@@ -156,6 +157,7 @@ async fn take_over<'a>(
         filesystem: Arc::clone(&filesystem),
         driver: connection.driver(),
         inode_numbers: config.inode_numbers,
+        spacing: if connection.driver() == Driver::Erofs { probe_spacing(&place) } else { Spacing::Sparse },
         place: place.clone(),
         metrics: metrics.clone(),
     };

@@ -62,7 +62,7 @@ impl Filesystem for OneFile {
             _ => (FileKind::Directory, 0o700, 0),
         };
         let modified = Timestamp::default();
-        Ok(Attributes { kind, permissions, links: 1, uid: 0, gid: 0, rdev: 0, size, modified })
+        Ok(Attributes { kind, permissions, links: 1, uid: 0, gid: 0, rdev: 0, size, modified, changed: None })
     }
 
     fn read(&self, _: NodeId, range: ByteRange, reply: ReadReply) {

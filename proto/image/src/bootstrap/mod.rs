@@ -22,7 +22,7 @@ mod xattr;
 
 pub(crate) use foreign::{FileExtent, Foreign, read_foreign};
 pub use read::{ReadError, layer_tree, read_bootstrap};
-pub use renumber::{FLOAT_SPACING, NUMBERS_PER_BLOCK, SparseImage, linked_files};
+pub use renumber::{FLOAT_SPACING, Spacing, SparseImage};
 pub use uuid::ImageUuid;
 pub(crate) use write::write_rafs_inodes;
 pub use write::{Bootstrap, WriteError, write_bootstrap, write_bootstrap_as, write_image_head};

@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use d7y_types::Sha256Digest;
 use sha2::{Digest, Sha256};
 
@@ -32,10 +34,16 @@ impl ImageUuid {
         Self(uuid)
     }
 
+    /// A pseudo-random number of `range`, or its start if it is empty. It depends only on the UUID and on `attempt`.
+    pub fn pick(self, range: Range<u32>, attempt: u8) -> u32 {
+        let hash = Sha256::new().chain_update(self.0).chain_update([attempt]).finalize();
+        range.start + u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]) % range.len().max(1) as u32
+    }
+
     /// The UUID of the same image with other inode numbers.
-    pub(super) fn variant(self, first_block: u32, spaced_files: usize) -> Self {
-        let hash = Sha256::new().chain_update(self.0).chain_update(first_block.to_le_bytes());
-        let hash = Sha256Digest(hash.chain_update((spaced_files as u64).to_le_bytes()).finalize().into());
+    pub(super) fn variant(self, first: u32, spacing: u8) -> Self {
+        let hash = Sha256::new().chain_update(self.0).chain_update(first.to_le_bytes());
+        let hash = Sha256Digest(hash.chain_update([spacing]).finalize().into());
         Self::derived(hash, hash, None)
     }
 }

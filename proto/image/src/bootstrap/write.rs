@@ -159,10 +159,10 @@ impl Place {
 pub(super) struct Numbers {
     /// The block at which the whole layout will start.
     pub(super) first_block: u32,
-    /// The blocks that will lie between the layout and the files' content, if that is behind it.
+    /// The blocks that will be added before the files' content, if that is behind the layout.
     pub(super) gap_blocks: usize,
-    /// The nids of the inodes that will be elsewhere.
-    pub(super) moved: HashMap<NodeId, u64>,
+    /// The new nids, by `NodeId`.
+    pub(super) nids: Vec<u64>,
 }
 
 pub(super) struct Plan {
@@ -202,13 +202,16 @@ impl Plan {
         Ok(bytes)
     }
 
-    pub(super) fn inode_bytes(&self, id: NodeId) -> Range<usize> {
-        self.get(id).inode..self.get(id).end
+    pub(super) fn inodes(&self) -> impl Iterator<Item = (NodeId, Range<usize>)> {
+        self.order.iter().map(|id| (*id, self.get(*id))).map(|(id, place)| (id, place.inode..place.end))
+    }
+
+    pub(super) fn inode_area_bytes(&self) -> usize {
+        self.inodes_end.next_multiple_of(BLOCK)
     }
 
     fn nid(&self, id: NodeId) -> u64 {
-        let first = u64::from(self.numbers.first_block) * (BLOCK / NID_BYTES) as u64;
-        self.numbers.moved.get(&id).copied().unwrap_or(first + self.get(id).nid())
+        self.numbers.nids.get(id.index()).copied().unwrap_or(self.nids[id.index()])
     }
 
     fn new(tree: &Tree, device: DevicePlace) -> Result<Self, WriteError> {
@@ -372,7 +375,7 @@ fn directory_bytes(tree: &Tree, id: NodeId, device: DevicePlace) -> usize {
 }
 
 fn write_super(image: &mut [u8], plan: &Plan, uuid: ImageUuid) {
-    let blocks = plan.image_blocks() as u32 + plan.numbers.first_block;
+    let blocks = plan.image_blocks() as u32;
     let root = plan.get(NodeId::ROOT).nid() as u16;
     let mut put = |at: usize, value: &[u8]| image[SUPER_OFFSET + at..][..value.len()].copy_from_slice(value);
     put(0, &MAGIC.to_le_bytes());

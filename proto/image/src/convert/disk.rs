@@ -127,14 +127,16 @@ mod tests {
     }
 
     #[test]
-    fn hard_linked_files_are_spaced_before_the_content() {
+    fn inodes_are_spaced_before_the_content() {
         let mut tree = layer(&[("a", 0, 1), ("b", 1, 1)]);
         for (name, link) in [(b"a", b"c"), (b"b", b"d")] {
             tree.link(NodeId::ROOT, link, tree.lookup(name).unwrap()).unwrap();
         }
         let disk = merge_layers(&[&tree], ImageUuid::NIL).unwrap();
         let positions: Vec<_> = disk.head.parts().skip(2).map(|(position, _)| position / 32).collect();
-        assert_eq!((positions, disk.extents[0].offset), (vec![4096, 6144], disk.head.size()));
+        assert_eq!((positions[1] - positions[0], disk.extents[0].offset), (2048, disk.head.size()));
+        let other = merge_layers(&[&tree], ImageUuid([1; 16])).unwrap();
+        assert!(other.head.parts().all(|(position, _)| !positions.contains(&(position / 32))));
         let Foreign { tree, files } = read(&disk);
         let (content, _) = files.iter().find(|(_, ids)| ids.contains(&tree.lookup(b"d").unwrap())).unwrap();
         assert_eq!(content[0].place.unwrap().1, disk.head.size() + BLOCK_BYTES);

@@ -31,24 +31,25 @@ pub struct Mounted {
 impl Mounted {
     /// The kernel's EROFS, the device a plain file. Callers have asked `is_root`.
     pub fn erofs(bootstrap: &[u8], device: &File) -> Self {
-        Self::written(|image| fs::write(image, bootstrap).unwrap(), device)
+        Self::written(|image| fs::write(image, bootstrap).unwrap(), &[device])
     }
 
     pub fn sparse(sparse: &SparseImage, device: &File) -> Self {
-        let write = |image: &Path| {
-            let file = File::create(image).unwrap();
-            file.set_len(sparse.size()).unwrap();
-            sparse.parts().for_each(|(position, bytes)| file.write_all_at(bytes, position).unwrap());
-        };
-        Self::written(write, device)
+        let metabox = sparse.metabox().map(|(position, bytes)| {
+            let file = tempfile::tempfile().unwrap();
+            file.write_all_at(bytes, position).unwrap();
+            file
+        });
+        let devices: Vec<_> = [device].into_iter().chain(&metabox).collect();
+        Self::written(|image| sparse.store(&File::create(image).unwrap()).unwrap(), &devices)
     }
 
-    fn written(write: impl FnOnce(&Path), device: &File) -> Self {
+    fn written(write: impl FnOnce(&Path), devices: &[&File]) -> Self {
         let files = tempfile::tempdir().unwrap();
         let (image, path) = (files.path().join("bootstrap"), files.path().join("mnt"));
         write(&image);
         fs::create_dir(&path).unwrap();
-        let data = device_option(device);
+        let data = devices.iter().copied().map(device_option).collect::<Vec<_>>().join(",");
         mount(Some(&image), &path, Some("erofs"), MsFlags::MS_RDONLY, Some(data.as_str()))
             .expect("the kernel mounts the bootstrap");
         Self { path, _files: Some(files) }
@@ -94,8 +95,8 @@ pub fn fsck(bootstrap: &[u8], device: &File) {
     }
 }
 
-/// Compares names, types, attributes, links and content, in both directions.
-pub fn compare_with_tree(tree: &Tree, device: &File, root: &Path) {
+/// Compares names, types, attributes, links and content, in both directions. Returns the inode numbers.
+pub fn compare_with_tree(tree: &Tree, device: &File, root: &Path) -> HashMap<NodeId, u64> {
     let mut inodes = HashMap::new();
     let mut open = vec![(NodeId::ROOT, root.to_path_buf())];
     while let Some((id, path)) = open.pop() {
@@ -111,6 +112,7 @@ pub fn compare_with_tree(tree: &Tree, device: &File, root: &Path) {
     }
     let distinct: std::collections::HashSet<_> = inodes.values().collect();
     assert_eq!(distinct.len(), inodes.len(), "different nodes have different inodes");
+    inodes
 }
 
 fn compare_node(tree: &Tree, device: &File, id: NodeId, path: &Path) {

@@ -35,8 +35,17 @@ pub enum Body {
 impl Node {
     pub fn new(kind: FileKind, size: u64, body: Body) -> Self {
         let modified = Timestamp { seconds: 1_700_000_000, nanoseconds: 7 };
-        let attributes =
-            Attributes { kind, permissions: 0o755, links: 1, uid: 0, gid: 0, rdev: 0, size, modified };
+        let attributes = Attributes {
+            kind,
+            permissions: 0o755,
+            links: 1,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            size,
+            modified,
+            changed: None,
+        };
         Self { attributes, body, xattrs: Vec::new() }
     }
 

@@ -15,7 +15,7 @@ use super::{ChainLayer, Decided, DecidedFor, Entry, Layers};
 use crate::config::InodeNumbers;
 use crate::layers::device::{Device, DeviceError, DeviceSlot};
 use crate::layers::error::LayerError;
-use crate::layers::numbers::{FIRST_NARROW, Loader, Width};
+use crate::layers::numbers::{Loader, NumberRange, Width};
 use crate::layers::prepared::{MountRequest, prepare};
 use crate::layers::registry::Backing;
 use crate::layers::session::Driver;
@@ -33,8 +33,8 @@ pub struct Mounted {
     is_served: bool,
     width: Option<Width>,
     leases: Vec<Arc<Entry>>,
-    /// For a narrow image, the first inode number of the next layer.
-    next_number: Option<u32>,
+    /// The inode numbers of the lazy layers.
+    numbers: Vec<NumberRange>,
     /// The topmost change to the loaders of 32-bit programs.
     loader: Option<Loader>,
 }
@@ -67,10 +67,6 @@ impl Mounted {
         self.width
     }
 
-    fn empty(width: Width) -> Self {
-        Self { next_number: (width == Width::Narrow).then_some(FIRST_NARROW), ..Self::default() }
-    }
-
     fn push_directory(&mut self, path: PathBuf) {
         self.loader = Loader::in_directory(&path).or(self.loader);
         self.lowers.insert(0, path);
@@ -87,8 +83,8 @@ impl Mounted {
         self.leases.push(entry);
         self.is_served |= decided.key.backing == Backing::Served;
         self.loader = decided.loader.or(self.loader);
-        self.width = Some(if self.next_number.is_some() { Width::Narrow } else { Width::Wide });
-        self.next_number = self.next_number.map(|first| first.saturating_add(decided.numbers));
+        self.width = Some(if decided.key.first_number.is_some() { Width::Narrow } else { Width::Wide });
+        self.numbers.push(decided.numbers);
     }
 }
 
@@ -161,9 +157,9 @@ impl Layers {
         {
             return Err(LayerError::NoPeer);
         }
-        let mut mounted = Mounted::empty(width);
-        mounted.steps =
+        let steps =
             try_join_all(slots.iter().flatten().map(|slot| wait_for_index(slot, peer, deadline))).await?;
+        let mut mounted = Mounted { steps, ..Mounted::default() };
         self.pins.add(slots.iter().flatten().map(|slot| slot.task));
         if slots.iter().any(Option::is_some) && !self.pins.agreed(deadline).await {
             return Err(LayerError::Pins);
@@ -171,8 +167,8 @@ impl Layers {
         for (layer, slot) in chain.iter().zip(slots).rev() {
             match (layer, slot) {
                 (ChainLayer::Remote(remote), Some(slot)) => {
-                    let (remote, first_number) = ((**remote).clone(), mounted.next_number);
-                    let request = MountRequest { remote, slot, backing, first_number };
+                    let (remote, taken) = ((**remote).clone(), mounted.numbers.clone());
+                    let request = MountRequest { remote, slot, backing, width, taken };
                     let standing = self.mount_one(request, &mut mounted, deadline).await?;
                     mounted.push_layer(standing);
                 }
@@ -185,12 +181,12 @@ impl Layers {
 
     /// The chain, if each of its layers is mounted already, with either backing.
     fn mounted_already(&self, chain: &[ChainLayer], width: Width) -> Option<Mounted> {
-        let mut mounted = Mounted::empty(width);
+        let mut mounted = Mounted::default();
         for layer in chain.iter().rev() {
             match layer {
                 ChainLayer::Directory(path) => mounted.push_directory(path.clone()),
                 ChainLayer::Remote(remote) => {
-                    let find = |backing| self.standing(DecidedFor::new(remote, backing, mounted.next_number));
+                    let find = |backing| self.standing(DecidedFor::new(remote, backing, width));
                     let standing = find(Backing::Direct).or_else(|| find(Backing::Served))?;
                     mounted.push_layer(standing);
                 }
@@ -217,13 +213,18 @@ impl Layers {
         }
         let (layers, lowers) = (Arc::clone(self), below.lowers.clone());
         let mounting = tokio::task::spawn_blocking(move || {
-            let prepared =
-                prepare(&request, device, index, &lowers, (layers.parts.driver, &layers.parts.place))?;
+            let prepared = prepare(
+                &request,
+                device,
+                index,
+                &lowers,
+                (layers.parts.driver, layers.parts.spacing, &layers.parts.place),
+            )?;
             let (ends_chain, loader, numbers) =
-                (prepared.record.ends_chain, prepared.loader, prepared.numbers());
+                (prepared.record.ends_chain, prepared.loader, prepared.numbers);
             let (key, (entry, path)) = layers.mount_as_well_as_can_be(prepared, &request.slot)?;
             let decided = Decided { key, ends_chain, loader, numbers };
-            let subject = DecidedFor::new(&request.remote, key.backing, key.first_number);
+            let subject = DecidedFor::new(&request.remote, key.backing, request.width);
             layers.decided.lock().insert(subject, decided);
             Ok::<_, LayerError>(Standing { entry, path, decided })
         });
@@ -236,7 +237,7 @@ impl Layers {
 
     fn find_mounted(&self, request: &MountRequest, device: &Device) -> Option<Standing> {
         let backing = request.slot.backing(device, request.backing);
-        let standing = self.standing(DecidedFor::new(&request.remote, backing, request.first_number));
+        let standing = self.standing(DecidedFor::new(&request.remote, backing, request.width));
         standing.filter(|standing| standing.decided.key.layout == device.layout)
     }
 

@@ -8,6 +8,15 @@ use super::*;
 
 const LINKED_FILES: usize = 50;
 
+type Shorten = fn(u64) -> u64;
+/// The types in which programs keep an inode number. Node.js has `f64`, and git and cpio have `u32`.
+const NUMBER_TYPES: [(&str, Shorten); 4] = [
+    ("u64", |number| number),
+    ("f64", |number| (number as f64).to_bits()),
+    ("f64 of i64", |number| (number as i64 as f64).to_bits()),
+    ("u32", |number| (number as u32).into()),
+];
+
 /// Files that are hard links into a package cache. Each such layer has the same shape, and so the same numbers in its bootstrap.
 fn packages(name: &str) -> BuiltLayer {
     let mut entries = vec![directory("app/", 0o755, 0), directory("cache/", 0o755, 0)];
@@ -61,11 +70,11 @@ fn assert_like_overlayfs(root: &Path, what: &str) {
     for (path, (metadata, listed)) in &found {
         assert_eq!((metadata.dev(), metadata.ino()), (device, *listed), "{what}: {path:?}");
     }
-    let distinct: HashSet<_> = found.values().map(|(metadata, _)| metadata.ino()).collect();
-    assert_eq!(distinct.len(), found.len() - 2 * LINKED_FILES, "{what}");
-    assert_links(root, |number| number, what);
-    assert_links(root, |number| (number as f64).to_bits(), &format!("{what}, as in Node.js"));
-    assert_links(root, |number| number & u64::from(u32::MAX), &format!("{what}, as in cpio"));
+    for (name, key) in NUMBER_TYPES {
+        let distinct: HashSet<_> = found.values().map(|(metadata, _)| key(metadata.ino())).collect();
+        assert_eq!(distinct.len(), found.len() - 2 * LINKED_FILES, "{what}, as {name}");
+        assert_links(root, key, &format!("{what}, as {name}"));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,16 +111,42 @@ async fn buildkit_gets_known_options_and_stable_paths() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_of_hard_links_stay_distinct_for_node_js() {
-    let mut entries = vec![directory("a/", 0o755, 0), directory("b/", 0o755, 0)];
-    for number in 0..5000 {
-        let path: &str = format!("a/{number}").leak();
-        entries.extend([file(path, Vec::new()), hard_link(format!("b/{number}").leak(), path)]);
+async fn thousands_of_files_stay_distinct_when_shortened() {
+    let layer = |name| {
+        build(&Vec::from_iter((0..2500).map(|number| file(format!("a/{name}{number}").leak(), Vec::new()))))
+    };
+    for driver in DRIVERS {
+        let setting = Setting::with(vec![layer("x"), layer("y")], driver, &[]).await;
+        let root = setting.run("c1").await.join("a");
+        let numbers = blocking(move || numbers(&root)).await;
+        for (name, key) in NUMBER_TYPES {
+            assert_eq!(
+                HashSet::<_>::from_iter(numbers.values().copied().map(key)).len(),
+                5000,
+                "{driver}, as {name}"
+            );
+        }
     }
-    let setting = Setting::with(vec![build(&entries)], DRIVERS[0], &[]).await;
-    let root = setting.run("c1").await.join("a");
-    let rounded = move || HashSet::<_>::from_iter(numbers(&root).values().map(|it| (*it as f64).to_bits()));
-    assert_eq!(blocking(rounded).await.len(), 5000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_file_has_another_stat_in_the_next_release() {
+    for driver in DRIVERS {
+        for settings in [&["inodeNumbers=64bit"], &["inodeNumbers=32bit"]] {
+            let mut seen = Vec::new();
+            for content in ["1.0.1", "1.0.2"] {
+                let setting =
+                    Setting::with(vec![build(&[file("version", content.into())])], driver, settings).await;
+                seen.push(tokio::fs::metadata(setting.run("c1").await.join("version")).await.unwrap());
+            }
+            for (name, key) in NUMBER_TYPES {
+                assert_ne!(key(seen[0].ino()), key(seen[1].ino()), "{driver} {settings:?}, as {name}");
+            }
+            // EROFS stores only one time.
+            let [old, new] = [0, 1].map(|release| (seen[release].ctime(), seen[release].ctime_nsec()));
+            assert!(driver == "erofs" || old != new, "{settings:?}: the same ctime");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

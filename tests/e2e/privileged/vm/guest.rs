@@ -55,7 +55,17 @@ fn guest_reads_both_forms_lazily_through_kills() -> Result<()> {
         let mut guest =
             Guest::boot(lab, "guest", &kernel, &[("app", &root), ("host", &for_runc.rootfs)], &disks)?;
         let walk = guest.walk("app")?;
-        ensure!(walk.lines > 300 && walk.disk > 0 && walk.disk * 20 <= walk.virtio_fs, "{walk:?}");
+        println!("requests of a walk: {walk:?}");
+        ensure!(walk.lines > 300 && walk.reads_each_inode_once(), "{walk:?}");
+        for root in ["/root", "/shared/app"] {
+            let listed = guest.run(&format!("find {root}/tree | xargs stat -c %i"))?;
+            let doubles = listed.lines().map(|number| number.parse().map(f64::to_bits));
+            let distinct = doubles.collect::<Result<std::collections::HashSet<_>, _>>()?.len();
+            ensure!(
+                distinct > 300 && distinct == listed.lines().count(),
+                "{root}: Node.js would see {distinct} files"
+            );
+        }
         for node in &nodes {
             let present = node.peer.share_present(&image)?;
             ensure!(present < 0.1, "{} already has {present} of the image", node.node.host.name);

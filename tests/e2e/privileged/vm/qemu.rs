@@ -162,6 +162,13 @@ pub struct Walk {
     pub virtio_fs: usize,
 }
 
+impl Walk {
+    /// Each inode has a block of its own, which keeps the numbers distinct (`docs/adr/0056`).
+    pub fn reads_each_inode_once(&self) -> bool {
+        (1..=self.lines).contains(&self.disk)
+    }
+}
+
 impl Drop for Guest {
     fn drop(&mut self) {
         let _ = self.qemu.kill();

@@ -129,7 +129,17 @@ impl Filesystem for Served {
             self.tree.size(node).map_or((0o755, 0), |size| (self.tree.modes[number(node)], size));
         let (permissions, uid) = self.owner.map_or((permissions, 0), |owner| (permissions & 0o700, owner));
         let modified = Timestamp { seconds: self.mounted, nanoseconds: 0 };
-        Ok(Attributes { kind: kind(node), permissions, links: 1, uid, gid: 0, rdev: 0, size, modified })
+        Ok(Attributes {
+            kind: kind(node),
+            permissions,
+            links: 1,
+            uid,
+            gid: 0,
+            rdev: 0,
+            size,
+            modified,
+            changed: None,
+        })
     }
 
     fn passes_through(&self) -> bool {
