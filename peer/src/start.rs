@@ -165,7 +165,8 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
     doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
-    let fd_store = FdStore::new(inherited::take(), peer_metrics);
+    let fd_store = Arc::new(FdStore::new(inherited::take(), peer_metrics));
+    supervise(&tasks, "statfs", fd_store.clone().answer_statfs());
     let closing = tasks.shutdown().closing();
     let service = LocalService { peer_id, services, traces, logins, fd_store, spans, closing };
     serve_node(&tasks, local, users, service);

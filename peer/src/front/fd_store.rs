@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_chassis::Notifier;
 use parking_lot::Mutex;
@@ -16,9 +17,14 @@ use d7y_peer_engine::metrics::Metrics;
 
 /// Descriptors at once; one per snapshotter is what is needed. As many as the unit's `FileDescriptorStoreMax=`.
 const MOST: usize = 8;
+/// The interval between checks for the snapshotter. systemd restarts it in less.
+const SNAPSHOTTER_CHECK: Duration = Duration::from_secs(1);
+/// The longest wait of a `statfs` while the snapshotter is down. Waiting reads keep the descriptor readable, so it must be polled.
+const STATFS_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct FdStore {
     descriptors: Mutex<HashMap<String, OwnedFd>>,
+    servers: Arc<()>,
     manager: Notifier,
     metrics: Arc<Metrics>,
 }
@@ -36,7 +42,7 @@ impl FdStore {
     pub fn new(inherited: Vec<(String, OwnedFd)>, metrics: Arc<Metrics>) -> Self {
         metrics.parked_descriptors.set(inherited.len() as i64);
         let descriptors = Mutex::new(inherited.into_iter().collect());
-        Self { descriptors, manager: Notifier::from_environment(), metrics }
+        Self { descriptors, servers: Arc::default(), manager: Notifier::from_environment(), metrics }
     }
 
     pub fn put(&self, name: String, descriptor: OwnedFd) -> Result<(), ParkError> {
@@ -53,6 +59,31 @@ impl FdStore {
         descriptors.insert(name, descriptor);
         self.metrics.parked_descriptors.set(descriptors.len() as i64);
         Ok(())
+    }
+
+    /// The snapshotter counts as running while its connection holds this.
+    pub fn server_guard(&self) -> Arc<()> {
+        Arc::clone(&self.servers)
+    }
+
+    /// Keeps `df` from hanging on the snapshotter's mount while the snapshotter is down. Never ends.
+    pub async fn answer_statfs(self: Arc<Self>) {
+        let is_unserved = || !self.descriptors.lock().is_empty() && Arc::strong_count(&self.servers) == 1;
+        loop {
+            let was_unserved = is_unserved();
+            tokio::time::sleep(SNAPSHOTTER_CHECK).await;
+            while was_unserved && is_unserved() {
+                let devices: Vec<_> = self.descriptors.lock().values().flat_map(OwnedFd::try_clone).collect();
+                for device in devices {
+                    if let Ok(Err(error)) =
+                        tokio::task::spawn_blocking(|| d7y_fuse::answer_statfs(device)).await
+                    {
+                        tracing::trace!(%error, "failed to answer statfs for the stopped snapshotter");
+                    }
+                }
+                tokio::time::sleep(STATFS_INTERVAL).await;
+            }
+        }
     }
 
     /// A duplicate.

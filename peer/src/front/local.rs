@@ -44,7 +44,7 @@ pub struct LocalService {
     pub services: Arc<Services>,
     pub traces: Arc<Traces>,
     pub logins: Arc<Logins>,
-    pub fd_store: FdStore,
+    pub fd_store: Arc<FdStore>,
     pub spans: Spans,
     /// Ends the requests that only wait for a change, because the peer's shutdown waits for every answer.
     pub closing: CancellationToken,
@@ -277,7 +277,7 @@ impl LocalService {
             );
         };
         match self.fd_store.put(name, descriptor) {
-            Ok(()) => done(),
+            Ok(()) => Answer { guard: Some(self.fd_store.server_guard()), ..done() },
             Err(error) => Answer::failure(Reason::Invalid, error.to_string()),
         }
     }
@@ -286,7 +286,9 @@ impl LocalService {
         match self.fd_store.get(name) {
             None => Answer::failure(Reason::NotFound, "the peer holds no file descriptor with this name"),
             Some(Err(error)) => Answer::failure(Reason::Internal, chain(&error)),
-            Some(Ok(descriptor)) => Answer { descriptor: Some(descriptor), ..done() },
+            Some(Ok(descriptor)) => {
+                Answer { descriptor: Some(descriptor), guard: Some(self.fd_store.server_guard()), ..done() }
+            }
         }
     }
 

@@ -32,11 +32,13 @@ pub struct Answer {
     pub descriptor: Option<OwnedFd>,
     /// Makes this an interim answer. The server may drop it instead, and the client then has to ask again.
     pub next: Option<Pin<Box<dyn Future<Output = Answer> + Send>>>,
+    /// Kept until the connection ends, or until another of its answers has a guard.
+    pub guard: Option<Arc<()>>,
 }
 
 impl Answer {
     pub fn of(kind: response::Kind) -> Self {
-        Self { response: Response { kind: Some(kind) }, descriptor: None, next: None }
+        Self { response: Response { kind: Some(kind) }, descriptor: None, next: None, guard: None }
     }
 
     /// A refusal; the message says in one sentence what failed and what to do.
@@ -105,7 +107,9 @@ async fn connection<H: Handler>(stream: UnixStream, handler: Arc<H>, stop: Stop)
     }
     let (answers, mut outgoing) = mpsc::channel::<Answered>(MAX_IN_FLIGHT);
     let write = async {
-        while let Some(Answered { id, answer, under_way }) = outgoing.recv().await {
+        let mut guard = None;
+        while let Some(Answered { id, mut answer, under_way }) = outgoing.recv().await {
+            guard = answer.guard.take().or(guard);
             write_answer(&stream, id, answer).await?;
             drop(under_way);
         }

@@ -1,7 +1,7 @@
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Once, OnceLock};
 use std::time::Instant;
 
 use nix::errno::Errno as Os;
@@ -22,6 +22,7 @@ pub(crate) struct Channel {
     pub(crate) ledger: OnceLock<Ledger>,
     /// Set once the server is to go: unanswered replies are then left to the successor.
     leaving: AtomicBool,
+    interrupts_off: Once,
     unanswered: Mutex<usize>,
     answered: Condvar,
     pub(crate) requests: AtomicU64,
@@ -38,6 +39,7 @@ impl Channel {
             negotiated: OnceLock::new(),
             ledger: OnceLock::new(),
             leaving: AtomicBool::new(false),
+            interrupts_off: Once::new(),
             unanswered: Mutex::new(0),
             answered: Condvar::new(),
             requests: AtomicU64::new(0),
@@ -84,6 +86,13 @@ impl Channel {
             }
         }
         *unanswered
+    }
+
+    /// Stops the kernel from sending INTERRUPT on this connection, by refusing one for a request that has no reply yet. Some kernels use
+    /// freed memory if a request is interrupted, resent and then killed.
+    pub(crate) fn switch_interrupts_off(&self, unique: u64) {
+        const FUSE_INT_REQ_BIT: u64 = 1;
+        self.interrupts_off.call_once(|| self.reply_error(unique | FUSE_INT_REQ_BIT, Errno::NO_SYSTEM_CALL));
     }
 
     pub(crate) fn reply(&self, unique: u64, payload: &[u8]) {

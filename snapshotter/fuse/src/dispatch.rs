@@ -48,6 +48,7 @@ impl Dispatcher {
                 forgets.for_each(|(node, lookups)| self.filesystem.forget(node, lookups));
             }
             Ok(operation) => {
+                self.channel.switch_interrupts_off(header.unique);
                 self.answer(header.node, operation, Reply::new(&self.channel, header.unique, noted));
             }
             Err(protocol::Malformed) => {

@@ -41,6 +41,7 @@ pub mod process;
 mod protocol;
 mod reply;
 mod session;
+mod unserved;
 
 pub use background::set_max_background_reads;
 pub use cached::cached_bytes;
@@ -53,3 +54,4 @@ pub use passthrough::{OpenKind, Opens};
 pub use protocol::MAX_READ_BYTES;
 pub use reply::{OpenReply, ReadReply, Unread};
 pub use session::{Counters, Session, SessionEnd, SessionError, Start, Stopped};
+pub use unserved::answer_statfs;

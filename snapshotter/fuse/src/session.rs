@@ -35,7 +35,7 @@ const POLL_TIME: Duration = Duration::from_micros(100);
 
 const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
 const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
-const FUSE_NOTIFY_RESEND: i32 = 7;
+pub(crate) const FUSE_NOTIFY_RESEND: i32 = 7;
 
 /// A running server. Dropping it stops the threads without waiting for them, and never unmounts.
 pub struct Session {

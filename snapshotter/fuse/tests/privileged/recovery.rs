@@ -109,6 +109,25 @@ fn check_readers_survive(ledger: Option<&Path>) {
     assert!(session.counters().resent > 0);
 }
 
+#[test]
+fn statfs_is_answered_without_a_server_and_reads_wait() {
+    let Unserved { device, target, scratch: _scratch, guard: _guard } = Unserved::new(Privileges::Container);
+    let mut server = Server::start(&device, None);
+    let path = target.join("file");
+    let reader = background(move || fs::read(path));
+    server.wait_until_holding();
+    drop(server);
+    let df = std::thread::spawn(move || [(); 3].map(|()| rustix::fs::statfs(&target).unwrap().f_blocks));
+    wait_until("statfs returns", || {
+        d7y_fuse::answer_statfs(device.duplicate().unwrap()).unwrap();
+        df.is_finished()
+    });
+    assert_eq!(df.join().unwrap(), [0; 3]);
+    assert!(reader.is_pending());
+    let _session = Session::start(device, Arc::new(serving_tree()), Start::Attached, THREADS).unwrap();
+    assert!(reader.result().unwrap() == pattern(FILE_BYTES));
+}
+
 /// The predecessor died between mount and INIT.
 #[test]
 fn attaching_before_the_handshake_does_the_handshake() {
