@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use hyper_util::rt::TokioIo;
+use rustix::io::Errno;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tower::Service;
 use url::{Host, Url};
 
@@ -28,6 +30,8 @@ type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
 /// The interval at which another connection is begun beside one that gets no answer. The kernel repeats its own first packet at
 /// growing intervals, so it would notice only after several seconds that a link has returned.
 const REDIAL: Duration = Duration::from_secs(2);
+/// The wait for this machine's resolver before a name is left to a proxy. Behind a proxy, the resolver may not answer at all.
+const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Addresses of cloud metadata services, which hold a machine's identity and credentials, outside the ranges that are refused anyway.
 const METADATA: [IpAddr; 7] = [
@@ -80,6 +84,13 @@ impl Reach {
         tenant_hosts.map_or(Self::Anybody, Self::elsewhere)
     }
 
+    /// True when a host that the configuration does not name may not be reached at this address.
+    fn refuses(&self, address: IpAddr) -> io::Result<bool> {
+        Ok(is_refused(address)
+            || (matches!(self, Self::Elsewhere { .. })
+                && (is_local(address)? || is_local(unwrapped(address))?)))
+    }
+
     /// True when nothing is guarded, or `uri` leads to a host that the configuration names: with this port, or without one.
     fn is_free(&self, uri: &Uri) -> bool {
         let (Self::Guarded { named } | Self::Elsewhere { named }) = self else { return true };
@@ -106,12 +117,29 @@ pub(crate) fn leads_to(url: &Url, own: SocketAddr) -> bool {
         }
 }
 
+/// Asks the kernel whether an address is one of this machine's. Connecting a UDP socket looks up a route, and sends nothing.
+fn is_local(address: IpAddr) -> io::Result<bool> {
+    // IPv4 has routes only from local addresses, even where `ip_nonlocal_bind` lets any be bound. IPv6 has routes from any bound
+    // address, but chooses a local destination as its own source.
+    let source = if address.is_ipv4() { address } else { Ipv6Addr::UNSPECIFIED.into() };
+    let routed = UdpSocket::bind((source, 0))
+        .and_then(|socket| socket.connect((address, 1)).and_then(|()| socket.local_addr()));
+    routed.map(|source| source.ip() == address).or_else(|error| match Errno::from_io_error(&error) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::ADDRINUSE) => Err(error),
+        _ => Ok(false),
+    })
+}
+
+fn unwrapped(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V6(v6) => embedded(v6).map_or(address, IpAddr::V4),
+        IpAddr::V4(_) => address,
+    }
+}
+
 /// True when an address is refused for hosts that the configuration does not name.
 fn is_refused(address: IpAddr) -> bool {
-    let inner = match address {
-        IpAddr::V6(v6) => embedded(v6).map(IpAddr::V4).unwrap_or(address),
-        v4 @ IpAddr::V4(_) => v4,
-    };
+    let inner = unwrapped(address);
     let of_here = match inner {
         IpAddr::V4(v4) => v4.octets()[0] == 0 || v4.is_link_local() || v4.is_broadcast(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
@@ -146,19 +174,36 @@ impl Connector {
     /// `set` sets both kinds of connections up alike.
     pub fn new(reach: Reach, set: impl Fn(&mut dyn Tcp)) -> Self {
         let mut free = HttpConnector::new();
-        let mut guarded = HttpConnector::new_with_resolver(Filter(GaiResolver::new()));
+        let mut guarded = HttpConnector::new_with_resolver(Filter(GaiResolver::new(), reach.clone()));
         set(&mut free);
         set(&mut guarded);
         Self { reach, free, guarded }
     }
 
     /// Refuses an address that is written out and may not be reached: no resolver is asked for it.
-    pub fn check(&self, uri: &Uri) -> Result<(), Refused> {
-        let literal = uri.host().unwrap_or_default().trim_matches(['[', ']']).parse::<IpAddr>();
-        match literal {
-            Ok(address) if is_refused(address) && !self.reach.is_free(uri) => Err(Refused { address }),
+    fn check(&self, uri: &Uri) -> Result<(), BoxError> {
+        match uri.host().unwrap_or_default().trim_matches(['[', ']']).parse() {
+            Ok(address) if self.reach.refuses(address)? => Err(Refused { address }.into()),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses a target before a proxy is asked for it. The proxy resolves the name again, and may get another address.
+    pub async fn check_proxied(&self, uri: &Uri) -> Result<(), BoxError> {
+        if self.reach.is_free(uri) {
+            return Ok(());
+        }
+        self.check(uri)?;
+        if matches!(self.reach, Reach::Elsewhere { .. }) {
+            let lookup = tokio::net::lookup_host((uri.host().unwrap_or_default(), 0));
+            let Ok(Ok(found)) = timeout(PROXIED_LOOKUP_TIMEOUT, lookup).await else { return Ok(()) };
+            for address in found.map(|found| found.ip()) {
+                if self.reach.refuses(address)? {
+                    return Err(Refused { address }.into());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Connects wherever the operator says.
@@ -220,26 +265,17 @@ impl Service<Uri> for Connector {
             return self.unguarded(uri);
         }
         if let Err(refused) = self.check(&uri) {
-            return Box::pin(async move { Err(refused.into()) });
+            return Box::pin(async move { Err(refused) });
         }
         let mut guarded = self.guarded.clone();
         let connecting = redial(REDIAL, move || guarded.call(uri.clone()));
-        let spares_machine = matches!(self.reach, Reach::Elsewhere { .. });
-        Box::pin(async move {
-            let stream = connecting.await?;
-            let address = stream.inner().peer_addr()?.ip();
-            // The kernel connects to an address of its own from that address.
-            if spares_machine && address == stream.inner().local_addr()?.ip() {
-                return Err(Refused { address }.into());
-            }
-            Ok(stream)
-        })
+        Box::pin(async move { Ok(connecting.await?) })
     }
 }
 
 /// Resolves names, and leaves out what may not be reached.
 #[derive(Debug, Clone)]
-struct Filter(GaiResolver);
+struct Filter(GaiResolver, Reach);
 
 impl Service<Name> for Filter {
     type Response = std::vec::IntoIter<SocketAddr>;
@@ -251,10 +287,12 @@ impl Service<Name> for Filter {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let resolving = self.0.call(name);
+        let (resolving, reach) = (self.0.call(name), self.1.clone());
         Box::pin(async move {
-            let (refused, kept): (Vec<SocketAddr>, Vec<_>) =
-                resolving.await?.partition(|address| is_refused(address.ip()));
+            let (mut refused, mut kept) = (Vec::new(), Vec::new());
+            for address in resolving.await? {
+                if reach.refuses(address.ip())? { refused.push(address) } else { kept.push(address) }
+            }
             match refused.first() {
                 Some(first) if kept.is_empty() => Err(Refused { address: first.ip() }.into()),
                 _ => Ok(kept.into_iter()),
@@ -268,7 +306,7 @@ pub(crate) fn refused(error: &(dyn Error + 'static)) -> Option<IpAddr> {
     if let Some(refused) = error.downcast_ref::<Refused>() {
         return Some(refused.address);
     }
-    let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+    let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     wrapped.and_then(|inner| refused(inner)).or_else(|| error.source().and_then(refused))
 }
 

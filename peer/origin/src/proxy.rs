@@ -250,16 +250,14 @@ impl Service<Uri> for ProxyConnector {
             let connected = self.tcp.call(target);
             return Box::pin(async move { Ok(OutboundConnection::new(connected.await?)) });
         };
-        // What a name means the proxy decides; the proxy itself is the operator's choice.
-        if let Err(refused) = self.tcp.check(&target) {
-            return Box::pin(async move { Err(refused.into()) });
-        }
-        let connected = self.tcp.unguarded(proxy.base.clone());
+        let mut connector = self.tcp.clone();
         let tunnel = (scheme == "https").then(|| format!("{host}:{}", target.port_u16().unwrap_or(443)));
         Box::pin(async move {
+            connector.check_proxied(&target).await?;
             let name = proxy.name.clone();
             let failed = |source| ProxyError { proxy: name, source };
-            let io = match connected.await {
+            // The proxy itself is the operator's choice.
+            let io = match connector.unguarded(proxy.base.clone()).await {
                 Ok(io) => io,
                 Err(error) => return Err(failed(io::Error::other(error)).into()),
             };
