@@ -19,6 +19,7 @@ use futures_util::stream::{self, BoxStream};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::pods::PodReads;
 use super::sequential::SequentialReads;
 use crate::failure::{OpenFailure, no_room};
 use crate::fetch::downloader::Downloader;
@@ -51,7 +52,7 @@ pub(crate) enum Part {
 pub(crate) struct Sources {
     store: Arc<Store>,
     rates: Arc<Rates>,
-    opener: Arc<Opener>,
+    pods: Arc<PodReads>,
     downloader: Arc<Downloader>,
     sequential: Arc<SequentialReads>,
 }
@@ -59,7 +60,15 @@ pub(crate) struct Sources {
 impl Sources {
     pub fn new(store: &Arc<Store>, rates: &Arc<Rates>, opener: &Arc<Opener>) -> Self {
         let (store, rates, (_, downloader)) = (store.clone(), rates.clone(), opener.parts());
-        Self { store, rates, opener: opener.clone(), downloader, sequential: Arc::default() }
+        let pods = Arc::new(PodReads::new(&store, opener));
+        Self { store, rates, pods, downloader, sequential: Arc::default() }
+    }
+
+    /// Waits for the index of a file that the caller may read.
+    pub async fn index(&self, file: &Content, access: &FileAccess) -> Result<Arc<Layer>, OpenFailure> {
+        let task = self.pods.open(file, access).await?.ready().await?;
+        self.pods.prove(file, access, &task).await?;
+        Ok(task)
     }
 
     /// Refuses a copy whose length is not the one that the origin reported. Without a digest the copy is removed too, because an older
@@ -248,13 +257,14 @@ impl Reader {
     }
 
     async fn open(&mut self) -> Result<(), OpenFailure> {
-        let task = match self.sources.opener.open_file(&self.file, self.access.clone()).await? {
+        let task = match self.sources.pods.open(&self.file, &self.access).await? {
             Open::Ready(task) => task,
             Open::Following(progress) => {
                 self.state = State::Following(progress);
                 return Ok(());
             }
         };
+        self.sources.pods.prove(&self.file, &self.access, &task).await?;
         self.sources.check_length(&self.file, &task).await?;
         let table = self.sources.downloader.wake(&task).await.map_err(unavailable)?;
         if self.rest.end - self.rest.start > WINDOW_BYTES {

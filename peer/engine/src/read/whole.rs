@@ -103,7 +103,7 @@ impl Files {
         priority: Priority,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let (has_digest, content) = (file.digest.is_some(), Content::File(file));
-        let task = self.opener.open_file(&content, access).await?.ready().await?;
+        let task = self.sources.index(&content, &access).await?;
         if !content.claims_digest() {
             self.sources.check_length(&content, &task).await?;
         }

@@ -136,6 +136,10 @@ impl FileAccess {
         Self { of_pod: true, ..self.restricted() }
     }
 
+    pub fn is_for_pod(&self) -> bool {
+        self.of_pod
+    }
+
     /// The same reach without the caller's headers.
     #[must_use]
     pub fn anonymous(&self) -> Self {
