@@ -216,6 +216,11 @@ impl Forwarder {
         Ok(DirectFile::relayed(self.direct.get_or_init(make).as_ref().ok_or_else(gone)?, file, access, url))
     }
 
+    /// True when a pod's author chooses the URLs.
+    pub(crate) fn is_for_tenant(&self) -> bool {
+        self.config.is_for_tenant
+    }
+
     /// A connection to the host and port of an https URI, without TLS: that is for the caller's client to speak.
     ///
     /// # Errors

@@ -3,6 +3,8 @@
 //! object_store parses each listed key into a `Path`, which drops leading and trailing slashes and fails the whole page for a key such as
 //! `a//b`. So [`request_page`] percent-encodes the keys before object_store sees the page, and [`Listing`] decodes them.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
@@ -27,6 +29,7 @@ pub struct Listing<'a> {
     prefix: &'a str,
     token: Option<String>,
     is_finished: bool,
+    request: PageRequest,
 }
 
 #[derive(Debug)]
@@ -37,12 +40,19 @@ pub struct ListedObject {
 }
 
 /// Marks a request of a [`Listing`], as opposed to one for credentials.
-#[derive(Clone)]
-pub(crate) struct PageRequest;
+#[derive(Clone, Default)]
+pub(crate) struct PageRequest {
+    response_bytes: Arc<AtomicUsize>,
+}
 
 impl<'a> Listing<'a> {
     pub fn new(store: &'a dyn PaginatedListStore, prefix: &'a str) -> Self {
-        Self { store, prefix, token: None, is_finished: false }
+        Self { store, prefix, token: None, is_finished: false, request: PageRequest::default() }
+    }
+
+    /// The length of the response that brought the latest page.
+    pub fn page_bytes(&self) -> usize {
+        self.request.response_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns `None` after the last page.
@@ -55,7 +65,7 @@ impl<'a> Listing<'a> {
         }
         let mut options =
             PaginatedListOptions { page_token: self.token.clone(), ..PaginatedListOptions::default() };
-        options.extensions.insert(PageRequest);
+        options.extensions.insert(self.request.clone());
         let page =
             self.store.list_paginated(Some(self.prefix).filter(|prefix| !prefix.is_empty()), options).await?;
         self.token = page.page_token.filter(|token| !token.is_empty());
@@ -92,6 +102,9 @@ pub(crate) async fn request_page(
     }
     let (head, body) = response.into_parts();
     let page = String::from_utf8_lossy(&body.bytes().await?).into_owned();
+    if let Some(PageRequest { response_bytes }) = request.extensions().get() {
+        response_bytes.store(page.len(), Ordering::Relaxed);
+    }
     Ok(HttpResponse::from_parts(head, KEY_ELEMENTS.into_iter().fold(page, encode_keys).into()))
 }
 

@@ -32,6 +32,8 @@ const LOGINS: [HeaderName; 2] = [AUTHORIZATION, COOKIE];
 const WITHHELD: &str = "your headers were not sent to this host, because a redirect led to it";
 /// A body of at most this many bytes is read to its end, so that the connection can be used again.
 const MAX_DRAINED_BYTES: usize = 4096;
+/// A redirect whose URL, cookies and version take more is followed again for each request. A mount keeps one for each of its files.
+const MAX_TARGET_BYTES: usize = 16 << 10;
 
 /// The part of a file that is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,7 +189,13 @@ impl FileClient {
 
     fn keep(&self, new: Option<RedirectTarget>) {
         if let Some(target) = &self.target {
-            *target.lock() = new;
+            *target.lock() = new.filter(|RedirectTarget { hop, version }| {
+                hop.url.as_str().len()
+                    + hop.cookies.bytes()
+                    + version.entity_tag.len()
+                    + version.modified.len()
+                    <= MAX_TARGET_BYTES
+            });
         }
     }
 

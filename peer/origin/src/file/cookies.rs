@@ -38,6 +38,13 @@ impl Cookies {
         }
     }
 
+    pub fn bytes(&self) -> usize {
+        self.0
+            .iter()
+            .map(|it| size_of::<Cookie>() + it.name.len() + it.value.len() + it.domain.len() + it.path.len())
+            .sum()
+    }
+
     /// Adds the cookies for `url` to a request, after those of the caller that they do not replace.
     pub fn send(&self, url: &Url, headers: &mut HeaderMap) {
         let matching = self.0.iter().filter(|cookie| cookie.is_for(url));

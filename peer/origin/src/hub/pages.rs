@@ -4,19 +4,57 @@ use std::time::Duration;
 
 use http::header::LINK;
 use http::{HeaderMap, HeaderValue, Method, Response};
-use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
 use serde_json::Value;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use url::Url;
 
 use super::Hub;
 use super::name::RepositoryName;
 use crate::answer::Speaker;
+use crate::bounded::{next_data, parsed_json_bytes};
 use crate::error::{Detail, OriginError, Wait};
 use crate::transport::host_and_port;
 
 /// A page has 1,000 entries of some hundred bytes.
 const MAX_DOCUMENT_BYTES: usize = 2 << 20;
-const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// For all requests of one listing.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+/// The memory that [`Hub::entries`] allows for each entry. Those of Hugging Face take about 3 KiB.
+const ENTRY_BYTES: usize = 4 << 10;
+/// A listing of up to about 250 files stays below this much memory, and so never waits for another hub's listing.
+const SMALL_LISTING_BYTES: usize = 1 << 20;
+const LARGE_LISTINGS_AT_ONCE: usize = 4;
+static LARGE_LISTINGS: Semaphore = Semaphore::const_new(LARGE_LISTINGS_AT_ONCE);
+
+/// The memory for all parsed documents of one listing. A pod's author can choose the hub, and so all that it sends.
+pub(super) struct ListingMemory {
+    limit: usize,
+    used: usize,
+    turn: Option<SemaphorePermit<'static>>,
+}
+
+impl ListingMemory {
+    pub fn new(limit: usize) -> Self {
+        Self { limit, used: 0, turn: None }
+    }
+
+    /// `None` if the document or the listing is too large.
+    async fn read(&mut self, mut body: Incoming) -> Result<Option<Vec<u8>>, hyper::Error> {
+        let mut text = Vec::new();
+        while let Some(data) = next_data(&mut body).await? {
+            self.used += parsed_json_bytes(&data);
+            if self.used > self.limit || text.len() + data.len() > MAX_DOCUMENT_BYTES {
+                return Ok(None);
+            }
+            if self.used > SMALL_LISTING_BYTES && self.turn.is_none() {
+                self.turn = LARGE_LISTINGS.acquire().await.ok();
+            }
+            text.extend_from_slice(&data);
+        }
+        Ok(Some(text))
+    }
+}
 
 impl Hub {
     /// The URL of the page after this one, if its headers name one. A mirror may pass on a link to the hub behind it. Only the link's
@@ -36,7 +74,8 @@ impl Hub {
         Ok(Some(url))
     }
 
-    /// All files and directories of a revision, as the hub describes them. `None` if it refuses, or lists more than `most`.
+    /// All files and directories of a revision, as the hub describes them. `None` if it refuses, or lists more than `most`
+    /// entries of a usual size.
     ///
     /// # Errors
     /// The hub is down, or limits requests.
@@ -46,12 +85,33 @@ impl Hub {
         authorization: Option<&HeaderValue>,
         most: usize,
     ) -> Result<Option<Vec<Value>>, OriginError> {
+        let mut memory = ListingMemory::new(most.saturating_mul(ENTRY_BYTES));
+        self.in_time(Box::pin(self.pages(name, authorization, most, &mut memory))).await
+    }
+
+    pub(super) async fn in_time<T>(
+        &self,
+        listing: impl Future<Output = Result<T, OriginError>>,
+    ) -> Result<T, OriginError> {
+        let late = |_| OriginError::Timeout { host: host_and_port(self.root()), wait: Wait::SlowFile };
+        tokio::time::timeout(LISTING_TIMEOUT, listing).await.map_err(late)?
+    }
+
+    pub(super) async fn pages(
+        &self,
+        name: &RepositoryName,
+        authorization: Option<&HeaderValue>,
+        most: usize,
+        memory: &mut ListingMemory,
+    ) -> Result<Option<Vec<Value>>, OriginError> {
         let query = Some("recursive=true&expand=false");
         let (mut url, mut entries) =
             (name.api_url(self.root(), &["tree", &name.revision], query), Vec::new());
         // The bound also ends a listing of empty pages.
         for _ in 0..most {
-            let Some((Value::Array(page), next)) = self.document(url, authorization).await? else { break };
+            let Some((Value::Array(page), next)) = self.document(url, authorization, memory).await? else {
+                break;
+            };
             entries.extend(page);
             match next {
                 _ if entries.len() > most => break,
@@ -68,6 +128,7 @@ impl Hub {
         &self,
         url: Url,
         authorization: Option<&HeaderValue>,
+        memory: &mut ListingMemory,
     ) -> Result<Option<(Value, Option<Url>)>, OriginError> {
         let (url, answer) = self.ask(Method::GET, url, authorization).await?;
         self.check_outage(&answer)?;
@@ -81,13 +142,12 @@ impl Hub {
             _ => return Err(OriginError::NoFile { host, status }),
         }
         let next = self.next_page(&url, answer.headers())?;
-        let body = Limited::new(answer.into_body(), MAX_DOCUMENT_BYTES).collect();
-        match tokio::time::timeout(DOCUMENT_TIMEOUT, body).await {
-            Ok(Ok(body)) => serde_json::from_slice(&body.to_bytes())
+        match memory.read(answer.into_body()).await {
+            Ok(Some(text)) => serde_json::from_slice(&text)
                 .map(|document| Some((document, next)))
                 .map_err(|_| OriginError::NoFile { host, status }),
-            Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => Ok(None),
-            _ => Err(OriginError::Timeout { host, wait: Wait::Response }),
+            Ok(None) => Ok(None),
+            Err(_) => Err(OriginError::Timeout { host, wait: Wait::Response }),
         }
     }
 

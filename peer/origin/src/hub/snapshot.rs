@@ -17,7 +17,9 @@ use tokio::time::Instant;
 use url::Url;
 
 use super::name::RepositoryName;
+use super::pages::ListingMemory;
 use super::{Hub, HubFile, Resolved};
+use crate::bounded::parsed_json_bytes;
 use crate::error::OriginError;
 use crate::file::FileAccess;
 use crate::origin::Origin;
@@ -33,6 +35,8 @@ const KEPT: &str = "kept";
 const MAX_ENTRIES: usize = 1000;
 /// The peer's socket carries this much in one answer.
 const MAX_BYTES: usize = 4 << 20;
+/// The memory for the parsed description and listing. A repository of [`MAX_ENTRIES`] files needs about 4 MiB.
+const MAX_PARSED_BYTES: usize = 16 << 20;
 /// A repository that is made private is served for at most this long, while its hub is up.
 const PUBLIC_FOR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -206,7 +210,8 @@ impl Hub {
     /// The hub is down, or limits requests.
     pub async fn public_snapshot(&self, name: &RepositoryName) -> Result<Option<Snapshot>, OriginError> {
         // The caller can use its token instead of waiting for the limit on anonymous requests.
-        let built = Self { pause: None, ..self.clone() }.build_snapshot(name, None).await?;
+        let hub = Self { pause: None, ..self.clone() };
+        let built = hub.in_time(Box::pin(hub.build_snapshot(name, None))).await?;
         Ok(built.map(|(name, document)| self.snapshot_of(name, document, Permission::Public)))
     }
 
@@ -225,13 +230,16 @@ impl Hub {
         token: Option<&HeaderValue>,
     ) -> Result<Option<(RepositoryName, SnapshotDocument)>, OriginError> {
         let url = name.api_url(self.root(), &["revision", &name.revision], None);
-        let Some((description, _)) = self.document(url, token).await? else { return Ok(None) };
+        let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
+        let Some((description, _)) = self.document(url, token, &mut memory).await? else { return Ok(None) };
         let is_gated = !matches!(description["gated"], Value::Null | Value::Bool(false));
         let is_meant =
             |commit: &&str| is_commit(commit) && (*commit == name.revision || !is_commit(&name.revision));
         let commit = description["sha"].as_str().filter(is_meant).filter(|_| token.is_some() || !is_gated);
         let Some(name) = commit.map(|commit| name.at(commit)) else { return Ok(None) };
-        let Some(entries) = self.entries(&name, token, MAX_ENTRIES).await? else { return Ok(None) };
+        let Some(entries) = self.pages(&name, token, MAX_ENTRIES, &mut memory).await? else {
+            return Ok(None);
+        };
         let files = entries.iter().filter(|entry| entry["type"] != "directory").map(file_of);
         let largest =
             files.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max_by_key(|it| it.bytes));
@@ -263,7 +271,8 @@ impl Origin {
         let path = file.url.strip_prefix(hub.endpoint());
         let name = path.and_then(|path| RepositoryName::in_path(path, "revision"));
         let name = name.ok_or_else(|| OriginError::Url("the listing of a repository".into()))?;
-        let built = hub.build_snapshot(&name, access.headers.get(AUTHORIZATION)).await?;
+        let built =
+            hub.in_time(Box::pin(hub.build_snapshot(&name, access.headers.get(AUTHORIZATION)))).await?;
         let bytes = built.and_then(|(_, document)| serde_json::to_vec(&document).ok());
         let bytes = match bytes.filter(|bytes| bytes.len() <= MAX_BYTES) {
             Some(bytes) => Bytes::from(bytes),
@@ -296,7 +305,9 @@ async fn parsed(
     read: impl Future<Output = Option<Vec<u8>>>,
     end: Instant,
 ) -> Option<Option<SnapshotDocument>> {
-    serde_json::from_slice(&tokio::time::timeout_at(end, read).await.ok()??).ok()
+    let text = tokio::time::timeout_at(end, read).await.ok()??;
+    // A peer of 0.3.0 limits only the length of the documents that it builds.
+    (parsed_json_bytes(&text) <= MAX_PARSED_BYTES).then(|| serde_json::from_slice(&text).ok())?
 }
 
 /// `None` for a directory, and for an entry whose digest the hub hides.

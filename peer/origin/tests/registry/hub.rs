@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use d7y_origin::{Hub, HubFile, Resolved};
-use d7y_types::Sha256Digest;
+use d7y_origin::{FileAccess, Hub, HubFile, Resolved};
+use d7y_types::{ByteRange, FileRef, Sha256Digest};
 use http::{HeaderValue, Method};
 
 use crate::files::{BYTES, FILE, file, naming, version};
@@ -188,5 +188,23 @@ async fn a_storage_is_believed_where_one_byte_tells_digest_and_length() {
             "{what}"
         );
         assert_eq!(storage.seen("range"), ["bytes=0-0"], "{what}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_short_redirect_is_kept_between_reads() {
+    for (query_bytes, requests) in [(2000, 3), (20_000, 4)] {
+        let server = Server::start(move |it| match it.target.as_str() {
+            "/a" => Reply::redirect(302, &format!("/a?{}", "a".repeat(query_bytes))),
+            _ => file(it),
+        });
+        let (origin, url, access) = (origin(), server.url("/a"), FileAccess::default());
+        let version = origin.find_file(&url, &access).await.unwrap();
+        let (parts, before) =
+            (origin.file_parts(&FileRef::new(url, version), &access).unwrap(), server.asked().len());
+        for offset in [10, 20] {
+            parts.read(ByteRange::new(offset, 10)).await.unwrap();
+        }
+        assert_eq!(server.asked().len() - before, requests);
     }
 }
