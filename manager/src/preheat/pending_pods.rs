@@ -48,6 +48,8 @@ const PERIOD: Duration = Duration::from_secs(3600);
 const MAX_JOBS: usize = 240;
 /// One tenant leaves jobs for the others.
 const MAX_JOBS_OF_A_NAMESPACE: usize = 60;
+/// Other pods wait while a model is listed. No further listing begins after those of a namespace have taken this long in a period.
+const MAX_LISTING_TIME_OF_A_NAMESPACE: Duration = Duration::from_secs(30);
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 pub(crate) struct PendingPods {
@@ -57,10 +59,19 @@ pub(crate) struct PendingPods {
     known: LruCache<String, Timestamp>,
     /// The jobs that this manager has started within [`PERIOD`].
     started: VecDeque<StartedJob>,
-    /// The last event of each skipped pod, by the pod's UID.
-    skipped: LruCache<String, Value>,
+    /// By the pod's UID.
+    skipped: LruCache<String, WaitingPod>,
 }
 
+/// The part of a pod that its jobs need. The whole of a parsed pod can take a hundred megabytes.
+struct WaitingPod {
+    namespace: String,
+    name: String,
+    created: Timestamp,
+    wanted: Vec<Wanted>,
+}
+
+#[derive(Clone)]
 enum Wanted {
     Image(PreheatArgs),
     Model(PodModel),
@@ -72,6 +83,7 @@ struct StartedJob {
     cause: String,
     namespace: String,
     registry: String,
+    listing_time: Duration,
 }
 
 /// The reason why an image got no job for now.
@@ -89,6 +101,10 @@ pub(crate) enum Skipped {
     Busy,
     #[error("they have had {MAX_JOBS} jobs within an hour, or {MAX_JOBS_OF_A_NAMESPACE} in one namespace")]
     Rate,
+    #[error(
+        "listing the models of one namespace has taken {MAX_LISTING_TIME_OF_A_NAMESPACE:?} within an hour"
+    )]
+    SlowListings,
     #[error(transparent)]
     Refused(#[from] Unwished),
     #[error(transparent)]
@@ -135,55 +151,58 @@ impl PendingPods {
                 }
             };
             let Some(event) = event else { return Ok(()) };
-            if let Err(skipped) = self.consider_or_keep(event).await {
+            if let Err(skipped) = self.consider(&event).await {
                 *why = Some(skipped);
             }
         }
     }
 
-    /// Like [`Self::consider`], and keeps a pod that is skipped for [`Self::retry_skipped`].
-    pub async fn consider_or_keep(&mut self, event: Value) -> Result<(), Skipped> {
-        let uid = text(&event["object"]["metadata"]["uid"]).to_owned();
-        self.skipped.pop(&uid);
-        let considered = self.consider(&event).await;
-        if considered.is_err() {
-            self.skipped.put(uid, event);
-        }
-        considered
-    }
-
-    pub async fn retry_skipped(&mut self) {
-        for (_, event) in std::mem::replace(&mut self.skipped, LruCache::new(SKIPPED_PODS)) {
-            // The first attempt has reported the reason.
-            let _ = self.consider_or_keep(event).await;
-        }
-    }
-
-    /// Starts the jobs that one event of the watch calls for.
+    /// Starts the jobs that one event of the watch calls for. A pod that is skipped is kept for [`Self::retry_skipped`].
     pub async fn consider(&mut self, event: &Value) -> Result<(), Skipped> {
         let pod = &event["object"];
+        let [uid, namespace, name] =
+            ["uid", "namespace", "name"].map(|key| text(&pod["metadata"][key]).to_owned());
+        self.skipped.pop(&uid);
         // A pod that has got a node is reported as DELETED, in its last state without one.
         if event["type"] == "DELETED" || !is_waiting(pod) {
             return Ok(());
         }
         let created = chrono::DateTime::parse_from_rfc3339(text(&pod["metadata"]["creationTimestamp"]));
         let created = Timestamp(created.map_or(0, |at| at.timestamp_millis()));
-        // A pod that waits for days must not cost its registry a request every hour.
-        let covered_from = Timestamp(created.0.min(self.app.clock.wall().minus(PERIOD).0));
         let hub =
             Some(self.config.hub_endpoint.as_str()).filter(|hub| !hub.is_empty()).unwrap_or(HUGGING_FACE);
         let models =
             pod_models::volumes(pod).filter_map(|volume| PodModel::of(volume, hub)).take(MAX_IMAGES_OF_A_POD);
-        let all: Vec<_> =
-            images(pod).into_iter().map(Wanted::Image).chain(models.map(Wanted::Model)).collect();
-        for args in all {
-            let cause = Sha256Digest::of_fields(match &args {
+        let wanted = images(pod).into_iter().map(Wanted::Image).chain(models.map(Wanted::Model)).collect();
+        self.start_or_keep(uid, WaitingPod { namespace, name, created, wanted }).await
+    }
+
+    pub async fn retry_skipped(&mut self) {
+        for (uid, pod) in std::mem::replace(&mut self.skipped, LruCache::new(SKIPPED_PODS)) {
+            // The first attempt has reported the reason.
+            let _ = self.start_or_keep(uid, pod).await;
+        }
+    }
+
+    async fn start_or_keep(&mut self, uid: String, pod: WaitingPod) -> Result<(), Skipped> {
+        let started = self.start_jobs(&pod).await;
+        if started.is_err() {
+            self.skipped.put(uid, pod);
+        }
+        started
+    }
+
+    async fn start_jobs(&mut self, pod: &WaitingPod) -> Result<(), Skipped> {
+        // A pod that waits for days must not cost its registry a request every hour.
+        let covered_from = Timestamp(pod.created.0.min(self.app.clock.wall().minus(PERIOD).0));
+        for args in &pod.wanted {
+            let cause = Sha256Digest::of_fields(match args {
                 Wanted::Image(args) => [args.url.clone(), args.platform.clone()],
                 Wanted::Model(model) => [format!("{model:?}"), String::new()],
             });
             let cause = format!("{CAUSE}{}", cause.to_hex());
             if self.known.get(&cause).is_none_or(|at| at.0 < covered_from.0) {
-                let at = self.job_for(&cause, covered_from, pod, args).await?;
+                let at = self.job_for(&cause, covered_from, pod, args.clone()).await?;
                 self.known.put(cause, at);
             }
         }
@@ -195,11 +214,11 @@ impl PendingPods {
         &mut self,
         cause: &str,
         covered_from: Timestamp,
-        pod: &Value,
+        pod: &WaitingPod,
         wanted: Wanted,
     ) -> Result<Timestamp, Skipped> {
-        let [namespace, name] = ["namespace", "name"].map(|key| text(&pod["metadata"][key]));
-        self.check_rate(namespace)?;
+        let WaitingPod { namespace, name, .. } = pod;
+        self.check_rate(namespace, &wanted)?;
         let earlier = self.app.db.jobs_caused_by(&[cause.to_owned()]).await?.pop();
         if let Some(job) = &earlier
             && (job.created_at >= covered_from.0 || job.state == JobState::Pending)
@@ -211,17 +230,18 @@ impl PendingPods {
             Wanted::Model(model) => model.endpoint.clone(),
         };
         let cluster = self.cluster_with_room(namespace, &registry).await?;
-        let started = StartedJob {
+        let (began, is_model) = (tokio::time::Instant::now(), matches!(wanted, Wanted::Model(_)));
+        let resolved = self.resolve(wanted).await;
+        let mut started = Some(StartedJob {
             at: self.app.clock.steady(),
             cause: cause.to_owned(),
             namespace: namespace.to_owned(),
             registry,
-        };
-        let Some((args, resolved)) = self.resolve(wanted).await else {
-            // The model is not public. Its listing counts as a job, so that the same limits apply.
-            self.started.push_back(started);
-            return Ok(self.app.clock.wall());
-        };
+            listing_time: began.elapsed(),
+        });
+        // A listing counts as a job even if none follows, so that the same limits apply.
+        self.started.extend(started.take_if(|_| is_model));
+        let Some((args, resolved)) = resolved else { return Ok(self.app.clock.wall()) };
         // A tenant's reach gives the job none of the manager's logins.
         let reach = if self.config.stored_logins { Reach::Whole } else { Reach::Only(vec![cluster]) };
         let wish = Wish {
@@ -234,7 +254,7 @@ impl PendingPods {
             self.app.db.release_cause(job.id).await?;
         }
         if self.app.begin_once(cause.to_owned(), new).await?.is_some() {
-            self.started.push_back(started);
+            self.started.extend(started);
         }
         Ok(self.app.clock.wall())
     }
@@ -250,14 +270,17 @@ impl PendingPods {
         Some((args.checked().ok()?, Some(files)))
     }
 
-    fn check_rate(&mut self, namespace: &str) -> Result<(), Skipped> {
+    fn check_rate(&mut self, namespace: &str, wanted: &Wanted) -> Result<(), Skipped> {
         let since = self.app.clock.steady().minus(PERIOD);
         self.started.retain(|job| job.at.0 > since.0);
-        let own = self.started.iter().filter(|job| job.namespace == namespace).count();
-        if self.started.len() < MAX_JOBS && own < MAX_JOBS_OF_A_NAMESPACE {
-            Ok(())
-        } else {
-            Err(Skipped::Rate)
+        let own = || self.started.iter().filter(|job| job.namespace == namespace);
+        if self.started.len() >= MAX_JOBS || own().count() >= MAX_JOBS_OF_A_NAMESPACE {
+            return Err(Skipped::Rate);
+        }
+        let listing_time: Duration = own().map(|job| job.listing_time).sum();
+        match wanted {
+            Wanted::Model(_) if listing_time >= MAX_LISTING_TIME_OF_A_NAMESPACE => Err(Skipped::SlowListings),
+            _ => Ok(()),
         }
     }
 

@@ -1,4 +1,9 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::response::IntoResponse;
 use d7y_manager_db::{JobState, Kind, NewMember};
+use d7y_origin::RegistryConfig;
+use tokio::task::JoinSet;
 
 use super::jobs::site;
 use super::*;
@@ -119,7 +124,7 @@ async fn a_namespace_or_a_registry_leaves_places_and_skipped_pods_are_tried_agai
         for tag in 0..5 {
             let mut event = pod(&format!("team-{team}"), &format!("{registry}/app-{team}:{tag}"));
             event["object"]["metadata"]["uid"] = json!(format!("{team} {registry} {tag}"));
-            count += usize::from(pods.consider_or_keep(event).await.is_ok());
+            count += usize::from(pods.consider(&event).await.is_ok());
         }
         count
     };
@@ -150,4 +155,95 @@ async fn stored_logins_are_used_only_if_that_is_configured() {
         PendingPods::new(api.manager.clone(), config).consider(&event).await.unwrap();
         assert_eq!(api.end_pending().await[0].keyring, keyring);
     }
+}
+
+/// A hub whose repositories behave as their names say.
+struct FakeHub {
+    endpoint: String,
+    requests: Arc<AtomicUsize>,
+    _server: JoinSet<std::io::Result<()>>,
+}
+
+impl FakeHub {
+    async fn start(api: &mut Api) -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (host, requests) = (listener.local_addr().unwrap().to_string(), Arc::<AtomicUsize>::default());
+        let config = OriginConfig { registries: vec![RegistryConfig::new(&host)], ..OriginConfig::default() };
+        Arc::get_mut(&mut api.manager).unwrap().origin = Origin::new(config).unwrap();
+        let (counter, mut server) = (requests.clone(), JoinSet::new());
+        let routes = axum::Router::new().fallback(move |uri| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Self::answer(uri)
+        });
+        server.spawn(axum::serve(listener, routes).into_future());
+        Self { endpoint: format!("http://{host}"), requests, _server: server }
+    }
+
+    async fn answer(uri: axum::http::Uri) -> axum::response::Response {
+        let commit = "0a".repeat(20);
+        let files = |count: usize, digits: usize| {
+            let file = |at| json!({ "type": "file", "oid": commit, "size": 1, "path": format!("{at:0digits$}.bin") });
+            Value::from_iter((0..count).map(file)).to_string().into_response()
+        };
+        let endless = |page: String| ([("link", "<?cursor=1>; rel=next")], page).into_response();
+        match uri.path().split('/').skip(4).take(2).collect::<Vec<_>>()[..] {
+            ["silent", _] => {
+                tokio::time::pause();
+                tokio::time::advance(Duration::from_secs(11)).await;
+                tokio::time::resume();
+                std::future::pending().await
+            }
+            [_, "revision"] => json!({ "sha": commit }).to_string().into_response(),
+            ["large", "tree"] => files(1000, 40),
+            ["long-path", "tree"] => files(1, 2000),
+            ["long-paths", "tree"] => files(1000, 1000),
+            ["long-fields", "tree"] => endless(format!(r#"[{{"a":"{}"}}]"#, "a".repeat(2_000_000))),
+            ["small-objects", "tree"] => endless(format!("[[{}0]]", r#"{"":0},"#.repeat(30_000))),
+            _ => ([("x-repo-commit", commit.as_str()), ("etag", "\"1\"")], "a").into_response(),
+        }
+    }
+
+    fn pod(&self, namespace: &str, repository: &str, include: &str) -> Value {
+        let attributes = json!({ "source": format!("hf://org/{repository}"), "endpoint": self.endpoint, "include": include });
+        let mut event = pod(namespace, "");
+        event["object"]["spec"] =
+            json!({ "volumes": [{ "csi": { "driver": "d7y.io", "volumeAttributes": attributes } }] });
+        event
+    }
+}
+
+#[tokio::test]
+async fn models_get_jobs_only_within_the_limits() {
+    let mut api = Api::with_seed().await;
+    let hub = FakeHub::start(&mut api).await;
+    let nested = |depth| format!("{}a{}", "{".repeat(depth), "}".repeat(depth));
+    for (repository, include, requests, jobs) in [
+        ("large", "", 3, 1),
+        ("large", "*.pt,*7.bin", 3, 1),
+        ("large", "*.pt", 3, 0),
+        ("large", &nested(500), 3, 0),
+        ("large", &nested(100_000), 0, 0),
+        ("long-path", "", 3, 0),
+        ("long-paths", "", 3, 0),
+        ("long-fields", "", 10, 0),
+        ("small-objects", "", 2, 0),
+    ] {
+        api.pods().consider(&hub.pod("team", repository, include)).await.unwrap();
+        let found = (hub.requests.swap(0, Ordering::Relaxed), api.end_pending().await.len());
+        assert_eq!(found, (requests, jobs), "{repository} {include:.20}");
+    }
+}
+
+#[tokio::test]
+async fn a_silent_hub_uses_up_only_its_namespaces_listing_time() {
+    let mut api = Api::with_seed().await;
+    let hub = FakeHub::start(&mut api).await;
+    let mut pods = api.pods();
+    for include in ["a", "b", "c"] {
+        pods.consider(&hub.pod("team", "silent", include)).await.unwrap();
+    }
+    assert!(matches!(pods.consider(&hub.pod("team", "silent", "d")).await, Err(Skipped::SlowListings)));
+    pods.consider(&pod("team", "r.test/app:1")).await.unwrap();
+    pods.consider(&hub.pod("other", "large", "")).await.unwrap();
+    assert_eq!(api.end_pending().await.len(), 2);
 }
