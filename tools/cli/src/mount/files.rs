@@ -17,6 +17,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -40,6 +41,7 @@ use self::opens::Reads;
 use self::rationing::Rationing;
 use self::volume::Arrival;
 use super::plan::Plan;
+use super::redaction::Redactor;
 use crate::source::args::Choice;
 use crate::source::found::Found;
 use crate::source::{self, Download, Located, Source};
@@ -54,6 +56,8 @@ const VERIFIED_FIRST_BYTES: u64 = 16 << 20;
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Of one file, in the log.
 const SAY_EVERY: Duration = Duration::from_secs(600);
+/// The lines that a volume's server may log about its files. The log is below `/run`, which is memory.
+const MAX_VOLUME_LOG_LINES: usize = 100;
 /// Each is in memory while it comes.
 const OWN_COPIES_AT_ONCE: usize = 4;
 /// Of those that are held for long, in temporary files.
@@ -61,6 +65,7 @@ const OWN_COPIES_BYTES: usize = 128 << 20;
 
 pub struct Policy {
     pub choice: Choice,
+    pub redactor: Redactor,
     pub verifies_first: bool,
     pub directory: PathBuf,
     pub planned: SystemTime,
@@ -79,6 +84,7 @@ pub struct Files {
     ahead: Mutex<ReadAhead>,
     rationing: Mutex<Rationing>,
     is_volume: bool,
+    logged_lines: AtomicUsize,
     /// Without the sums over the files.
     progress: Mutex<Progress>,
     unwanted_pages: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
@@ -203,6 +209,7 @@ impl Files {
             ahead,
             rationing: Mutex::new(Rationing::new(all_bytes, cache_bytes)),
             is_volume,
+            logged_lines: AtomicUsize::new(0),
             progress,
             unwanted_pages: (tell, told.into()),
             runtime: tokio::runtime::Handle::current(),
@@ -430,6 +437,11 @@ impl Files {
         let mut last = last.lock();
         if last.is_none_or(|last| last.elapsed() >= SAY_EVERY) {
             *last = Some(Instant::now());
+            let what = match self.is_volume {
+                true if self.logged_lines.fetch_add(1, Ordering::Relaxed) >= MAX_VOLUME_LOG_LINES => return,
+                true => &self.policy.redactor.clean(what),
+                false => what,
+            };
             let (time, path) = (
                 humantime::format_rfc3339_seconds(SystemTime::now()),
                 self.policy.directory.join(&file.found.path),

@@ -6,6 +6,7 @@
 mod files;
 mod keeper;
 mod plan;
+mod redaction;
 mod tree;
 mod volume;
 
@@ -15,15 +16,17 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_fuse::{FuseDevice, Opens, Session, SessionEnd, Start, mounts};
+use d7y_proto::local::Header;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::files::{Files, Policy};
 use self::keeper::{Mount, Role};
 use self::plan::Plan;
+use self::redaction::Redactor;
 use self::tree::{Served, Tree};
-use crate::source::args::{Choice, Purpose};
+use crate::source::args::{Choice, Purpose, headers};
 use crate::source::{Source, room};
 
 /// Each copies from the store to the kernel.
@@ -80,7 +83,8 @@ pub fn run(mut args: Args) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let done = runtime.block_on(async {
         match Role::of_process() {
-            None => mount(args).await,
+            None if args.volume => mount_volume(args).await,
+            None => mount(args, headers(&args.choice.header).context("cannot mount")?).await,
             Some(Role::Keeper(start)) => Mount::inherited()?.keep(start).await,
             Some(Role::Server(start)) => serve(args, start).await,
         }
@@ -89,13 +93,23 @@ pub fn run(mut args: Args) -> Result<ExitCode> {
     done.map(|()| ExitCode::SUCCESS)
 }
 
-async fn mount(args: &Args) -> Result<()> {
+/// The error becomes an Event of the pod.
+async fn mount_volume(args: &Args) -> Result<()> {
+    let headers = headers(&args.choice.header)?;
+    let redactor = Redactor::new(&args.url, &headers);
+    let Ok(mounted) = tokio::time::timeout(volume::MOUNT_TIMEOUT, mount(args, headers)).await else {
+        bail!("timed out listing its files; check that the node reaches the origin");
+    };
+    mounted.map_err(|error| anyhow!(redactor.clean(&format!("{error:#}"))))
+}
+
+async fn mount(args: &Args, headers: Vec<Header>) -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
         "only root can mount; use sudo, or download with `d7y get`"
     );
     let config = args.restrict(args.choice.peer.config()?);
-    let plan = Plan::new(&args.url, &args.choice, &config).await.context("cannot mount")?;
+    let plan = Plan::new(&args.url, &args.choice, headers, &config).await.context("cannot mount")?;
     let said = Tree::new(&plan.files)?;
     if volume::share(&args.share, &plan.content()?, &args.directory)? {
         return Ok(());
@@ -126,6 +140,7 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     let source = Source::new(&args.url, &args.choice, plan.headers.clone(), &config)?;
     let policy = Policy {
         choice: args.choice.clone(),
+        redactor: Redactor::new(&args.url, &plan.headers),
         verifies_first: args.verify_first,
         directory: place.directory.clone(),
         planned: SystemTime::UNIX_EPOCH + Duration::from_secs(place.mounted.unsigned_abs()),

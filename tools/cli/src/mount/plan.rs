@@ -8,7 +8,7 @@ use d7y_peer::Config;
 use d7y_proto::local::Header;
 use serde::{Deserialize, Serialize};
 
-use crate::source::args::{Choice, Purpose, headers};
+use crate::source::args::{Choice, Purpose};
 use crate::source::found::Found;
 use crate::source::{self, Download, Source, pinned, room};
 
@@ -32,12 +32,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub async fn new(url: &str, choice: &Choice, config: &Config) -> Result<Self> {
+    pub async fn new(url: &str, choice: &Choice, headers: Vec<Header>, config: &Config) -> Result<Self> {
         ensure!(
             TreeProtocol::of(url).is_none_or(TreeProtocol::gives_parts_of_one_version),
             "FTP and SFTP cannot be mounted, because a change to a file is detected only at its end, so two versions could mix; use `d7y get`"
         );
-        let (headers, text) = (headers(&choice.header)?, choice.peer.text()?);
+        let text = choice.peer.text()?;
         let source = Source::new(url, choice, headers.clone(), config)?;
         let files = pinned::files(&source, url, choice, config).await?;
         if let Some(Found { path, .. }) = files.iter().find(|file| file.is_archive) {
@@ -48,16 +48,11 @@ impl Plan {
         let mut largest: Vec<_> =
             (0..files.len()).filter(|number| files[*number].version.bytes > Some(0)).collect();
         largest.sort_by_key(|number| Reverse(files[*number].version.bytes));
-        match choice.purpose {
-            Purpose::Volume => super::volume::check_file_count(files.len())?,
-            _ => largest.truncate(ADMITTED_AHEAD),
-        }
-        let downloads = pinned::admit_all(
-            &source,
-            &source::origin(config)?,
-            largest.iter().map(|number| &files[*number]),
-        )
-        .await?;
+        let (origin, chosen) = (source::origin(config)?, largest.iter().map(|number| &files[*number]));
+        let downloads = match choice.purpose {
+            Purpose::Volume => super::volume::admit_all(&source, &origin, chosen).await?,
+            _ => pinned::admit_all(&source, &origin, chosen.take(ADMITTED_AHEAD)).await?,
+        };
         // The peer admits a volume only if it fits.
         let cache_bytes = match choice.purpose {
             Purpose::Volume => u64::MAX,

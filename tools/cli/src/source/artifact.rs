@@ -42,9 +42,12 @@ pub async fn list(name: &ImageName, origin: &Origin) -> Result<Vec<Found>> {
 }
 
 fn mode(layer: &ArtifactLayer) -> Option<u64> {
-    serde_json::from_str::<serde_json::Value>(layer.annotations.get("org.cncf.model.file.metadata+json")?)
-        .ok()?["mode"]
-        .as_u64()
+    #[derive(serde::Deserialize)]
+    struct Metadata {
+        mode: u64,
+    }
+    let text = layer.annotations.get("org.cncf.model.file.metadata+json")?;
+    serde_json::from_str(text).ok().map(|Metadata { mode }| mode)
 }
 
 /// oras calls every file a tar, and marks the directories.

@@ -21,6 +21,7 @@ use tokio::sync::OnceCell;
 use super::args::Storage;
 use super::download::Download;
 use super::found::{Found, MOST_ENTRIES};
+use super::limits::ListingBudget;
 use super::s3::{S3, exact_path};
 use super::vendor::Vendor;
 
@@ -114,7 +115,7 @@ impl Bucket {
             .context("the key has no file name; give an output path with -o")
     }
 
-    pub async fn list(&self) -> Result<Vec<Found>> {
+    pub async fn list(&self, budget: &ListingBudget) -> Result<Vec<Found>> {
         let prefix = self.file().map_or_else(|| self.key.clone(), |key| key + "/");
         let mut listing = match self.ready().await? {
             Ready::S3(s3) => Listing::new(s3.store(), &prefix),
@@ -122,6 +123,8 @@ impl Bucket {
         };
         let (mut files, mut entries) = (Vec::new(), 0);
         while let Some(page) = listing.next_page().await.map_err(|error| advised(&error, self.advice))? {
+            budget.add_page(listing.page_bytes())?;
+            budget.add_entries(page.len())?;
             // An empty page counts, so that a store cannot send pages for ever.
             entries += page.len().max(1);
             ensure!(
@@ -129,6 +132,7 @@ impl Bucket {
                 "there are more than {MOST_ENTRIES} objects; download one prefix at a time"
             );
             for object in page {
+                budget.add_name(&object.key)?;
                 let path = object
                     .key
                     .strip_prefix(&prefix)
@@ -136,7 +140,10 @@ impl Bucket {
                 // Consoles make an empty object `a/` for a folder.
                 if object.key.ends_with('/') {
                     if object.bytes > 0 {
-                        eprintln!("d7y: skipping {:?}: a file name cannot end with a slash", object.key);
+                        budget.warn(format_args!(
+                            "skipping {:?}: a file name cannot end with a slash",
+                            object.key
+                        ));
                     }
                     continue;
                 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// A listing without end ends here.
 pub const MOST_ENTRIES: usize = 100_000;
 /// Their URLs: so many of the longest would have 1.6 GB.
-const MOST_URL_BYTES: usize = 32 << 20;
+pub const MOST_URL_BYTES: usize = 32 << 20;
 
 /// All entries so far of the directories below one.
 #[derive(Default)]
@@ -123,10 +123,12 @@ pub fn below(path: impl AsRef<Path>) -> Result<PathBuf> {
 
 /// The files that a glob of `include` matches, or all without one, and none of `exclude`. A glob may name a directory.
 pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Result<Vec<Found>> {
-    let (include, exclude, listed) = (GlobSet::new(include)?, GlobSet::new(exclude)?, files.len());
+    let listed = files.len();
     ensure!(listed > 0, "no files are listed at this URL");
-    let has = |globs: &GlobSet, file: &Found| file.path.ancestors().any(|path| globs.is_match(path));
-    files.retain(|file| (include.is_empty() || has(&include, file)) && !has(&exclude, file));
+    let mut matches = matched(&files, include)?.into_iter().zip(matched(&files, exclude)?);
+    files.retain(|_| {
+        matches.next().is_some_and(|(included, excluded)| (included || include.is_empty()) && !excluded)
+    });
     ensure!(!files.is_empty(), "--include and --exclude leave none of the {listed} files");
     // Checked only now, so that --exclude can leave out an object whose key has `..` in it.
     files.iter().filter(|file| !file.is_archive).try_for_each(|file| below(&file.path).map(drop))?;
@@ -137,6 +139,18 @@ pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Resu
         }
         None => Ok(files),
     }
+}
+
+/// Says for each file whether a glob matches it. The globs take turns, because each can fill a cache of 10 MiB.
+fn matched(files: &[Found], globs: &[Glob]) -> Result<Vec<bool>> {
+    let mut matched = vec![false; files.len()];
+    for glob in globs {
+        let glob = GlobSet::new([glob])?;
+        for (file, is_matched) in files.iter().zip(&mut matched) {
+            *is_matched = *is_matched || file.path.ancestors().any(|path| glob.is_match(path));
+        }
+    }
+    Ok(matched)
 }
 
 #[cfg(test)]

@@ -8,12 +8,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use d7y_origin::{Hub, Permission, RepositoryName as Name, Resolved};
+use d7y_origin::{Hub, Incoming, Permission, RepositoryName as Name, Resolved, read_bounded};
 use d7y_peer::Config;
 use d7y_proto::local::Header;
 use d7y_types::{FileVersion, Sha256Digest};
 use http::{HeaderValue, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -24,6 +23,7 @@ use self::cached::Snapshots;
 use super::args::Choice;
 use super::download::Download;
 use super::found::{Found, agreed, below};
+use super::limits::ListingBudget;
 
 /// The description of a repository names all its files.
 const MAX_INFO_BYTES: usize = 64 << 20;
@@ -61,6 +61,7 @@ pub struct Repository {
     name: Name,
     batches: Mutex<Batches>,
     snapshots: Snapshots,
+    budget: ListingBudget,
 }
 
 /// Tells the user why the command pauses.
@@ -72,21 +73,34 @@ impl Repository {
     /// `name` is what follows `hf://`.
     pub fn new(hub: Hub, name: &str, args: &Choice, config: &Config) -> Result<Self> {
         let (name, token) = (Name::parse(name, &args.hf_revision), token(args.hf_token.as_deref()));
-        Self::with_token(hub, name, token, Snapshots::new(args.purpose, config))
+        Self::with_token(hub, name, token, args, config)
     }
 
     /// `name` is what follows `opencsg://`. No token of Hugging Face's goes there.
     pub fn at_opencsg(hub: Hub, name: &str, args: &Choice, config: &Config) -> Result<Self> {
         let (name, token) = (Name::parse(name, &args.hubs.csg_revision), args.hubs.csg_token.clone());
-        Self::with_token(hub, name, token, Snapshots::new(args.purpose, config))
+        Self::with_token(hub, name, token, args, config)
     }
 
-    fn with_token(hub: Hub, name: Option<Name>, token: Option<String>, snapshots: Snapshots) -> Result<Self> {
+    fn with_token(
+        hub: Hub,
+        name: Option<Name>,
+        token: Option<String>,
+        args: &Choice,
+        config: &Config,
+    ) -> Result<Self> {
         let name = name.context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let token = token.filter(|token| !token.trim().is_empty());
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let authorization = authorization.context("the hub's token is more than one line")?;
-        Ok(Self { hub: hub.retrying(report_wait), authorization, name, batches: Mutex::default(), snapshots })
+        Ok(Self {
+            hub: hub.retrying(report_wait),
+            authorization,
+            name,
+            batches: Mutex::default(),
+            snapshots: Snapshots::new(args.purpose, config),
+            budget: ListingBudget::new(config),
+        })
     }
 
     pub fn hub(&self) -> &Hub {
@@ -118,6 +132,7 @@ impl Repository {
         for (whole_path, digest, size) in entries {
             let Some(path) = whole_path.strip_prefix(&directory) else { continue };
             let name = self.file_url(&commit, &whole_path);
+            self.budget.add_name(&name)?;
             if let Some((digest, bytes @ 1..)) = digest.zip(size).filter(|_| needs_signatures) {
                 batches.add(name.clone(), digest, bytes);
             }
@@ -221,24 +236,24 @@ impl Repository {
         let body = json!({"operation": "download", "transfers": ["basic"], "hash_algo": "sha256", "objects": objects});
         let answer = self.hub.post_lfs(url, self.authorization.as_ref(), body.to_string().into()).await?;
         ensure!(answer.status().is_success(), "the hub answers {}", answer.status());
-        let batch: Batch = document(answer).await?;
+        let batch: Batch = document(answer, &self.budget.separate()).await?;
         Ok(batch.signed_urls(&self.hub))
     }
 }
 
 /// A hub's list of files.
-pub async fn document<T: DeserializeOwned>(
-    answer: Response<impl BodyExt<Error: std::error::Error + Send + Sync + 'static>>,
-) -> Result<T> {
+pub async fn document<T: DeserializeOwned>(answer: Response<Incoming>, budget: &ListingBudget) -> Result<T> {
     if let Some(redirect) = redirect(&answer) {
         bail!("the hub answers {}; {redirect}", answer.status());
     }
-    let text =
-        tokio::time::timeout(INFO_TIMEOUT, Limited::new(answer.into_body(), MAX_INFO_BYTES).collect()).await;
+    let limit = budget.page_limit(MAX_INFO_BYTES);
+    let text = tokio::time::timeout(INFO_TIMEOUT, read_bounded(answer.into_body(), limit)).await;
     let text = text
         .context("timed out reading the hub's list of files")?
-        .map_err(|error| anyhow!("failed to read the hub's list of files: {error}"))?;
-    serde_json::from_slice(&text.to_bytes()).context("the endpoint's response is not that of a model hub")
+        .map_err(|error| anyhow!("failed to read the hub's list of files: {error}"))?
+        .with_context(|| format!("the hub's response has more than {limit} bytes"))?;
+    budget.add_json_page(&text)?;
+    serde_json::from_slice(&text).context("the endpoint's response is not that of a model hub")
 }
 
 /// Describes a redirect that leaves the hub's endpoint. It is not followed, because the token is for the endpoint only.

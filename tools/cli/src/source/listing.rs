@@ -8,12 +8,14 @@ use d7y_origin::{FileAccess, Origin, OriginError, keeps_credentials};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use globset::GlobSet;
-use html5gum::{Token, Tokenizer};
+use html5gum::emitters::callback::{CallbackEmitter, CallbackEvent};
+use html5gum::{Span, Tokenizer};
 use percent_encoding::{CONTROLS, percent_encode};
 use url::Url;
 
 use super::download::Download;
 use super::found::{Found, ListingSize, file_name};
+use super::limits::ListingBudget;
 
 const MOST_PAGE_BYTES: usize = 32 << 20;
 /// Each costs one or two round trips.
@@ -22,9 +24,14 @@ const LINKS_AT_ONCE: usize = 16;
 const SORT_PARAMETERS: [&str; 11] = ["C", "O", "F", "V", "N", "M", "S", "D", "sort", "order", "layout"];
 
 /// Does not read the directories that `exclude` matches.
-pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSet) -> Result<Vec<Found>> {
+pub async fn files_below(
+    directory: &Download,
+    origin: &Origin,
+    exclude: &GlobSet,
+    budget: &ListingBudget,
+) -> Result<Vec<Found>> {
     let (url, access) = directory.request()?;
-    let site = Site { origin, access };
+    let site = Site { origin, access, budget };
     let asked = with_slash(Url::parse(&url)?);
     let first = site.top_page(&asked).await.map_err(|error| match error.downcast_ref::<OriginError>() {
         Some(OriginError::NoFile { .. }) => {
@@ -38,13 +45,13 @@ pub async fn files_below(directory: &Download, origin: &Origin, exclude: &GlobSe
     loop {
         if let Some(Page { directory, links, has_more_pages }) = page.take() {
             if has_more_pages {
-                eprintln!(
-                    "d7y: files may be missing: {directory} links to itself with a query, such as a next page, which -r does not follow"
-                );
+                budget.warn(format_args!(
+                    "files may be missing: {directory} links to itself with a query, such as a next page, which -r does not follow"
+                ));
             } else if links.is_empty() && directory != top {
-                eprintln!(
-                    "d7y: skipping {directory}: it is empty, or its index page does not link to its files"
-                );
+                budget.warn(format_args!(
+                    "skipping {directory}: it is empty, or its index page does not link to its files"
+                ));
             }
             for link in links {
                 let Some(path) = path_below(&top, &link) else { continue };
@@ -91,6 +98,7 @@ fn with_distinct_names(mut files: Vec<Found>) -> Vec<Found> {
 struct Site<'a> {
     origin: &'a Origin,
     access: FileAccess,
+    budget: &'a ListingBudget,
 }
 
 enum Entry {
@@ -157,7 +165,7 @@ impl Site<'_> {
         let is_document = [".html", ".htm"].iter().any(|end| link.path().to_ascii_lowercase().ends_with(end));
         for url in [Some(link), (!is_document).then_some(&directory)].into_iter().flatten() {
             let mut page = match self.html(url).await {
-                Ok(Some(html)) => Page::parse(&html, url)?,
+                Ok(Some(html)) => Page::parse(&html, url, self.budget)?,
                 Ok(None) | Err(OriginError::NoFile { .. }) => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -178,13 +186,14 @@ impl Site<'_> {
     }
 
     async fn page(&self, url: &Url) -> Result<Page> {
+        let limit = self.budget.page_limit(MOST_PAGE_BYTES);
         let too_long = || {
             format!(
-                "{} is too large for a directory listing: it has more than {MOST_PAGE_BYTES} bytes",
+                "{} is too large for a directory listing: it has more than {limit} bytes",
                 without_query(url)
             )
         };
-        Page::parse(&self.html(url).await?.with_context(too_long)?, url)
+        Page::parse(&self.html(url).await?.with_context(too_long)?, url, self.budget)
     }
 
     /// `None` if it is too long for an index page.
@@ -192,7 +201,7 @@ impl Site<'_> {
         let (mut stream, mut html) = (self.origin.open_url(url.as_str(), &self.access)?, Vec::new());
         while let Some(bytes) = stream.next().await {
             html.extend_from_slice(&bytes?);
-            if html.len() > MOST_PAGE_BYTES {
+            if html.len() > self.budget.page_limit(MOST_PAGE_BYTES) {
                 return Ok(None);
             }
         }
@@ -201,31 +210,34 @@ impl Site<'_> {
 }
 
 impl Page {
-    fn parse(html: &[u8], url: &Url) -> Result<Self> {
+    fn parse(html: &[u8], url: &Url, budget: &ListingBudget) -> Result<Self> {
+        budget.add_page(html.len())?;
         let is_index = url.path().rsplit('/').next().is_some_and(|name| name.starts_with("index."));
         let directory = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
         let (mut page, mut base) =
             (Self { directory, links: Vec::new(), has_more_pages: false }, url.clone());
         // Each link repeats the directory's URL, however short it is in the page.
         let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
-        for token in Tokenizer::new(html) {
-            let Ok(Token::StartTag(tag)) = token else { continue };
-            let Some(target) = tag.attributes.get(&b"href"[..]) else { continue };
+        for (tag, target) in hrefs(html) {
             // A page may be in any encoding, and the server expects its own bytes back.
             let target = percent_encode(target.trim_ascii(), CONTROLS).to_string();
             let Ok(mut link) = base.join(&target) else { continue };
             link.set_fragment(None);
             let is_this_page =
                 link.origin() == url.origin() && [url.path(), page.directory.path()].contains(&link.path());
-            page.has_more_pages |=
-                tag.name.as_slice() == b"a" && is_this_page && selects_other_files(&link, url);
+            page.has_more_pages |= tag == b"a" && is_this_page && selects_other_files(&link, url);
             // The query of a directory or of this page is not followed. The query of a file may select its content.
             if is_directory(&link) || [url.path(), base.path()].contains(&link.path()) {
                 link.set_query(None);
             }
-            match tag.name.as_slice() {
-                b"base" => base = link,
+            match tag.as_slice() {
+                b"base" => {
+                    budget.add_name(link.as_str())?;
+                    base = link;
+                }
                 b"a" if path_below(&page.directory, &link).is_some() && seen.insert(link.clone()) => {
+                    budget.add_entries(1)?;
+                    budget.add_name(link.as_str())?;
                     size.add(link.as_str())?;
                     page.links.push(link);
                 }
@@ -234,6 +246,25 @@ impl Page {
         }
         Ok(page)
     }
+}
+
+/// The name and the first `href` of each start tag that has one. The default tokens would keep all of a tag's attributes and syntax
+/// errors, in up to 80 times its length.
+fn hrefs(html: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    let (mut tag, mut href, mut is_in_href) = (Vec::new(), None::<Vec<u8>>, false);
+    let emitter = CallbackEmitter::new(move |event: CallbackEvent<'_>, _: Span<()>| {
+        match event {
+            CallbackEvent::OpenStartTag { name } => (tag, href) = (name.to_vec(), None),
+            CallbackEvent::AttributeName { name } => is_in_href = name == b"href" && href.is_none(),
+            CallbackEvent::AttributeValue { value } if is_in_href => {
+                href.get_or_insert_default().extend(value)
+            }
+            CallbackEvent::CloseStartTag { .. } => return Some((std::mem::take(&mut tag), href.take()?)),
+            _ => {}
+        }
+        None
+    });
+    Tokenizer::new_with_emitter(html, emitter).flatten()
 }
 
 /// True when `link` has a query parameter that `page` lacks, and that does not only sort the listing.
@@ -287,7 +318,7 @@ mod tests {
             <A HREF="./sub/">sub</A><a href="/p%75b/c&amp;d">c</a><a href=/other/e>e</a><a href="http://h:2/pub/f">f</a>
             <a name="x"><a href="mailto:a@h"><!-- <a href="g"> --><a href="..%2f..%2fetc"><a href="sub/%2e%2e/%2e%2e/x">
             <a href="/public"><base href="/pub/sub/"><a href="h">"#;
-        let links = Page::parse(page, &top).unwrap().links;
+        let links = Page::parse(page, &top, &ListingBudget::default()).unwrap().links;
         let found: Vec<_> = links.iter().filter_map(|link| path_below(&top, link)).collect();
         assert_eq!(found, ["a b.bin", "sub", "c&d", "..%2F..%2Fetc", "sub/h"].map(PathBuf::from));
     }
@@ -305,7 +336,8 @@ mod tests {
             ("file?id=2", false),
             ("../?page=2", false),
         ] {
-            let page = Page::parse(format!("<a href='{link}'>").as_bytes(), &url).unwrap();
+            let page = Page::parse(format!("<a href='{link}'>").as_bytes(), &url, &ListingBudget::default())
+                .unwrap();
             assert_eq!(page.has_more_pages, expected, "{link}");
         }
     }

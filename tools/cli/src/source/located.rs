@@ -7,6 +7,7 @@ use d7y_origin::{DirectFile, FileAccess, Origin, Renewal, SignedUrl};
 use futures_util::FutureExt;
 
 use super::found::Found;
+use super::limits::MAX_URL_BYTES;
 use super::{Download, Source};
 
 pub struct Located {
@@ -57,10 +58,12 @@ impl Located {
 
 fn renewal(source: &Arc<Source>, found: &Found, first: &Download) -> Renewal {
     let (asked, digest) = (Arc::new((source.clone(), found.clone())), first.digest);
+    // A mount keeps a URL for each file, so an origin must not make them grow.
+    let limit = MAX_URL_BYTES.max(2 * first.url.len());
     Box::new(move || {
         let asked = asked.clone();
         let locate = async move {
-            let new = asked.0.locate(&asked.1).await.ok()?;
+            let new = asked.0.locate(&asked.1).await.ok().filter(|new| new.url.len() <= limit)?;
             // The digest differs when a branch has moved.
             new.digest.is_none_or(|new| Some(new) == digest).then_some(new.url)
         };

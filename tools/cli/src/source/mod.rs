@@ -8,6 +8,7 @@ mod download;
 pub mod found;
 mod hub;
 mod input_file;
+pub mod limits;
 mod listing;
 mod located;
 mod modelscope;
@@ -39,6 +40,7 @@ use self::args::{Choice, Purpose};
 use self::bucket::{Bucket, SCHEMES};
 use self::found::{Found, agreed, file_name, file_name_of, name_of};
 use self::hub::Repository;
+use self::limits::{ListingBudget, OverLimit};
 use self::modelscope::Model;
 
 pub enum Source {
@@ -78,12 +80,9 @@ impl Source {
                 let hub = Hub::new(&args.hubs.csg_base_url, forwarder()?)?;
                 Self::Hub(Box::new(Repository::at_opencsg(hub, name, args, config)?))
             }
-            "ms" | "modelscope" => Self::ModelScope(Box::new(Model::new(
-                name,
-                &args.hubs,
-                &config.hub.modelscope_endpoint,
-                forwarder()?,
-            )?)),
+            "ms" | "modelscope" => {
+                Self::ModelScope(Box::new(Model::new(name, &args.hubs, config, forwarder()?)?))
+            }
             "oci" => Self::Artifact(name.parse()?),
             scheme if SCHEMES.contains(&scheme) => {
                 Self::Bucket(Box::new(Bucket::new(scheme, name, &args.storage, forwarder()?)?))
@@ -124,7 +123,11 @@ impl Source {
             // S3 answers 403 for a missing key if the caller may list only a prefix.
             matches!(found, Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. })).then_some(())
         };
-        is_missing.await.is_some() && bucket.list().await.is_ok_and(|files| !files.is_empty())
+        if is_missing.await.is_none() {
+            return false;
+        }
+        let listed = bucket.list(&ListingBudget::new(config)).await;
+        listed.map_or_else(|error| error.is::<OverLimit>(), |files| !files.is_empty())
     }
 
     /// The local name of the one file that `url` names. Keys and paths of hubs are not percent-encoded.
@@ -161,17 +164,23 @@ impl Source {
     /// Those of all files that the flags leave.
     pub async fn choose(&self, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
         ensure!(choice.digest.is_none(), "--digest applies to a single file; use --checksums for several");
-        let files = self.list(config, &GlobSet::new(&choice.exclude)?).await?;
+        let exclude = match choice.purpose {
+            Purpose::Volume => limits::glob_set(&choice.exclude)?,
+            _ => GlobSet::new(&choice.exclude)?,
+        };
+        let files = self.list(config, &exclude).await?;
         found::choose(files, &choice.include, &choice.exclude)
     }
 
     async fn list(&self, config: &Config, exclude: &GlobSet) -> Result<Vec<Found>> {
         match self {
-            Self::Web(top) => listing::files_below(top, &origin(config)?, exclude).await,
+            Self::Web(top) => {
+                listing::files_below(top, &origin(config)?, exclude, &ListingBudget::new(config)).await
+            }
             Self::Tree(top) => tree::files_below(top, &origin(config)?, exclude).await,
             Self::List(text, _) => input_file::parse(text),
             Self::Hub(repository) => repository.list().await,
-            Self::Bucket(bucket) => bucket.list().await,
+            Self::Bucket(bucket) => bucket.list(&ListingBudget::new(config)).await,
             Self::ModelScope(model) => model.list().await,
             Self::Artifact(name) => artifact::list(name, &origin(config)?).await,
         }

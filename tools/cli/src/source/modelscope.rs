@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Forwarder, Hub, RepositoryName as Name};
+use d7y_peer::Config;
 use d7y_proto::local::Header;
 use d7y_types::FileVersion;
 use http::header::COOKIE;
@@ -13,6 +14,7 @@ use serde::Deserialize;
 use super::download::Download;
 use super::found::{Found, below};
 use super::hub::{HubFlags, document, report_wait};
+use super::limits::ListingBudget;
 
 /// The hub cuts a longer listing off, and does not say so.
 const MOST_LISTED: usize = 3000;
@@ -22,6 +24,7 @@ pub struct Model {
     forwarder: Arc<Forwarder>,
     cookie: Option<String>,
     name: Name,
+    budget: ListingBudget,
 }
 
 #[derive(Deserialize)]
@@ -49,7 +52,7 @@ struct Entry {
 
 impl Model {
     /// `name` is what follows `ms://`. The token is where ModelScope's own client looks for it.
-    pub fn new(name: &str, flags: &HubFlags, endpoint: &str, forwarder: Arc<Forwarder>) -> Result<Self> {
+    pub fn new(name: &str, flags: &HubFlags, config: &Config, forwarder: Arc<Forwarder>) -> Result<Self> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         // Unless it names a peer, the token is for the hub that it names.
         let named = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
@@ -58,10 +61,12 @@ impl Model {
         let name = Name::parse(name, &flags.ms_revision)
             .filter(|name| name.kind == "models")
             .context("expected a model as ms://ORG/NAME[@REVISION][/PATH]")?;
+        let endpoint = &config.hub.modelscope_endpoint;
         Ok(Self {
             hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?.retrying(report_wait),
             forwarder,
             name,
+            budget: ListingBudget::new(config),
             cookie: token.map(|token| format!("m_session_id={}", token.trim())),
         })
     }
@@ -99,7 +104,7 @@ impl Model {
                 answer.status()
             );
         }
-        let Answer { data: Listing { files } } = document(answer).await?;
+        let Answer { data: Listing { files } } = document(answer, &self.budget).await?;
         ensure!(
             files.len() != MOST_LISTED,
             "ModelScope lists only {MOST_LISTED} files, and this model may have more"
@@ -109,13 +114,12 @@ impl Model {
 
     fn found(&self, entry: &Entry, place: &str) -> Result<Found> {
         let revision = if entry.revision.is_empty() { &self.name.revision } else { &entry.revision };
+        let url = self.url(&["repo"], [("Revision", revision), ("FilePath", &entry.path)]);
+        self.budget.add_name(&url)?;
         Ok(Found {
             digest: format!("sha256:{}", entry.sha256).parse().ok(),
             version: FileVersion { bytes: Some(entry.size), ..FileVersion::default() },
-            ..Found::new(
-                self.url(&["repo"], [("Revision", revision), ("FilePath", &entry.path)]),
-                below(place)?,
-            )
+            ..Found::new(url, below(place)?)
         })
     }
 

@@ -8,12 +8,12 @@ use d7y_peer::Config;
 use d7y_types::FileVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::source::args::Choice;
+use crate::source::args::{Choice, Purpose};
 use crate::source::found::{self, Found};
-use crate::source::{self, Download, Source};
+use crate::source::{self, Download, Source, limits};
 
 /// Files about which the origin is asked at once.
-const SIDE_BY_SIDE: usize = 16;
+pub const SIDE_BY_SIDE: usize = 16;
 const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified that identifies its version, so two versions could mix; use `d7y get`";
 
 /// Sorted by path, and each with its length.
@@ -31,11 +31,18 @@ pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config)
             files
         }
     };
+    let is_volume = choice.purpose == Purpose::Volume;
+    if is_volume {
+        limits::check_files(&files)?;
+    }
     files.sort_by(|one, other| one.path.cmp(&other.path));
     let fixing = files.into_iter().map(async |mut file| {
         file.digest =
             found::agreed([checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?, file.digest])?;
         fix(&mut file, source, &origin).await.with_context(|| format!("{:?}", file.path))?;
+        if is_volume {
+            limits::check_version(&file.version)?;
+        }
         Ok(file)
     });
     stream::iter(fixing).buffered(SIDE_BY_SIDE).try_collect().await

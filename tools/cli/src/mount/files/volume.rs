@@ -18,8 +18,6 @@ use super::{ANSWER_TIMEOUT, Files, Mounted, RETRY_EVERY};
 const FILES_AT_ONCE: usize = 16;
 /// The pause before a failed download is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
-/// It has to fit into an Event.
-const MAX_ERROR_CHARS: usize = 700;
 
 /// The download of one file.
 #[derive(Default)]
@@ -51,7 +49,7 @@ impl Files {
                     ClientError::Refused { message, .. } => message,
                     other => other.to_string(),
                 };
-                self.progress.lock().admission = Admission::Refused(reason);
+                self.progress.lock().admission = Admission::Refused(self.policy.redactor.clean(&reason));
                 return;
             }
             held => held.ok(),
@@ -133,9 +131,10 @@ impl Files {
             self.stored(file).await;
         }
         let mut arrival = file.arrival.lock();
-        arrival.error = whole.as_ref().err().map(|error| {
-            format!("{}: {error:#}", file.found.path.display()).chars().take(MAX_ERROR_CHARS).collect()
-        });
+        arrival.error = whole
+            .as_ref()
+            .err()
+            .map(|error| self.policy.redactor.clean(&format!("{}: {error:#}", file.found.path.display())));
         if whole.is_ok() {
             arrival.bytes = file.found.version.bytes.unwrap_or_default();
         }

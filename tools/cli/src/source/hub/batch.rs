@@ -13,10 +13,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use url::Url;
 
+use crate::source::limits::MAX_URL_BYTES;
+
 /// The batch size of git-lfs.
 const BATCH_FILES: usize = 100;
 /// An older URL is not used, so that a download begins with most of the URL's lifetime left.
 const FRESH_FOR: Duration = Duration::from_secs(60);
+/// The URLs of excluded files are never taken. So all URLs are dropped each time that this many bytes of them have arrived.
+const MAX_SIGNED_BYTES: usize = 16 << 20;
 
 /// The large files of a listing that have not been located yet.
 #[derive(Default)]
@@ -24,6 +28,7 @@ pub struct Batches {
     files: Vec<LargeFile>,
     /// Indexes into `files`, by the file's URL at the hub.
     waiting: HashMap<String, usize>,
+    signed_bytes: usize,
 }
 
 struct LargeFile {
@@ -81,9 +86,15 @@ impl Batches {
                 *self = Batches::default();
                 return None;
             };
+            if self.signed_bytes > MAX_SIGNED_BYTES {
+                self.files.iter_mut().for_each(|file| file.signed = None);
+                self.signed_bytes = 0;
+            }
             for at in chosen {
                 let file = &mut self.files[at];
-                file.signed = Some((Instant::now(), urls.get(&file.digest.to_hex()).cloned()));
+                let url = urls.get(&file.digest.to_hex());
+                self.signed_bytes += url.map_or(0, String::len);
+                file.signed = Some((Instant::now(), url.cloned()));
             }
         }
         let file = &mut self.files[at];
@@ -103,8 +114,26 @@ fn signed_url(hub: &Hub, object: &Value) -> Option<(String, String)> {
     let download = &object["actions"]["download"];
     let url = Url::parse(download["href"].as_str()?).ok()?;
     let is_usable = matches!(url.scheme(), "http" | "https")
+        && url.as_str().len() <= MAX_URL_BYTES
         && hub.path_of(&url).is_none()
         && download["header"].as_object().is_none_or(serde_json::Map::is_empty)
         && download["expires_in"].as_u64().is_none_or(|seconds| seconds > FRESH_FOR.as_secs());
     Some((object["oid"].as_str().filter(|_| is_usable)?.to_owned(), url.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn urls_of_excluded_files_do_not_pile_up() {
+        let (mut batches, digest) = (Batches::default(), Sha256Digest([1; 32]));
+        (0..5000).for_each(|number| batches.add(number.to_string(), digest, 1));
+        for number in (0..5000).step_by(BATCH_FILES) {
+            let urls = HashMap::from([(digest.to_hex(), "a".repeat(MAX_URL_BYTES))]);
+            assert!(batches.signed(&number.to_string(), |_| async { Ok(urls) }).await.is_some());
+        }
+        let kept = batches.files.iter().filter(|file| file.signed.is_some()).count();
+        assert!(kept <= MAX_SIGNED_BYTES / MAX_URL_BYTES + BATCH_FILES, "{kept}");
+    }
 }

@@ -14,6 +14,8 @@ use super::{Repository, document};
 const MAX_PAGES: usize = 20_000;
 const MAX_FILES: usize = 1_000_000;
 const MAX_PATH_BYTES: usize = 128 << 20;
+/// The URL of each file repeats the commit. A SHA-256 has 64 digits.
+const MAX_COMMIT_BYTES: usize = 128;
 
 #[derive(Deserialize)]
 pub struct Entry {
@@ -53,7 +55,12 @@ impl Repository {
         let url = self.api(&["revision", &self.name.revision], "expand=sha");
         let (_, answer) = self.hub.ask(Method::GET, url, self.authorization.as_ref()).await?;
         self.check(&answer)?;
-        Ok(document::<Revision>(answer).await?.sha)
+        let Revision { sha } = document(answer, &self.budget).await?;
+        ensure!(
+            sha.len() <= MAX_COMMIT_BYTES,
+            "the hub names a commit of more than {MAX_COMMIT_BYTES} bytes"
+        );
+        Ok(sha)
     }
 
     /// All files of the commit below the named directory.
@@ -62,6 +69,7 @@ impl Repository {
         let mut next = Some(self.api(&parts, "recursive=true&expand=false"));
         let (mut files, mut pages, mut path_bytes) = (Vec::new(), HashSet::new(), 0);
         while let Some(url) = next {
+            self.budget.add_name(url.as_str())?;
             ensure!(
                 pages.insert(url.clone()),
                 "the hub's list of files links to a page that it has already sent"
@@ -72,7 +80,8 @@ impl Repository {
             }
             self.check(&answer)?;
             next = self.hub.next_page(&url, answer.headers())?;
-            let page: Vec<Entry> = document(answer).await?;
+            let page: Vec<Entry> = document(answer, &self.budget).await?;
+            self.budget.add_entries(page.len())?;
             path_bytes += page.iter().map(|entry| entry.path.len()).sum::<usize>();
             files.extend(page.into_iter().filter(|entry| entry.kind.as_deref() != Some("directory")));
             ensure!(
@@ -88,7 +97,7 @@ impl Repository {
         let (_, answer) = self.hub.ask(Method::GET, url, self.authorization.as_ref()).await?;
         self.check(&answer)?;
         eprintln!("d7y: this hub has no tree API, so the list of a very large repository may be incomplete");
-        Ok(document::<Siblings>(answer).await?.siblings)
+        Ok(document::<Siblings>(answer, &self.budget).await?.siblings)
     }
 
     fn api(&self, rest: &[&str], query: &str) -> Url {
