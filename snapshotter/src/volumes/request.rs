@@ -16,6 +16,14 @@ const STS_AUDIENCE: &str = "sts.amazonaws.com";
 const COMMON_ATTRIBUTES: [&str; 4] = ["source", "complete", "include", "exclude"];
 /// The Secret's key for an HTTP origin. It is a header, and no variable.
 const AUTHORIZATION: &str = "Authorization";
+/// Enough for a signed URL.
+const MAX_ATTRIBUTE_BYTES: usize = 8 << 10;
+/// A value of the Secret. The key of a Google service account has about 2.4 kB.
+const MAX_SECRET_BYTES: usize = 16 << 10;
+/// The patterns with wildcards in `include`, and in `exclude`. Each is matched against every listed path.
+const MAX_GLOBS: usize = 32;
+/// A source or a name leaves room for the cause in an Event.
+const MAX_SHOWN_CHARS: usize = 200;
 
 struct Origin {
     schemes: &'static [&'static str],
@@ -112,7 +120,8 @@ impl MountRequest {
         let source =
             value("source").ok_or("volumeAttributes needs a source, such as hf://ORG/NAME@REVISION")?;
         let origin = origin_of(source)?;
-        origin.check_names(attributes)?;
+        origin.check_attributes(attributes)?;
+        check_login(source, origin)?;
         let [namespace, name, uid] = ["pod.namespace", "pod.name", "pod.uid"].map(of_kubelet);
         let mut request =
             Self { pod: PodName { namespace, name, uid }, source: source.to_owned(), ..Self::default() };
@@ -121,6 +130,9 @@ impl MountRequest {
             .map_err(|_| r#"the attribute complete must be "true" or "false""#)?;
         for name in ["include", "exclude"] {
             let patterns = volume::patterns(value(name).unwrap_or_default());
+            if patterns.iter().filter(|pattern| pattern.contains(['*', '?', '[', '{'])).count() > MAX_GLOBS {
+                return Err(format!("the attribute {name} can have {MAX_GLOBS} patterns with wildcards"));
+            }
             request.flags.extend(patterns.iter().map(|pattern| format!("--{name}={pattern}")));
         }
         for (setting, value) in
@@ -162,12 +174,15 @@ impl MountRequest {
         Sha256Digest::of_fields([fields]).to_hex()
     }
 
-    /// The source without a login or a query, either of which may be a secret.
+    /// The source without a login, a query or a fragment, each of which may be a secret.
     pub fn shown_source(&self) -> String {
         let (scheme, rest) = self.source.split_once("://").unwrap_or_default();
-        let rest = rest.split('?').next().unwrap_or_default();
+        let rest = rest.split(['?', '#']).next().unwrap_or_default();
         let host_end = rest.find('/').unwrap_or(rest.len());
-        format!("{scheme}://{}", &rest[rest[..host_end].rfind('@').map_or(0, |at| at + 1)..])
+        format!(
+            "{scheme}://{:.MAX_SHOWN_CHARS$}",
+            &rest[rest[..host_end].rfind('@').map_or(0, |at| at + 1)..]
+        )
     }
 
     fn add_secret(&mut self, origin: &Origin, secret: &HashMap<String, String>) -> Result<(), String> {
@@ -186,6 +201,9 @@ impl MountRequest {
         }
         for key in origin.keys.iter().chain(origin.optional_keys) {
             match secret.get(*key).map(|value| value.trim()).filter(|value| !value.is_empty()) {
+                Some(value) if value.len() > MAX_SECRET_BYTES => {
+                    return Err(format!("{key} in the Secret has more than {MAX_SECRET_BYTES} bytes"));
+                }
                 Some(value) if *key != AUTHORIZATION => drop(self.environment.insert(key, value.to_owned())),
                 Some(value) if !value.contains(char::is_control) => {
                     self.headers = format!("{key}: {value}\n")
@@ -203,14 +221,33 @@ impl MountRequest {
 }
 
 impl Origin {
-    fn check_names(&self, attributes: &HashMap<String, String>) -> Result<(), String> {
+    fn check_attributes(&self, attributes: &HashMap<String, String>) -> Result<(), String> {
         let known: Vec<_> =
             COMMON_ATTRIBUTES.into_iter().chain(self.attributes.iter().map(|(name, _)| *name)).collect();
-        match attributes.keys().find(|name| !name.starts_with(KUBELET) && !known.contains(&name.as_str())) {
-            Some(name) => Err(format!("{name:?} is no attribute of this source; use {}", known.join(", "))),
-            None => Ok(()),
+        for (name, value) in attributes.iter().filter(|(name, _)| !name.starts_with(KUBELET)) {
+            if !known.contains(&name.as_str()) {
+                let name = format!("{name:.MAX_SHOWN_CHARS$}");
+                return Err(format!("{name:?} is no attribute of this source; use {}", known.join(", ")));
+            }
+            if value.len() > MAX_ATTRIBUTE_BYTES {
+                return Err(format!("the attribute {name} has more than {MAX_ATTRIBUTE_BYTES} bytes"));
+            }
         }
+        Ok(())
     }
+}
+
+/// Refuses a login that would be taken for a host, a bucket or a path, and so be shown in an Event.
+fn check_login(source: &str, origin: &Origin) -> Result<(), String> {
+    let rest = source.split_once("://").unwrap_or_default().1;
+    let rest = rest.split("@sha256:").next().unwrap_or_default();
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let port = authority.rsplit(['@', ']']).next().and_then(|host| host.split_once(':'));
+    let is_cut = rest.contains('@') && port.is_some_and(|(_, port)| port.parse::<u16>().is_err());
+    if is_cut || (authority.contains('@') && !origin.schemes.contains(&"https")) {
+        return Err("only an http(s) source may contain a login, which must be percent-encoded; use nodePublishSecretRef".to_owned());
+    }
+    Ok(())
 }
 
 fn origin_of(source: &str) -> Result<&'static Origin, String> {
@@ -261,6 +298,12 @@ mod tests {
             ("source=gs://b/m/", "", "GOOGLE_SERVICE_ACCOUNT_KEY"),
             ("source=abs://b/m/", "AZURE_STORAGE_ACCOUNT_NAME=a", "no valid AZURE_STORAGE_ACCOUNT_KEY"),
             ("source=oci://r/m:1", ".dockerconfigjson={}", "image volume"),
+            ("source=s3://id:sec/ret@b/m/", "", "percent-encoded"),
+            ("source=https://me:pass?word@host/a", "", "percent-encoded"),
+            ("source=hf://token@org/m", "", "only an http(s) source"),
+            (&format!("source=hf://org/{}", "m".repeat(8192)), "", "source has more than 8192 bytes"),
+            (&format!("source=hf://org/m exclude={}", "*a,".repeat(33)), "", "32 patterns"),
+            ("source=hf://org/m", &format!("HF_TOKEN={}", "a".repeat(16385)), "more than 16384 bytes"),
         ] {
             let error = parse(attributes, secret).err().unwrap_or_default();
             assert!(error.contains(words), "{attributes}: {error}");
@@ -288,9 +331,12 @@ mod tests {
 
     #[test]
     fn a_shown_source_has_no_secret() {
-        for (source, shown) in
-            [("https://u:p@host/a@b?sig", "https://host/a@b"), ("hf://org/m@v1", "hf://org/m@v1")]
-        {
+        for (source, shown) in [
+            ("https://u:p@host/a@b?sig", "https://host/a@b"),
+            ("hf://org/m@v1", "hf://org/m@v1"),
+            ("https://[fd00::1]:8/a@b#token", "https://[fd00::1]:8/a@b"),
+            ("oci://r:5000/m:v1@sha256:0a", "oci://r:5000/m:v1@sha256:0a"),
+        ] {
             assert_eq!(parse(&format!("source={source}"), "").unwrap().shown_source(), shown);
         }
     }
