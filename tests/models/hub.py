@@ -3,7 +3,8 @@
 usage: hub.py DIRECTORY HOST [BYTES PER SECOND AND CONNECTION]
 
 DIRECTORY/ORG/NAME are the repositories. Files that end with .bin, .safetensors or .gguf are in Git LFS.
-The hub is at port 8100. Those named gated* need a token from the file DIRECTORY/tokens.
+The hub is at port 8100. A file NAME.claims beside NAME holds the sha256 that the hub states for it.
+Repositories named gated* need a token from the file DIRECTORY/tokens.
 Its storage, the buckets ORG and STS are at port 8101. The role NAMESPACE trusts that namespace's service accounts.
 While DIRECTORY/fault exists, both ports answer with the status in it.
 The variable FIRST_BYTE_MS delays each response.
@@ -39,7 +40,8 @@ def hashed(path, _changed):
 
 
 def sha256(path):
-    return hashed(path, path.stat().st_mtime_ns)
+    claim = Path(f"{path}.claims")
+    return claim.read_text().strip() if claim.exists() else hashed(path, path.stat().st_mtime_ns)
 
 
 def is_large(path):

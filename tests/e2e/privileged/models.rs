@@ -106,6 +106,16 @@ fn a_pinned_model_loads_without_its_hub() {
 }
 
 #[test]
+fn volume_sources_past_a_limit_fail_within_bounded_memory() {
+    check("volume-sources", &[]);
+}
+
+#[test]
+fn volumes_reveal_no_credential_private_file_or_port_of_the_node() {
+    check("volume-secrets", &[]);
+}
+
+#[test]
 fn a_model_that_exceeds_the_cache_costs_one_copy() {
     check("oversize", &[]);
 }
