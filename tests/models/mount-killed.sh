@@ -22,7 +22,7 @@ goes_on() { await flows $(($(received one seed) + 500000)) && for reader in $rea
 goes_on; kill -9 "$(server)"
 goes_on; crash one; start one
 goes_on; crash seed; start seed
-goes_on; stat -f m >/dev/null; kill -9 "$keeper"
+goes_on; is "$(stat -fc %b m)" = 0; kill -9 "$keeper"
 goes_on; hurry seed
 for reader in $readers; do wait "$reader"; done
 

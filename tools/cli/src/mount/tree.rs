@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use d7y_command::table::amount;
 use d7y_fuse::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
-    ReadReply, Statistics, Timestamp,
+    ReadReply, Timestamp,
 };
 use d7y_snapshotter::volumes::PROGRESS_ATTRIBUTE;
 use d7y_types::ByteRange;
@@ -179,14 +179,5 @@ impl Filesystem for Served {
             true if node != NodeId::ROOT || name != PROGRESS_ATTRIBUTE => Err(Errno::NO_DATA),
             true => serde_json::to_vec(&self.files.progress()).map(Cow::Owned).map_err(|_| Errno::IO),
         }
-    }
-
-    fn statfs(&self) -> Result<Statistics, Errno> {
-        let usual = Statistics::default();
-        Ok(Statistics {
-            blocks: self.tree.bytes().div_ceil(usual.block_bytes.into()),
-            files: self.tree.sizes.len() as u64,
-            ..usual
-        })
     }
 }
