@@ -5,6 +5,8 @@
 source "$(dirname "$0")/steps.sh"
 # shellcheck source=volumes.sh
 source "$HERE/volumes.sh"
+# shellcheck source=own-node.sh
+source "$HERE/own-node.sh"
 OLD=$(cut -c -8 "$HERE/../compat/release.txt")
 
 generations() { kubectl -n d7y get daemonsets,deployments,statefulsets -o 'jsonpath={.items[*].metadata.generation}'; }
@@ -41,6 +43,7 @@ reads app app
 deploy later later
 is "$(layers later | grep -c 'lowerdir=/run/d7y/')" = 2
 reads later later
+agent_changes_only_its_own_keys
 
 step "helm uninstall"
 uninstall

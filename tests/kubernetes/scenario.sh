@@ -4,6 +4,8 @@
 export DISCARD=n1
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
+# shellcheck source=own-node.sh
+source "$HERE/own-node.sh"
 
 step "Push d7y's image, and start a Deployment without d7y"
 publish
@@ -25,6 +27,9 @@ reads kept old
 kubectl delete deployment kept >/dev/null
 await_swarm n1 n2
 has '^n1 +node +valid' in_manager d7y cluster hosts
+
+step "An agent can change only d7y's keys of its own Node"
+agent_changes_only_its_own_keys
 
 step "A Deployment starts lazily on both nodes"
 deploy first first
@@ -65,7 +70,7 @@ step "helm uninstall, after the registry has deleted an image that pods use"
 untag app
 uninstall
 for node in n1 n2; do is -z "$(condition $node status)"; done
-is -z "$(kubectl get csidrivers -o name)"
+is -z "$(kubectl get csidrivers,validatingadmissionpolicies,validatingadmissionpolicybindings -o name)"
 reads app app
 reads old old
 # The manager, the scheduler and the seed are gone, which is no fault now.

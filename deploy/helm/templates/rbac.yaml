@@ -51,7 +51,7 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: d7y-node}
 subjects: [{kind: ServiceAccount, name: d7y-node, namespace: {{ .Release.Namespace }}}]
 ---
-# A role cannot be limited to the pod's own Node.
+# A role cannot be limited to the pod's own Node. The policy in own-node.yaml does that.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
