@@ -22,7 +22,7 @@ use crate::meta::{Filters, Store, visible};
 use crate::status::chain;
 
 /// The kubelet gives each pod this annotation, with the time in nanoseconds at which it saw the pod. Its other calls have none.
-const SEEN: &str = "kubernetes.io/config.seen";
+pub(super) const SEEN: &str = "kubernetes.io/config.seen";
 /// The longest time between two decisions, and the shortest wait that `d7y why` shows.
 pub(super) const STEP: Duration = Duration::from_secs(1);
 /// containerd's own limit of a message.

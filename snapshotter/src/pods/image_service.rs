@@ -4,7 +4,7 @@
 //! nothing of them. A kubelet that asks here (`imageServiceEndpoint`) lets this node's peer read private layers with the same
 //! login. All calls go on to containerd as they came, whatever they are; an image whose start was denied is asked for under a name that
 //! no image has, so that the kubelet pulls it. The answer to `ImageFsInfo` is raised to include the peer's store. The [`Gate`] may delay
-//! the answers about a pod's image.
+//! the answers about a pod's image, and a [`Withheld`] image is reported as absent.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -14,8 +14,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_peer_client::LocalClient;
-use d7y_proto::cri::{AuthConfig, ImageFsInfoResponse, ImageRequest, ImageSpec, PullImageRequest};
+use d7y_proto::cri::image_service_client::ImageServiceClient;
+use d7y_proto::cri::{
+    AuthConfig, ImageFsInfoResponse, ImageRequest, ImageSpec, ImageStatusResponse, PullImageRequest,
+};
 use d7y_proto::local::PutLogin;
+use d7y_types::Sha256Digest;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
@@ -26,14 +30,16 @@ use tonic::server::NamedService;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
-use super::gate::{Gate, Incomplete};
+use super::gate::{Gate, Incomplete, SEEN};
+use super::withheld::Withheld;
 use crate::container::denied::Denied;
-use crate::layers::starts::Starts;
 use crate::meta::{Filters, Store};
+use crate::parts::Parts;
 use crate::resolve::containerd;
 
 const PULL_IMAGE: &str = "/runtime.v1.ImageService/PullImage";
 const IMAGE_STATUS: &str = "/runtime.v1.ImageService/ImageStatus";
+const REMOVE_IMAGE: &str = "/runtime.v1.ImageService/RemoveImage";
 const IMAGE_FS_INFO: &str = "/runtime.v1.ImageService/ImageFsInfo";
 /// RFC 2606, section 2.
 const NO_IMAGE: &str = "d7y.invalid/denied:latest";
@@ -55,42 +61,107 @@ pub struct ImageService {
     denied: Arc<Denied>,
     store: Arc<Store>,
     gate: Gate,
+    withheld: Arc<Withheld>,
 }
 
 impl ImageService {
     /// Must be called inside a tokio runtime.
-    pub fn new(
-        socket: PathBuf,
-        peer: LocalClient,
-        denied: Arc<Denied>,
-        store: Arc<Store>,
-        starts: Arc<Starts>,
-    ) -> Self {
-        let containerd = containerd(socket);
+    pub fn new(socket: PathBuf, parts: &Parts<'_>, denied: Arc<Denied>) -> Self {
+        let Parts { config, peer, store, starts, .. } = parts.clone();
+        let (containerd, withheld) = (containerd(socket), Arc::new(Withheld::open(&config.root_directory)));
         let gate = Gate::new(containerd.clone(), peer.clone(), Arc::clone(&store), starts);
-        Self { containerd, peer, denied, store, gate }
+        Self { containerd, peer, denied, store, gate, withheld }
     }
 
-    async fn pass_on(mut self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let is_usage = request.uri().path() == IMAGE_FS_INFO;
-        let (request, pulled) = match request.uri().path() {
-            PULL_IMAGE | IMAGE_STATUS => self.look_into(request).await?,
-            _ => (request, None),
-        };
-        let away = |error: tonic::transport::Error| {
-            Status::unavailable(format!("containerd does not answer; check containerd.socket: {error}"))
-        };
-        let response = self.containerd.ready().await.map_err(away)?.call(request).await.map_err(away)?;
-        // An error has its status in the headers.
-        match pulled {
-            _ if response.headers().contains_key("grpc-status") => Ok(response),
-            Some(image) => match self.gate.wait(&image, PULL_LIMIT).await {
-                Ok(()) => Ok(response),
-                Err(incomplete) => Err(Status::unavailable(incomplete.to_string())),
-            },
-            None if is_usage => self.add_store(response).await,
-            None => Ok(response),
+    async fn answer(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        match request.uri().path() {
+            PULL_IMAGE => self.pull(read(request).await?).await,
+            IMAGE_STATUS => self.status(read(request).await?).await,
+            REMOVE_IMAGE => self.remove(read(request).await?).await,
+            IMAGE_FS_INFO => self.add_store(self.pass_on(request).await?).await,
+            _ => self.pass_on(request).await,
         }
+    }
+
+    async fn pass_on(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        self.containerd.clone().oneshot(request).await.map_err(|error| {
+            Status::unavailable(format!("containerd does not answer; check containerd.socket: {error}"))
+        })
+    }
+
+    async fn pull(&self, request: Request<Bytes>) -> Result<Response<Body>, Status> {
+        self.note_login(request.body()).await;
+        let PullImageRequest { image, auth } = message_of(request.body()).unwrap_or_default();
+        // A pull must not take an image away from the pods that could use it before.
+        let earlier = if auth.is_some() { Some(self.image_ids().await) } else { None };
+        let (response, mut id) = (self.pass_on(request.map(body_of)).await?, None);
+        let response = map_message(response, |body| {
+            // The reply's only field is the image's id.
+            id = message_of::<String>(&body).and_then(|id| id.parse::<Sha256Digest>().ok());
+            body
+        });
+        let response = response.await?;
+        let Some((image, id)) = image.zip(id) else { return Ok(response) };
+        // This comes before the wait, which also ends if the kubelet cancels the call or the snapshotter dies.
+        if earlier.is_some_and(|earlier| !earlier.contains(&id)) {
+            self.withheld.add(id);
+        }
+        if let Err(incomplete) = self.gate.wait(&image, PULL_LIMIT).await {
+            if self.withheld.has(id) {
+                self.withheld.sync().await;
+            }
+            return Err(Status::unavailable(incomplete.to_string()));
+        }
+        self.withheld.remove(id);
+        Ok(response)
+    }
+
+    async fn status(&self, mut request: Request<Bytes>) -> Result<Response<Body>, Status> {
+        let spec = image_of(request.body());
+        let needs_pull = self.denied.take(&spec.image)
+            || match self.gate.wait(&spec, STATUS_LIMIT).await {
+                Ok(()) => false,
+                // The pull brings a new login, and reports the cause if that does not help.
+                Err(Incomplete::Stuck(_)) => true,
+                Err(incomplete) => return Err(Status::unavailable(incomplete.to_string())),
+            };
+        if needs_pull {
+            let image = Some(ImageSpec { image: NO_IMAGE.into(), ..ImageSpec::default() });
+            *request.body_mut() = framed(&ImageRequest { image, verbose: false });
+        }
+        let response = self.pass_on(request.map(body_of)).await?;
+        // The kubelet also asks without a pod, for the image's user. It would run the container as root if the image were absent then.
+        if !spec.annotations.contains_key(SEEN) {
+            return Ok(response);
+        }
+        let hide = |body| {
+            let id =
+                message_of::<ImageStatusResponse>(&body).and_then(|status| status.image?.id.parse().ok());
+            if id.is_some_and(|id| self.withheld.has(id)) {
+                framed(&ImageStatusResponse::default())
+            } else {
+                body
+            }
+        };
+        map_message(response, hide).await
+    }
+
+    /// The kubelet removes an image by its id.
+    async fn remove(&self, request: Request<Bytes>) -> Result<Response<Body>, Status> {
+        let id = image_of(request.body()).image.parse().ok();
+        let response = self.pass_on(request.map(body_of)).await?;
+        if let Some(id) = id.filter(|_| !is_error(&response)) {
+            self.withheld.remove(id);
+        }
+        Ok(response)
+    }
+
+    /// Empty after a failure, so that the pulled image counts as new.
+    async fn image_ids(&self) -> Vec<Sha256Digest> {
+        let mut client =
+            ImageServiceClient::new(self.containerd.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let images = client.list_images(()).await.map(|list| list.into_inner().images).unwrap_or_default();
+        images.iter().filter_map(|image| image.id.parse().ok()).collect()
     }
 
     /// containerd asks for a layer's usage once, when little of it has arrived, and never hears of preheated data or files.
@@ -99,38 +170,7 @@ impl ImageService {
         let rows = self.store.list(&Filters::default());
         let unpacked = rows.iter().filter(|row| row.remote.is_none()).filter_map(|row| row.usage.as_ref());
         let used_bytes = peer.store_bytes + unpacked.map(|usage| usage.bytes).sum::<u64>();
-        let (mut head, body) = response.into_parts();
-        let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
-        let body = body.map_err(|error| Status::unavailable(error.to_string()))?;
-        let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
-        let body = Full::new(with_usage_of_at_least(body.to_bytes(), used_bytes));
-        head.headers.remove("content-length");
-        Ok(Response::from_parts(head, Body::new(body.with_trailers(std::future::ready(trailers)))))
-    }
-
-    /// Returns the request to pass on, and the image if it is a pull.
-    async fn look_into(&self, request: Request<Body>) -> Result<(Request<Body>, Option<ImageSpec>), Status> {
-        let (head, body) = request.into_parts();
-        let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
-        let mut body = body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes();
-        let mut pulled = None;
-        if head.uri.path() == PULL_IMAGE {
-            self.note_login(&body).await;
-            pulled = message_of::<PullImageRequest>(&body).and_then(|pull| pull.image);
-        } else if let Some(spec) = message_of::<ImageRequest>(&body).and_then(|status| status.image) {
-            let needs_pull = self.denied.take(&spec.image)
-                || match self.gate.wait(&spec, STATUS_LIMIT).await {
-                    Ok(()) => false,
-                    // The pull brings a new login, and reports the cause if that does not help.
-                    Err(Incomplete::Stuck(_)) => true,
-                    Err(incomplete) => return Err(Status::unavailable(incomplete.to_string())),
-                };
-            if needs_pull {
-                let image = Some(ImageSpec { image: NO_IMAGE.into(), ..ImageSpec::default() });
-                body = framed(&ImageRequest { image, verbose: false });
-            }
-        }
-        Ok((Request::from_parts(head, Body::new(Full::new(body))), pulled))
+        map_message(response, |body| with_usage_of_at_least(body, used_bytes)).await
     }
 
     async fn note_login(&self, pull: &Bytes) {
@@ -158,8 +198,47 @@ impl Service<Request<Body>> for ImageService {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let this = self.clone();
-        Box::pin(async move { Ok(this.pass_on(request).await.unwrap_or_else(Status::into_http)) })
+        Box::pin(async move { Ok(this.answer(request).await.unwrap_or_else(Status::into_http)) })
     }
+}
+
+async fn read(request: Request<Body>) -> Result<Request<Bytes>, Status> {
+    let (head, body) = request.into_parts();
+    let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
+    Ok(Request::from_parts(
+        head,
+        body.map_err(|error| Status::invalid_argument(error.to_string()))?.to_bytes(),
+    ))
+}
+
+/// Replaces the message of a successful response.
+async fn map_message(
+    response: Response<Body>,
+    change: impl FnOnce(Bytes) -> Bytes,
+) -> Result<Response<Body>, Status> {
+    if is_error(&response) {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    let body = Limited::new(body, MAX_MESSAGE_BYTES + PREFIX_BYTES).collect().await;
+    let body = body.map_err(|error| Status::unavailable(error.to_string()))?;
+    let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
+    let body = Full::new(change(body.to_bytes()));
+    head.headers.remove("content-length");
+    Ok(Response::from_parts(head, Body::new(body.with_trailers(std::future::ready(trailers)))))
+}
+
+/// An error has its status in the headers.
+fn is_error(response: &Response<Body>) -> bool {
+    response.headers().contains_key("grpc-status")
+}
+
+fn body_of(bytes: Bytes) -> Body {
+    Body::new(Full::new(bytes))
+}
+
+fn image_of(body: &Bytes) -> ImageSpec {
+    message_of::<ImageRequest>(body).and_then(|request| request.image).unwrap_or_default()
 }
 
 /// A compressed message is not looked into.

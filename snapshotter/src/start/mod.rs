@@ -96,11 +96,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     let denied = containers.denied();
     serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images));
     if let Some((listener, containerd)) = sockets.images.zip(config.containerd.socket.clone()) {
-        serve_kubelet(
-            &tasks,
-            listener,
-            ImageService::new(containerd, parts.peer, denied, parts.store, parts.starts),
-        );
+        serve_kubelet(&tasks, listener, ImageService::new(containerd, &parts, denied));
     }
     Ok(())
 }
