@@ -8,6 +8,7 @@ use d7y_fuse::process::{ReclaimProtection, protect_from_reclaim};
 use crate::daemon::DAEMON;
 use crate::layers::{aliases, lookups, page_cache};
 use crate::start::start;
+use crate::volumes::confine;
 
 pub fn main(version: &'static str) -> ExitCode {
     if let Some(outcome) = run_as_child() {
@@ -20,13 +21,14 @@ pub fn main(version: &'static str) -> ExitCode {
     })
 }
 
-/// The snapshotter starts its own program under other names, for calls that wait for its FUSE server.
+/// The snapshotter starts its own program under other names, for calls that wait for its FUSE server and for a volume's mount.
 fn run_as_child() -> Option<io::Result<()>> {
     let mut arguments = std::env::args_os();
     match arguments.next()?.to_str()? {
         page_cache::CHILD_NAME => Some(page_cache::serve(io::stdin().lock())),
         lookups::CHILD_NAME => Some(lookups::serve(arguments.next()?.as_ref(), io::stdin().lock())),
         aliases::CHILD_NAME => Some(aliases::serve(arguments.next()?.as_ref(), io::stdin().lock())),
+        confine::CHILD_NAME => Some(confine::exec(arguments)),
         _ => None,
     }
 }

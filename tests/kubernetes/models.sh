@@ -32,6 +32,14 @@ for pod in $(kubectl get pods -l app=model -o name); do has_model "$pod" org/gat
 has_volumes 2 2
 is "$(sent_of /stored/org/gated)" -lt 6600000
 
+step "The mount has limits, alone and together with the others"
+slice='system-d7y_volumes.slice'
+property() { cluster on n1 systemctl show -P "$2" "$1"; }
+scope=$(cluster on n1 ps -o unit:99= -p "$(cluster on n1 pgrep -of 'd7y mount --volume')")
+is "$(property "$scope" Slice) $(property "$scope" MemoryMax) $(property "$scope" TasksMax)" = "$slice $((1 << 30)) 1024"
+is "$(property "$scope" OOMPolicy)" != stop
+is "$(property $slice TasksMax)" = 16384 -a "$(property $slice MemoryMax)" != infinity
+
 step "Refusals are Events, and a service account opens a bucket"
 kubectl create secret generic wrong --from-literal=HF_TOKEN=hf_wrong >/dev/null
 role="source: 's3://org/gated', endpoint: '$STORE_URL', stsEndpoint: '$STORE_URL', roleArn: 'arn:aws:iam::1:role"
@@ -60,6 +68,15 @@ has_model waiting org/waiting
 is "$(sent_of /stored/org/waiting)" -lt 3300000
 kubectl delete pod waiting >/dev/null
 kubectl delete deployment model --cascade=foreground >/dev/null
+await has_volumes 0 0
+
+step "A volume that reaches the memory limit gets an Event, and mounts once there is memory"
+cluster on n1 systemctl set-property --runtime $slice MemoryMax=512K
+model_pod starved "$(from 'source: "hf://org/waiting"')" 'sleep inf'
+await has '^FailedMount .*lack of memory: a volume may use 1 GiB' pod_events starved
+cluster on n1 systemctl set-property --runtime $slice MemoryMax=25%
+has_model starved org/waiting
+kubectl delete pod starved >/dev/null
 await has_volumes 0 0
 
 step "A server keeps reading through an upgrade and through crashes"

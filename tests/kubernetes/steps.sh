@@ -184,7 +184,7 @@ served_once() {
 is_clean() {
     # shellcheck disable=SC2016 # The node's shell expands the patterns.
     is "$(cluster on "$1" bash -c 'ls -d /{etc,run,var/lib}/d7y /usr/local/bin/d7y* /etc/systemd/system/{d7y*,*.service.d/d7y.conf} \
-            /etc/tmpfiles.d/d7y.conf /var/lib/containerd/io.containerd.snapshotter.v1.d7y
+            /run/systemd/system.control/*d7y* /etc/tmpfiles.d/d7y.conf /var/lib/containerd/io.containerd.snapshotter.v1.d7y
         [ -e /usr/bin/d7y ] || ls /usr/lib/tmpfiles.d/d7y.conf
         grep -l d7y /etc/containerd/config.toml /var/lib/kubelet/config.yaml
         grep -E "/(run|var/lib)/d7y[/ ]" /proc/mounts

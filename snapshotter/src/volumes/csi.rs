@@ -15,7 +15,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::publish::Publisher;
+use super::publish::{MAX_ERROR_CHARS, Publisher, shortened};
 use super::record::Records;
 use super::request::MountRequest;
 use crate::daemon::DAEMON;
@@ -125,7 +125,8 @@ impl Node for Driver {
         if volume_capability.is_none_or(|capability| capability.block.is_some()) {
             return Err(Status::invalid_argument("a model volume needs the capability of a file system"));
         }
-        let request = MountRequest::parse(&volume_context, &secrets).map_err(Status::invalid_argument)?;
+        let request = MountRequest::parse(&volume_context, &secrets)
+            .map_err(|problem| Status::invalid_argument(shortened(&problem, MAX_ERROR_CHARS)))?;
         self.publisher.publish(target, &request).await.map(|()| Response::new(Empty {}))
     }
 

@@ -1,20 +1,19 @@
 //! Mounts and removes the volumes of pods.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use d7y_fuse::mounts;
-use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
+use super::confine;
 use super::progress::{Admission, Progress};
+use super::quota::Quota;
 use super::record::{Record, Records, unless_missing};
 use super::request::MountRequest;
 
@@ -22,6 +21,11 @@ use super::request::MountRequest;
 const ANSWER_WITHIN: Duration = Duration::from_secs(100);
 const ADMISSION_POLL: Duration = Duration::from_millis(5);
 const DOWNLOAD_POLL: Duration = Duration::from_millis(200);
+/// The part of the command's standard error that is kept. It may quote an origin that the pod's author controls.
+const MAX_STDERR_BYTES: u64 = 64 << 10;
+/// A source and an error fit into an Event together.
+const MAX_SOURCE_CHARS: usize = 256;
+pub(super) const MAX_ERROR_CHARS: usize = 700;
 /// The snapshotter's own variables that the command needs to reach an origin.
 const INHERITED: [&str; 9] = [
     "PATH",
@@ -37,13 +41,12 @@ const INHERITED: [&str; 9] = [
 
 pub(super) struct Publisher {
     records: Records,
-    /// By identity. Pods that start together take turns, so that the second finds the mount of the first.
-    turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    quota: Quota,
 }
 
 impl Publisher {
     pub fn new(records: Records) -> Self {
-        Self { records, turns: Mutex::default() }
+        Self { records, quota: Quota::default() }
     }
 
     /// After `FAILED_PRECONDITION` nothing of the volume is left. After `UNAVAILABLE` its download goes on.
@@ -52,7 +55,7 @@ impl Publisher {
         let mut record = self.records.of(target).unwrap_or_else(|| Record {
             target: target.to_owned(),
             pod: request.pod.clone(),
-            source: request.shown_source(),
+            source: shortened(&request.shown_source(), MAX_SOURCE_CHARS),
             identity: request.identity(),
             asked_ms: now_ms(),
             mounted_ms: None,
@@ -60,10 +63,9 @@ impl Publisher {
         });
         if !is_usable(&record, request).await {
             (record.identity, record.published_ms) = (request.identity(), None);
-            let mounted = timeout_at(deadline, self.mount(&mut record, request)).await;
-            let late = "timed out listing its files; check that the node reaches the origin";
-            if let Err(problem) = mounted.unwrap_or_else(|_| Err(late.to_owned())) {
+            if let Err(problem) = self.mount_in_turn(&mut record, request, deadline).await {
                 self.unpublish(target)?;
+                let problem = shortened(&problem, MAX_ERROR_CHARS);
                 return Err(Status::failed_precondition(format!("{}: {problem}", record.source)));
             }
         }
@@ -83,9 +85,19 @@ impl Publisher {
         Ok(self.records.remove(target)?)
     }
 
+    async fn mount_in_turn(
+        &self,
+        record: &mut Record,
+        request: &MountRequest,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        self.quota.admit(&self.records, record)?;
+        let _turn = timeout_at(deadline, self.quota.turn(record)).await.map_err(|_| Quota::busy_message())?;
+        let late = "timed out listing its files; check that the node reaches the origin";
+        timeout_at(deadline, self.mount(record, request)).await.map_err(|_| late)?
+    }
+
     async fn mount(&self, record: &mut Record, request: &MountRequest) -> Result<(), String> {
-        let turn = self.turn(&record.identity);
-        let _turn = turn.lock().await;
         let failed = |error: io::Error| format!("cannot mount the volume: {error}");
         mounts::unmount_lazy(&record.target).map_err(|error| failed(io::Error::other(error)))?;
         record.mounted_ms = None;
@@ -93,14 +105,21 @@ impl Publisher {
         let mut others = self.records.all();
         others.retain(|other| other.identity == record.identity && other.mounted_ms.is_some());
         let mut child =
-            command(request, &record.target, &others).and_then(|mut it| it.spawn()).map_err(failed)?;
+            command(request, &record.target, &others).await.and_then(|mut it| it.spawn()).map_err(failed)?;
         if let Some(mut input) = child.stdin.take() {
             // A command that has ended says why on its standard error.
             let _ = input.write_all(request.headers.as_bytes()).await;
         }
-        let output = child.wait_with_output().await.map_err(failed)?;
-        if !output.status.success() {
-            return Err(last_error(&String::from_utf8_lossy(&output.stderr)));
+        let stderr = beginning_of(child.stderr.take().expect("it is piped")).await.map_err(failed)?;
+        let status = child.wait().await.map_err(failed)?;
+        if confine::was_killed(status) {
+            return Err(format!(
+                "its mount was killed, probably for lack of memory: {}",
+                confine::memory_limits()
+            ));
+        }
+        if !status.success() {
+            return Err(last_error(&stderr));
         }
         loop {
             match progress_of(&record.target).await.map(|progress| progress.admission) {
@@ -112,14 +131,6 @@ impl Publisher {
         }
         record.mounted_ms = Some(now_ms());
         self.records.save(record).map_err(failed)
-    }
-
-    fn turn(&self, identity: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let turn = turns.get(identity).and_then(Weak::upgrade).unwrap_or_default();
-        turns.insert(identity.to_owned(), Arc::downgrade(&turn));
-        turn
     }
 }
 
@@ -161,16 +172,8 @@ async fn progress_of(target: &Path) -> io::Result<Progress> {
 }
 
 /// `d7y mount`, with none of the node's credentials in its environment. It may bind the mount of one of the `others`.
-fn command(request: &MountRequest, target: &Path, others: &[Record]) -> io::Result<Command> {
-    let program = std::env::current_exe()?.with_file_name("d7y");
-    // In a control group of its own, the mount outlives whatever ends the snapshotter's unit.
-    let is_unit = std::env::var_os("INVOCATION_ID").is_some() && Path::new("/run/systemd/system").exists();
-    let mut command = Command::new(if is_unit { Path::new("systemd-run") } else { &program });
-    if is_unit {
-        command
-            .args(["--scope", "--quiet", "--collect", "--description=d7y model volume", "--"])
-            .arg(&program);
-    }
+async fn command(request: &MountRequest, target: &Path, others: &[Record]) -> io::Result<Command> {
+    let mut command = confine::command(&std::env::current_exe()?.with_file_name("d7y")).await?;
     command.args(["mount", "--volume"]).args(&request.flags);
     for other in others {
         command.arg("--share").arg(&other.target);
@@ -189,6 +192,23 @@ fn command(request: &MountRequest, target: &Path, others: &[Record]) -> io::Resu
     Ok(command)
 }
 
+/// Reads and discards the rest, so that the command does not block.
+async fn beginning_of(mut stderr: impl AsyncRead + Unpin) -> io::Result<String> {
+    let mut kept = Vec::new();
+    (&mut stderr).take(MAX_STDERR_BYTES).read_to_end(&mut kept).await?;
+    tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+    Ok(String::from_utf8_lossy(&kept).into_owned())
+}
+
+/// Leaves out the middle of a long text, because an error ends with its cause or its advice.
+pub(super) fn shortened(text: &str, max_chars: usize) -> String {
+    let (chars, half) = (text.chars().count(), (max_chars - 1) / 2);
+    if chars <= max_chars {
+        return text.to_owned();
+    }
+    text.chars().take(half).chain(['…']).chain(text.chars().skip(chars - half)).collect()
+}
+
 /// The command's last message, in one line.
 fn last_error(stderr: &str) -> String {
     let message = stderr.rsplit_once("d7y: cannot mount: ").or_else(|| stderr.rsplit_once("d7y: "));
@@ -204,4 +224,16 @@ fn last_error(stderr: &str) -> String {
 
 fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn long_stderr_is_drained_and_not_kept() {
+        let mut stderr = tokio::io::repeat(b'x').take(10 * MAX_STDERR_BYTES);
+        let kept = beginning_of(&mut stderr).await.unwrap();
+        assert_eq!((kept.len() as u64, stderr.limit()), (MAX_STDERR_BYTES, 0));
+    }
 }

@@ -13,7 +13,7 @@ use crate::place::write_whole;
 #[derive(Debug, Clone)]
 pub struct Records(PathBuf);
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Record {
     pub target: PathBuf,

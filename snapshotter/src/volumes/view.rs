@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::confine::memory_limits;
 use super::progress::Progress;
 use super::record::{PodName, Record, Records};
 use crate::agent::{self, FailingVolume, Request};
@@ -66,7 +67,13 @@ pub(crate) async fn report_failures(records: Records) {
         let has_failed =
             |view: &VolumeView| view.progress.as_ref().is_none_or(|progress| progress.error.is_some());
         for view in views.into_iter().filter(|view| view.published_ms.is_some() && has_failed(view)) {
-            let message = format!("The volume {}: {}.", view.source, view.state());
+            let mut message = format!("The volume {}: {}.", view.source, view.state());
+            if view.progress.is_none() {
+                message += &format!(
+                    " It may have run out of memory: {}. If this lasts, recreate the pod.",
+                    memory_limits()
+                );
+            }
             let PodName { namespace, name, uid } = view.pod;
             // A node need not have an agent.
             let _ = agent::ask(&Request::Volume(FailingVolume { namespace, name, uid, message })).await;

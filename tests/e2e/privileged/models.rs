@@ -121,6 +121,11 @@ fn a_model_that_exceeds_the_cache_costs_one_copy() {
 }
 
 #[test]
+fn volumes_have_limits_without_systemd() {
+    check("volume-limits", &[]);
+}
+
+#[test]
 fn volumes_use_their_pods_credentials_and_survive_crashes() {
     check("volumes", &[]);
 }

@@ -289,6 +289,8 @@ impl Host {
             journal.apply(&edit)?;
         }
         if systemd::is_running() {
+            // After a failure, the limits of the empty slice stay until the next boot.
+            let _ = systemctl(&["revert", "--no-reload", d7y_snapshotter::volumes::SLICE]);
             systemctl(&["daemon-reload"])?;
         }
         report.outcome = Outcome::Removed;
