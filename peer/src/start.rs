@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
-use crate::care::{erofs_cache, load, written};
+use crate::care::{erofs_cache, load, reboot, written};
 use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::cluster::gossip::Gossip;
@@ -187,6 +187,7 @@ fn start_maintenance(
     supervise(tasks, "completion", services.engine.completer.clone().run());
     supervise(tasks, "proofs", services.engine.access.clone().keep_proofs());
     supervise(tasks, "dedup", crate::care::dedup::run(services.clone(), store.clone()));
+    supervise(tasks, "verify images", reboot::verify_images(services.clone(), store.clone()));
     supervise(tasks, "scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
     supervise(tasks, "load", load::watch(services.clone(), shedding));
     supervise(tasks, "written", written::watch(services.clone(), store.clone()));

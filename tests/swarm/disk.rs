@@ -9,9 +9,11 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, until};
+use crate::rig::{Cluster, seed_with, until};
 use crate::scheduled::join_with;
 use crate::{SOON, blob_requests};
+
+const AT_RISK: &str = "d7y_peer_image_layers_at_risk";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_takes_all_the_descriptors_that_it_may_have() {
@@ -72,6 +74,54 @@ async fn a_rebooted_node_confirms_the_whole_of_a_layer_in_use() {
     node.client.open_layer(&reference, SOON).await.unwrap();
     until("the layer is confirmed", async || chunks(node.client.status(SOON).await.unwrap()) >= all).await;
     assert_eq!(node.metric("d7y_peer_received_chunks_total").await, 0.0);
+}
+
+/// No reader asks for the layer. Data that the disk still has in any form needs no other host.
+#[tokio::test(flavor = "multi_thread")]
+async fn power_cut_leaves_an_unused_image_complete_or_at_risk() {
+    let play = async |(lost, needs_download): (&[&str], bool)| {
+        let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
+        let node = cluster.start("node", Role::Node, &[]).await;
+        node.assert_reads(&reference, &layer).await;
+        let device = node.file_of(&reference, "device");
+        node.reboot(&reference);
+        node.stop().await;
+        for path in lost.iter().map(|name| device.with_file_name(name)) {
+            std::fs::write(&path, vec![0; path.metadata().unwrap().len() as usize]).unwrap();
+        }
+        let seed = cluster.seed_of(&reference).await;
+        let address = seed.crash().await;
+        registry.always(Turn::status(404));
+
+        let node = cluster.start_with("node", &[], |config| config.seeds = vec![address.to_string()]).await;
+        node.client
+            .set_image_layers([reference.task()], std::slice::from_ref(&reference), SOON)
+            .await
+            .unwrap();
+        let mut seed = None;
+        if needs_download {
+            node.wait_for_metric(AT_RISK, 1.0).await;
+            seed = Some(
+                cluster.start_with("seed", &[], seed_with(|config| config.transfer.listen = address)).await,
+            );
+        }
+        until(&format!("the layer is complete after the loss of {lost:?}"), async || {
+            let layers = node.client.status(SOON).await.unwrap().layers;
+            layers.iter().any(|it| it.chunks_present == it.chunks) && node.metric(AT_RISK).await == 0.0
+        })
+        .await;
+        assert!(std::fs::read(device).unwrap() == layer.device, "{lost:?}");
+        drop(seed);
+    };
+    let cases: [(&[&str], bool); 6] = [
+        (&[], false),
+        (&["device"], false),
+        (&["device.bits"], false),
+        (&["device", "pack"], true),
+        (&["device.bits", "pack.bits"], true),
+        (&["index"], true),
+    ];
+    futures_util::future::join_all(cases.map(play)).await;
 }
 
 /// Somebody makes room with `rm -rf`, or an agent cleans up: nobody has to restart anything.

@@ -77,6 +77,9 @@ pub struct LayerView {
     pub digest: String,
     pub chunks: u32,
     pub chunks_present: u32,
+    /// Written before the last reboot, and not counted as present until they are verified.
+    #[serde(default)]
+    pub chunks_unverified: u32,
     pub device_bytes: u64,
     pub origin_bytes: u64,
     pub seed_bytes: u64,
@@ -132,6 +135,7 @@ fn status(sources: &Sources) -> StatusView {
                 digest: layer.digest().to_string(),
                 chunks: layer.chunk_count(),
                 chunks_present: layer.readable().count(),
+                chunks_unverified: layer.unverified_chunks(),
                 device_bytes: layer.device_bytes(),
                 origin_bytes: received.map_or(0, |received| received.origin_bytes),
                 seed_bytes: received.map_or(0, |received| received.seed_bytes),

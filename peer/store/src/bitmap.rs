@@ -91,6 +91,11 @@ impl Bitmap {
         Ok(mended)
     }
 
+    /// Waits until the set is on the disk.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), File::sync_data)
+    }
+
     pub fn count(&self) -> u32 {
         self.count.load(Ordering::Acquire)
     }

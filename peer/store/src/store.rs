@@ -156,6 +156,18 @@ impl Store {
         Ok(if layer.readable().get(number) { Recovered::Here } else { Recovered::No })
     }
 
+    /// Hashes a chunk that an earlier boot wrote. A node restores lost data from the chunk's frame, if that has survived.
+    pub fn verify_claimed(&self, layer: &Layer, number: u32) -> Result<(), StoreError> {
+        layer.recheck().chunk(number)?;
+        if !self.keeps_devices() || layer.readable().get(number) {
+            return Ok(());
+        }
+        match self.recover_frame(layer, number) {
+            Ok(_) | Err(StoreError::Full(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     fn recover_frame(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
         layer.recheck().frame(number)?;
         if !layer.shareable().get(number) {

@@ -24,6 +24,12 @@ pub(crate) const WASTED_FACTOR: u32 = 8;
 /// The least such pause when the layer itself was corrupt or unsupported.
 pub(crate) const BAD_LAYER_PAUSE: Duration = Duration::from_secs(3600);
 
+/// The verification of unused images after a reboot begins after this many times `fetch.originFallbackAfter`, by default 30 s, so the
+/// node's own start has the disk first. One that has failed is repeated after the same time.
+pub const VERIFY_AFTER_TIMES: u32 = 3;
+/// It rests this many times as long as it has worked, and so takes at most a quarter of the disk's time and of one core.
+pub const VERIFY_RESTS_TIMES: u32 = 3;
+
 /// A layer that no snapshot names is abandoned when no pull has made a request for this long. A request waits for at most 15 s.
 pub const PULL_ABANDONED_AFTER: Duration = Duration::from_secs(60);
 

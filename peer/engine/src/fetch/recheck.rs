@@ -1,11 +1,12 @@
 //! The recheck: data that a crashed machine left on this disk counts again only once it is hashed. A chunk that a reader wants is
-//! hashed at once (`Store::recover`), the rest of its layer from the first use on: a start reads nothing, and layers that
-//! nobody uses are never read.
+//! hashed at once (`Store::recover`), the rest of its layer from the first use on. The layers of unused images follow slowly.
+//! Other cached data is not read until it is used.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use d7y_chassis::tasks::Tasks;
-use d7y_store::{Layer, Store};
+use d7y_store::{Layer, Store, StoreError};
 use tokio::sync::Semaphore;
 
 use crate::background;
@@ -38,38 +39,61 @@ impl Rechecker {
             return;
         }
         let (this, layer) = (self.clone(), layer.clone());
-        background::spawn(&self.tasks, "recheck a layer", this.recheck(layer));
+        background::spawn(&self.tasks, "recheck a layer", async move {
+            this.recheck(&layer, std::future::ready).await
+        });
     }
 
-    async fn recheck(self, layer: Arc<Layer>) {
-        let claimed = layer.recheck().claimed();
+    /// Awaits `rest` after each turn, with the time that the turn took.
+    pub async fn recheck<F: Future>(&self, layer: &Arc<Layer>, rest: impl Fn(Duration) -> F) {
+        let (claimed, missing) = (layer.recheck().claimed(), layer.missing_chunks());
         for numbers in claimed.chunks(TURN_CHUNKS) {
-            let _turn = self.turn.acquire().await.expect("never closed");
-            if !self.store.holds(&layer) {
+            let turn = self.turn.acquire().await.expect("never closed");
+            let (began, has_work) =
+                (Instant::now(), numbers.iter().any(|number| layer.recheck().is_claimed(*number)));
+            let (store, hashed) = (self.store.clone(), numbers.to_vec());
+            if !self
+                .on_disk(layer, move |layer| {
+                    hashed.into_iter().try_for_each(|number| store.verify_claimed(layer, number))
+                })
+                .await
+            {
                 return;
             }
-            let (numbers, hashed) = (numbers.to_vec(), layer.clone());
-            let hash = move || {
-                let confirmed = numbers.iter().try_for_each(|number| hashed.recheck().chunk(*number));
-                confirmed
-                    .map(|()| numbers.into_iter().filter(|number| hashed.shareable().get(*number)).collect())
-            };
-            let shareable: Vec<u32> = match tokio::task::spawn_blocking(hash).await {
-                Ok(Ok(shareable)) => shareable,
-                Ok(Err(error)) => {
-                    // What is left is hashed when a reader wants it, and at the next start.
-                    tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a layer after a reboot");
-                    return;
-                }
-                Err(_) => return,
-            };
-            shareable.into_iter().for_each(|number| self.haves.announce(layer.pack(), number));
+            drop(turn);
+            let shareable = numbers.iter().filter(|number| layer.shareable().get(**number));
+            shareable.for_each(|number| self.haves.announce(layer.pack(), *number));
+            if has_work {
+                rest(began.elapsed()).await;
+            }
         }
-        if let Err(error) = layer.recheck().end() {
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to record that a layer is verified; it will be verified again");
+        if !self.store.holds(layer) {
+            return;
+        }
+        if layer.missing_chunks() > missing {
+            tracing::warn!(layer = %layer.digest(), "cached layer data was lost in a reboot; it will be downloaded again");
         }
         tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the cached layer data that was written before the reboot");
-        self.cluster.announce(layer.digest(), inventory_state(&layer));
-        self.fetcher.recount(layer.clone(), self.background && !layer.readable().is_full()).await;
+        self.cluster.announce(layer.digest(), inventory_state(layer));
+        if !(layer.readable().is_full() && layer.shareable().is_full()) {
+            self.fetcher.recount(layer.clone(), self.background && !layer.readable().is_full()).await;
+        }
+        self.on_disk(layer, |layer| layer.recheck().end()).await;
+    }
+
+    /// Returns false if the work has failed, or the layer has been evicted.
+    async fn on_disk(
+        &self,
+        layer: &Arc<Layer>,
+        work: impl FnOnce(&Layer) -> Result<(), StoreError> + Send + 'static,
+    ) -> bool {
+        let layer = layer.clone();
+        let is_held = self.store.holds(&layer);
+        let run = move || {
+            let Err(error) = work(&layer) else { return true };
+            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a layer after a reboot");
+            false
+        };
+        is_held && tokio::task::spawn_blocking(run).await.unwrap_or(false)
     }
 }

@@ -21,6 +21,11 @@ impl Layer {
         self.chunk_count().saturating_sub(self.device.bits.count() + self.device.claims.count())
     }
 
+    /// The number of chunks that an earlier boot wrote to the device, and that are not hashed yet.
+    pub fn unverified_chunks(&self) -> u32 {
+        self.device.claims.count()
+    }
+
     /// An estimate of the disk space that the missing chunks will take. Frames add about a third to the device.
     pub fn missing_bytes(&self) -> u64 {
         let on_device =
@@ -32,22 +37,32 @@ impl Layer {
 impl Recheck<'_> {
     /// True once, when there are chunks in [`Self::claimed`]: the caller is to recheck them all.
     pub fn begin(&self) -> bool {
-        let is_claimed = self.layer.forms().any(|form| !form.claims.is_empty());
-        is_claimed && !self.layer.is_rechecked.swap(true, Ordering::Relaxed)
+        self.is_due() && !self.layer.is_rechecked.swap(true, Ordering::Relaxed)
+    }
+
+    /// True while there are chunks in [`Self::claimed`].
+    pub fn is_due(&self) -> bool {
+        self.layer.forms().any(|form| !form.claims.is_empty())
+    }
+
+    pub fn is_claimed(&self, number: u32) -> bool {
+        self.layer.forms().any(|form| form.claims.get(number))
     }
 
     /// Chunks of which an earlier boot has claimed something that is not confirmed yet.
     pub fn claimed(&self) -> Vec<u32> {
-        let is_claimed = |n: &u32| self.layer.forms().any(|form| form.claims.get(*n));
-        let any = self.layer.forms().any(|form| !form.claims.is_empty());
-        (0..if any { self.layer.chunk_count() } else { 0 }).filter(is_claimed).collect()
+        (0..if self.is_due() { self.layer.chunk_count() } else { 0 })
+            .filter(|n| self.is_claimed(*n))
+            .collect()
     }
 
-    /// All chunks are confirmed or withdrawn.
+    /// All chunks are confirmed or withdrawn. Waits for the disk, because a power cut must not lose both the claims and the new bits.
     pub fn end(&self) -> Result<(), StoreError> {
         let mut forms = self.layer.forms();
         forms
-            .try_for_each(|form| Claims::end(&self.layer.directory, form.name))
+            .try_for_each(|form| {
+                form.bits.sync().and_then(|()| Claims::end(&self.layer.directory, form.name))
+            })
             .map_err(StoreError::io(&self.layer.directory))
     }
 
@@ -76,7 +91,7 @@ impl Recheck<'_> {
     fn decide(&self, form: &Form, n: u32, is_valid: bool, bytes: u64) -> Result<(), StoreError> {
         if form.decide(n, is_valid).map_err(StoreError::io(&self.layer.directory))? {
             self.layer.kept.subtract(bytes);
-            tracing::warn!(layer = %self.layer.digest(), chunk = n, "discarding a corrupt chunk on disk; it will be downloaded again");
+            tracing::debug!(layer = %self.layer.digest(), chunk = n, "discarding a corrupt chunk on disk; it will be downloaded again");
         }
         Ok(())
     }

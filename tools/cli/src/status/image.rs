@@ -129,7 +129,7 @@ impl Status {
         Known { reference: &self.reference, manifest: &self.manifest, tags: &self.tags }.shown()
     }
 
-    /// One line if the image is at risk, and one if its blobs are still missing.
+    /// One line if the image is at risk, one if it is being verified, and one if its blobs are still missing.
     pub fn warnings(&self) -> String {
         let name = self.name();
         let risk = self
@@ -139,7 +139,12 @@ impl Status {
         let blobs = format!(
             "not ready to save, tag or push: {name} has no blobs yet; `d7y image fetch` waits for them\n"
         );
-        risk.chain(self.awaits_blobs.then_some(blobs)).collect()
+        let is_unverified =
+            self.layers.iter().flat_map(|layer| &layer.peer).any(|it| it.chunks_unverified > 0);
+        let unverified = format!(
+            "not verified yet: {name} has data from before a restart, which counts as present once it is verified\n"
+        );
+        risk.chain(is_unverified.then_some(unverified)).chain(self.awaits_blobs.then_some(blobs)).collect()
     }
 
     pub fn text(&self) -> String {

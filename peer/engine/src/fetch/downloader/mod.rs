@@ -11,6 +11,7 @@ mod requests;
 mod reread;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_identity::Identity;
@@ -166,6 +167,12 @@ impl Downloader {
     /// Starts to verify the pieces that were written before the last reboot.
     pub(crate) fn recheck(&self, layer: &Arc<Layer>) {
         self.rechecker.start(layer);
+    }
+
+    /// Verifies those pieces now. After each turn it awaits `rest`, which gets the turn's duration.
+    /// A use of the layer meanwhile still starts a recheck at full speed.
+    pub async fn recheck_in_turns<F: Future>(&self, layer: &Arc<Layer>, rest: impl Fn(Duration) -> F) {
+        self.rechecker.recheck(layer, rest).await;
     }
 
     /// Waits until no other maintenance task hashes stored pieces.
