@@ -8,6 +8,8 @@ use d7y_bench::bench::{
     boot, cloud, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick,
     spread, stages, volume,
 };
+use d7y_bench::inside::workloads;
+use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::places::Places;
 use d7y_bench::rig::{flows, interrupt};
 use d7y_bench::{chaos, demo, histories, inside, matrix, upgrade};
@@ -46,6 +48,7 @@ enum Command {
     Stages(stages::Options),
     UpgradeTest(upgrade::Options),
     Volume(volume::Options),
+    Workloads(workloads::Options),
 }
 
 fn main() -> ExitCode {
@@ -86,6 +89,9 @@ fn main() -> ExitCode {
         Command::Stages(options) => stages::run(&options).map(drop),
         Command::UpgradeTest(options) => upgrade::run(&options),
         Command::Volume(options) => volume::run(&options).map(drop),
+        Command::Workloads(options) => {
+            Places::find().and_then(Lab::open).and_then(|lab| lab.keep_logs(workloads::run(&lab, &options)))
+        }
     };
     interrupt::wait_if_interrupted();
     match result {

@@ -2,19 +2,15 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde_json::json;
 
 use super::container::Container;
+use super::docker::Docker;
 use crate::rig::client::Nerdctl;
 use crate::rig::command::{command, run};
 use crate::rig::lab::Lab;
-use crate::rig::places::{Places, make_dir};
-
-/// The limit for dockerd's start and for its end.
-const DOCKERD: Duration = Duration::from_secs(60);
+use crate::rig::places::make_dir;
 
 /// nerdctl fills a new volume with the copier that the CRI plugin uses for an image's `VOLUME`.
 pub fn volume(lab: &Lab, container: &Container) -> Result<()> {
@@ -27,49 +23,19 @@ pub fn volume(lab: &Lab, container: &Container) -> Result<()> {
     run(nerdctl.arg(image.reference.to_string()).args(["cp", "-a", "/data", "/mnt"]))
 }
 
-/// A Docker Engine that has the containerd image store, if it is installed.
-pub fn docker_programs(places: &Places) -> Option<PathBuf> {
-    Some(places.tools.join("docker-26/usr")).filter(|path| path.exists())
-}
-
 /// `docker cp` and `docker export`. dockerd uses the containerd namespace that already has the image.
 pub fn docker(lab: &Lab, container: &Container) -> Result<()> {
     let (node, image) = (container.node(), container.image());
-    let (programs, dir) =
-        (docker_programs(&lab.places).context("Docker is missing")?, node.host.dir.join("docker"));
-    let socket = format!("unix://{}/sock", dir.display());
-    let settings = json!({
-        "features": {"containerd-snapshotter": true},
-        "storage-driver": image.snapshotter.name(),
-        "containerd": node.socket(),
-        "containerd-namespace": node.namespace,
-        "hosts": [socket],
-        "data-root": dir.join("data"),
-        "exec-root": dir.join("x"),
-        "pidfile": dir.join("pid"),
-        "bridge": "none",
-        "iptables": false,
-        "ip-forward": false,
-        "userland-proxy": false,
-    });
-    make_dir(&dir)?;
-    fs::write(dir.join("daemon.json"), settings.to_string())?;
-    let mut dockerd = node.host.command(programs.join("sbin/dockerd"));
-    dockerd.arg("--config-file").arg(dir.join("daemon.json"));
-    let daemon = lab.start(&format!("{}-dockerd", node.host.name), &mut dockerd)?;
-    let docker = |words: &[&str]| {
-        let mut docker = command(programs.join("bin/docker"), words);
-        run(docker.env("DOCKER_HOST", &socket).env("DOCKER_CONFIG", &dir).current_dir(&dir))
-    };
-    daemon.wait_ready(DOCKERD, || docker(&["ps"]).is_ok())?;
+    let (engine, archive) = (Docker::start(lab, node, image)?, node.host.dir.join("export.tar"));
+    let docker = |words: &[&str]| run(&mut engine.command(words));
     docker(&["create", "--name=box", "--pull=never", "--network=host", &image.reference.to_string()])?;
     docker(&["cp", "--archive", "box:/data", &empty(container, "docker-cp")?.to_string_lossy()])?;
-    docker(&["export", "--output=export.tar", "box"])?;
+    docker(&["export", "--output", &archive.to_string_lossy(), "box"])?;
     let mut tar =
         command("tar", ["--extract", "--xattrs", "--xattrs-include=*", "--numeric-owner", "--file"]);
-    run(tar.arg(dir.join("export.tar")).arg("-C").arg(empty(container, "docker-export")?).arg("data"))?;
+    run(tar.arg(archive).arg("-C").arg(empty(container, "docker-export")?).arg("data"))?;
     docker(&["rm", "box"])?;
-    daemon.stop(DOCKERD).map(drop)
+    engine.stop()
 }
 
 fn empty(container: &Container, name: &str) -> Result<PathBuf> {

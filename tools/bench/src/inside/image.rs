@@ -37,11 +37,26 @@ pub fn generate(lab: &Lab, seed: u64) -> Result<Image> {
     let count = *dice.pick(&[2, 3, 3, 4, 5, 9]);
     let (mut lower, has_default_acls) = (BTreeSet::new(), seed % 3 == 2);
     let layers = (0..count)
-        .map(|number| layer(&mut dice, number, &mut lower, has_default_acls))
+        .map(|number| layer(&mut dice, number, &mut lower, has_default_acls, UNREAD_BYTES))
         .collect::<Result<Vec<_>>>()?;
     let base = base(lab)?;
     let layers = layers.iter().map(|layer| Content::Tar(layer));
     assemble(lab, "inside", &["true"], &[Content::Tree(&base)].into_iter().chain(layers).collect::<Vec<_>>())
+}
+
+/// The tars of three such layers.
+pub fn for_builds(seed: u64) -> Result<Vec<Vec<u8>>> {
+    let (mut dice, mut lower) = (Dice::new(!seed), BTreeSet::new());
+    (0..3).map(|number| layer(&mut dice, number, &mut lower, false, 0)).collect()
+}
+
+/// A lowest layer that also works without the machine's `/usr`, as in a build step.
+pub fn base_with_busybox(lab: &Lab) -> Result<PathBuf> {
+    let root = base(lab)?;
+    make_dir(root.join("usr/bin"))?;
+    fs::copy("/bin/busybox", root.join("usr/bin/busybox"))?;
+    run(command("chroot", [&root]).args(["/bin/busybox", "--install", "-s", "/bin"]))?;
+    Ok(root)
 }
 
 /// What the machine's programs need besides `/usr`, and a Git repository.
@@ -74,9 +89,10 @@ fn layer(
     number: u64,
     lower: &mut BTreeSet<&'static str>,
     has_default_acls: bool,
+    unread_bytes: usize,
 ) -> Result<Vec<u8>> {
     let mut layer = Layer { tar: Builder::new(Vec::new()), dice, has_default_acls };
-    layer.add(&format!("unread-{number}"), EntryType::Regular, &noise(number, UNREAD_BYTES))?;
+    layer.add(&format!("unread-{number}"), EntryType::Regular, &noise(number, unread_bytes))?;
     layer.add("data", EntryType::Directory, &[])?;
     let mut present = BTreeSet::from(["data"]);
     for dir in DIRECTORIES {

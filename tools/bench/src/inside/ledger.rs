@@ -14,8 +14,22 @@ const ACCEPTED: [(&[&str], &str, &str, &str); 5] = [
     (&["fuse"], "fiemap", "ENOTSUP", "`FIEMAP`"),
 ];
 
-/// The one accepted difference without an error. The kernel's EROFS sets this flag of `statx` on all files, and no call acts on it.
+/// The one accepted difference in a call without an error. The kernel's EROFS sets this flag of `statx` on all files, and no call acts on it.
 const MISREPORTED: (&str, &str) = ("erofs", "STATX_ATTR_IMMUTABLE");
+
+/// The differences that may stay in workloads: the drivers, the end of the workload's name, how it differs, and the words that
+/// name it in the limitations.
+const ACCEPTED_IN_WORKLOADS: [(&[&str], &str, Deviation, &str); 5] = [
+    // The kernel's EROFS reports the mtime as the ctime.
+    (&["erofs"], "uv_local", Deviation::Stale, "`uv pip install`"),
+    (&["erofs"], "ccache_stat", Deviation::Stale, "`file_stat_matches`"),
+    // BuildKit merges without copying the base only if the snapshotter is named overlayfs or stargz.
+    (&["erofs", "fuse"], ":link_run", Deviation::ReadsBase, "`COPY --link`"),
+    // That copy splits a hard link between a file in an opaque directory and one outside it.
+    (&["erofs", "fuse"], ":link_run", Deviation::HardLinks, "`COPY --link`"),
+    // BuildKit exports an image with all its blobs, and containerd has none of an incomplete image. This applies to every build.
+    (&["erofs", "fuse"], "", Deviation::PullsBase, "base image's blobs"),
+];
 
 /// The most lines of a program's output that are shown for each node.
 const SHOWN_LINES: usize = 5;
@@ -51,6 +65,21 @@ pub struct Difference {
     pub kind: String,
     pub details: String,
     pub is_accepted: bool,
+}
+
+/// How a workload differs on d7y.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deviation {
+    Fails,
+    WrongResult,
+    /// The files are right, but not which of them are hard links to each other.
+    HardLinks,
+    /// The result is exactly that of the previous release.
+    Stale,
+    /// A build reads files of its base image that no step needs.
+    ReadsBase,
+    /// A build downloads the blobs of its base image from the registry.
+    PullsBase,
 }
 
 /// The files below `/data`, with the inode numbers that they last had on overlayfs and on d7y.
@@ -127,6 +156,39 @@ impl Ledger {
     }
 }
 
+/// Compares a workload's output on overlayfs and on d7y. `previous` is its output for the previous release.
+pub fn compare_outputs(
+    plain: &str,
+    lazy: &anyhow::Result<String>,
+    previous: Option<&str>,
+) -> Option<(Deviation, String)> {
+    let files = |output| str::lines(output).filter(|line| !line.starts_with("hard link "));
+    match lazy.as_deref() {
+        Ok(lazy) if lazy == plain => None,
+        Ok(lazy) if Some(lazy) == previous => {
+            Some((Deviation::Stale, "the previous release's result".into()))
+        }
+        Ok(lazy) if files(lazy).eq(files(plain)) => {
+            Some((Deviation::HardLinks, differing_lines(plain, lazy)))
+        }
+        Ok(lazy) => Some((Deviation::WrongResult, differing_lines(plain, lazy))),
+        Err(error) => Some((Deviation::Fails, format!("{error:#}"))),
+    }
+}
+
+pub fn accepts(driver: &str, workload: &str, deviation: Deviation) -> bool {
+    let mut listed = ACCEPTED_IN_WORKLOADS.iter().filter(|(drivers, ..)| drivers.contains(&driver));
+    listed.any(|(_, name, known, _)| workload.ends_with(name) && *known == deviation)
+}
+
+fn differing_lines(plain: &str, lazy: &str) -> String {
+    let only = |one: &str, other: &str| {
+        let lines = one.lines().filter(|line| !other.lines().any(|known| known == *line));
+        lines.take(SHOWN_LINES).collect::<Vec<_>>().join(" | ")
+    };
+    format!("overlayfs: {}; d7y: {}", only(plain, lazy), only(lazy, plain))
+}
+
 fn results(driver: &str, call: &[&str], plain: &str, lazy: &str) -> Option<Difference> {
     // A program that fails on both nodes would compare nothing.
     if call[0] == "run" && !plain.starts_with("exit 0") {
@@ -141,20 +203,12 @@ fn results(driver: &str, call: &[&str], plain: &str, lazy: &str) -> Option<Diffe
     }
     let mut listed = ACCEPTED.iter().filter(|(drivers, ..)| drivers.contains(&driver));
     let is_accepted = listed.any(|(_, name, error, _)| (*name, *error) == (call[0], lazy));
-    let only = |one: &str, other: &str| {
-        let lines = one.lines().filter(|line| !other.lines().any(|known| known == *line));
-        lines.take(SHOWN_LINES).collect::<Vec<_>>().join(" | ")
-    };
     let outcome = |result| if str::starts_with(result, 'E') { result } else { "a result" };
     let kind = match call {
         ["run", program] => format!("run {program}: output"),
         _ => format!("{}: {} instead of {}", call[0], outcome(lazy), outcome(plain)),
     };
-    Some(Difference {
-        kind,
-        details: format!("overlayfs: {}; d7y: {}", only(plain, lazy), only(lazy, plain)),
-        is_accepted,
-    })
+    Some(Difference { kind, details: differing_lines(plain, lazy), is_accepted })
 }
 
 fn attributes(expected: &File, actual: &File, report: &mut impl FnMut(&str, String)) {
@@ -213,8 +267,31 @@ mod tests {
     #[test]
     fn the_limitations_name_each_accepted_difference() {
         let limitations = include_str!("../../../../docs/reference/limitations.md");
-        for words in ACCEPTED.map(|(.., words)| words).into_iter().chain([MISREPORTED.1]) {
+        let of_workloads = ACCEPTED_IN_WORKLOADS.map(|(.., words)| words);
+        for words in ACCEPTED.map(|(.., words)| words).into_iter().chain([MISREPORTED.1]).chain(of_workloads)
+        {
             assert!(limitations.contains(words), "{words}");
+        }
+    }
+
+    #[test]
+    fn a_listed_workload_may_differ_in_only_one_way() {
+        for (workload, lazy, expected) in [
+            ("git", Some("new"), None),
+            ("git", Some("old"), Some(false)),
+            ("uv_local", Some("old"), Some(true)),
+            ("uv_local", Some("other"), Some(false)),
+            ("docker:link_run", Some("new\nhard link a b"), Some(true)),
+            ("docker:link_run", Some("other\nhard link a b"), Some(false)),
+            ("uv_local", None, Some(false)),
+        ] {
+            let output = lazy.map(str::to_owned).ok_or_else(|| anyhow::anyhow!("exit code 1"));
+            let found = compare_outputs("new", &output, Some("old"));
+            assert_eq!(
+                found.map(|(how, _)| accepts("erofs", workload, how)),
+                expected,
+                "{workload} {lazy:?}"
+            );
         }
     }
 

@@ -5,10 +5,13 @@
 
 mod container;
 mod copiers;
+mod docker;
 mod image;
+mod lazy;
 mod ledger;
 mod site;
 mod steps;
+pub mod workloads;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,6 +22,7 @@ use anyhow::{Result, ensure};
 use crate::dice::Dice;
 use crate::rig::lab::{Lab, random_bytes};
 use crate::rig::places::Places;
+use lazy::DRIVERS;
 use ledger::Ledger;
 use site::Site;
 use steps::{Event, Step};
@@ -49,8 +53,6 @@ impl Options {
         Self { seed: Some(seed), minutes: 0, driver: Some(driver.to_owned()), steps, replay: None }
     }
 }
-
-const DRIVERS: [&str; 2] = ["erofs", "fuse"];
 
 /// The programs that the probe runs. Containers see the machine's `/usr`.
 const PROGRAMS: [&str; 8] = ["du", "find", "tar", "cp", "rsync", "git", "restic", "pjdfstest"];
@@ -93,7 +95,7 @@ pub fn missing(places: &Places) -> Vec<&'static str> {
     let is_installed = |program: &str| match program {
         "pjdfstest" => site::pjdfstest(places).is_some(),
         "nerdctl" => places.nerdctl().is_some(),
-        "docker" => copiers::docker_programs(places).is_some(),
+        "docker" => docker::programs(places).is_some(),
         _ => Path::new("/usr/bin").join(program).exists(),
     };
     PROGRAMS.into_iter().chain(["nerdctl", "docker"]).filter(|program| !is_installed(program)).collect()

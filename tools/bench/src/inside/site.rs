@@ -3,23 +3,21 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use super::container::Container;
 use super::ledger::Reply;
 use super::steps::{Event, Step};
-use super::{copiers, image};
+use super::{copiers, image, lazy};
 use crate::rig::client::{CRI_NAMESPACE, Client, Ctr, Wanted};
-use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::command::run;
+use crate::rig::cluster::{Cluster, D7yNode};
 use crate::rig::host::Link;
 use crate::rig::image::Image;
 use crate::rig::lab::Lab;
-use crate::rig::metrics::Samples;
 use crate::rig::node::{Node, Snapshotter};
 use crate::rig::places::Places;
 
-/// How long a restarted snapshotter may take to be in use again, and the image to become complete.
+/// How long a restarted snapshotter may take to be in use again.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 pub struct Site<'a> {
@@ -42,10 +40,7 @@ impl<'a> Site<'a> {
         let (image, cluster) = (image::generate(lab, seed)?, Cluster::start(lab, Link(None))?);
         let wanted = cluster.registry.offer(&image, "app")?;
         let containerd = lab.places.containerd_2().filter(|_| seed % 4 < 2).unwrap_or_default();
-        // Without a trace, a complete image gets its direct mounts at once.
-        let snapshotter = vec![format!("--set=driver={driver}"), "--set=trace.window=0s".into()];
-        let extra = Extra { snapshotter, containerd: containerd.clone(), ..Extra::on_demand() };
-        let lazy = cluster.node(lab, "lazy", Link(None), &extra)?;
+        let lazy = lazy::start(lab, &cluster, driver, &containerd)?;
         let plain = Node::plain(lab, lab.host("plain", Link(None))?, &containerd, cluster.registry.host())?;
         let containers = [
             Container::new(&plain, Wanted { snapshotter: Snapshotter::Overlayfs, ..wanted.clone() })?,
@@ -58,10 +53,7 @@ impl<'a> Site<'a> {
             }
             Ctr.pull(container.node(), container.image())
         })?;
-        // Layers that containerd has unpacked itself would compare overlayfs with overlayfs.
-        let samples = Samples::of(site.lazy.snapshotter.address())?;
-        let lazily = samples.sum("d7y_snapshotter_prepares_total", &[("outcome", "Lazy")]) as usize;
-        ensure!(lazily >= site.image.layers.len(), "only {lazily} layers were pulled lazily");
+        lazy::ensure_lazy_layers(&site.lazy, site.image.layers.len())?;
         Ok(site)
     }
 
@@ -74,8 +66,7 @@ impl<'a> Site<'a> {
     }
 
     pub fn ensure_incomplete(&self) -> Result<()> {
-        ensure!(self.lazy.peer.share_present(&self.image)? < 1.0, "the image became complete too early");
-        Ok(())
+        lazy::ensure_incomplete(&self.lazy, &self.image)
     }
 
     /// For a call, returns the replies of overlayfs and d7y.
@@ -104,10 +95,7 @@ impl<'a> Site<'a> {
     }
 
     fn fetch(&self) -> Result<()> {
-        let reference = self.containers[1].image().reference.to_string();
-        let mut d7y = self.lazy.peer.d7y(self.lab, &["image", "fetch", "-n", CRI_NAMESPACE, &reference])?;
-        run(d7y.arg("--snapshotter").arg(self.lazy.snapshotter.config_file()))?;
-        self.lazy.peer.wait_complete(&self.image, DEADLINE)
+        lazy::fetch(self.lab, &self.lazy, CRI_NAMESPACE, &self.containers[1].image().reference, &self.image)
     }
 
     fn on_both<T: Send>(&mut self, work: impl Fn(&mut Container) -> Result<T> + Sync) -> Result<[T; 2]> {

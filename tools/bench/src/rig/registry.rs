@@ -90,6 +90,11 @@ impl Registry {
         }
     }
 
+    /// The argument that makes a peer use plain HTTP at this registry's port.
+    pub fn peer_setting(&self) -> String {
+        format!("--set=origin.registries=[{{host: \"{}\", scheme: http}}]", self.name())
+    }
+
     /// Copies an image from an OCI layout, past the counter. Returns the reference for the lab's hosts.
     ///
     /// # Errors
