@@ -44,3 +44,4 @@ mod users;
 mod verifiers;
 mod vm;
 mod why;
+mod workloads;
