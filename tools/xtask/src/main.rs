@@ -61,6 +61,9 @@ cargo xtask COMMAND
   inside [OPTIONS]           run the same operations inside a container on d7y and on overlayfs, and compare them (root, go)
       --minutes N            start new comparisons for so long
       --driver erofs|fuse    use only this driver
+  workloads [NAME...]        run installs, builds and Dockerfiles on d7y and on overlayfs, and compare the results (root, go, npm, micromamba)
+      --driver erofs|fuse    use only this driver
+      --seed S               generate other base images for the Dockerfiles
   matrix [OPTIONS]           each image format with both drivers against umoci and containerd, and random reads under faults (root, go, micromamba)
       --layers N             generated ones, default 300
       --real [NAME,...]      images of Debian packages, default all eight
@@ -112,7 +115,9 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
     };
     match command.as_str() {
         "demo" if rest.iter().any(|arg| arg == "--kubernetes") => rig::kubernetes_demo(rest),
-        "demo" | "bench" | "chaos" | "histories" | "inside" | "matrix" => rig::run(command, rest),
+        "demo" | "bench" | "chaos" | "histories" | "inside" | "matrix" | "workloads" => {
+            rig::run(command, rest)
+        }
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(&test::Plan::parse(rest)?),
         "judges" => judges::run(rest),

@@ -15,6 +15,9 @@ const CONTAINERD: &str = "2.4.2+unknown";
 /// What containerd 2.x needs for user namespaces (1.2); Debian 12 has 1.1.
 const RUNC: &str = "1.3.3";
 
+/// Debian 12 and conda-forge do not have buildkitd.
+const BUILDKIT: &str = "github.com/moby/buildkit@v0.26.0";
+
 const NYDUS: &str = "nydus-rs@2.2.0";
 /// A test suite for file systems. Debian and conda-forge do not have it.
 const PJDFSTEST: &str = "pjdfstest@0.2.2";
@@ -127,7 +130,7 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         packages::ensure(&["aria2", "isal", "nginx"])?;
         containerd();
     }
-    if ["histories", "inside", "matrix"].contains(&command) {
+    if ["histories", "inside", "matrix", "workloads"].contains(&command) {
         containerd();
     }
     if command == "matrix" {
@@ -138,7 +141,36 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
     if command == "inside" {
         for_inside()?;
     }
+    if command == "workloads" {
+        for_workloads()?;
+    }
     Ok(())
+}
+
+/// Installs the package managers and builders that the workloads run. Node.js, Go and Rust are the machine's own.
+fn for_workloads() -> Result<()> {
+    packages::ensure(&["ccache", "git", "make", "python3-pip", "python3-setuptools", "python3-wheel"])?;
+    packages::unpack("docker.io", &run::tools_dir().join("docker"))?;
+    docker()?;
+    for (name, version) in [("pnpm", "10.33"), ("uv", "0.12")] {
+        conda_package(name, version);
+        ensure!(run::tools_dir().join(name).join("installed").exists(), run::Unavailable::new(name));
+    }
+    buildkit()
+}
+
+/// Builds buildkitd and buildctl inside their module, whose `go.sum` pins the dependencies.
+fn buildkit() -> Result<()> {
+    let place = run::tools_dir().join("buildkit/");
+    if ["buildctl", "buildkitd"].iter().all(|program| place.join(program).exists()) {
+        return Ok(());
+    }
+    let script = r#"go mod download "$1"
+        cd "$(go env GOMODCACHE)/$1"
+        go build -mod=readonly -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' -o "$2" ./cmd/buildctl ./cmd/buildkitd"#;
+    let mut build = Command::new("sh");
+    build.args(["-ec", script, "sh", BUILDKIT]).arg(place).env("CGO_ENABLED", "0");
+    run::step("go build buildkit", || run::to_end(&mut build)).context(run::Unavailable::new("BuildKit"))
 }
 
 /// Installs Docker and the other programs that the comparison inside containers runs.

@@ -72,6 +72,7 @@ fn all() -> Vec<Part> {
         ),
         Part::new("chaos-clock", chaos, 5, "chaos --times 3 --fault clock"),
         Part::new("cloud", Build::Rig("cloud"), 5, "bench cloud --rounds 1"),
+        Part::new("workloads", Build::Rig("workloads"), 15, "workloads"),
         // The last comparison may start just before the minutes are over.
         Part::new("inside", Build::Rig("inside"), 22, "inside --minutes 20"),
     ];
