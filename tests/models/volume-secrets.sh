@@ -23,6 +23,7 @@ hides 400 "source=http://me:PRIVATE@${URL#*//}/case-refusal/a?sig=PRIVATE#PRIVAT
 
 # Two repositories state the digest of a gated file without having it. A file of this size is also read in ranges.
 repository org/gated 1 17000000
+random 'repos/org/gated/sub/b ü.bin' 100000
 publish owner source=hf://org/gated complete=true +HF_TOKEN=hf_good
 for name in claim gated-claim; do
     repository org/$name 1 17000000
@@ -40,6 +41,7 @@ stop_hub; kill "${PID[one]}"; wait "${PID[one]}"; start one
 for name in gated gated-copy; do
     publish $name "source=hf://$(pinned org/$name)" include='*.bin' complete=true +HF_TOKEN=hf_good
     cmp pods/$name/mount/model-1.bin repos/org/gated/model-1.bin
+    cmp "pods/$name/mount/sub/b ü.bin" 'repos/org/gated/sub/b ü.bin'
 done
 
 # The kernel reaches the second address of a subnet from the first. All addresses here are in this script's network namespace.

@@ -266,8 +266,7 @@ impl Hub {
 
     /// `hf://ORG/NAME/PATH` for the URL of a file at Hugging Face.
     pub fn title(&self, url: &Url) -> Option<String> {
-        let (repository, rest) = self.path_of(url)?.split('?').next()?.split_once("/resolve/")?;
-        Some(format!("hf:/{repository}/{}", rest.split_once('/')?.1))
+        name::title(self.path_of(url)?)
     }
 }
 

@@ -93,6 +93,12 @@ fn split_path(text: &str) -> (&str, &str) {
     text.match_indices('/').nth(slashes).map_or((text, ""), |(at, _)| (&text[..at], &text[at + 1..]))
 }
 
+/// `hf://ORG/NAME/PATH` for the part of a file's URL behind the endpoint. The peer compares titles to decide whether a pod must prove its access.
+pub(super) fn title(path: &str) -> Option<String> {
+    let (repository, rest) = path.split('?').next()?.split_once("/resolve/")?;
+    Some(format!("hf:/{repository}/{}", rest.split_once('/')?.1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

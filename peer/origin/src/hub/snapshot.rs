@@ -125,13 +125,13 @@ impl Snapshot {
         let mut access = FileAccess::of_stranger();
         let token = token.filter(|_| self.permission != Permission::Public && listed.digest.is_none());
         access.headers.extend(token.map(|token| (AUTHORIZATION, token.clone())));
-        let RepositoryName { owner, repository, revision, .. } = &self.name;
+        let (revision, endpoint) = (&self.name.revision, self.endpoint.as_str().trim_end_matches('/'));
         let url = self.name.file_url(&self.endpoint, revision, listed.path);
         let file = FileRef {
             digest: listed.digest,
             is_private: access.has_headers(),
-            tag: self.endpoint.as_str().trim_end_matches('/').to_owned(),
-            title: format!("hf://{owner}/{repository}/{}", listed.path),
+            tag: endpoint.to_owned(),
+            title: url.as_str().strip_prefix(endpoint).and_then(super::name::title).unwrap_or_default(),
             ..FileRef::new(url.into(), FileVersion { bytes: Some(listed.bytes), ..FileVersion::default() })
         };
         let hash = listed.entry["lfs"]["oid"].as_str().or(listed.entry["oid"].as_str())?;
