@@ -5,7 +5,7 @@
 //! them. Looked at where the connection is made: after DNS, for each redirect and each token service alike. Private
 //! networks are not refused: that is where registries live.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -18,6 +18,7 @@ use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -32,6 +33,8 @@ type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
 const REDIAL: Duration = Duration::from_secs(2);
 /// The wait for this machine's resolver before a name is left to a proxy. Behind a proxy, the resolver may not answer at all.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A name whose lookup has timed out is left to the proxy for this long. Each lookup delays a connection and occupies a thread.
+const PROXIED_LOOKUP_PAUSE: Duration = Duration::from_secs(60);
 
 /// Addresses of cloud metadata services, which hold a machine's identity and credentials, outside the ranges that are refused anyway.
 const METADATA: [IpAddr; 7] = [
@@ -195,9 +198,9 @@ impl Connector {
         }
         self.check(uri)?;
         if matches!(self.reach, Reach::Elsewhere { .. }) {
-            let lookup = tokio::net::lookup_host((uri.host().unwrap_or_default(), 0));
-            let Ok(Ok(found)) = timeout(PROXIED_LOOKUP_TIMEOUT, lookup).await else { return Ok(()) };
-            for address in found.map(|found| found.ip()) {
+            let host = uri.host().unwrap_or_default();
+            let found = unless_unanswered(host, tokio::net::lookup_host((host, 0))).await;
+            for address in found.into_iter().flatten().flatten().map(|found| found.ip()) {
                 if self.reach.refuses(address)? {
                     return Err(Refused { address }.into());
                 }
@@ -212,6 +215,20 @@ impl Connector {
         let connecting = redial(REDIAL, move || free.call(uri.clone()));
         Box::pin(async move { Ok(connecting.await?) })
     }
+}
+
+/// The result of `lookup`, unless it times out or has recently done so for this host.
+async fn unless_unanswered<T>(host: &str, lookup: impl Future<Output = T>) -> Option<T> {
+    static UNANSWERED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+    UNANSWERED.lock().retain(|_, since| since.elapsed() < PROXIED_LOOKUP_PAUSE);
+    if UNANSWERED.lock().contains_key(host) {
+        return None;
+    }
+    let found = timeout(PROXIED_LOOKUP_TIMEOUT, lookup).await.ok();
+    if found.is_none() {
+        UNANSWERED.lock().insert(host.to_owned(), Instant::now());
+    }
+    found
 }
 
 /// The outcome of the first connection, unless a later one stands sooner. Each later one is given up for the next.
@@ -313,6 +330,15 @@ pub(crate) fn refused(error: &(dyn Error + 'static)) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn unanswered_lookup_is_not_repeated_for_a_while() {
+        assert_eq!(unless_unanswered("slow.test", std::future::pending::<()>()).await, None);
+        assert_eq!(unless_unanswered("slow.test", async {}).await, None);
+        assert_eq!(unless_unanswered("other.test", async {}).await, Some(()));
+        tokio::time::advance(PROXIED_LOOKUP_PAUSE).await;
+        assert_eq!(unless_unanswered("slow.test", async {}).await, Some(()));
+    }
 
     #[tokio::test]
     async fn a_connection_without_an_answer_is_overtaken_by_a_later_one() {
