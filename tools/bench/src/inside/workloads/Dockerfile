@@ -23,11 +23,12 @@ FROM base AS mounts
 RUN --mount=type=cache,target=/cache cp -a /data /cache
 RUN --mount=type=cache,target=/cache cp -a /cache /out
 RUN --mount=type=cache,from=base,source=/data,target=/cache cp -a /cache /out/cached
+# With any snapshotter, BuildKit hashes the source of a bind mount for its cache key. So these mount only /data.
 RUN --mount=from=base,source=/data,target=/mnt cp -a /mnt /out/bound && find /mnt -xdev -type f | sort >/out/seen
-RUN --mount=from=base,target=/mnt stat -c %d /mnt/data /mnt/data/own* | sort -u | wc -l >/out/devices
+RUN --mount=from=base,source=/data,target=/mnt stat -c %d /mnt /mnt/own* | sort -u | wc -l >/out/devices
 # This stage is still an active snapshot, so BuildKit rewrites its mount options to make it read-only.
-RUN --mount=from=run,target=/mnt stat -c %d /mnt/out/* /mnt/data/own* | sort -u | wc -l >>/out/devices
-RUN --mount=from=base,target=/mnt,rw echo more >>/mnt/data/own0 && cp /mnt/data/own0 /out
+RUN --mount=from=run,source=/data,target=/mnt stat -c %d /mnt /mnt/own* | sort -u | wc -l >>/out/devices
+RUN --mount=from=base,source=/data,target=/mnt,rw echo more >>/mnt/own0 && cp /mnt/own0 /out
 RUN --mount=target=/mnt cp /mnt/Dockerfile /out
 
 FROM base AS link
