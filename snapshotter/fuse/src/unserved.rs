@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::channel::Channel;
-use crate::filesystem::{Attributes, FileKind, NodeId, Statistics, Timestamp};
+use crate::filesystem::{Attributes, Errno, FileKind, NodeId, Statistics, Timestamp};
 use crate::ledger::REQUEST_BYTES;
 use crate::protocol::{self, Header, Operation};
 use crate::session::FUSE_NOTIFY_RESEND;
@@ -52,6 +52,8 @@ pub fn answer_statfs(device: OwnedFd) -> io::Result<()> {
             (Ok(Operation::GetExtendedStatus), root @ NodeId::ROOT) => {
                 reply(&protocol::extended_status_reply(root.0, &ROOT))
             }
+            // `df PATH` opens the directory. After this answer, which the server gives too, the kernel does that by itself.
+            (Ok(Operation::OpenDirectory), _) => channel.reply_error(header.unique, Errno::NO_SYSTEM_CALL),
             _ => {}
         }
     }
