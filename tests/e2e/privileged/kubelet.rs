@@ -70,7 +70,10 @@ pub fn frees_the_disk(lab: &Lab, cluster: &Cluster, node: &D7yNode) -> Result<()
 /// What the kubelet is told that images take, once all that there is now has been counted.
 fn counted_bytes(cri: &Cri, node: &D7yNode) -> Result<u64> {
     let now = SystemTime::now();
-    wait_until("images are counted", || Ok(cri.image_fs(&node.node)?.counted > now))?;
+    // Until containerd has counted a snapshot, it reports no bytes with the current time.
+    wait_until("images are counted", || {
+        cri.image_fs(&node.node).map(|it| it.counted > now && it.used_bytes > 0)
+    })?;
     Ok(cri.image_fs(&node.node)?.used_bytes)
 }
 
