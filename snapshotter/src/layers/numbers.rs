@@ -14,6 +14,8 @@ use crate::layers::registry::{Form, MountId, MountKey};
 
 /// The low 32 bits of an image's numbers. The files that a container writes have smaller ones, except on very large disks.
 pub(super) const NUMBERS: Range<u32> = (1 << 31) + (1 << 14)..u32::MAX;
+/// The distance between the FUSE driver's wide numbers. It is odd, so that their low 16 bits, which cpio keeps, repeat only rarely.
+const FUSE_STEP: u32 = FLOAT_SPACING + 1;
 /// The loaders of glibc's 32-bit programs on x86 and Arm. Programs that use musl always have large-file support.
 const LOADERS: [&str; 3] = ["ld-linux.so.2", "ld-linux-armhf.so.3", "ld-linux.so.3"];
 const LOADER_DIRECTORIES: [&str; 2] = ["lib", "usr/lib"];
@@ -72,7 +74,7 @@ pub(super) struct NumberRange {
 
 impl NumberRange {
     /// Derives the range from the layer's content. So it survives a reboot, and a changed file gets another number in the next release.
-    /// If the layers `below` leave no gap, which only sparse numbers can cause, the numbers go between theirs.
+    /// If the layers `below` leave no gap, which only sparse numbers can cause, the FUSE driver's numbers go between theirs.
     pub(super) fn choose(owner: ImageUuid, span: u64, below: &[Self]) -> Self {
         let span = u32::try_from(span).unwrap_or(u32::MAX);
         let candidate = |attempt| {
@@ -81,7 +83,7 @@ impl NumberRange {
         };
         let is_apart =
             |old: &Self, new: &Self| old.owner == owner || old.end <= new.first || new.end <= old.first;
-        let offset = |range: &Self| (range.first % (FLOAT_SPACING / 2)) | 1;
+        let offset = |range: &Self| range.first % FUSE_STEP;
         let find = |fits: &dyn Fn(&Self, &Self) -> bool| {
             (0..=u8::MAX).map(candidate).find(|new| below.iter().all(|old| fits(old, new)))
         };
@@ -116,9 +118,8 @@ impl FuseNumbers {
         let (id, step) = (u64::from(id.0), u64::from(FLOAT_SPACING));
         match (key.first_number, key.first_wide) {
             (Some(first), _) => Self { first: first.into(), step: 1 },
-            // overlayfs takes the top three bits. An odd number is never halfway between two floating-point numbers, where a pair
-            // would be rounded to the same one.
-            (_, Some(first)) => Self { first: id << 39 | u64::from(first) | 1, step },
+            // overlayfs takes the top three bits.
+            (_, Some(first)) => Self { first: id << 39 | u64::from(first), step: FUSE_STEP.into() },
             // The mounts of earlier releases keep their numbers.
             _ if key.form < Form::RENUMBERED => Self { first: id << 32, step: 1 },
             _ => Self { first: (id << 39) + (id * 0x9e37_79b9 % (1 << 21)) * step + id % (step / 2), step },
@@ -147,7 +148,7 @@ mod tests {
         for layer in 100..200 {
             let large = NumberRange::choose(ImageUuid([layer; 16]), 1 << 30, &ranges);
             let mut overlapped = ranges.iter().filter(|old| old.first < large.end && large.first < old.end);
-            assert!(overlapped.all(|old| old.first % 1024 != large.first % 1024));
+            assert!(overlapped.all(|old| old.first % FUSE_STEP != large.first % FUSE_STEP));
         }
         assert_eq!(NumberRange::choose(ImageUuid([200; 16]), u64::MAX, &ranges).first, NUMBERS.start);
     }

@@ -16,6 +16,8 @@ use crate::tree::{NodeId, Tree};
 /// The distance between neighbouring 64-bit floating-point numbers just below 2^64.
 pub const FLOAT_SPACING: u32 = 2048;
 const NUMBERS_PER_BLOCK: u32 = (BLOCK / NID_BYTES) as u32;
+/// After this many spaced numbers, the low 16 bits would repeat. cpio's default format keeps only those.
+const PER_16_BITS: usize = (1 << 16) / FLOAT_SPACING as usize;
 /// The lowest first number of a merged disk. It lies behind the largest root.
 const FIRST_OF_DISK: u32 = 1 << 14;
 
@@ -125,7 +127,8 @@ impl SparseImage {
                     IN_METABOX | ((inode.start / INODE_BYTES % ALIASES) as u64) << ALIAS_BITS | dense
                 }
                 Spacing::Sparse => {
-                    let position = spaced_position(free, first, &inode);
+                    let position =
+                        spaced_position(free, first as usize + image.parts.len() / PER_16_BITS, &inode);
                     free = position + inode.len() as u64;
                     image.parts.push((position, inode));
                     position / NID_BYTES as u64
@@ -179,10 +182,12 @@ impl SparseImage {
     }
 }
 
-/// The next position from `free` on whose number rounds down to a floating-point number of its own. It takes its lowest bits from
-/// `first`, so that it differs between images as often as possible.
-fn spaced_position(free: u64, first: u32, inode: &Range<usize>) -> u64 {
-    let wanted = (first % (FLOAT_SPACING / 2)) as usize * NID_BYTES;
+/// The next position from `free` on whose number rounds down to a floating-point number of its own. `variant` selects its lowest bits.
+fn spaced_position(free: u64, variant: usize, inode: &Range<usize>) -> u64 {
+    // A usual inode fits into its block at each of these.
+    const OFFSETS: usize = 120;
+    let blocks = (FLOAT_SPACING / 2 / NUMBERS_PER_BLOCK) as usize;
+    let wanted = variant / OFFSETS % blocks * BLOCK + variant % OFFSETS * NID_BYTES;
     // An inline tail must not cross a block, which the inode's usual offset ensures.
     let offset = if wanted % BLOCK + inode.len() <= BLOCK {
         wanted

@@ -119,6 +119,12 @@ async fn thousands_of_files_stay_distinct_when_shortened() {
         let setting = Setting::with(vec![layer("x"), layer("y")], driver, &[]).await;
         let root = setting.run("c1").await.join("a");
         let numbers = blocking(move || numbers(&root)).await;
+        let of_one_layer = numbers.values().take(2500).map(|number| *number as u16);
+        assert_eq!(
+            HashSet::<_>::from_iter(of_one_layer).len(),
+            2500,
+            "{driver}, as in cpio's default format"
+        );
         for (name, key) in NUMBER_TYPES {
             assert_eq!(
                 HashSet::<_>::from_iter(numbers.values().copied().map(key)).len(),
