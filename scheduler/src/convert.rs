@@ -53,6 +53,7 @@ pub(crate) fn event(peer: &PeerId, message: wire::PeerMessage) -> Result<Option<
         None
         | Some(
             Message::PreheatProgress(_)
+            | Message::Answer(_)
             | Message::BudgetDemand(_)
             | Message::Report(_)
             | Message::GetHolders(_)
@@ -174,8 +175,12 @@ pub(crate) fn preheat(order: &wire::Preheat) -> wire::SchedulerMessage {
     outgoing(wire::scheduler_message::Message::Preheat(order.clone()))
 }
 
-pub(crate) fn end_preheat(job: &str) -> wire::SchedulerMessage {
-    outgoing(wire::scheduler_message::Message::EndPreheat(wire::EndPreheat { job: job.to_owned() }))
+pub(crate) fn end_preheat(end: &wire::EndPreheat) -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::EndPreheat(end.clone()))
+}
+
+pub(crate) fn query(query: &wire::Query) -> wire::SchedulerMessage {
+    outgoing(wire::scheduler_message::Message::Query(query.clone()))
 }
 
 pub(crate) fn inspect() -> wire::SchedulerMessage {

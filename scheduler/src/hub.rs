@@ -1,8 +1,9 @@
 //! The decision core, and the outboxes of those who are connected.
 
+mod placement;
 mod readiness;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,11 +17,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::grant::Grant;
 use crate::metrics::Metrics;
 use crate::observed::Observed;
 use crate::outbox::{Outbox, Outgoing};
-use crate::preheats::{PreheatError, Preheats, Wanted};
+use crate::preheats::Preheats;
 use crate::status::SessionEnd;
 use readiness::Readiness;
 
@@ -49,6 +49,7 @@ struct State {
     crowd: u64,
     sessions: HashMap<PeerId, Session>,
     next_session: u64,
+    next_query: u64,
     of_nodes: observe::Traffic,
     of_seeds: observe::Traffic,
 }
@@ -62,6 +63,8 @@ struct Session {
     is_certified: bool,
     reach: Reach,
     observed: Observed,
+    /// The callers that wait for this peer's answers, by the id of their query.
+    queries: HashMap<u64, oneshot::Sender<wire::Answer>>,
 }
 
 /// The schedulers that a peer can use at once.
@@ -93,6 +96,7 @@ impl Hub {
             crowd: 0,
             sessions: HashMap::new(),
             next_session: 0,
+            next_query: 0,
             of_nodes,
             of_seeds,
         };
@@ -150,6 +154,7 @@ impl Hub {
             is_certified: info.is_certified,
             reach,
             observed: Observed::default(),
+            queries: HashMap::new(),
         };
         let others = state.sessions.len();
         state.readiness.peer_arrives(others, self.started.elapsed());
@@ -210,7 +215,7 @@ impl Hub {
         self.carry_out(&mut state, Event::Tick);
         state.publish_readiness(self.started.elapsed());
         for (job, peers) in state.preheats.expire(self.started.elapsed()) {
-            state.tell_end(&job, peers);
+            state.tell_end(&wire::EndPreheat { job, ..wire::EndPreheat::default() }, &peers);
         }
         let grants = state.budgets.tick(self.started.elapsed());
         state.tell_budget_grants(grants);
@@ -242,56 +247,6 @@ impl Hub {
             let grants = state.budgets.demand(&member.peer, &said.host, said.into(), self.started.elapsed());
             state.tell_budget_grants(grants);
         }
-    }
-
-    /// Takes in what a member says of a preheat, unless it has a newer session.
-    pub fn preheat_progress(&self, member: &Member, said: wire::PreheatProgress) {
-        let mut state = self.state.lock();
-        if state.is_current(member) {
-            state.preheats.progress(&member.peer, said);
-        }
-    }
-
-    /// The manager wants a preheat, maybe not for the first time. `seen` is the incarnation and version of the last
-    /// report that it has.
-    pub fn preheat(
-        &self,
-        mut wanted: Wanted,
-        seen: (String, u64),
-    ) -> Result<wire::PreheatReport, PreheatError> {
-        let now = self.started.elapsed();
-        // Whom a preheat is for is chosen once: when those have come back, too, who try again only now and then.
-        let settling = self.is_settling();
-        let grant = wanted.grant.take();
-        let (job, since) = (wanted.job().to_owned(), if seen.0 == self.incarnation { seen.1 } else { 0 });
-        let mut state = self.state.lock();
-        let known = state.preheats.is_known(&job);
-        let peers = match wanted.peers.is_empty() && !known && !settling {
-            true => state.core.preheat_targets(wanted.scope, &wanted.image),
-            false => wanted.peers.clone(),
-        };
-        // Nobody to place it on: it is not begun, so that it is placed well when somebody is there.
-        if known || !peers.is_empty() {
-            let orders = state.preheats.want(wanted, peers, now)?;
-            // Before the orders: nobody is to be refused for lack of it.
-            if let Some((grant, peers)) = grant.and_then(|grant| state.preheats.grant(&job, grant)) {
-                state.tell_grant(&grant, peers);
-            }
-            for (peer, order) in orders {
-                match state.sessions.get(&peer) {
-                    Some(session) => session.outbox.push(Outgoing::Preheat(order)),
-                    None => state.preheats.gone(&peer),
-                }
-            }
-        }
-        let report = state.preheats.report(&job, since);
-        Ok(wire::PreheatReport { incarnation: self.incarnation.clone(), settling, ..report })
-    }
-
-    pub fn end_preheat(&self, job: &str) {
-        let mut state = self.state.lock();
-        let peers = state.preheats.end(job);
-        state.tell_end(job, peers);
     }
 
     /// Everybody who is connected, unless nobody came or went since `crowd`; and what to ask with next time.
@@ -441,21 +396,6 @@ impl State {
             if let Some(session) = self.sessions.get(&to) {
                 session.outbox.push(Outgoing::BudgetGrant { host, total });
             }
-        }
-    }
-
-    fn tell_end(&self, job: &str, peers: Vec<PeerId>) {
-        for session in peers.iter().filter_map(|peer| self.sessions.get(peer)) {
-            session.outbox.push(Outgoing::EndPreheat { job: job.to_owned() });
-        }
-    }
-
-    /// To those who are at the job, and to the seeds, who read origins for them.
-    fn tell_grant(&self, grant: &Arc<Grant>, peers: Vec<PeerId>) {
-        let seeds = self.core.peers().filter(|peer| peer.role == Role::Seed).map(|peer| peer.id.clone());
-        let told: BTreeSet<PeerId> = seeds.chain(peers).collect();
-        for session in told.iter().filter_map(|peer| self.sessions.get(peer)) {
-            session.outbox.push(Outgoing::Grant(grant.clone()));
         }
     }
 

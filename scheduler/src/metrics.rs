@@ -211,7 +211,8 @@ impl Metrics {
             | Outgoing::Holders(_)
             | Outgoing::Grant(_)
             | Outgoing::Preheat(_)
-            | Outgoing::EndPreheat { .. } => 0,
+            | Outgoing::Query(_)
+            | Outgoing::EndPreheat(_) => 0,
         };
     }
 

@@ -9,6 +9,9 @@ use tokio::time::Instant;
 
 const MAX_SENTENCE_CHARS: usize = 512;
 const MAX_WORD_CHARS: usize = 64;
+const MAX_LABELS: usize = 64;
+/// Kubernetes' longest key, `=` and its longest value.
+const MAX_LABEL_CHARS: usize = 317 + 1 + 63;
 /// Heartbeats that were held up come together, and tell no rate.
 const LEAST_SPAN: Duration = Duration::from_secs(1);
 
@@ -35,6 +38,8 @@ impl Observed {
         let clip = |text: &str, chars| text.chars().take(chars).collect();
         self.vitals = Some(Vitals {
             version: clip(&vitals.version, MAX_WORD_CHARS),
+            platform: clip(&vitals.platform, MAX_WORD_CHARS),
+            labels: vitals.labels.iter().take(MAX_LABELS).map(|label| clip(label, MAX_LABEL_CHARS)).collect(),
             untrusted_seed: clip(&vitals.untrusted_seed, MAX_WORD_CHARS),
             unhealthy: clip(&vitals.unhealthy, MAX_SENTENCE_CHARS),
             images_at_risk: clip(&vitals.images_at_risk, MAX_SENTENCE_CHARS),

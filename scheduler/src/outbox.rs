@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_proto::scheduler::{Preheat, SchedulerMessage, SchedulerState, TaskHolders, Welcome};
+use d7y_proto::scheduler::{EndPreheat, Preheat, Query, SchedulerMessage, SchedulerState, TaskHolders, Welcome};
 use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER, PeerInfo};
 use d7y_types::{Expenses, OriginBudget, Sha256Digest};
 use parking_lot::Mutex;
@@ -31,7 +31,8 @@ pub(crate) enum Outgoing {
     Trace { image: Sha256Digest, body: Arc<[u8]> },
     Grant(Arc<Grant>),
     Preheat(Arc<Preheat>),
-    EndPreheat { job: String },
+    EndPreheat(EndPreheat),
+    Query(Arc<Query>),
     Holders(Arc<TaskHolders>),
     Inspect,
     Measure(Vec<Arc<PeerInfo>>),
@@ -49,6 +50,7 @@ enum Key {
     /// Registry and repository.
     Grant(String, String),
     Job(String),
+    Query(u64),
     Holders(Vec<u8>),
     Inspect,
     Measure,
@@ -98,7 +100,8 @@ impl Outgoing {
                 Key::Grant(registry, repository)
             }
             Self::Preheat(order) => Key::Job(order.job.clone()),
-            Self::EndPreheat { job } => Key::Job(job.clone()),
+            Self::EndPreheat(end) => Key::Job(end.job.clone()),
+            Self::Query(query) => Key::Query(query.id),
         }
     }
 
@@ -116,7 +119,8 @@ impl Outgoing {
             Self::BudgetGrant { host, total } => convert::budget_grant(host, *total),
             Self::Holders(holders) => convert::holders(holders),
             Self::Preheat(order) => convert::preheat(order),
-            Self::EndPreheat { job } => convert::end_preheat(job),
+            Self::EndPreheat(end) => convert::end_preheat(end),
+            Self::Query(query) => convert::query(query),
         }
     }
 }

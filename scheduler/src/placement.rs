@@ -5,8 +5,10 @@ use std::sync::Arc;
 use d7y_chassis::spans::{About, Spans};
 use d7y_identity::{Component, only};
 use d7y_proto::scheduler::{
-    EndPreheatRequest, EndPreheatResponse, PreheatReport, PreheatRequest, placement_server,
+    EndPreheat, EndPreheatRequest, EndPreheatResponse, PreheatReport, PreheatRequest, QueryReport,
+    QueryRequest, placement_server,
 };
+use d7y_types::PeerId;
 use tonic::{Request, Response, Status};
 
 use crate::hub::Hub;
@@ -24,8 +26,8 @@ impl placement_server::Placement for Placements {
         only(Component::Manager, &request)?;
         let request = request.into_inner();
         let seen = (request.incarnation.clone(), request.version);
-        // Asked again and again; only the first time are peers chosen.
-        let first = request.peers.is_empty().then(|| (self.spans.own_root(), request.job.clone()));
+        // The manager repeats the request, and only the first one has no incarnation.
+        let first = request.incarnation.is_empty().then(|| (self.spans.own_root(), request.job.clone()));
         let report = Wanted::parse(request).and_then(|wanted| self.hub.preheat(wanted, seen));
         if let Some((span, job)) = first {
             self.spans.end(span, || {
@@ -46,7 +48,18 @@ impl placement_server::Placement for Placements {
         request: Request<EndPreheatRequest>,
     ) -> Result<Response<EndPreheatResponse>, Status> {
         only(Component::Manager, &request)?;
-        self.hub.end_preheat(&request.into_inner().job);
+        let EndPreheatRequest { job, finish_seconds, succeeded } = request.into_inner();
+        self.hub.end_preheat(&EndPreheat { job, finish_seconds, succeeded });
         Ok(Response::new(EndPreheatResponse {}))
+    }
+
+    async fn query_peers(&self, request: Request<QueryRequest>) -> Result<Response<QueryReport>, Status> {
+        only(Component::Manager, &request)?;
+        let QueryRequest { peers, query } = request.into_inner();
+        let peers = peers.iter().map(|peer| PeerId::new(peer)).collect::<Result<_, _>>();
+        let (Ok(peers), Some(query)) = (peers, query) else {
+            return Err(Status::invalid_argument("the request lacks a query, or a peer's name is malformed"));
+        };
+        Ok(Response::new(QueryReport { answers: self.hub.query(peers, query).await }))
     }
 }

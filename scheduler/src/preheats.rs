@@ -108,6 +108,8 @@ impl Wanted {
             files: request.files,
             granted,
             pin_until: request.pin_until,
+            keep_seconds: request.keep_seconds,
+            wants_blobs: request.wants_blobs,
         };
         Ok(Self { image, scope, peers, grant, order })
     }
@@ -172,13 +174,21 @@ impl Preheats {
         concerned.filter_map(|job| job.grant.clone()).filter(|grant| !grant.is_over()).collect()
     }
 
-    /// What a peer that has just come is to be at.
-    pub fn orders_for(&self, peer: &PeerId) -> Vec<Arc<wire::Preheat>> {
-        let unfinished = |job: &&Job| {
-            let entries = job.peers.get(peer);
-            entries.is_some_and(|all| all.iter().any(|entry| entry.state != wire::PreheatState::Done))
-        };
-        self.jobs.values().filter(unfinished).map(|job| job.order.clone()).collect()
+    /// The orders for a peer that has just connected. It may have lost what it had finished, so it must report all of them again.
+    pub fn orders_for(&mut self, peer: &PeerId) -> Vec<Arc<wire::Preheat>> {
+        let jobs: Vec<_> = self.jobs.keys().cloned().collect();
+        jobs.iter().filter_map(|job| self.restart(job, peer)).collect()
+    }
+
+    /// Forgets a peer's progress in a job, and returns the order to send to it again.
+    pub fn restart(&mut self, job: &str, peer: &PeerId) -> Option<Arc<wire::Preheat>> {
+        let job = self.jobs.get_mut(job)?;
+        let entries = job.peers.get_mut(peer)?;
+        self.version += 1;
+        for entry in entries {
+            *entry = Entry { bytes_total: entry.bytes_total, ..Entry::waiting(self.version) };
+        }
+        Some(job.order.clone())
     }
 
     /// Takes in what a peer says of a job that it was given.
@@ -197,11 +207,10 @@ impl Preheats {
         };
     }
 
-    /// What a peer that goes had not finished waits for it.
+    /// Nothing is known about the store of a peer that has disconnected, so its finished layers wait for it too.
     pub fn gone(&mut self, peer: &PeerId) {
         for job in self.jobs.values_mut() {
-            let entries = job.peers.get_mut(peer).into_iter().flatten();
-            for entry in entries.filter(|entry| entry.state != wire::PreheatState::Done) {
+            for entry in job.peers.get_mut(peer).into_iter().flatten() {
                 self.version += 1;
                 entry.state = wire::PreheatState::Waiting;
                 entry.error = "the peer is not connected; start d7y-peer there again".to_owned();
@@ -346,10 +355,11 @@ mod tests {
         preheats.gone(&peer("a"));
         let third = preheats.report("1.2", second.version);
         let states: Vec<_> = third.changed.iter().map(|one| (one.layer, one.state())).collect();
-        assert_eq!(states, [(0, Done), (1, Waiting)], "what is done stays done");
-        assert_eq!(preheats.orders_for(&peer("a")).len(), 1);
-        preheats.progress(&peer("a"), said(1, Done));
-        assert!(preheats.orders_for(&peer("a")).is_empty(), "nothing is left to do");
+        assert_eq!(states, [(0, Waiting), (1, Waiting)], "a peer that is gone holds nothing");
+        (0..2).for_each(|layer| preheats.progress(&peer("a"), said(layer, Done)));
+        assert_eq!(preheats.orders_for(&peer("a")).len(), 1, "a new session may be of an empty peer");
+        assert!(preheats.report("1.2", 0).changed.iter().all(|one| one.state() == Waiting));
+        assert!(preheats.orders_for(&peer("stranger")).is_empty());
 
         let before = preheats.report("1.2", 0).version;
         let more = vec![peer("a"), peer("c")];

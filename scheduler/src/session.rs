@@ -201,6 +201,7 @@ impl Sessions {
             match message.message {
                 Some(Message::Report(report)) => self.hub.report(member, &report.into()),
                 Some(Message::PreheatProgress(said)) => self.hub.preheat_progress(member, said),
+                Some(Message::Answer(answer)) => self.hub.answer(member, answer),
                 Some(Message::BudgetDemand(said)) => self.hub.budget_demand(member, &said),
                 Some(Message::RelayedComplaint(said)) => {
                     if relayed_since.elapsed() > patience {

@@ -97,6 +97,7 @@ impl Schedulers {
             version: seen.version,
             grant: wanted.grant.clone(),
             pin_until: wanted.pin_until,
+            ..wire::PreheatRequest::default()
         };
         let report = self.client(scheduler)?.preheat(request).await;
         let report = report.map_err(|status| said(&status))?.into_inner();
@@ -109,7 +110,7 @@ impl Schedulers {
     /// Tells a scheduler that a job has ended. It finds out by itself when this fails.
     pub async fn end(&self, scheduler: &str, wanted: &Wanted<'_>) {
         let Ok(mut client) = self.client(scheduler) else { return };
-        let _ = client.end_preheat(wire::EndPreheatRequest { job: wanted.key() }).await;
+        let _ = client.end_preheat(wire::EndPreheatRequest { job: wanted.key(), ..Default::default() }).await;
     }
 
     fn client(&self, scheduler: &str) -> Result<PlacementClient<Channel>, String> {

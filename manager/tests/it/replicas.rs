@@ -114,6 +114,10 @@ impl Placement for Holding {
     ) -> Result<Response<wire::EndPreheatResponse>, Status> {
         Ok(Response::new(Default::default()))
     }
+
+    async fn query_peers(&self, _: Request<wire::QueryRequest>) -> Result<Response<wire::QueryReport>, Status> {
+        Err(Status::unimplemented("release b4bb11d8"))
+    }
 }
 
 async fn another_replica_finishes_the_job_of_a_killed_one(dbms: Dbms) {

@@ -59,6 +59,7 @@ impl Observed {
                 .unwrap_or_default(),
             images_not_shared: not_shared(&self.services.engine.opener.unshared().list()),
             cold_starts: self.services.cluster.starts.cold(),
+            ..Vitals::default()
         }
     }
 

@@ -39,6 +39,7 @@ const USES: &[(&str, &[&str])] = &[
         ],
     ),
     ("scheduler/core", &["types"]),
+    ("manager/core", &["types"]),
     ("manager/db", &["types"]),
     ("proto/manager-client", &["chassis", "identity", "proto", "types"]),
     ("snapshotter", &["chassis", "fuse", "image", "peer-client", "pressure", "proto", "types"]),
@@ -63,7 +64,7 @@ const USES: &[(&str, &[&str])] = &[
         ],
     ),
     ("scheduler", &["chassis", "identity", "manager-client", "proto", "scheduler-core", "types"]),
-    ("manager", &["chassis", "identity", "kubernetes", "manager-db", "origin", "proto", "types"]),
+    ("manager", &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"]),
     ("tools/command", &[]),
     (
         "tools/installer",

@@ -1,0 +1,1 @@
+//! The decisions of a preheat, without I/O or a clock.

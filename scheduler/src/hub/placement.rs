@@ -1,0 +1,143 @@
+//! The hub's part in the manager's jobs: it passes orders and queries to peers, and collects their progress and answers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_proto::scheduler as wire;
+use d7y_proto::scheduler::answer::Delivery;
+use d7y_types::{PeerId, Role};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::{Hub, Member, State};
+use crate::grant::Grant;
+use crate::outbox::Outgoing;
+use crate::preheats::{PreheatError, Wanted};
+
+/// A peer that hangs delays the end of a job by this long.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Hub {
+    /// Starts or continues a preheat. `seen` is the incarnation and version of the manager's last report.
+    pub fn preheat(
+        &self,
+        mut wanted: Wanted,
+        seen: (String, u64),
+    ) -> Result<wire::PreheatReport, PreheatError> {
+        let now = self.started.elapsed();
+        let settling = self.is_settling();
+        let grant = wanted.grant.take();
+        let (job, since) = (wanted.job().to_owned(), if seen.0 == self.incarnation { seen.1 } else { 0 });
+        let mut state = self.state.lock();
+        let known = state.preheats.is_known(&job);
+        // A manager of release b4bb11d8 leaves the choice to the scheduler. It is made once, so all peers must have had time to reconnect.
+        let peers = match wanted.peers.is_empty() && !known && !settling {
+            true => state.core.preheat_targets(wanted.scope, &wanted.image),
+            false => wanted.peers.clone(),
+        };
+        if known || !peers.is_empty() {
+            let orders = state.preheats.want(wanted, peers, now)?;
+            // The grant goes first, or the registry would refuse the peers.
+            if let Some((grant, peers)) = grant.and_then(|grant| state.preheats.grant(&job, grant)) {
+                state.tell_grant(&grant, peers);
+            }
+            for (peer, order) in orders {
+                match state.sessions.get(&peer) {
+                    Some(session) => session.outbox.push(Outgoing::Preheat(order)),
+                    None => state.preheats.gone(&peer),
+                }
+            }
+        }
+        let report = state.preheats.report(&job, since);
+        Ok(wire::PreheatReport { incarnation: self.incarnation.clone(), settling, ..report })
+    }
+
+    /// Records a member's progress, unless it has a newer session.
+    pub fn preheat_progress(&self, member: &Member, said: wire::PreheatProgress) {
+        let mut state = self.state.lock();
+        if state.is_current(member) {
+            state.preheats.progress(&member.peer, said);
+        }
+    }
+
+    pub fn end_preheat(&self, end: &wire::EndPreheat) {
+        let mut state = self.state.lock();
+        let peers = state.preheats.end(&end.job);
+        state.tell_end(end, &peers);
+    }
+
+    /// Sends the query to all `peers` at once, and returns an answer for each.
+    pub async fn query(&self, peers: Vec<PeerId>, query: wire::Query) -> Vec<wire::Answer> {
+        let sent: Vec<_> = {
+            let mut state = self.state.lock();
+            state.next_query += 1;
+            let query = Arc::new(wire::Query { id: state.next_query, ..query });
+            peers.iter().map(|peer| state.send_query(peer, &query)).collect()
+        };
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        let mut answers = Vec::with_capacity(peers.len());
+        for (peer, sent) in peers.iter().zip(sent) {
+            let (delivery, answer) = match sent {
+                Err(delivery) => (delivery, wire::Answer::default()),
+                Ok(answer) => match tokio::time::timeout_at(deadline, answer).await {
+                    Ok(Ok(answer)) => (Delivery::Answered, answer),
+                    Ok(Err(_)) => (Delivery::NotConnected, wire::Answer::default()),
+                    Err(_) => (Delivery::TimedOut, wire::Answer::default()),
+                },
+            };
+            answers.push(wire::Answer { peer: peer.to_string(), delivery: delivery.into(), ..answer });
+        }
+        answers
+    }
+
+    /// Passes on a member's answer, and orders again the jobs that it lacks. Ignored if the member has a newer session.
+    pub fn answer(&self, member: &Member, answer: wire::Answer) {
+        let state = &mut *self.state.lock();
+        let session = state.sessions.get_mut(&member.peer).filter(|session| session.number == member.number);
+        let Some(session) = session else { return };
+        let Some(caller) = session.queries.remove(&answer.id) else { return };
+        for job in answer.lacking_jobs.iter().collect::<BTreeSet<_>>() {
+            if let Some(order) = state.preheats.restart(job, &member.peer) {
+                session.outbox.push(Outgoing::Preheat(order));
+            }
+        }
+        let _ = caller.send(answer);
+    }
+}
+
+impl State {
+    pub(super) fn tell_end(&self, end: &wire::EndPreheat, peers: &[PeerId]) {
+        for session in peers.iter().filter_map(|peer| self.sessions.get(peer)) {
+            session.outbox.push(Outgoing::EndPreheat(end.clone()));
+        }
+    }
+
+    /// Seeds get every grant, because they read the origin for the job's peers.
+    fn tell_grant(&self, grant: &Arc<Grant>, peers: Vec<PeerId>) {
+        let seeds = self.core.peers().filter(|peer| peer.role == Role::Seed).map(|peer| peer.id.clone());
+        let told: BTreeSet<PeerId> = seeds.chain(peers).collect();
+        for session in told.iter().filter_map(|peer| self.sessions.get(peer)) {
+            session.outbox.push(Outgoing::Grant(grant.clone()));
+        }
+    }
+
+    fn send_query(
+        &mut self,
+        peer: &PeerId,
+        query: &Arc<wire::Query>,
+    ) -> Result<oneshot::Receiver<wire::Answer>, Delivery> {
+        let session = self.sessions.get_mut(peer).ok_or(Delivery::NotConnected)?;
+        match &session.observed.vitals {
+            // The first heartbeat is on its way.
+            None => return Err(Delivery::NotConnected),
+            Some(vitals) if vitals.platform.is_empty() => return Err(Delivery::Unsupported),
+            Some(_) => {}
+        }
+        let (caller, answer) = oneshot::channel();
+        session.queries.retain(|_, caller| !caller.is_closed());
+        session.queries.insert(query.id, caller);
+        session.outbox.push(Outgoing::Query(query.clone()));
+        Ok(answer)
+    }
+}
