@@ -31,6 +31,7 @@ pub async fn list(services: &Services, from: u64) -> Answer {
         Ok(page) => Answer::of(response::Kind::Tasks(Tasks {
             tasks: page.tasks.iter().map(|task| describe(services, task)).collect(),
             next: page.next.unwrap_or_default(),
+            downloads: Vec::new(),
         })),
         Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
     }

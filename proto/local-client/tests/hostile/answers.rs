@@ -152,7 +152,8 @@ async fn tasks_are_listed_page_by_page_and_once_each() {
     let peer = async {
         for (from, ids, next) in [(0, &["a", "b"][..], 9), (9, &[], 4), (4, &["b", "c"], 0)] {
             let tasks = ids.iter().map(|id| local::Task { id: (*id).into(), ..Default::default() }).collect();
-            let asked = wire.answer(&message(Kind::Tasks(local::Tasks { tasks, next }))).await;
+            let asked =
+                wire.answer(&message(Kind::Tasks(local::Tasks { tasks, next, downloads: Vec::new() }))).await;
             assert_eq!(asked, request::Kind::ListTasks(local::ListTasks { from }));
         }
     };
