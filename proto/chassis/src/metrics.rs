@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Metric;
@@ -126,8 +126,9 @@ impl Registry {
         self.metrics.register(name, help, metric);
     }
 
-    /// As [`Registry::register`], of a metric with labels.
-    pub fn register_family<S: Labels, M, C>(
+    /// As [`Registry::register`], of a metric with labels. If all their values are known, every series starts at 0: Prometheus sees no
+    /// increase in a series that appears with its first event.
+    pub fn register_family<S: Labels, M, C: MetricConstructor<M>>(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -135,6 +136,9 @@ impl Registry {
     ) where
         Family<S, M, C>: Metric + Clone,
     {
+        if S::ARE_ALL {
+            S::sets().iter().for_each(|set| drop(family.get_or_create(set)));
+        }
         self.register(name, help, family.clone());
         if let Some(described) = self.described.last_mut() {
             described.labels = labels::<S>();
@@ -172,6 +176,20 @@ impl<F> Debug for Flag<F> {
     }
 }
 
+/// A gauge of the seconds since this instant. Alerts need it for the events between a daemon's start and its first scrape.
+#[derive(Debug)]
+struct Uptime(Instant);
+
+impl EncodeMetric for Uptime {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        encoder.encode_gauge(&i64::try_from(self.0.elapsed().as_secs()).unwrap_or(i64::MAX))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
+    }
+}
+
 /// As they are encoded.
 fn labels<S: Labels>() -> Vec<DescribedLabel> {
     let family = Family::<S, Gauge>::default();
@@ -194,7 +212,7 @@ fn labels<S: Labels>() -> Vec<DescribedLabel> {
     values.into_iter().map(described).collect()
 }
 
-/// A registry whose names start with the daemon's (`d7y_peer_`), with the `build` info metric in it.
+/// A registry whose names start with the daemon's (`d7y_peer_`), with the `build` info metric and the uptime in it.
 pub fn registry(name: DaemonName, version: &'static str) -> Registry {
     let prefix = name.as_str().replace('-', "_");
     let metrics = prometheus_client::registry::Registry::with_prefix(prefix.clone());
@@ -204,6 +222,7 @@ pub fn registry(name: DaemonName, version: &'static str) -> Registry {
         let values = vec!["1.2.3".to_owned()];
         build.labels.push(DescribedLabel { name: "version".to_owned(), values, are_all: false });
     }
+    registry.register("uptime_seconds", "Time since the program started", Uptime(Instant::now()));
     registry
 }
 
