@@ -4,7 +4,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_proto::scheduler::{EndPreheat, Preheat, Query, SchedulerMessage, SchedulerState, TaskHolders, Welcome};
+use d7y_proto::scheduler::{
+    EndPreheat, Preheat, Query, SchedulerMessage, SchedulerState, TaskHolders, Welcome,
+};
 use d7y_scheduler_core::{Assignment, MAX_OPEN_PER_PEER, PeerInfo};
 use d7y_types::{Expenses, OriginBudget, Sha256Digest};
 use parking_lot::Mutex;

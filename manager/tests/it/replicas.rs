@@ -115,7 +115,10 @@ impl Placement for Holding {
         Ok(Response::new(Default::default()))
     }
 
-    async fn query_peers(&self, _: Request<wire::QueryRequest>) -> Result<Response<wire::QueryReport>, Status> {
+    async fn query_peers(
+        &self,
+        _: Request<wire::QueryRequest>,
+    ) -> Result<Response<wire::QueryReport>, Status> {
         Err(Status::unimplemented("release b4bb11d8"))
     }
 }

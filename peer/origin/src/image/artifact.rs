@@ -6,10 +6,10 @@ use std::fs::File;
 use d7y_types::{Format, LayerRef, Sha256Digest};
 use serde_json::{Value, json};
 
-use super::documents::{Descriptor, Platform};
+use super::documents::{Descriptor, Manifest, Platform};
 use super::name::ImageName;
 use super::published::{MANIFEST, Pushed};
-use super::resolve::{Image, ImageError, blob};
+use super::resolve::{Found, Image, ImageError, blob};
 use crate::error::OriginError;
 use crate::fetch::Object;
 use crate::origin::Origin;
@@ -46,14 +46,16 @@ impl Origin {
             }
             other => return other,
         };
-        let (manifest, mut layers) = self.artifact(name, platform).await?;
+        let Found { root, digest, manifest, .. } = self.find(name, platform).await?;
+        let mut layers = artifact_layers(name, manifest);
         layers.retain(|layer| layer.path().is_some());
         if layers.is_empty() {
             return Err(no_image);
         }
         let files = layers.into_iter().map(|layer| LayerRef { format: Format::File, ..layer.blob });
         Ok(Image {
-            manifest,
+            root,
+            manifest: digest,
             layers: files.filter(|file| file.size > 0).collect(),
             other_blobs: 0,
             annotations: HashMap::new(),
@@ -69,14 +71,18 @@ impl Origin {
         name: &ImageName,
         platform: &Platform,
     ) -> Result<(Sha256Digest, Vec<ArtifactLayer>), ImageError> {
-        let (digest, manifest, _) = self.find(name, platform).await?;
-        let layer = |of: Descriptor| ArtifactLayer {
-            blob: blob(name, &of),
-            media_type: of.media_type,
-            annotations: of.annotations.unwrap_or_default(),
-        };
-        Ok((digest, manifest.layers.into_iter().map(layer).collect()))
+        let found = self.find(name, platform).await?;
+        Ok((found.digest, artifact_layers(name, found.manifest)))
     }
+}
+
+fn artifact_layers(name: &ImageName, manifest: Manifest) -> Vec<ArtifactLayer> {
+    let layer = |of: Descriptor| ArtifactLayer {
+        blob: blob(name, &of),
+        media_type: of.media_type,
+        annotations: of.annotations.unwrap_or_default(),
+    };
+    manifest.layers.into_iter().map(layer).collect()
 }
 
 impl Publisher<'_> {

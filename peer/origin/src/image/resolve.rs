@@ -24,9 +24,20 @@ struct Candidate {
     platform_is_known: bool,
 }
 
+/// The manifest that a name has for one platform.
+pub(super) struct Found {
+    pub root: Sha256Digest,
+    pub digest: Sha256Digest,
+    pub manifest: Manifest,
+    /// Present if it had to be read for its platform.
+    config: Option<Vec<u8>>,
+}
+
 /// The image that a name referred to when it was resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
+    /// The digest that the name itself resolved to: of an index, or else of the manifest.
+    pub root: Sha256Digest,
     /// Of the one platform's manifest.
     pub manifest: Sha256Digest,
     /// Bottom layer first; without those below a Nydus bootstrap, which stands for them.
@@ -61,8 +72,8 @@ impl Origin {
     /// A refusal by the registry, or a fault of the image.
     pub async fn image(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
-        let (digest, Manifest { config, mut layers, annotations }, config_text) =
-            self.find(name, platform).await?;
+        let Found { root, digest, manifest, config: config_text } = self.find(name, platform).await?;
+        let Manifest { config, mut layers, annotations } = manifest;
         let diff_ids = documents::diff_ids(&match config_text {
             Some(text) => text,
             None => self.config(name, &config).await?,
@@ -82,7 +93,7 @@ impl Origin {
         });
         let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
-        Ok(Image { manifest: digest, layers, other_blobs, annotations })
+        Ok(Image { root, manifest: digest, layers, other_blobs, annotations })
     }
 
     /// The config of an image that was found under this name, whatever the name means by now.
@@ -91,23 +102,20 @@ impl Origin {
     /// As [`Self::image`].
     pub async fn config_of(&self, name: &ImageName, image: &Image) -> Result<Vec<u8>, ImageError> {
         let name = ImageName { version: Version::Digest(image.manifest), ..name.clone() };
-        let (_, manifest, _) = self.find(&name, &Platform::own()).await?;
+        let manifest = self.find(&name, &Platform::own()).await?.manifest;
         self.config(&name, &manifest.config).await
     }
 
     /// The manifest for the platform, through indexes of indexes, depth first and in the order in which
-    /// [`documents::candidates`] has the entries; and its config, where that had to tell the platform.
-    pub(super) async fn find(
-        &self,
-        name: &ImageName,
-        platform: &Platform,
-    ) -> Result<(Sha256Digest, Manifest, Option<Vec<u8>>), ImageError> {
+    /// [`documents::candidates`] has the entries.
+    pub(super) async fn find(&self, name: &ImageName, platform: &Platform) -> Result<Found, ImageError> {
         let mut next = vec![Candidate { version: name.version.clone(), depth: 0, platform_is_known: true }];
         let mut known = String::new();
-        let mut seen = HashSet::new();
+        let (mut seen, mut root) = (HashSet::new(), None);
         for _ in 0..MAX_DOCUMENTS {
             let Some(candidate) = next.pop() else { break };
             let (digest, document) = self.document(name, &candidate.version).await?;
+            let root = *root.get_or_insert(digest);
             if !seen.insert(digest) {
                 continue;
             }
@@ -125,12 +133,12 @@ impl Origin {
                     }));
                 }
                 Document::Manifest(manifest) if candidate.platform_is_known => {
-                    return Ok((digest, manifest, None));
+                    return Ok(Found { root, digest, manifest, config: None });
                 }
                 Document::Manifest(manifest) => {
                     let config = self.config(name, &manifest.config).await?;
                     if documents::runs_on(&config, platform) {
-                        return Ok((digest, manifest, Some(config)));
+                        return Ok(Found { root, digest, manifest, config: Some(config) });
                     }
                 }
             }
