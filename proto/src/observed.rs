@@ -52,7 +52,7 @@ impl Traffic {
             node_bytes: with(self.node_bytes, other.node_bytes),
             uploaded_bytes: with(self.uploaded_bytes, other.uploaded_bytes),
             cross_zone_bytes: with(self.cross_zone_bytes, other.cross_zone_bytes),
-            spared_bytes: with(self.spared_bytes, other.spared_bytes),
+            plain_pull_bytes: with(self.plain_pull_bytes, other.plain_pull_bytes),
         }
     }
 

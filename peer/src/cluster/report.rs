@@ -48,7 +48,7 @@ impl Observed {
                 node_bytes: from(Source::node),
                 uploaded_bytes: metrics.uploaded_bytes.get(),
                 cross_zone_bytes: metrics.cross_zone_bytes.get(),
-                spared_bytes: 0,
+                plain_pull_bytes: 0,
             }),
             store_bytes: metrics.store_bytes.get(),
             store_limit_bytes: metrics.store_limit_bytes.get(),

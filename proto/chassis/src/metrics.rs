@@ -76,6 +76,11 @@ impl Health {
         }
         Err(failed.iter().map(|(part, reason)| format!("{part}: {reason}")).collect::<Vec<_>>().join("\n"))
     }
+
+    /// As [`Health::check`], but a process that has used up its file descriptors is not healthy either.
+    pub fn check_process(&self) -> Result<(), String> {
+        descriptors::check().and_then(|()| self.check())
+    }
 }
 
 /// A daemon's metrics, and what they are.
@@ -375,7 +380,7 @@ impl Server {
     fn healthy(&self) -> Response<Full<Bytes>> {
         let state = match self.shutdown.has_begun() {
             true => Err("draining".to_owned()),
-            false => descriptors::check().and_then(|()| self.health.check()),
+            false => self.health.check_process(),
         };
         match state {
             Ok(()) => text(StatusCode::OK, "ok\n"),

@@ -149,11 +149,17 @@ impl LocalClient {
 
     /// All files and layers in the store. The deadline is that of each page.
     pub async fn tasks(&self, deadline: Duration) -> Result<Vec<local::Task>, ClientError> {
-        let (mut all, mut seen, mut from) = (Vec::new(), HashSet::new(), 0);
+        Ok(self.tasks_and_downloads(deadline).await?.tasks)
+    }
+
+    /// The same, with the downloads that are running.
+    pub async fn tasks_and_downloads(&self, deadline: Duration) -> Result<local::Tasks, ClientError> {
+        let (mut all, mut seen, mut from) = (local::Tasks::default(), HashSet::new(), 0);
         loop {
             let answer = self.kind(request::Kind::ListTasks(local::ListTasks { from }), deadline).await?;
             let response::Kind::Tasks(page) = answer else { return Err(ClientError::Malformed) };
-            all.extend(page.tasks.into_iter().filter(|task| seen.insert(task.id.clone())));
+            all.tasks.extend(page.tasks.into_iter().filter(|task| seen.insert(task.id.clone())));
+            all.downloads.extend(page.downloads);
             from = page.next;
             if from == 0 {
                 return Ok(all);

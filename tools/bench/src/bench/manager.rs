@@ -234,7 +234,7 @@ impl Observation for StandIn {
             node_bytes: 1 << 32,
             uploaded_bytes: 1 << 32,
             cross_zone_bytes: 1 << 30,
-            spared_bytes: 1 << 32,
+            plain_pull_bytes: 1 << 32,
         });
         let vitals =
             Some(Vitals { version: "0.1.0".into(), traffic, store_bytes: 1 << 33, ..Vitals::default() });
