@@ -313,7 +313,12 @@ fn alerts_use_metrics_that_exist() {
 }
 
 #[test]
-fn alert_fires_while_an_image_stays_at_risk() {
+fn alerts_fire_for_the_first_fault_and_end_after_it() {
+    let read = |path| std::fs::read_to_string(Path::new(ROOT).join(path)).unwrap();
+    let (rules, tested) = (read("deploy/helm/files/alerts.yaml"), read("tests/kubernetes/alerts.yaml"));
+    for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(tested.contains(&format!("alertname=\"{alert}\"")), "{alert} has no case");
+    }
     let promtool = d7y_skip::tools().join("prometheus/usr/bin/promtool");
     if !promtool.exists() {
         return d7y_skip::test("Debian's prometheus");
