@@ -1,5 +1,6 @@
 mod erofs_cache;
 mod gossip;
+mod labels;
 mod local;
 mod member;
 mod mirror;
@@ -17,6 +18,7 @@ pub use rates::RatesConfig;
 pub use s3::{ANY_BUCKET, S3Access, S3Config, S3Key, S3Store, is_bucket};
 pub use topology::TopologyConfig;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,6 +67,9 @@ pub struct Config {
     /// The peer's name, unique in the cluster and stable across restarts. If empty, the host name is used.
     pub peer_id: String,
     pub role: Role,
+    /// Labels by which `d7y preheat --selector` chooses this peer, such as `gpu: a100`. At most 64, with the syntax of Kubernetes labels.
+    /// The labels of a Kubernetes Node with the peer's name take precedence.
+    pub labels: BTreeMap<String, String>,
     pub topology: TopologyConfig,
     pub store: StoreConfig,
     pub local: LocalConfig,
@@ -444,7 +449,7 @@ impl Validate for Config {
             );
             faults.push(Fault::new("fetch.originFallbackAfter", problem));
         }
-        faults.extend(self.store.faults().chain(self.topology.faults()));
+        faults.extend(self.store.faults().chain(self.topology.faults()).chain(labels::faults(&self.labels)));
         if self.store.scrub.interval.get() < Duration::from_secs(1) {
             faults.push(Fault::new(
                 "store.scrub.interval",

@@ -18,6 +18,7 @@ mod front;
 pub mod fuzzing;
 mod jobs;
 mod overview;
+mod profile;
 mod program;
 mod reloadable;
 mod services;

@@ -15,6 +15,7 @@ use d7y_peer_engine::trust::Trust;
 use d7y_peer_engine::{Engine, EngineParts};
 
 use crate::overview::Overview;
+use crate::profile::Profile;
 
 pub struct Services {
     pub engine: Engine,
@@ -22,6 +23,7 @@ pub struct Services {
     pub trust: Arc<Trust>,
     pub cluster: Arc<Cluster>,
     pub overview: Overview,
+    pub profile: Profile,
     pub metrics: Arc<Metrics>,
     pub rates: Arc<Rates>,
     pub tasks: Tasks,
@@ -30,7 +32,7 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn new(engine: Engine, parts: EngineParts) -> Arc<Self> {
+    pub fn new(engine: Engine, parts: EngineParts, profile: Profile) -> Arc<Self> {
         let EngineParts { config, origin, trust, cluster, metrics, rates, tasks, .. } = parts;
         let (overview, origin_fallback_after) = (Overview::default(), config.origin_fallback_after);
         Arc::new(Self {
@@ -39,6 +41,7 @@ impl Services {
             trust,
             cluster,
             overview,
+            profile,
             metrics,
             rates,
             tasks,

@@ -134,7 +134,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         tasks: tasks.clone(),
     };
     let (engine, fetch_loop) = Engine::new(&store, &parts, spans.clone());
-    let services = Services::new(engine, parts);
+    let services = Services::new(engine, parts, config.profile());
     let reloadable = Reloadable::new(&services, &store, &config);
     let running = Running {
         transfer: address,
@@ -158,9 +158,9 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
 
     supervise(&tasks, "fetch loop", fetch_loop);
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
-    let orders = control.begin(&tasks, Observed::new(&config, &services, &health), gossip).await;
-    let preheater = Arc::new(Preheater::new(config.role, &services, &store));
-    supervise(&tasks, "preheater", preheater.run(orders));
+    let observed = Observed::new(&config, &services, &health);
+    let orders = control.begin(&tasks, observed.clone(), gossip).await;
+    supervise(&tasks, "preheater", Preheater::new(observed, &store).run(orders));
     start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
@@ -433,7 +433,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
         lost = look_at_directories(&store, &health, lost).await;
         let refused = metrics.store_full.get();
         // A disk that takes nothing is another matter than one without room.
-        let full = refused > refused_before && !lost;
+        let full = !store.budget().only_preheats_lacked_room() && refused > refused_before && !lost;
         if full && alarm.is_none() {
             let remedy = remedy(&store);
             tracing::error!("the store is full, so reads continue uncached; {remedy}");

@@ -158,6 +158,8 @@ pub const BAD_LAYER_STANDS: Duration = Duration::from_secs(60);
 pub const SHARED_FROM_BYTES: u64 = 1 << 20;
 /// And so is one that is larger than this part of the store, where its blob would lie beside it.
 pub const SHARED_PART: u64 = 8;
+/// A preheated layer is built from its blob if that is at most this part of the store. A larger one cannot lie beside its layer.
+pub const PREHEATED_BLOB_PART: u64 = 2;
 
 /// The bytes that a parent may send of a layer before its table, by the blob's size. Frames are about as large as the blob; those of a
 /// layer that repeats itself across chunks are larger.
@@ -217,6 +219,8 @@ pub(crate) const PREHEAT_MOST: Duration = Duration::from_secs(5);
 pub(crate) const ORDERED_AGAIN: Duration = Duration::from_secs(120);
 /// The time for which a preheat retries after the registry's refusal, when a newer token may be on its way.
 pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(20);
+/// The manager's clock may be this far ahead. A pin without a keep time that ends within it is a request to end the pin.
+pub const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 /// The rounds of a preheat, each of which fetches again what was evicted meanwhile, before the store is reported as too small.
 pub const PREHEAT_ROUNDS: usize = 3;
 /// The time that a snapshotter may take to hear that room is wanted, and to unmount what no container uses.

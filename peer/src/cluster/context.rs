@@ -6,7 +6,7 @@ use d7y_identity::Identity;
 use d7y_origin::BudgetTurns;
 use d7y_peer_core::Event;
 use d7y_peer_engine::cluster::Cluster;
-use d7y_proto::scheduler::{Announce, EndPreheat, Preheat, PullGrant};
+use d7y_proto::scheduler::{Announce, EndPreheat, PeerMessage, Preheat, PullGrant, Query};
 use tokio::sync::{Notify, mpsc};
 
 use super::report::Observed;
@@ -30,6 +30,8 @@ pub enum Order {
     Grant(PullGrant),
     Preheat(Preheat),
     End(EndPreheat),
+    /// A query, with the session on which to answer it.
+    Query(Query, mpsc::WeakSender<PeerMessage>),
     /// These jobs have lost the session that ordered them. They end unless a scheduler orders them again soon.
     Anew(Vec<String>),
 }

@@ -277,6 +277,7 @@ impl OpenSession<'_> {
                 context.inspected.notify_one();
             }
             Heard::Grant(grant) => context.order(Order::Grant(grant)).await,
+            Heard::Query(query) => context.order(Order::Query(query, self.send.downgrade())).await,
             Heard::Preheat(order) => {
                 cluster.preheats.begin(self.id, &order.job);
                 context.order(Order::Preheat(order)).await;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use d7y_chassis::metrics::Health;
+use d7y_origin::image::Platform;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
 use d7y_store::{Layer, Tenure};
 
@@ -60,7 +61,9 @@ impl Observed {
                 .unwrap_or_default(),
             images_not_shared: not_shared(&self.services.engine.opener.unshared().list()),
             cold_starts: self.services.cluster.starts.cold(),
-            ..Vitals::default()
+            platform: Platform::own().to_string(),
+            labels: self.services.profile.labels.clone(),
+            wants_blobs: self.services.profile.wants_blobs(&self.services.engine),
         }
     }
 
@@ -108,6 +111,7 @@ impl Observed {
         let (kept, room_bytes) = match tenure {
             Tenure::Mounted => ("mounted", None),
             Tenure::Pinned | Tenure::PinnedUntil(_) => ("pinned", None),
+            Tenure::KeptUntil(_) => ("preheated", None),
             Tenure::Image => ("image", None),
             Tenure::Cached { room_bytes } => ("cached", Some(room_bytes)),
         };
@@ -128,7 +132,11 @@ impl Observed {
             kept: kept.to_owned(),
             idle_seconds: task.summary().idle.unwrap_or_default().as_secs(),
             room_bytes,
-            pinned_until: if let Tenure::PinnedUntil(end) = tenure { Some(end) } else { None },
+            pinned_until: if let Tenure::PinnedUntil(end) | Tenure::KeptUntil(end) = tenure {
+                Some(end)
+            } else {
+                None
+            },
         }
     }
 }

@@ -10,6 +10,7 @@ use d7y_proto::manager::Whereabouts;
 
 use super::{Config, Role};
 use crate::daemon::DAEMON;
+use crate::profile::Profile;
 
 /// Entries of the store's directory that release 75fd835 did not write and release 7c55f28 did.
 const NEWER_FILES: [&str; 3] = ["image-layers", "logins", "segments"];
@@ -22,6 +23,15 @@ impl Config {
         }
         let name = nix::unistd::gethostname().context("cannot read the host's name; set peerId")?;
         Ok(name.to_string_lossy().into_owned())
+    }
+
+    pub(crate) fn profile(&self) -> Profile {
+        Profile {
+            role: self.role.into(),
+            labels: self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
+            has_mirror: self.mirror.listen.is_some(),
+            has_erofs_cache: self.erofs_cache.containerd.is_some(),
+        }
     }
 
     /// The identity that this peer shows to others: under `name`, unless its certificate has another.

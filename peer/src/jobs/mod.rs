@@ -1,5 +1,16 @@
 //! The jobs that others order this peer to do.
+//!
+//! [`preheat::Preheater`] takes the scheduler's orders and queries. `plan` turns an order into the tasks that this peer needs, and `job`
+//! holds a job's state. `fetch` downloads all parts of a job, `download` one task, and `room` decides whether they fit.
+//! `holdings` says what the store has now. `check` and `removal` answer the queries.
 
+mod check;
+mod download;
+mod fetch;
+mod holdings;
+mod job;
 mod listings;
-mod pins;
+mod plan;
 pub mod preheat;
+mod removal;
+mod room;

@@ -1,6 +1,6 @@
 //! The memory's share of segments: which there are, and in which slot each task lies. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use d7y_types::{BLOCK_BYTES, TaskId};
 
@@ -105,9 +105,13 @@ impl Catalogue {
         self.segments.iter().map(|(number, segment)| (*number, segment))
     }
 
-    /// The oldest segment of which an eviction would leave less.
-    pub fn oldest(&self) -> Option<(u32, &Segment)> {
-        self.segments().find(|(_, segment)| segment.pinned < segment.slots)
+    /// The oldest segment of which an eviction would leave less, if pinned and `spared` tasks survive.
+    pub fn oldest(&self, spared: &HashSet<TaskId>) -> Option<(u32, &Segment)> {
+        let mut survivors = HashMap::<u32, u16>::new();
+        for entry in spared.iter().filter_map(|task| self.get(*task)).filter(|entry| !entry.is_pinned) {
+            *survivors.entry(entry.segment).or_default() += 1;
+        }
+        self.segments().find(|(number, it)| it.pinned + survivors.get(number).unwrap_or(&0) < it.slots)
     }
 
     /// Adds an empty segment, as the newest.

@@ -11,6 +11,7 @@
 //!     reference.json                 registry, repository and digests of the layer
 //!     boot                           the boot that the bits are of
 //!     device.claims, pack.claims     bits of earlier boots that are not confirmed yet; seldom there
+//! <directory>/pins, kept             the preheated tasks that are pinned or kept, and until when
 //! <directory>/segments/<16 hex>      whole files of at most 64 KiB, up to 1024 in each; there once such a file has come
 //! <directory>/staging/               what has no index yet; emptied at start, but for files that are gone on with
 //! ```
@@ -70,7 +71,9 @@ pub use bitmap::Bitmap;
 pub use borrow::Borrower;
 pub use budget::admit::{Destination, NoSpace};
 pub use budget::outlook::Tenure;
-pub use budget::pins::PinError;
+pub use budget::pins::{PinError, PreheatContent};
+pub use budget::preheats::{Misfit, PreheatHold};
+pub use budget::removal::{InUse, Removed};
 pub use budget::reservations::Reservation;
 pub use budget::volumes::FileRoom;
 pub use budget::{Budget, Usage};

@@ -26,12 +26,25 @@ pub enum Shortage {
     Floor,
 }
 
+/// The order of eviction: lower ranks go first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Cache,
+    /// Other peers still lack it, or a preheat without a keep time needs it.
+    Wanted,
+    /// A preheat keeps it, or will keep it when it succeeds.
+    Kept,
+    Pinned,
+    /// An image of this node has it.
+    Image,
+}
+
 /// The layers that may go, of those that nobody has mounted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Idle {
     pub unused_for: Duration,
-    /// Only the cache: no layer that an image has, even if it counts towards the limit.
-    pub only_cache: bool,
+    /// Higher ranks stay.
+    pub most_rank: Rank,
     /// Larger ones stay.
     pub most_bytes: u64,
 }
@@ -56,7 +69,9 @@ impl Default for Short {
 impl Short {
     pub fn lets_go(&self, shortage: Shortage) -> Idle {
         let unused_for = if shortage == Shortage::Limit { Duration::ZERO } else { *self.spared.lock() };
-        Idle { unused_for, only_cache: shortage != Shortage::Limit, most_bytes: u64::MAX }
+        // Only a configured limit evicts the layers of images.
+        let most_rank = if shortage == Shortage::Limit { Rank::Image } else { Rank::Pinned };
+        Idle { unused_for, most_rank, most_bytes: u64::MAX }
     }
 }
 
@@ -110,8 +125,6 @@ pub(crate) struct OfImages {
     pub keep_free_percent: AtomicU64,
     /// The tasks that other peers still lack.
     pub lacked: Mutex<HashSet<Sha256Digest>>,
-    /// The tasks of the preheats that are in progress.
-    pub preheated: Mutex<HashSet<Sha256Digest>>,
 }
 
 impl OfImages {

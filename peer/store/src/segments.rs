@@ -3,7 +3,7 @@
 //! No file stays open. Whoever changes one holds `head` meanwhile; `catalogue` is taken after it, and never held while the disk is
 //! waited for. Readers take no lock over their reads: what they find changed under them they read again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -91,6 +91,11 @@ impl Segments {
         self.catalogue.lock().get(task).is_some()
     }
 
+    /// True when the task has a record whose file has not been deleted. Asks the file system.
+    pub fn is_intact(&self, task: TaskId) -> bool {
+        self.place(task).is_some_and(|(_, path)| path.exists())
+    }
+
     pub fn note_use(&self, task: TaskId) {
         self.catalogue.lock().note_use(task);
     }
@@ -169,22 +174,22 @@ impl Segments {
     }
 
     /// The place of the last use of the segment that would go next, unless that was within this time.
-    pub fn oldest(&self, unused_for: Duration) -> Option<u64> {
+    pub fn oldest(&self, unused_for: Duration, spared: &HashSet<TaskId>) -> Option<u64> {
         let catalogue = self.catalogue.lock();
-        let (_, oldest) = catalogue.oldest()?;
+        let (_, oldest) = catalogue.oldest(spared)?;
         (!oldest.last_use.is_within(unused_for)).then(|| oldest.last_use.place())
     }
 
     /// Deletes the oldest segment, but for its survivors, which are appended anew. Returns the bytes that this frees.
-    pub fn evict(&self, now: Moment) -> Result<Option<u64>, StoreError> {
+    pub fn evict(&self, now: Moment, spared: &HashSet<TaskId>) -> Result<Option<u64>, StoreError> {
         let mut head = self.head.lock();
-        let (before, oldest) = (self.bytes(), self.catalogue.lock().oldest().map(|(number, _)| number));
+        let (before, oldest) = (self.bytes(), self.catalogue.lock().oldest(spared).map(|(number, _)| number));
         let Some((number, path)) = oldest.and_then(|number| Some((number, self.path_of(number)?))) else {
             return Ok(None);
         };
         head.take_if(|head| *head == number);
         let mut moved = Vec::new();
-        if let Err(error) = self.move_survivors(number, &mut head, now, &mut moved) {
+        if let Err(error) = self.move_survivors(number, spared, (&mut head, now), &mut moved) {
             // No task may lie in two places: removed from one, it would be back after a restart.
             moved.into_iter().for_each(|entry| drop(self.erase(entry)));
             return Err(error);
@@ -193,12 +198,12 @@ impl Segments {
         Ok(Some(before.saturating_sub(self.bytes())))
     }
 
-    /// Survivors are all that is pinned, and of the rest what was used, up to half: each eviction gets somewhere.
+    /// Survivors are all that is pinned or spared, and of the rest what was used, up to half: each eviction gets somewhere.
     fn move_survivors(
         &self,
         number: u32,
-        head: &mut Option<u32>,
-        now: Moment,
+        spared: &HashSet<TaskId>,
+        (head, now): (&mut Option<u32>, Moment),
         moved: &mut Vec<Entry>,
     ) -> Result<(), StoreError> {
         let Some(path) = self.path_of(number) else { return Ok(()) };
@@ -212,11 +217,11 @@ impl Segments {
             Some((slot, self.catalogue.lock().get(slot.task).filter(|entry| entry.segment == number)?))
         };
         let live: Vec<(Slot, Entry)> = table.into_iter().filter_map(live).collect();
-        let unpinned = live.iter().filter(|(_, entry)| !entry.is_pinned);
+        let unpinned = live.iter().filter(|(slot, entry)| !entry.is_pinned && !spared.contains(&slot.task));
         let mut spare_bytes = unpinned.map(|(slot, _)| u64::from(slot.bytes)).sum::<u64>() / 2;
         let mut with_pins = BTreeSet::new();
         for (slot, entry) in live {
-            if !entry.is_pinned {
+            if !entry.is_pinned && !spared.contains(&slot.task) {
                 let left = spare_bytes.checked_sub(slot.bytes.into()).filter(|_| entry.is_used);
                 let Some(left) = left else { continue };
                 spare_bytes = left;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
 mod fixture;
+mod preheats;
 mod reservations;
 mod unfinished;
 
@@ -9,7 +10,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use d7y_image::{Chunk, Codec};
-use d7y_store::{PinError, RESERVE_BYTES, Shortage, Staging, Store, StoreError};
+use d7y_store::{PinError, PreheatContent, RESERVE_BYTES, Shortage, Staging, Store, StoreError};
 use d7y_types::{ChunkHash, Content, FileRef, FileVersion};
 use fixture::scratch::{Scratch, run};
 use fixture::{CHUNK_BYTES, commit, fixture, new_store, open};
@@ -155,7 +156,7 @@ fn eviction_takes_the_cache_first_then_what_peers_or_preheats_need_then_images()
     let layers = [1, 2, 3, 4].map(|name| commit(&store, &fixture(name), 4));
     store.budget().set_images([layers[0].digest()]);
     store.budget().set_lacked([layers[1].digest()]);
-    store.budget().set_preheated([layers[2].digest()]);
+    let _hold = store.budget().hold_for_preheat(&PreheatContent::new([layers[2].digest()]), false);
     for held in [[1, 1, 1, 0], [1, 0, 1, 0], [1, 0, 0, 0], [0; 4]] {
         store.budget().set_limit(store.usage().kept_bytes - 1);
         store.budget().count_beside(0).unwrap();
@@ -168,9 +169,9 @@ fn a_timed_pin_survives_a_restart_is_evicted_last_and_yields_to_the_limit() {
     let (directory, store) = new_store(1 << 30);
     let tasks = [1, 2, 3].map(|name| commit(&store, &fixture(name), 4).digest());
     let [pinned, expired, _] = tasks;
-    store.budget().pin_until(&[pinned], u64::MAX).unwrap();
+    store.budget().pin_until(&PreheatContent::new([pinned]), u64::MAX).unwrap();
     // Another image that shares the layer does not shorten its pin.
-    store.budget().pin_until(&[pinned, expired], 1).unwrap();
+    store.budget().pin_until(&PreheatContent::new([pinned, expired]), 1).unwrap();
     drop(store);
     let store = open(directory.path(), 1 << 30);
     tasks.iter().for_each(|task| drop(store.layer(*task)));
@@ -188,10 +189,10 @@ fn timed_pins_leave_a_fifth_of_the_limit_and_can_be_ended() {
     let [first, second] = [1, 2].map(|name| commit(&store, &fixture(name), 4).digest());
     let budget = store.budget();
     budget.set_limit(store.usage().kept_bytes);
-    budget.pin_until(&[first], u64::MAX).unwrap();
-    assert!(matches!(budget.pin_until(&[second], u64::MAX), Err(PinError::TooLarge)));
-    budget.pin_until(&[first], 1).unwrap();
-    budget.pin_until(&[second], u64::MAX).unwrap();
+    budget.pin_until(&PreheatContent::new([first]), u64::MAX).unwrap();
+    assert!(matches!(budget.pin_until(&PreheatContent::new([second]), u64::MAX), Err(PinError::TooLarge)));
+    budget.pin_until(&PreheatContent::new([first]), 1).unwrap();
+    budget.pin_until(&PreheatContent::new([second]), u64::MAX).unwrap();
 }
 
 #[test]

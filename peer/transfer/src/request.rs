@@ -26,6 +26,8 @@ pub struct Open {
     pub takes_gaps: bool,
     /// The asker will request the layer's blob too, so a peer that reads the layer from its registry keeps a copy.
     pub keep_blob: bool,
+    /// A preheat fetches the layer's blob too, so a peer that must build the layer reads that blob and not the registry.
+    pub from_blob: bool,
     /// The asker can supply the layer's blob to a seed that cannot read the registry.
     pub supplies: bool,
     /// The asker wants only this many pieces of a file, before their turn. 0 for an ordinary opening.
@@ -79,6 +81,8 @@ struct Asked<C> {
     takes_gaps: bool,
     #[serde(default, rename = "keepBlob", skip_serializing_if = "std::ops::Not::not")]
     keep_blob: bool,
+    #[serde(default, rename = "fromBlob", skip_serializing_if = "std::ops::Not::not")]
+    from_blob: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     supplies: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,6 +104,7 @@ impl Open {
             index_only: false,
             takes_gaps: false,
             keep_blob: false,
+            from_blob: false,
             supplies: false,
             early: 0,
             ticket: None,
@@ -126,6 +131,7 @@ impl Open {
             index_only: self.index_only,
             takes_gaps: self.takes_gaps,
             keep_blob: self.keep_blob,
+            from_blob: self.from_blob,
             supplies: self.supplies,
             early: (self.early > 0).then_some(self.early),
             ticket: self.ticket,
@@ -169,6 +175,7 @@ impl Request {
                     index_only: asked.index_only,
                     takes_gaps: asked.takes_gaps,
                     keep_blob: asked.keep_blob,
+                    from_blob: asked.from_blob,
                     supplies: asked.supplies,
                     early: asked.early.unwrap_or_default(),
                     ticket: asked.ticket,

@@ -85,6 +85,11 @@ impl Completer {
         self.layers.lock().keys().copied().collect()
     }
 
+    /// True when a snapshotter uses this peer, or has used it.
+    pub fn has_snapshotter(&self) -> bool {
+        self.images.has_snapshotter()
+    }
+
     /// Replaces the list of layers. `contents` may leave out those that an earlier call described.
     /// Returns when the space of the layers that no image has any more is free.
     pub async fn set_layers(&self, mut tasks: BTreeSet<TaskId>, contents: Vec<Content>) {

@@ -2,13 +2,14 @@
 //!
 //! The kubelet makes room by removing images. It looks at the disk right after that, and evicts pods when it is still full.
 //! So a layer goes with the last image that has it, at once, whatever room the store has. One that no image or pull has had
-//! stays while there is room, because it was preheated; so does what is mounted or pinned, until it is not. What images have had is on disk:
+//! stays while there is room, because it was preheated; so does what is mounted, or protected by a preheat, until it is not. What images have had is on disk:
 //! they may be removed while no peer runs.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ pub struct Images {
     /// The blobs that clients of the mirror have requested. They are cache, and may still be being read.
     mirrored: Arc<RecentTasks>,
     file: PathBuf,
+    has_snapshotter: AtomicBool,
     /// An async lock: callers that wait for a stalled disk queue here, and take no thread for it.
     layers: Arc<Mutex<OfImages>>,
 }
@@ -66,12 +68,19 @@ impl Images {
             is_coming: Box::new(is_coming),
             mirrored,
             file,
+            has_snapshotter: AtomicBool::new(!ever.is_empty()),
             layers: Arc::new(Mutex::new(OfImages { now: None, ever, is_unsaved: false })),
         }
     }
 
+    /// True when a snapshotter has sent its list since this peer's start, or had images before it.
+    pub fn has_snapshotter(&self) -> bool {
+        self.has_snapshotter.load(Ordering::Relaxed)
+    }
+
     /// Takes a new list in the place of the last one, and drops the layers that are in no image any more.
     pub async fn have(self: &Arc<Self>, layers: BTreeSet<Sha256Digest>) -> Dropped {
+        self.has_snapshotter.store(true, Ordering::Relaxed);
         self.in_turn(|images, of_images| {
             let new: BTreeSet<_> = layers.difference(&of_images.ever).copied().collect();
             of_images.ever.extend(&new);
@@ -153,10 +162,10 @@ impl Images {
         false
     }
 
-    /// Drops the copy of a blob that was fetched for containerd, unless the mirror has served it. Returns false while its download has not ended.
+    /// Drops the copy of a blob that was fetched for containerd, unless the mirror has served it or a preheat protects it. Returns false while its download has not ended.
     fn drop_blob(&self, digest: Sha256Digest, dropped: &mut Vec<Weak<Layer>>) -> bool {
         let task = blob_task(digest);
-        if self.mirrored.has(task) {
+        if self.mirrored.has(task) || self.store.budget().outlasts_image(task) {
             return true;
         }
         let has_ended = !(self.is_coming)(task);
@@ -207,6 +216,8 @@ impl Dropped {
 
 #[cfg(test)]
 mod tests {
+    use d7y_store::PreheatContent;
+
     use super::*;
     use crate::testing::TestStore;
 
@@ -238,12 +249,30 @@ mod tests {
         let test = TestStore::new();
         let (layer, budget) = (test.commit(1), test.store.budget());
         budget.keep_free(0);
-        budget.pin_until(&[layer.digest()], u64::MAX).unwrap();
+        budget.pin_until(&PreheatContent::new([layer.digest()]), u64::MAX).unwrap();
         let images = Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
         images.have(names(&[&layer])).await;
         images.have(names(&[])).await;
         assert!(test.store.holds(&layer));
         budget.keep_free(100);
+        images.look_again().await;
+        assert!(!test.store.holds(&layer));
+    }
+
+    #[tokio::test]
+    async fn a_preheated_layer_outlasts_its_image_during_the_job_and_the_keep_time() {
+        let test = TestStore::new();
+        let (layer, budget) = (test.commit(1), test.store.budget());
+        let content = PreheatContent::new([layer.digest()]);
+        let images = Arc::new(Images::open(test.store.clone(), Arc::default(), |_| false));
+        images.have(names(&[&layer])).await;
+        let hold = budget.hold_for_preheat(&content, false);
+        images.have(names(&[])).await;
+        budget.keep_until(&[(&content, u64::MAX)]).unwrap();
+        drop(hold);
+        images.look_again().await;
+        assert!(test.store.holds(&layer));
+        budget.release_preheated(&content).unwrap();
         images.look_again().await;
         assert!(!test.store.holds(&layer));
     }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
-use d7y_store::{FileRoom, Hold, Layer, Page, Store, Tenure, Usage};
+use d7y_proto::scheduler::inventory::State;
+use d7y_store::{FileRoom, Hold, InUse, Layer, Page, Removed, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
 
 use crate::cluster::Cluster;
@@ -127,6 +128,24 @@ impl Cache {
             .await
             .map_err(|panic| OpenFailure::internal(&panic))?
             .map_err(|error| OpenFailure::internal(&error))
+    }
+
+    /// Removes a preheated task unless it is in use, and tells the scheduler. `own_holds` counts the caller's own preheat holds on it.
+    pub async fn remove_unused(&self, task: TaskId, own_holds: usize) -> Result<Removed, OpenFailure> {
+        if self.opener.is_opening(task) {
+            return Ok(Removed::Stays(InUse::Downloading));
+        }
+        let store = self.store.clone();
+        let removed =
+            tokio::task::spawn_blocking(move || store.budget().remove_unused(task, own_holds)).await;
+        let removed = removed
+            .map_err(|panic| OpenFailure::internal(&panic))?
+            .map_err(|error| OpenFailure::internal(&error))?;
+        if let Removed::Freed(bytes @ 1..) = removed {
+            tracing::info!(%task, bytes, "removed preheated content from the cache");
+            self.cluster.announce(task, State::None);
+        }
+        Ok(removed)
     }
 
     /// The version of the same file that was used last, of those that are here; of small ones at rest, the one that came last.

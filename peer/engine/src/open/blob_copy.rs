@@ -4,7 +4,7 @@
 //! file of the cluster. If it fails, the first request for the blob reads the registry.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d7y_proto::scheduler::inventory::State;
@@ -25,8 +25,27 @@ use crate::progress::Outcome;
 const WAITING_PARTS: usize = 32;
 
 impl Opener {
-    /// Notes that a layer's blob will be requested. It has an effect only before the layer's download begins.
+    /// Notes that this host's runtime will request a layer's blob.
     pub fn want_blob(&self, layer: &Content) {
+        self.has_runtime_wanted_blob.store(true, Ordering::Relaxed);
+        self.keep_blob(layer);
+    }
+
+    pub fn has_runtime_wanted_blob(&self) -> bool {
+        self.has_runtime_wanted_blob.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a preheat fetches a layer's blob too, perhaps through another seed. The peer that must build the layer then reads that
+    /// blob as a file of the cluster, so that the registry sends it once, whichever of the two is requested first.
+    pub fn build_from_blob(&self, layer: &Content) {
+        if !layer.is_verbatim() {
+            self.upstream.built_from_blobs.add(layer.task());
+            self.keep_blob(layer);
+        }
+    }
+
+    /// Notes that a layer's blob will be requested. It has an effect only before the layer's download begins.
+    pub(crate) fn keep_blob(&self, layer: &Content) {
         if self.config.background {
             self.upstream.wanted_blobs.add(layer.task());
         }
@@ -36,7 +55,7 @@ impl Opener {
     /// clusters that only run pods want none.
     pub fn expect_blob(&self, layer: &Content) {
         if !layer.is_verbatim() && !self.upstream.wanted_blobs.is_empty() {
-            self.want_blob(layer);
+            self.keep_blob(layer);
         }
     }
 

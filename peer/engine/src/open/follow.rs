@@ -62,6 +62,8 @@ pub struct Upstream {
     pub origin_reads: OriginReads,
     /// The layers whose blobs will be requested too.
     pub wanted_blobs: Arc<RecentTasks>,
+    /// The layers whose blobs a preheat fetches too.
+    pub built_from_blobs: Arc<RecentTasks>,
 }
 
 /// The kind of a task, and the proofs with which it is opened at a parent.
@@ -188,7 +190,8 @@ impl Upstream {
     async fn open_in_zone(&self, content: &Content) -> Open {
         let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
         let (keep_blob, takes_gaps) = (self.wanted_blobs.has(content.task()), !content.is_verbatim());
-        Open { zone, keep_blob, takes_gaps, ..Open::new(content) }
+        let from_blob = self.built_from_blobs.has(content.task());
+        Open { zone, keep_blob, from_blob, takes_gaps, ..Open::new(content) }
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.

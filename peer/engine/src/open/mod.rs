@@ -19,6 +19,7 @@ mod shared_blob;
 pub mod unshared;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::quotas::Party;
@@ -64,6 +65,7 @@ pub struct Opener {
     openings: Openings,
     /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
     mirrored_blobs: Arc<RecentTasks>,
+    has_runtime_wanted_blob: AtomicBool,
     unshared: Unshared,
 }
 
@@ -91,6 +93,7 @@ impl Opener {
             access: access.clone(),
             origin_reads: reads.clone(),
             wanted_blobs: Arc::default(),
+            built_from_blobs: Arc::default(),
         };
         let this = Arc::new(Self {
             config,
@@ -107,6 +110,7 @@ impl Opener {
             upstream,
             openings: Openings::default(),
             mirrored_blobs: Arc::default(),
+            has_runtime_wanted_blob: AtomicBool::new(false),
             unshared: Unshared::default(),
         });
         this.verify_stored_replicas();

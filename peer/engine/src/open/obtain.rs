@@ -213,7 +213,9 @@ impl Opener {
             self.cluster.announce(content.task(), State::Ingesting);
         }
         let mut refused = None;
-        let from_blob = is_shared || self.openings.inherited().has_layer(content.task());
+        let from_blob = is_shared
+            || self.openings.inherited().has_layer(content.task())
+            || self.upstream.built_from_blobs.has(content.task());
         // What somebody else's image is called is no way to it, though this peer may be logged in there.
         for name in self.names.of(content).into_iter().filter(|name| names::is_same(&name.content, content)) {
             if from_blob && let Some(ready) = Box::pin(self.read_shared(&name.content, reporter)).await {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use d7y_peer_core::policy::{COPIED_PART, SHARED_FROM_BYTES, SHARED_PART};
+use d7y_peer_core::policy::{COPIED_PART, PREHEATED_BLOB_PART, SHARED_FROM_BYTES, SHARED_PART};
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, LayerRef};
 
@@ -50,8 +50,10 @@ impl Opener {
         reporter: &Reporter,
     ) -> Option<Arc<Layer>> {
         let Content::Layer(layer) = content else { return None };
+        let is_preheated = self.upstream.built_from_blobs.has(layer.task())
+            && layer.size <= self.store.usage().limit_bytes / PREHEATED_BLOB_PART;
         // Its table is quickly made, and the same everywhere.
-        if layer.format.is_seekable() || !self.is_worth_sharing(layer) {
+        if layer.format.is_seekable() || !(is_preheated || self.is_worth_sharing(layer)) {
             return None;
         }
         let reading = async {
@@ -63,7 +65,9 @@ impl Opener {
                     if self.is_public_blob(&blob).await {
                         self.access.mark_public(&ready).await;
                     }
-                    self.store.is_done_with(blob.task());
+                    if !is_preheated {
+                        self.store.is_done_with(blob.task());
+                    }
                     return Some(ready);
                 }
                 Err(failure) => failure,

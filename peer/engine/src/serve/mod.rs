@@ -104,7 +104,10 @@ impl Uploads {
             self.opener.take_grant(&open.content, grant);
         }
         if open.keep_blob {
-            self.opener.want_blob(&open.content);
+            self.opener.keep_blob(&open.content);
+        }
+        if open.from_blob {
+            self.opener.build_from_blob(&open.content);
         }
         let request = OriginRequest { asker: asker.peer_id.clone(), first: open.first_wanted() };
         let pass = Pass::new(&self.access, &open, asker.channel);

@@ -63,10 +63,14 @@ impl Budget {
             return Ok(shared);
         }
         let reserved = self.reservations.on_own_disk();
-        if self.make_room_above_floor(bytes.saturating_add(reserved)) {
+        if self.make_room_above_floor(task, bytes.saturating_add(reserved)) {
             return Ok(self.reservations.add(Purpose::Task(task), bytes));
         }
-        Err(if reserved > 0 && self.make_room_above_floor(bytes) { NoSpace::Reserved } else { NoSpace::Full })
+        Err(if reserved > 0 && self.make_room_above_floor(task, bytes) {
+            NoSpace::Reserved
+        } else {
+            NoSpace::Full
+        })
     }
 
     /// Evicts idle cache until `bytes` are free besides those that are reserved or owed. The task `last` is evicted after all others.

@@ -1,6 +1,6 @@
 //! Eviction.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use d7y_types::{Content, Sha256Digest};
 use super::Budget;
 use crate::error::StoreError;
 use crate::layer::Layer;
-use crate::room::{Idle, RESERVE_BYTES, Shortage, free_bytes};
+use crate::room::{Idle, RESERVE_BYTES, Rank, Shortage, free_bytes};
 
 /// Of too many tasks those up to this size go first: a directory of small files is not to push a model or a preheated image out.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -20,10 +20,11 @@ impl Budget {
     /// Each task has open files and some memory, however small it is.
     pub(crate) fn keep_few(&self, user: Sha256Digest) -> Result<(), StoreError> {
         let _evicting = self.evicting.lock();
-        let any = Idle { unused_for: Duration::ZERO, only_cache: false, most_bytes: u64::MAX };
+        let any = Idle { unused_for: Duration::ZERO, most_rank: Rank::Image, most_bytes: u64::MAX };
         // Not those that somebody is about to read.
         let unused_for = IN_USE.min(*self.contents.short.spared.lock());
-        for which in [Idle { unused_for, most_bytes: SMALL_BYTES, ..any }, any] {
+        // A search among small tasks must not take a preheated one while large ones are left.
+        for which in [Idle { unused_for, most_bytes: SMALL_BYTES, most_rank: Rank::Wanted }, any] {
             while self.contents.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
                 && self.evict_one(Some(user), which)?.is_some()
             {}
@@ -79,9 +80,14 @@ impl Budget {
     }
 
     /// The same for a chunk that no other peer has. The limit gives way when all else is in use, and the floor does not apply.
+    /// The limit does not give way to a preheat, because the next download would then evict kept content.
     pub(crate) fn make_needed_room(&self, bytes: u64, user: Sha256Digest) -> Result<(), StoreError> {
         match self.make_room(bytes, user) {
-            Err(StoreError::Full(Shortage::Limit)) if !self.is_disk_short(bytes) => Ok(()),
+            Err(StoreError::Full(Shortage::Limit))
+                if !self.is_disk_short(bytes) && !self.is_only_preheated(user) =>
+            {
+                Ok(())
+            }
             made => made,
         }
     }
@@ -147,9 +153,7 @@ impl Budget {
             if !self.contents.unfinished.drop_idle(user)
                 && self.evict_oldest(user, self.contents.short.lets_go(shortage))?.is_none()
             {
-                self.lacks_room();
-                *self.contents.short.last.lock() = shortage;
-                return Err(StoreError::Full(shortage));
+                return Err(StoreError::Full(self.refuse(user, shortage)));
             }
         }
         Ok(())
@@ -166,19 +170,40 @@ impl Budget {
         user: Option<Sha256Digest>,
         which: Idle,
     ) -> Result<Option<u64>, StoreError> {
-        let is_before_layers = |segment: u64| {
-            let oldest = self.oldest(&self.contents.layers.lock(), user, which);
-            oldest.is_none_or(|layer| self.eviction_class(layer.digest()) > 0 || segment <= layer.last_use())
+        let which = self.narrowed(which, user);
+        if self.contents.segments.bytes() == 0 {
+            return self.evict_one(user, which);
+        }
+        let layer = self.oldest(&self.contents.layers.lock(), user, which);
+        let layer = layer.map(|layer| (self.rank(layer.digest()), layer.last_use()));
+        let mut spared = self.protected_tasks();
+        let is_segment_next = match self.contents.segments.oldest(which.unused_for, &spared) {
+            Some(last_use) => layer.is_none_or(|layer| (Rank::Cache, last_use) <= layer),
+            // Preheated small files go after preheated layers.
+            None if which.most_rank >= Rank::Pinned && layer.is_none_or(|(rank, _)| rank == Rank::Image) => {
+                spared = HashSet::new();
+                self.contents.segments.oldest(which.unused_for, &spared).is_some()
+            }
+            None => false,
         };
-        if !self.contents.segments.oldest(which.unused_for).is_some_and(is_before_layers) {
+        if !is_segment_next {
             return self.evict_one(user, which);
         }
         // What is pinned in it needs room itself before it gives any.
-        self.evict_segment().or_else(|error| self.evict_one(user, which)?.map(Some).ok_or(error))
+        self.evict_segment(&spared).or_else(|error| self.evict_one(user, which)?.map(Some).ok_or(error))
+    }
+
+    /// A preheat evicts neither kept or pinned content, nor the layers of images.
+    fn narrowed(&self, which: Idle, user: Option<Sha256Digest>) -> Idle {
+        match user.is_some_and(|task| self.is_only_preheated(task)) {
+            true => Idle { most_rank: which.most_rank.min(Rank::Wanted), ..which },
+            false => which,
+        }
     }
 
     /// Drops the layer that was used longest ago, of those that nobody needs, and says what that gives. `evicting` is held.
     fn evict_one(&self, user: Option<Sha256Digest>, which: Idle) -> Result<Option<u64>, StoreError> {
+        let which = self.narrowed(which, user);
         self.evict(|layers| self.oldest(layers, user, which))
     }
 
@@ -187,6 +212,17 @@ impl Budget {
         &self,
         choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
     ) -> Result<Option<u64>, StoreError> {
+        let Some((layer, bytes)) = self.delete(choose)? else { return Ok(None) };
+        self.evicted_layers.fetch_add(1, Ordering::Relaxed);
+        tracing::info!(%layer, bytes, "evicted an unused layer from the cache");
+        Ok(Some(bytes))
+    }
+
+    /// The same without counting it as an eviction. Also returns the layer's task.
+    pub(super) fn delete(
+        &self,
+        choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
+    ) -> Result<Option<(Sha256Digest, u64)>, StoreError> {
         let _naming = self.contents.naming.lock();
         let mut layers = self.contents.layers.lock();
         let Some(oldest) = choose(&layers).and_then(|chosen| layers.remove(&chosen.digest())) else {
@@ -200,10 +236,8 @@ impl Budget {
         let deleted = self.contents.delete_layer(&oldest);
         self.leaving_bytes.fetch_sub(bytes, Ordering::Relaxed);
         deleted?;
-        self.evicted_layers.fetch_add(1, Ordering::Relaxed);
         self.free.freed(bytes);
-        tracing::info!(layer = %oldest.digest(), bytes, "evicted an unused layer from the cache");
-        Ok(Some(bytes))
+        Ok(Some((oldest.digest(), bytes)))
     }
 
     fn oldest(
@@ -219,22 +253,10 @@ impl Budget {
             .filter(|layer| {
                 !self.contents.images.spares(layer.digest()) && !self.contents.held.has(layer.digest())
             })
-            .filter(|layer| !(which.only_cache && self.contents.images.has(layer.digest())))
-            // A search among small tasks must not take a pinned one while large ones are left.
-            .filter(|layer| which.most_bytes == u64::MAX || self.pins.end(layer.digest()).is_none())
             .filter(|layer| !layer.last_use.is_within(which.unused_for))
-            .min_by_key(|layer| (self.eviction_class(layer.digest()), layer.last_use.place()))
-            .cloned()
-    }
-
-    /// Lower classes are evicted first: the plain cache, then tasks that other peers or a preheat still need, then pinned tasks,
-    /// then the layers of this node's images.
-    fn eviction_class(&self, task: Sha256Digest) -> u8 {
-        let images = &self.contents.images;
-        match images.has(task) {
-            true => 3,
-            false if self.pins.end(task).is_some() => 2,
-            false => [&images.lacked, &images.preheated].iter().any(|set| set.lock().contains(&task)).into(),
-        }
+            .map(|layer| (self.rank(layer.digest()), layer))
+            .filter(|(rank, _)| *rank <= which.most_rank)
+            .min_by_key(|(rank, layer)| (*rank, layer.last_use.place()))
+            .map(|(_, layer)| layer.clone())
     }
 }

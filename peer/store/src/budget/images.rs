@@ -5,16 +5,14 @@
 //! Everything else is a cache, which the kubelet cannot remove. By default it evicts pods when less than 15 % of the disk is free, so the
 //! cache is evicted earlier, whatever the limit is.
 
-use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use d7y_types::{Content, Sha256Digest};
 
 use super::Budget;
-use super::pins::PinError;
 use crate::error::StoreError;
 use crate::layer::Layer;
-use crate::room::{RESERVE_BYTES, Shortage, Space};
+use crate::room::{Idle, RESERVE_BYTES, Rank, Shortage, Space};
 
 /// A sweep frees this much more than the floor, so that the next one is not due at once.
 const SWEEP_PERCENT: u64 = 2;
@@ -32,36 +30,6 @@ impl Budget {
         for layer in changed.iter().filter_map(|task| stored.get(task)) {
             layer.kept.join(self.contents.total_of(layer.digest()));
         }
-    }
-
-    /// Pins these tasks until a time in seconds since 1970, and waits for the disk.
-    ///
-    /// Replaces an earlier pin of the same tasks. A layer that several images share stays pinned until the last of their times.
-    pub fn pin_until(&self, tasks: &[Sha256Digest], until: u64) -> Result<(), PinError> {
-        let sizes = self.sizes_within_limit();
-        self.pins.set(tasks, until, &sizes, self.limit_bytes.load(Ordering::Relaxed))
-    }
-
-    /// The bytes of the store's limit that pins take, apart from these tasks.
-    pub fn pinned_bytes_except(&self, tasks: &[Sha256Digest]) -> u64 {
-        let own: HashSet<_> = tasks.iter().collect();
-        let sizes = self.sizes_within_limit().into_iter();
-        sizes
-            .filter(|(task, _)| !own.contains(task) && self.pins.end(*task).is_some())
-            .map(|(_, bytes)| bytes)
-            .sum()
-    }
-
-    /// Leaves out the layers of images where the limit does not apply to them.
-    fn sizes_within_limit(&self) -> Vec<(Sha256Digest, u64)> {
-        let sizes = self.contents.all().into_iter().map(|task| (task.digest(), task.kept_bytes()));
-        sizes.filter(|(task, _)| !self.contents.images.spares(*task)).collect()
-    }
-
-    /// True for a pinned layer that may outlast its image. On a disk below the floor it may not: the kubelet removes images to free space,
-    /// and evicts pods if that frees none. Asks the file system.
-    pub fn outlasts_image(&self, layer: Sha256Digest) -> bool {
-        self.pins.end(layer).is_some() && !self.is_below_floor()
     }
 
     /// Lets the layers of images stay whatever the limit is. False until this is called.
@@ -96,7 +64,10 @@ impl Budget {
         let Some(space) = self.crowding_space() else { return };
         let floor = space.percent(self.floor_percent());
         if space.free_bytes < floor {
-            self.evict_cache(space, floor + space.percent(SWEEP_PERCENT), None);
+            let free_bytes =
+                self.evict_cache(space, floor + space.percent(SWEEP_PERCENT), None, Rank::Wanted);
+            // Preheated content goes only for the floor itself.
+            self.evict_cache(Space { free_bytes, ..space }, floor, None, Rank::Pinned);
         }
     }
 
@@ -113,11 +84,6 @@ impl Budget {
 
     pub fn is_lacked(&self, task: Sha256Digest) -> bool {
         self.contents.images.lacked.lock().contains(&task)
-    }
-
-    /// The tasks of the preheats in progress, which rank with those that peers lack. Replaces the earlier set.
-    pub fn set_preheated(&self, tasks: impl IntoIterator<Item = Sha256Digest>) {
-        *self.contents.images.preheated.lock() = tasks.into_iter().collect();
     }
 
     /// The bytes that the layers of images can still get by evicting the cache, and the bound that they would reach. Asks the file system.
@@ -145,17 +111,19 @@ impl Budget {
     }
 
     /// Evicts idle cache until `bytes` more fit above the floor. False when they do not. Asks the file system.
-    pub(super) fn make_room_above_floor(&self, bytes: u64) -> bool {
+    pub(super) fn make_room_above_floor(&self, task: Sha256Digest, bytes: u64) -> bool {
         let Some(space) =
             (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory)).flatten()
         else {
             return true;
         };
-        let wanted = self.refusal_bytes(space).saturating_add(bytes);
+        let (is_preheat, is_within_least) = (self.is_only_preheated(task), bytes <= least_cache_bytes(space));
+        let floor = if is_preheat { self.preheat_floor_bytes(space) } else { self.refusal_bytes(space) };
+        let wanted = floor.saturating_add(bytes);
         space.free_bytes >= wanted
-            || (bytes <= least_cache_bytes(space) && !self.can_give_up_cache(space))
+            || (is_within_least && !self.exceeds_least_cache(space, if is_preheat { bytes } else { 0 }))
             || (space.free_bytes + self.kept_bytes() >= wanted
-                && self.evict_cache(space, wanted, None) >= wanted)
+                && self.evict_cache(space, wanted, Some(task), Rank::Pinned) >= wanted)
     }
 
     /// As [`Self::make_room`], and keeps the floor.
@@ -166,18 +134,38 @@ impl Budget {
         task: Sha256Digest,
     ) -> Result<(), StoreError> {
         self.make_room(bytes, task)?;
+        if self.is_only_preheated(task) {
+            return self.keep_preheat_above_floor(bytes, task);
+        }
         let percent = self.floor_percent();
         let Some(space) = self.free.estimate().filter(|space| space.free_bytes < space.percent(percent))
         else {
             return Ok(());
         };
-        self.evict_cache(space, space.percent(percent), Some(task));
+        self.evict_cache(space, space.percent(percent), Some(task), Rank::Pinned);
         if self.is_refused_by_floor(content, task) {
-            self.lacks_room();
-            *self.contents.short.last.lock() = Shortage::Floor;
-            return Err(StoreError::Full(Shortage::Floor));
+            return Err(StoreError::Full(self.refuse(Some(task), Shortage::Floor)));
         }
         Ok(())
+    }
+
+    fn keep_preheat_above_floor(&self, bytes: u64, task: Sha256Digest) -> Result<(), StoreError> {
+        let is_low = |space: &Space| space.free_bytes < self.preheat_floor_bytes(*space);
+        let Some(space) = self.free.estimate().filter(is_low) else { return Ok(()) };
+        let free_bytes = self.evict_cache(space, self.preheat_floor_bytes(space), Some(task), Rank::Wanted);
+        if is_low(&Space { free_bytes, ..space }) && self.exceeds_least_cache(space, bytes) {
+            return Err(StoreError::Full(self.refuse(Some(task), Shortage::Floor)));
+        }
+        Ok(())
+    }
+
+    /// The free bytes below which a preheat is refused. It stops a little above the floor, because the next sweep would otherwise evict
+    /// kept content for it.
+    fn preheat_floor_bytes(&self, space: Space) -> u64 {
+        match self.floor_percent() {
+            0 => 0,
+            percent => space.percent(percent) + space.percent(1).min(RESERVE_BYTES),
+        }
     }
 
     /// True when the floor refuses this content now, by the last known free space.
@@ -202,10 +190,20 @@ impl Budget {
     }
 
     /// Returns the bytes that are free afterwards.
-    fn evict_cache(&self, space: Space, wanted_free_bytes: u64, user: Option<Sha256Digest>) -> u64 {
-        // A writer does not wait for an eviction that is under way, and does not repeat it.
-        let Some(_evicting) = self.evicting.try_lock() else { return space.free_bytes };
-        let (mut free_bytes, which) = (space.free_bytes, self.contents.short.lets_go(Shortage::Floor));
+    fn evict_cache(
+        &self,
+        space: Space,
+        wanted_free_bytes: u64,
+        user: Option<Sha256Digest>,
+        most_rank: Rank,
+    ) -> u64 {
+        // A writer does not wait for an eviction that is under way. A preheat does, because it would fail without the space.
+        let waits = user.is_some_and(|task| self.is_only_preheated(task));
+        let Some(_evicting) = self.evicting.try_lock().or_else(|| waits.then(|| self.evicting.lock())) else {
+            return space.free_bytes;
+        };
+        let which = Idle { most_rank, ..self.contents.short.lets_go(Shortage::Floor) };
+        let mut free_bytes = space.free_bytes;
         while free_bytes < wanted_free_bytes
             && self.can_give_up_cache(space)
             && let Ok(Some(bytes)) = self.evict_oldest(user, which)
@@ -232,7 +230,11 @@ impl Budget {
     }
 
     fn can_give_up_cache(&self, space: Space) -> bool {
-        let (kept, least) = (self.kept_bytes(), least_cache_bytes(space));
+        self.exceeds_least_cache(space, 0)
+    }
+
+    fn exceeds_least_cache(&self, space: Space, more_bytes: u64) -> bool {
+        let (kept, least) = (self.kept_bytes().saturating_add(more_bytes), least_cache_bytes(space));
         // Spared layers are not in that count.
         if kept <= least || self.contents.images.are_spared() {
             return kept > least;

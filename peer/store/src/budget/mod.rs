@@ -1,7 +1,8 @@
 //! [`Budget`]: how much the store may keep, and what it evicts to stay within that.
 //!
 //! `evict` keeps the limits on bytes and tasks, `images` the part of the disk that must stay free, and `quotas` each application's limit.
-//! `pins` lists the preheated tasks that are evicted last, and `reservations` the space that `admit` has set aside for downloads in progress.
+//! `preheats` protects preheated tasks, `pins` stores for how long, and `removal` removes them on request.
+//! `reservations` lists the space that `admit` has set aside for downloads in progress.
 //! `volumes` admits the files of pods' volumes, which are never evicted.
 
 pub(crate) mod admit;
@@ -9,15 +10,18 @@ mod evict;
 mod images;
 pub(crate) mod outlook;
 pub(crate) mod pins;
+pub(crate) mod preheats;
 mod quotas;
+pub(crate) mod removal;
 pub(crate) mod reservations;
 pub(crate) mod volumes;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use d7y_types::TaskId;
 use parking_lot::Mutex;
 
 use crate::contents::Contents;
@@ -55,6 +59,8 @@ pub struct Budget {
     /// In bytes, by application.
     quotas: Mutex<HashMap<String, u64>>,
     pins: pins::Pins,
+    kept: pins::Pins,
+    preheats: preheats::RunningPreheats,
     reservations: reservations::Reservations,
     /// Held from a check of the free space until its reservation is made. Taken before `evicting`.
     admitting: Mutex<()>,
@@ -80,7 +86,9 @@ impl Budget {
             most_small_tasks: AtomicUsize::new(MOST_SMALL_TASKS),
             free: FreeSpace::default(),
             quotas: Mutex::default(),
-            pins: pins::Pins::open(&contents.options.directory),
+            pins: pins::Pins::open(contents.options.directory.join("pins")),
+            kept: pins::Pins::open(contents.options.directory.join("kept")),
+            preheats: preheats::RunningPreheats::default(),
             reservations: reservations::Reservations::default(),
             admitting: Mutex::default(),
             owed_bytes: AtomicU64::new(0),
@@ -116,7 +124,8 @@ impl Budget {
         let are_many = || self.contents.segments.len() >= self.most_small_tasks.load(Ordering::Relaxed);
         if are_many() {
             let _evicting = self.evicting.lock();
-            while are_many() && self.evict_segment()?.is_some() {}
+            let protected = self.protected_tasks();
+            while are_many() && self.evict_segment(&protected)?.is_some() {}
         }
         Ok(())
     }
@@ -126,16 +135,16 @@ impl Budget {
         self.most_small_tasks.store(tasks, Ordering::Relaxed);
     }
 
-    /// Deletes the oldest segment, and says what that gives. `evicting` is held.
-    fn evict_segment(&self) -> Result<Option<u64>, StoreError> {
-        let Some(written) = self.contents.segments.oldest(Duration::ZERO) else { return Ok(None) };
+    /// Deletes the oldest segment except for its `spared` files, and returns the freed bytes. `evicting` is held.
+    fn evict_segment(&self, spared: &HashSet<TaskId>) -> Result<Option<u64>, StoreError> {
+        let Some(written) = self.contents.segments.oldest(Duration::ZERO, spared) else { return Ok(None) };
         let loaded: Vec<_> = self.contents.loaded.lock().values().cloned().collect();
         let used = loaded.iter().filter(|layer| layer.last_use() > written);
         used.for_each(|layer| self.contents.segments.note_use(layer.digest()));
-        let kept = self.pins.tasks().into_iter().chain(self.contents.held.sizes().into_keys());
+        let kept = self.protected_tasks().into_iter().chain(self.contents.held.sizes().into_keys());
         kept.for_each(|task| self.contents.segments.note_use(task));
         let before = self.contents.segments.len();
-        let Some(bytes) = self.contents.segments.evict(self.moment())? else { return Ok(None) };
+        let Some(bytes) = self.contents.segments.evict(self.moment(), spared)? else { return Ok(None) };
         let tasks = before.saturating_sub(self.contents.segments.len());
         self.contents
             .let_go(|layer| layer.readable().is_full() && !self.contents.segments.has(layer.digest()));

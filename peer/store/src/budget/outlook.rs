@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use d7y_types::TaskId;
+
 use super::Budget;
 use crate::layer::Layer;
 use crate::room::free_bytes;
@@ -15,6 +17,8 @@ pub enum Tenure {
     Pinned,
     /// By a preheat, until this time in seconds since 1970.
     PinnedUntil(u64),
+    /// By a preheat that has succeeded, until this time in seconds since 1970.
+    KeptUntil(u64),
     /// It goes with its image.
     Image,
     /// About so many bytes of other content can come before it goes, unless it is used meanwhile. Quotas and the number of tasks are
@@ -32,10 +36,10 @@ impl Budget {
         let to_limit = self.limit_bytes.load(Ordering::Relaxed).saturating_sub(self.kept_bytes());
         let free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
         let (mut disk, mut older) = (None, 0_u64);
-        let mut tenure = |task: &Layer| match (task.digest(), self.pins.end(task.digest())) {
+        let mut tenure = |task: &Layer| match (task.digest(), self.preheat_tenure(task.digest())) {
             (id, _) if mounted.contains(&id) || self.contents.held.has(id) => Tenure::Mounted,
             _ if task.is_retained() => Tenure::Pinned,
-            (_, Some(end)) => Tenure::PinnedUntil(end),
+            (_, Some(tenure)) => tenure,
             (id, _) if self.contents.images.spares(id) => Tenure::Image,
             (id, _) => {
                 let (floor, sweep) = *disk.get_or_insert_with(|| (self.floor_bytes(id), self.sweep_bytes()));
@@ -47,5 +51,13 @@ impl Budget {
         };
         let tenures: Vec<_> = all.iter().map(|task| tenure(task)).collect();
         all.into_iter().zip(tenures).rev().collect()
+    }
+
+    /// The pin or the keep time, whichever ends later.
+    fn preheat_tenure(&self, task: TaskId) -> Option<Tenure> {
+        match (self.pins.end(task), self.kept.end(task)) {
+            (Some(pinned), kept) if Some(pinned) >= kept => Some(Tenure::PinnedUntil(pinned)),
+            (_, kept) => kept.map(Tenure::KeptUntil),
+        }
     }
 }

@@ -27,8 +27,10 @@ impl Budget {
     /// Evicts files of its application until a new task fits into their quota; not those that are still coming.
     pub fn make_room_in_quota(&self, new: &Content) -> Result<(), StoreError> {
         let Some(quota) = self.quota_of(new.application()) else { return Ok(()) };
+        let is_preheat = self.is_only_preheated(new.task());
         self.evict_beyond(new.application(), quota, new.bytes().unwrap_or_default(), |file| {
-            file.readable().is_full() || self.is_idle(file)
+            (file.readable().is_full() || self.is_idle(file))
+                && !(is_preheat && self.is_kept_or_pinned(file.digest()))
         })
     }
 
@@ -58,7 +60,7 @@ impl Budget {
         let is_its = |file: &&Arc<Layer>| file.reference().application() == application;
         let mut files: Vec<_> = self.contents.layers.lock().values().filter(is_its).cloned().collect();
         let mut kept: u64 = files.iter().filter(|file| fits(file)).map(|file| file.kept_bytes()).sum();
-        files.sort_by_cached_key(|file| (self.pins.end(file.digest()).is_some(), file.last_use.place()));
+        files.sort_by_cached_key(|file| (self.is_kept_or_pinned(file.digest()), file.last_use.place()));
         for file in files {
             if kept <= most_bytes && fits(&file) {
                 continue;

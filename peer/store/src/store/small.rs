@@ -52,6 +52,11 @@ impl Store {
         self.contents.segments.has(task)
     }
 
+    /// The same, unless another process has deleted the segment. Asks the file system.
+    pub fn is_in_intact_segment(&self, task: TaskId) -> bool {
+        self.contents.segments.is_intact(task)
+    }
+
     /// True when the task's table is here, in use or at rest. Waits for no disk.
     pub fn has(&self, task: TaskId) -> bool {
         self.layer(task).is_some() || self.is_in_segment(task)

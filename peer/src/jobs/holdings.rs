@@ -1,0 +1,58 @@
+//! Which parts of a preheat the store has now, in the form that this peer's role needs.
+
+use std::sync::Arc;
+
+use d7y_store::{Layer, Store, StoreError};
+use d7y_types::{Content, Role};
+
+#[derive(Clone)]
+pub(super) struct Holdings {
+    pub store: Arc<Store>,
+    pub role: Role,
+}
+
+impl Holdings {
+    /// True when all of a task is here. If it is to last, it may not borrow chunks from a layer that can be evicted. Asks the file system.
+    pub fn has_whole(&self, content: &Content, is_lasting: bool) -> bool {
+        let task = content.task();
+        let Some(layer) = self.store.layer(task) else { return self.store.is_in_intact_segment(task) };
+        !(is_lasting && layer.borrowed_chunks() > 0)
+            && (0..layer.chunk_count()).all(|number| self.has(&layer, number))
+            && !self.store.forget_if_deleted(&layer)
+    }
+
+    pub fn missing(&self, layer: &Layer) -> Vec<u32> {
+        (0..layer.chunk_count()).filter(|number| !self.has(layer, *number)).collect()
+    }
+
+    /// The bytes of a task that are here, and all its bytes, as it is transferred.
+    pub fn bytes(&self, layer: &Layer) -> Result<(u64, u64), StoreError> {
+        let chunks = layer.chunks()?;
+        let sizes = (0u32..).zip(&*chunks).map(|(number, chunk)| {
+            let bytes = u64::from(chunk.frame_bytes);
+            (if self.has(layer, number) { bytes } else { 0 }, bytes)
+        });
+        Ok(sizes.fold((0, 0), |(done, total), (here, bytes)| (done + here, total + bytes)))
+    }
+
+    /// Recovers chunks that are here as frames, in other layers, or from an earlier boot. Any that fails is fetched later. Blocks.
+    pub fn recover(&self, layer: &Layer) {
+        for number in (0..layer.chunk_count()).filter(|number| layer.may_be_here(*number)) {
+            match self.role {
+                Role::Seed => drop(
+                    layer.recheck().chunk(number).and_then(|()| self.store.take_duplicate(layer, number)),
+                ),
+                Role::Node if layer.readable().get(number) => {}
+                Role::Node => drop(self.store.recover(layer, number)),
+            }
+        }
+    }
+
+    /// Seeds pass frames on; nodes mount what is unpacked.
+    fn has(&self, layer: &Layer, number: u32) -> bool {
+        match self.role {
+            Role::Seed => layer.shareable().get(number) || layer.frame(number).is_some(),
+            Role::Node => layer.readable().get(number),
+        }
+    }
+}
