@@ -1,1 +1,18 @@
 //! The decisions of a preheat, without I/O or a clock.
+//!
+//! A *request* is one or more jobs that are judged together, such as the images of one `d7y preheat`. A [`Target`] says which peers of
+//! a [`Cluster`] a job is for, by a [`Scope`] and a [`Selector`]. The request's [`Gate`] chooses the peers, takes their [`Progress`],
+//! and asks for a [`Check`] when the result looks certain. The [`Answer`]s to that check give each job its [`Outcome`].
+
+mod gate;
+pub mod policy;
+mod scope;
+mod selector;
+mod tally;
+mod target;
+
+pub use gate::{Answer, Check, Failure, Gate, Now, Progress};
+pub use scope::Scope;
+pub use selector::{Labels, Selector};
+pub use tally::{Outcome, Verdict};
+pub use target::{Cluster, Peer, PeerKey, Target};

@@ -64,7 +64,10 @@ const USES: &[(&str, &[&str])] = &[
         ],
     ),
     ("scheduler", &["chassis", "identity", "manager-client", "proto", "scheduler-core", "types"]),
-    ("manager", &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"]),
+    (
+        "manager",
+        &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"],
+    ),
     ("tools/command", &[]),
     (
         "tools/installer",

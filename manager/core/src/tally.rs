@@ -1,0 +1,246 @@
+//! The count of one job's peers in one cluster, and the words for its result.
+
+use std::collections::BTreeMap;
+
+use crate::target::{Cluster, PeerKey, Target};
+
+/// Peers that one sentence names.
+const NAMED: usize = 10;
+/// Different failures that one note gives.
+const REASONS: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Success,
+    Failure,
+    TimedOut,
+}
+
+/// The end of one job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    pub verdict: Verdict,
+    /// Names the peers that lack the content, with the reasons. Empty if all chosen peers have it and none was missed.
+    pub note: String,
+    /// The seeds that have the content.
+    pub seeds: usize,
+    /// The nodes that have the content.
+    pub nodes: usize,
+    /// The chosen peers that lack this job's own content, each with the reason. That is empty for one that is still downloading.
+    pub lacking: Vec<(PeerKey, String)>,
+    /// The offline peers that the job would have chosen too.
+    pub missed: Vec<PeerKey>,
+}
+
+/// Whether a chosen peer has the content.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum State {
+    Warm,
+    /// It has finished, and is too old to be checked.
+    Unchecked,
+    /// It may still get the content. The reason is empty during an ordinary download.
+    Pending(String),
+    Failed(String),
+}
+
+pub(crate) struct Tally<'a> {
+    target: &'a Target,
+    cluster: &'a Cluster,
+    chosen: BTreeMap<&'a str, State>,
+    missed: Vec<&'a str>,
+}
+
+impl State {
+    pub fn fault(why: &str, is_final: bool) -> Self {
+        if is_final { Self::Failed(why.to_owned()) } else { Self::Pending(why.to_owned()) }
+    }
+
+    pub fn worsen(&mut self, other: Self) {
+        let rank = |state: &Self| match state {
+            Self::Warm => 0,
+            Self::Unchecked => 1,
+            Self::Pending(why) => 2 + u8::from(!why.is_empty()),
+            Self::Failed(_) => 4,
+        };
+        if rank(&other) > rank(self) {
+            *self = other;
+        }
+    }
+
+    pub fn is_failed(&self) -> bool {
+        matches!(self, Self::Failed(_))
+    }
+
+    /// None for a peer that has the content.
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Warm | Self::Unchecked => None,
+            Self::Pending(why) | Self::Failed(why) => Some(why),
+        }
+    }
+
+    fn has_content(&self) -> bool {
+        self.reason().is_none()
+    }
+}
+
+impl<'a> Tally<'a> {
+    pub fn new(target: &'a Target, cluster: &'a Cluster, chosen: BTreeMap<&'a str, State>) -> Self {
+        let missed = target.missed(cluster, &chosen.keys().copied().collect());
+        Self { target, cluster, chosen, missed }
+    }
+
+    pub fn is_met(&self) -> bool {
+        self.obstacle().is_none() && self.would_meet(State::has_content)
+    }
+
+    /// True if the job fails even if every pending peer gets the content. `has_waited` says that peers have had time to connect.
+    pub fn is_hopeless(&self, has_waited: bool) -> bool {
+        match self.chosen.is_empty() {
+            true => has_waited,
+            false => self.obstacle().is_none() && !self.would_meet(|state| !state.is_failed()),
+        }
+    }
+
+    /// The reason why nothing can be decided in this cluster now.
+    pub fn obstacle(&self) -> Option<String> {
+        let (name, target) = (&self.cluster.name, self.target);
+        if self.cluster.outage.is_some() {
+            self.cluster.outage.clone()
+        } else if self.chosen.is_empty() {
+            let advice = self.unmatched().unwrap_or_else(|| target.scope.advice_without_peers().to_owned());
+            Some(format!("in cluster {name} {advice}"))
+        } else {
+            let may_grow = self.cluster.is_settling && !target.has_named_in(self.cluster);
+            may_grow.then(|| {
+                format!("a scheduler of cluster {name} has just started, and peers may still connect")
+            })
+        }
+    }
+
+    fn would_meet(&self, holds: impl Fn(&State) -> bool) -> bool {
+        let (reached, expected) = self.count(&holds);
+        match self.target.min_share {
+            Some(percent) => reached > 0 && reached * 100 >= expected * percent as usize,
+            // A cluster may have only seeds, but a selector asks for nodes.
+            None => {
+                self.chosen.values().all(holds)
+                    && (reached > 0 || (expected == 0 && self.target.selector.is_empty()))
+            }
+        }
+    }
+
+    /// Of the peers that count towards the share: those for which `holds` is true, and all.
+    fn count(&self, holds: impl Fn(&State) -> bool) -> (usize, usize) {
+        let counts = |name: &str| self.target.counts(self.cluster, name);
+        let counted = || self.chosen.iter().filter(|(name, _)| counts(name));
+        let missed = self.missed.iter().filter(|name| counts(name)).count();
+        (counted().filter(|(_, state)| holds(state)).count(), counted().count() + missed)
+    }
+
+    fn unmatched(&self) -> Option<String> {
+        let Target { selector, scope, .. } = self.target;
+        let is_unmatched = !selector.is_empty() && !scope.is_of_seeds() && self.count(|_| true).1 == 0;
+        is_unmatched.then(|| format!("no node matches the selector {}", selector.as_str()))
+    }
+
+    /// Why the requirement is not met, unless the failures of single peers say it all.
+    fn shortfall(&self) -> Option<String> {
+        let ((reached, expected), name) = (self.count(State::has_content), &self.cluster.name);
+        let unmatched = || Some(format!("in cluster {name} {}", self.unmatched()?));
+        self.obstacle().or_else(unmatched).or_else(|| match self.target.min_share {
+            _ if self.is_met() => None,
+            Some(percent) => Some(format!(
+                "reached {reached} of {expected} peers in cluster {name}, and {percent}% are required"
+            )),
+            None => (self.count(|_| true).0 == 0 && expected > 0)
+                .then(|| format!("reached 0 of {expected} nodes in cluster {name}")),
+        })
+    }
+}
+
+impl Outcome {
+    /// `tallies` have led to the verdict, and `own` count only this job's content.
+    pub(crate) fn of(verdict: Verdict, tallies: &[Tally<'_>], own: &[Tally<'_>]) -> Self {
+        let chosen = || {
+            tallies
+                .iter()
+                .flat_map(|tally| tally.chosen.iter().map(|(name, state)| (tally.cluster, *name, state)))
+        };
+        let missed =
+            || tallies.iter().flat_map(|tally| tally.missed.iter().map(|name| (tally.cluster.id, *name)));
+        let holders = || chosen().filter(|(.., state)| state.has_content());
+        let seeds = holders().filter(|(cluster, name, _)| cluster.is_seed(name)).count();
+        let states: Vec<_> = chosen().map(|(_, name, state)| (name, state)).collect();
+        let only_seeds = verdict == Verdict::Success && tallies.iter().all(|it| it.count(|_| true).1 == 0);
+        let unchecked = states.iter().filter(|(_, state)| **state == State::Unchecked).map(|(name, _)| *name);
+        let mut parts: Vec<_> = failures(&states).into_iter().collect();
+        parts.extend(tallies.iter().filter_map(Tally::shortfall));
+        parts.extend(pending(&states));
+        parts.extend(
+            list(missed().map(|(_, name)| format!("{name} (offline)")))
+                .map(|it| format!("not reached: {it}")),
+        );
+        parts.extend(list(unchecked).map(|names| {
+            format!("not checked again, because the peer or its scheduler is of an older release, so the finished download counts: {names}")
+        }));
+        parts.extend(only_seeds.then(|| "no node is known, so only seeds were preheated".to_owned()));
+        let lacking = own.iter().flat_map(|tally| {
+            let peers = tally.chosen.iter().filter_map(|(name, state)| Some((name, state.reason()?)));
+            peers.map(|(name, why)| ((tally.cluster.id, (*name).to_owned()), why.to_owned()))
+        });
+        Self {
+            verdict,
+            note: parts.join("; "),
+            seeds,
+            nodes: holders().count() - seeds,
+            lacking: lacking.collect(),
+            missed: missed().map(|(cluster, name)| (cluster, name.to_owned())).collect(),
+        }
+    }
+}
+
+fn failures(states: &[(&str, &State)]) -> Option<String> {
+    let count = states.iter().filter(|(_, state)| state.is_failed()).count();
+    let reasons = by_reason(states, State::is_failed).map(|(_, names, why)| format!("; {names}: {why}"));
+    (count > 0).then(|| format!("{count} of {} peers failed{}", states.len(), reasons.collect::<String>()))
+}
+
+fn pending(states: &[(&str, &State)]) -> impl Iterator<Item = String> {
+    by_reason(states, |state| matches!(state, State::Pending(_))).map(|(count, names, why)| {
+        match (count, why) {
+            (1, "") => format!("peer {names} is still downloading, or offline"),
+            (_, "") => format!("peers {names} are still downloading, or offline"),
+            (1, why) => format!("peer {names}: {why}"),
+            (_, why) => format!("peers {names}: {why}"),
+        }
+    })
+}
+
+/// The most frequent reasons, each with the number and the names of its peers.
+fn by_reason<'a>(
+    states: &[(&'a str, &'a State)],
+    is_wanted: fn(&State) -> bool,
+) -> std::vec::IntoIter<(usize, String, &'a str)> {
+    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, state) in states.iter().filter(|(_, state)| is_wanted(state)) {
+        names.entry(state.reason().unwrap_or_default()).or_default().push(name);
+    }
+    let row =
+        |(why, names): (&'a str, Vec<&str>)| (names.len(), list(names.into_iter()).unwrap_or_default(), why);
+    let mut rows: Vec<_> = names.into_iter().map(row).collect();
+    rows.sort_by_key(|(count, ..)| std::cmp::Reverse(*count));
+    // Reasons often differ only in a digest or a size, so the remaining peers are still named.
+    let others = rows.split_off(rows.len().min(REASONS));
+    let count = others.iter().map(|(count, ..)| count).sum();
+    let others = list(others.into_iter().map(|(_, names, _)| names));
+    rows.extend(others.map(|names| (count, names, "other reasons, which `d7y job get` shows")));
+    rows.into_iter()
+}
+
+fn list(names: impl Iterator<Item: Into<String>>) -> Option<String> {
+    let mut names: Vec<String> = names.map(Into::into).collect();
+    let more = names.split_off(names.len().min(NAMED)).len();
+    names.extend((more > 0).then(|| format!("and {more} more")));
+    (!names.is_empty()).then(|| names.join(", "))
+}

@@ -1,0 +1,138 @@
+//! The peers that a job is for, and the platforms that each of them needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use d7y_types::rendezvous::{self, NameHash};
+use d7y_types::{Role, Sha256Digest};
+
+use crate::scope::Scope;
+use crate::selector::{Labels, Selector};
+
+/// A peer's cluster and name.
+pub type PeerKey = (i64, String);
+
+/// A cluster as the manager sees it now.
+#[derive(Debug, Clone, Default)]
+pub struct Cluster {
+    pub id: i64,
+    pub name: String,
+    /// One sentence, if no scheduler of the cluster answers.
+    pub outage: Option<String>,
+    /// A scheduler has just started, so more peers may still connect.
+    pub is_settling: bool,
+    /// The connected and the offline peers, by name.
+    pub peers: Arc<BTreeMap<String, Peer>>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Peer {
+    pub role: Role,
+    pub is_connected: bool,
+    /// The manager's own for a connected peer that reports none, and empty for an offline one.
+    pub platform: String,
+    /// None for an offline peer whose labels are unknown. Every selector matches such a peer, so that it counts as missing.
+    pub labels: Option<Labels>,
+}
+
+/// The peers that one job is for, and how many of them must have its content.
+#[derive(Debug, Clone)]
+pub struct Target {
+    pub clusters: Vec<i64>,
+    pub scope: Scope,
+    /// Applies to nodes only.
+    pub selector: Selector,
+    /// In a cluster that has named peers, the scope and the selector do not apply.
+    pub named: Vec<PeerKey>,
+    /// A percentage. Without it, every chosen peer must have the content.
+    pub min_share: Option<u32>,
+}
+
+impl Target {
+    /// The platforms of the connected nodes that the job could choose in this cluster. A seed needs all of them.
+    pub fn platforms<'a>(&self, cluster: &'a Cluster) -> BTreeSet<&'a str> {
+        let mut named = self.named_in(cluster).filter_map(|name| cluster.peers.get(name)).peekable();
+        let only_nodes: Option<Vec<_>> = named.peek().is_some().then(|| named.collect());
+        let nodes = match only_nodes.filter(|peers| peers.iter().all(|peer| peer.role == Role::Node)) {
+            Some(nodes) => nodes,
+            None => self.candidates(cluster, Role::Node).map(|(_, peer)| peer).collect(),
+        };
+        nodes.into_iter().filter(|peer| peer.is_connected).map(|peer| peer.platform.as_str()).collect()
+    }
+
+    /// The peers to add to those `chosen` so far. `key` ranks the candidates if the scope needs only some.
+    pub(crate) fn choose<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        chosen: &BTreeSet<&str>,
+        key: &Sha256Digest,
+    ) -> Vec<&'a str> {
+        if self.has_named_in(cluster) {
+            return self.named_in(cluster).filter(|name| !chosen.contains(name)).collect();
+        }
+        let connected = self.in_scope(cluster).filter(|(_, peer)| peer.is_connected);
+        let (known, mut new): (Vec<_>, Vec<_>) =
+            connected.map(|(name, _)| name).partition(|name| chosen.contains(name));
+        let wanted = match self.scope {
+            Scope::AllPeers | Scope::AllSeeds => return new,
+            scope => scope.count_of(known.len() + new.len()).saturating_sub(chosen.len()),
+        };
+        if wanted > 0 {
+            rendezvous::rank(&mut new, key, |name| (NameHash::of(name), *name));
+        }
+        new.truncate(wanted);
+        new
+    }
+
+    /// The offline peers that the job would have chosen too.
+    pub(crate) fn missed<'a>(&self, cluster: &'a Cluster, chosen: &BTreeSet<&str>) -> Vec<&'a str> {
+        if self.has_named_in(cluster) {
+            return Vec::new();
+        }
+        let others =
+            self.in_scope(cluster).filter(|(name, peer)| !peer.is_connected && !chosen.contains(name));
+        let wanted = match self.scope {
+            Scope::AllPeers | Scope::AllSeeds => usize::MAX,
+            scope => scope.count_of(self.in_scope(cluster).count()).saturating_sub(chosen.len()),
+        };
+        others.map(|(name, _)| name).take(wanted).collect()
+    }
+
+    /// False for a seed in a job for all peers, whose share is a share of the nodes.
+    pub(crate) fn counts(&self, cluster: &Cluster, name: &str) -> bool {
+        self.scope != Scope::AllPeers || self.has_named_in(cluster) || !cluster.is_seed(name)
+    }
+
+    pub(crate) fn has_named_in(&self, cluster: &Cluster) -> bool {
+        self.named_in(cluster).next().is_some()
+    }
+
+    fn named_in(&self, cluster: &Cluster) -> impl Iterator<Item = &str> {
+        let id = cluster.id;
+        self.named.iter().filter(move |(of, _)| *of == id).map(|(_, name)| name.as_str())
+    }
+
+    fn in_scope<'a>(&self, cluster: &'a Cluster) -> impl Iterator<Item = (&'a str, &'a Peer)> {
+        let has_seeds = self.scope.is_of_seeds() || self.scope == Scope::AllPeers;
+        let roles = [(Role::Seed, has_seeds), (Role::Node, !self.scope.is_of_seeds())];
+        roles.into_iter().filter(|(_, is_in)| *is_in).flat_map(|(role, _)| self.candidates(cluster, role))
+    }
+
+    fn candidates<'a>(&self, cluster: &'a Cluster, role: Role) -> impl Iterator<Item = (&'a str, &'a Peer)> {
+        let is_selected = move |peer: &Peer| {
+            role == Role::Seed || peer.labels.as_ref().is_none_or(|labels| self.selector.matches(labels))
+        };
+        let peers = cluster.peers.iter().map(|(name, peer)| (name.as_str(), peer));
+        peers.filter(move |(_, peer)| peer.role == role && is_selected(peer))
+    }
+}
+
+impl Cluster {
+    pub fn is_connected(&self, name: &str) -> bool {
+        self.peers.get(name).is_some_and(|peer| peer.is_connected)
+    }
+
+    pub fn is_seed(&self, name: &str) -> bool {
+        self.peers.get(name).is_some_and(|peer| peer.role == Role::Seed)
+    }
+}
