@@ -1,11 +1,12 @@
 //! Asks Kubernetes which Node a service account token belongs to, and which Nodes exist (`docs/adr/0042`).
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 use d7y_kubernetes::{Client, SERVICE_ACCOUNT, is_node_name};
+use d7y_manager_core::Labels;
 use serde_json::{Value, json};
 
 /// The audience of a node's token. The API server does not accept such a token as a login.
@@ -56,6 +57,15 @@ impl Kubernetes {
     pub async fn node_names(&self) -> Result<HashSet<String>, d7y_kubernetes::Error> {
         let nodes = self.client.list_metadata("/api/v1/nodes", "").await?;
         Ok(nodes.iter().filter_map(|node| node["metadata"]["name"].as_str()).map(str::to_owned).collect())
+    }
+
+    /// By the Node's name.
+    pub async fn node_labels(&self) -> Result<HashMap<String, Labels>, d7y_kubernetes::Error> {
+        let labelled = |mut node: Value| {
+            let labels = serde_json::from_value(node["metadata"]["labels"].take()).unwrap_or_default();
+            Some((node["metadata"]["name"].as_str()?.to_owned(), labels))
+        };
+        Ok(self.client.list_metadata("/api/v1/nodes", "").await?.into_iter().filter_map(labelled).collect())
     }
 
     async fn ask(&self, token: &str, name: &str) -> Result<(), ReviewError> {

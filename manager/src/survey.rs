@@ -86,6 +86,8 @@ pub(crate) struct Cluster {
 #[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
 pub(crate) struct Sum {
     count: u64,
+    /// Peers that do not count `plain_pull_bytes`, because they or their scheduler are too old.
+    uncounted: u64,
     store_bytes: u64,
     traffic: Traffic,
     per_second: Traffic,
@@ -202,7 +204,7 @@ impl Survey {
             .holders)
     }
 
-    async fn census(&self, scheduler: &member::Model) -> Result<Census, String> {
+    pub async fn census(&self, scheduler: &member::Model) -> Result<Census, String> {
         match tokio::time::timeout(EVERY, self.client(scheduler)?.survey(SurveyRequest {})).await {
             Ok(Ok(census)) => Ok(census.into_inner()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
@@ -340,6 +342,7 @@ impl Sum {
         self.per_second = self.per_second.plus(peer.per_second.unwrap_or_default());
         let Some(vitals) = &peer.vitals else { return };
 
+        self.uncounted += u64::from(vitals.platform.is_empty());
         self.store_bytes = self.store_bytes.saturating_add(vitals.store_bytes);
         for (sum, count) in self.cold_starts.iter_mut().zip(&vitals.cold_starts) {
             *sum = sum.saturating_add(*count);

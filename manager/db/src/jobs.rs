@@ -43,6 +43,14 @@ pub struct NewJob {
     pub cause: Option<String>,
 }
 
+/// The end of a pending job.
+#[derive(Debug, Clone)]
+pub struct Ending {
+    pub job: i64,
+    pub state: State,
+    pub note: String,
+}
+
 /// The JSON in a row of a job's tasks. Older managers store a signed URL in the task itself, and ignore `sealed_url`.
 #[derive(Serialize, Deserialize)]
 struct StoredTask {
@@ -168,27 +176,41 @@ impl Database {
         job: i64,
         state: State,
         note: &str,
+        times: (Timestamp, Timestamp),
+    ) -> Result<(), DbError> {
+        self.end_jobs(&[Ending { job, state, note: note.to_owned() }], times).await
+    }
+
+    /// The same for several jobs, all or none.
+    pub async fn end_jobs(
+        &self,
+        endings: &[Ending],
         (now, ended): (Timestamp, Timestamp),
     ) -> Result<(), DbError> {
-        let update = Entity::update_many()
-            .col_expr(Column::State, Expr::value(state))
-            .col_expr(Column::Note, Expr::value(note))
-            .col_expr(Column::UpdatedAt, Expr::value(now.0))
-            .col_expr(Column::LeaseUntil, Expr::value(ended.0))
-            .filter(Column::Id.eq(job))
-            .filter(Column::State.eq(State::Pending));
-        // A row that cannot be read keeps no job from its end.
-        let tasks = self.layers(job).await.unwrap_or_default();
+        let mut unsigned = Vec::new();
+        for Ending { job, .. } in endings {
+            // A row that cannot be read keeps no job from its end.
+            for (number, task) in (0..).zip(self.layers(*job).await.unwrap_or_default()) {
+                if let Content::File(file) = task {
+                    unsigned.push(layer_row(*job, number, &Content::File(file.unsigned())));
+                }
+            }
+        }
         // Together: nobody looks after a job that has ended.
         let transaction = self.begin().await?;
-        update.exec(&transaction).await?;
-        Self::remove_credentials_of(&transaction, job).await?;
-        for (number, task) in (0..).zip(tasks) {
-            if let Content::File(file) = task {
-                layer::Entity::update(layer_row(job, number, &Content::File(file.unsigned())))
-                    .exec(&transaction)
-                    .await?;
-            }
+        for Ending { job, state, note } in endings {
+            let update = Entity::update_many()
+                .col_expr(Column::State, Expr::value(*state))
+                .col_expr(Column::Note, Expr::value(note))
+                .col_expr(Column::UpdatedAt, Expr::value(now.0))
+                .col_expr(Column::LeaseUntil, Expr::value(ended.0))
+                .filter(Column::Id.eq(*job))
+                .filter(Column::State.eq(State::Pending));
+            update.exec(&transaction).await?;
+            Self::remove_credentials_of(&transaction, *job).await?;
+        }
+        for row in unsigned {
+            layer::Entity::update(row).exec(&transaction).await?;
         }
         Ok(transaction.commit().await?)
     }

@@ -45,7 +45,7 @@ pub use database::{Database, DbError, Timestamp};
 pub use entity::{job::State as JobState, member::Kind, placement::State as PlacementState};
 pub use entity::{peer::Role as PeerRole, user::Role as UserRole};
 pub use hosts::{NewHost, Unadmitted};
-pub use jobs::{NewJob, Placement};
+pub use jobs::{Ending, NewJob, Placement};
 pub use lease::Lease;
 pub use location::{Location, LocationError};
 pub use members::{NewMember, SeenPeer};

@@ -1,30 +1,36 @@
-//! Preheating: an image's layers on the disks of peers before anybody starts it.
+//! Jobs that put images and files on the disks of peers, or remove them.
 //!
-//! A job is a row. `carry_on` takes the lease on pending jobs and drives each one step by step; a step reads the row,
-//! asks what is missing of registry and schedulers, and writes down what it learned. No step remembers anything that is
-//! not in the database or at the scheduler, so that it can be taken by anybody, again, at any time. `resolve` says what
-//! the image's name means, `access` what opens its layers to peers, `place` talks to the schedulers, `request` is what people ask for.
-//! `order` makes a job of that, also for `schedules`, which may follow `tags`, for nodes that `warm_up`, and for `pending_pods`.
+//! A job is a row. `request` has its arguments, and `order` makes the row, also for `schedules`, which may follow `tags`, for nodes that
+//! `warm_up`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
+//! The driver shows the `fleet` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
+//! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs.
+//! Every step can be repeated by any manager, because all state is in the database or at the schedulers.
 
 mod access;
 mod carry_on;
-mod coverage;
+mod content;
+mod driver;
+mod ending;
+mod fleet;
 mod order;
-mod outcome;
 pub(crate) mod pending_pods;
 mod place;
 mod placed;
 mod pod_models;
 mod request;
 mod resolve;
+mod run;
 mod schedules;
-mod spread;
 pub(crate) mod tags;
 mod warm_up;
 
-pub(crate) use carry_on::{CarryOn, OUT_OF_TIME};
-pub(crate) use order::{DEFAULT_TIMEOUT, Keyring, MAX_TIMEOUT, Terms, Unwished, Wish};
-pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, Scope, pin_end};
+pub(crate) use carry_on::CarryOn;
+pub(crate) use content::{JobContent, Variant};
+pub(crate) use order::{
+    CANCELLED, DEFAULT_TIMEOUT, Holders, Keyring, MAX_TIMEOUT, OUT_OF_TIME, REMOVAL, Terms, Unwished, Wish,
+    is_removal,
+};
+pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, RequestPart, pin_end};
 pub(crate) use resolve::Reader;
 pub(crate) use schedules::{MAX_CRON_BYTES, next_time};
 pub(crate) use tags::fits;

@@ -3,18 +3,31 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use d7y_manager_core::Target;
 use d7y_manager_db::entity::{cluster, job, peer};
 use d7y_manager_db::{DbError, Kind, NewJob, PlacementState, RegistryLogin};
 use d7y_types::Content;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::request::PreheatArgs;
+use super::content::Resolution;
+use super::request::{PreheatArgs, RequestPart};
 use crate::auth::reach::Reach;
 use crate::manager::Manager;
 
 /// As Dragonfly has it.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long peers keep the content of a job that has succeeded. It covers a usual rollout; `--pin-until` covers a longer one.
+const KEEP_SECONDS: u32 = 3600;
+/// The beginning of the note of a job that lacked only time.
+pub(crate) const OUT_OF_TIME: &str = "timed out";
+/// The beginning of the note of a job that a user has ended.
+pub(crate) const CANCELLED: &str = "cancelled by";
+/// The type of a job that removes content, as Dragonfly names it.
+pub(crate) const REMOVAL: &str = "delete_task";
+/// The beginning of the causes of jobs for pods that wait for a node.
+pub(super) const POD_CAUSE: &str = "pod ";
 /// Clusters that one sentence names.
 const NAMED: usize = 32;
 
@@ -28,6 +41,13 @@ pub(crate) struct Terms {
     pub chosen: Vec<(i64, String)>,
     #[serde(default)]
     pub keyring: Keyring,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<RequestPart>,
+    #[serde(default)]
+    pub resolution: Resolution,
+    /// Recorded when the job ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holders: Option<Holders>,
     /// Recorded when the job ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missed: Vec<Missed>,
@@ -38,8 +58,19 @@ pub(crate) struct Terms {
 pub(crate) struct Missed {
     pub cluster: i64,
     pub name: String,
-    /// Unix milliseconds. None if the peer connected after the job had chosen its peers.
+    /// Unix milliseconds. None for a connected peer.
     pub offline_since: Option<i64>,
+    /// Why a chosen peer got nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The numbers of peers that had the content when the job ended. For a removal, those that carried it out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "JobHolders")]
+pub(crate) struct Holders {
+    pub seeds: usize,
+    pub nodes: usize,
 }
 
 /// The logins with which a registry may be asked.
@@ -66,6 +97,10 @@ pub(crate) struct Wish {
     /// For the image's registry.
     pub login: Option<RegistryLogin>,
     pub resolved: Option<(String, Vec<Content>)>,
+    /// The variants among the `resolved` tasks.
+    pub resolution: Resolution,
+    pub request: Option<RequestPart>,
+    pub is_removal: bool,
 }
 
 /// The reason why a wish makes no job, in one sentence.
@@ -83,7 +118,8 @@ pub(crate) enum Unwished {
 
 impl Wish {
     pub fn new(args: PreheatArgs, bio: String, timeout: Duration) -> Self {
-        Self { args, bio, timeout, clusters: Vec::new(), chosen: Vec::new(), login: None, resolved: None }
+        let (clusters, chosen, login, resolved, resolution, request) = Default::default();
+        Self { args, bio, timeout, clusters, chosen, login, resolved, resolution, request, is_removal: false }
     }
 }
 
@@ -91,6 +127,33 @@ impl Terms {
     pub fn of(job: &job::Model) -> Option<Self> {
         serde_json::from_str(&job.args).ok()
     }
+
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("terms are plain data")
+    }
+
+    /// None if the row is malformed.
+    pub fn target(&self, job: &job::Model) -> Option<Target> {
+        let has_content = self.args.image().is_some() || job.manifest.is_some();
+        Some(Target {
+            clusters: Some(job.cluster_ids()).filter(|ids| has_content && !ids.is_empty())?,
+            scope: self.args.scope()?,
+            selector: self.args.selector.parse().ok()?,
+            named: self.chosen.clone(),
+            min_share: self.args.min_share,
+        })
+    }
+
+    /// 0 for a job that ends a pin, and for a pod's job, because a pod's author must not take cache space from others.
+    pub fn keep_seconds(&self, job: &job::Model) -> u32 {
+        let ends_pin = (1..=job.created_at.unsigned_abs() / 1000).contains(&self.args.pin_seconds());
+        let is_of_pod = job.cause.as_ref().is_some_and(|cause| cause.starts_with(POD_CAUSE));
+        if ends_pin || is_of_pod || is_removal(job) { 0 } else { KEEP_SECONDS }
+    }
+}
+
+pub(crate) fn is_removal(job: &job::Model) -> bool {
+    job.kind == REMOVAL
 }
 
 impl Keyring {
@@ -105,7 +168,18 @@ impl Keyring {
 impl Manager {
     /// The job that this user's wish would be. Writes nothing.
     pub(crate) async fn plan(&self, user_id: i64, reach: &Reach, wish: Wish) -> Result<NewJob, Unwished> {
-        let Wish { args, bio, timeout, clusters, mut chosen, login, resolved } = wish;
+        let Wish {
+            mut args,
+            bio,
+            timeout,
+            clusters,
+            mut chosen,
+            login,
+            resolved,
+            resolution,
+            request,
+            is_removal,
+        } = wish;
         let mut clusters = self.open_clusters(reach, &clusters).await?;
         if chosen.is_empty() && !args.ips.is_empty() {
             let mut peers = self.peers().await?;
@@ -114,17 +188,23 @@ impl Manager {
             clusters.retain(|cluster| chosen.iter().any(|(of, _)| of == cluster));
         }
         let login = args.image().map(|image| image.registry.to_ascii_lowercase()).zip(login);
-        let terms = Terms { args, chosen, keyring: Keyring::of(reach), missed: Vec::new() };
+        // A manager of release b4bb11d8 would preheat the content of a removal. It refuses a job without a platform.
+        if is_removal {
+            (args.platform, args.own_platforms) = (String::new(), true);
+        }
+        let cause = request.as_ref().map(|request| request.cause(user_id));
+        let terms =
+            Terms { args, chosen, keyring: Keyring::of(reach), request, resolution, ..Terms::default() };
         Ok(NewJob {
-            kind: "preheat".to_owned(),
+            kind: if is_removal { REMOVAL } else { "preheat" }.to_owned(),
             bio,
-            args: serde_json::to_string(&terms).expect("terms are plain data"),
+            args: terms.to_json(),
             clusters,
             deadline: self.clock.wall().plus(timeout),
             user_id,
             login,
             resolved,
-            cause: None,
+            cause,
         })
     }
 
@@ -151,7 +231,7 @@ impl Manager {
     pub(crate) async fn rest_of(&self, job: &job::Model) -> Result<Wish, Unwished> {
         let nothing =
             || Unwished::Conflict(format!("job {} has nothing left to retry; start a new preheat", job.id));
-        let Terms { args, mut chosen, missed, .. } = Terms::of(job).ok_or_else(nothing)?;
+        let Terms { args, mut chosen, missed, resolution, .. } = Terms::of(job).ok_or_else(nothing)?;
         let (rows, existing) = (self.db.placements(job.id).await?, self.db.clusters().await?);
         let has_begun = |cluster: i64| rows.iter().any(|row| row.cluster_id == cluster);
         chosen.retain(|(cluster, _)| !has_begun(*cluster));
@@ -160,6 +240,7 @@ impl Manager {
         chosen.extend(
             missed.into_iter().filter(|peer| has_begun(peer.cluster)).map(|peer| (peer.cluster, peer.name)),
         );
+        chosen.sort_unstable();
         chosen.dedup();
         // The share was of the whole scope, and says nothing about this part of it.
         let mut args = PreheatArgs { min_share: None, ..args };
@@ -182,6 +263,8 @@ impl Manager {
             clusters,
             chosen,
             resolved,
+            resolution,
+            is_removal: is_removal(job),
             ..Wish::new(args, format!("retry of job {}", job.id), timeout)
         })
     }

@@ -1,37 +1,34 @@
-//! The schedulers' side of a job: what is asked of them, and what they answer.
+//! The manager's calls to schedulers for a job, and the placements that their reports change.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use d7y_identity::Identity;
+use d7y_manager_db::entity::job;
 use d7y_manager_db::{Placement, PlacementState, Timestamp};
+use d7y_proto::local::{File, Layer};
 use d7y_proto::scheduler as wire;
+use d7y_proto::scheduler::answer::Delivery;
 use d7y_proto::scheduler::placement_client::PlacementClient;
-use d7y_types::{Content, Sha256Digest};
+use d7y_types::Content;
 use tonic::transport::Channel;
 
 use super::placed::Placed;
-use super::request::Scope;
 use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
 
 /// Such a peer or scheduler does not know the field of the pin, and skips it.
 const PIN_IGNORED: &str = "this peer or its scheduler is too old for pins; upgrade it, and preheat again";
+const MAX_ERROR_CHARS: usize = 1024;
 
-/// One job in one cluster.
-pub(super) struct Wanted<'a> {
-    pub job: i64,
-    pub created_at: i64,
+/// One variant of a job, for some peers of one scheduler.
+pub(super) struct Order {
     pub cluster: i64,
-    pub image: Sha256Digest,
-    pub layers: &'a [Content],
-    pub scope: Scope,
-    /// Opens the layers.
-    pub grant: Option<wire::PullGrant>,
-    /// In seconds since 1970, or 0 for no pin.
-    pub pin_until: u64,
+    /// The number of the variant's first task in the job.
+    pub first_task: usize,
+    /// Its `peers` are sorted.
+    pub request: wire::PreheatRequest,
 }
 
-/// What a scheduler said last about a job; only what changed since then is asked for.
+/// A scheduler's last report on an order. Only what has changed since then is requested.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Seen {
     incarnation: String,
@@ -40,25 +37,14 @@ pub(super) struct Seen {
     peers: u64,
 }
 
-/// A job as far as one scheduler is concerned.
-pub(super) struct SoFar<'a> {
-    /// Sorted; without any the scheduler chooses.
-    pub peers: &'a [String],
-    pub placed: &'a Placed,
-    pub seen: Seen,
-}
-
-/// What a scheduler answered.
-pub(super) struct Answer {
-    pub settling: bool,
-    /// Nobody is in the scope.
-    pub nobody: bool,
-    /// Rows that are other than they were.
+pub(super) struct Report {
+    pub is_settling: bool,
+    /// The rows that differ from the known ones.
     pub changed: Vec<Placement>,
     pub seen: Seen,
 }
 
-/// Ways to schedulers, by address.
+/// Connections to schedulers, by address.
 #[derive(Debug)]
 pub(super) struct Schedulers(Channels);
 
@@ -67,50 +53,51 @@ impl Schedulers {
         Self(Channels::new(identity))
     }
 
-    /// Says what is wanted, and hears how far it is.
+    /// Starts or continues the order, and returns its progress.
     pub async fn place(
         &self,
         scheduler: &str,
-        wanted: &Wanted<'_>,
-        SoFar { peers, placed, seen }: SoFar<'_>,
-    ) -> Result<Answer, String> {
-        // A scope does not count where peers are named.
-        let (scope, percent) = wanted.scope.to_wire().unwrap_or((wire::Scope::SingleSeed, 0));
-        let (mut layers, mut files) = (Vec::new(), Vec::new());
-        for task in wanted.layers {
-            match task {
-                Content::Layer(layer) => layers.push(d7y_proto::layer_to_wire(layer)),
-                Content::File(file) => files.push(d7y_proto::file_to_wire(file)),
-            }
-        }
-        let asked = BuildHasherDefault::<DefaultHasher>::new().hash_one(peers);
-        let seen = if seen.peers == asked { seen } else { Seen::default() };
-        let request = wire::PreheatRequest {
-            job: wanted.key(),
-            image: wanted.image.0.to_vec(),
-            layers,
-            files,
-            scope: scope.into(),
-            percent,
-            peers: peers.to_vec(),
-            incarnation: seen.incarnation,
-            version: seen.version,
-            grant: wanted.grant.clone(),
-            pin_until: wanted.pin_until,
-            ..wire::PreheatRequest::default()
-        };
+        order: Order,
+        placed: &Placed,
+        seen: Seen,
+    ) -> Result<Report, String> {
+        let asked = BuildHasherDefault::<DefaultHasher>::new().hash_one(&order.request.peers);
+        let Seen { incarnation, version, .. } = if seen.peers == asked { seen } else { Seen::default() };
+        let request = wire::PreheatRequest { incarnation, version, ..order.request.clone() };
         let report = self.client(scheduler)?.preheat(request).await;
         let report = report.map_err(|status| said(&status))?.into_inner();
-        let seen = Seen { incarnation: report.incarnation.clone(), version: report.version, peers: asked };
-        let nobody = report.peers.is_empty();
-        let settling = report.settling;
-        Ok(Answer { settling, nobody, changed: wanted.changed(peers, placed, report), seen })
+        let seen = Seen { incarnation: report.incarnation, version: report.version, peers: asked };
+        Ok(Report { is_settling: report.settling, changed: order.changed(placed, report.changed), seen })
     }
 
-    /// Tells a scheduler that a job has ended. It finds out by itself when this fails.
-    pub async fn end(&self, scheduler: &str, wanted: &Wanted<'_>) {
+    /// Returns an answer for each peer, also if the scheduler fails.
+    pub async fn query(
+        &self,
+        scheduler: &str,
+        peers: Vec<String>,
+        kind: wire::query::Kind,
+    ) -> Vec<wire::Answer> {
+        let request =
+            wire::QueryRequest { peers: peers.clone(), query: Some(wire::Query { id: 0, kind: Some(kind) }) };
+        let report = match self.client(scheduler) {
+            Ok(mut client) => client.query_peers(request).await,
+            Err(why) => Err(tonic::Status::unavailable(why)),
+        };
+        let delivery = match report {
+            Ok(report) => return report.into_inner().answers,
+            Err(status) if status.code() == tonic::Code::Unimplemented => Delivery::Unsupported,
+            Err(_) => Delivery::TimedOut,
+        };
+        peers
+            .into_iter()
+            .map(|peer| wire::Answer { peer, delivery: delivery.into(), ..Default::default() })
+            .collect()
+    }
+
+    /// A scheduler that does not get this forgets the job after a minute.
+    pub async fn end(&self, scheduler: &str, end: wire::EndPreheatRequest) {
         let Ok(mut client) = self.client(scheduler) else { return };
-        let _ = client.end_preheat(wire::EndPreheatRequest { job: wanted.key(), ..Default::default() }).await;
+        let _ = client.end_preheat(end).await;
     }
 
     fn client(&self, scheduler: &str) -> Result<PlacementClient<Channel>, String> {
@@ -118,61 +105,57 @@ impl Schedulers {
     }
 }
 
-impl Wanted<'_> {
-    /// With the time: a manager that lost its database begins again at 1.
-    fn key(&self) -> String {
-        format!("{}.{}", self.job, self.created_at)
-    }
-
-    /// Rows for whom the scheduler chose, and how far it says they are.
-    fn changed(&self, peers: &[String], placed: &Placed, report: wire::PreheatReport) -> Vec<Placement> {
-        let now = Timestamp::now().0;
-        let chosen = if peers.is_empty() { self.all_waiting(&report.peers, now) } else { Vec::new() };
-        let mut changed: HashMap<_, _> =
-            chosen.into_iter().map(|row| ((row.peer.clone(), row.layer), row)).collect();
-        for progress in report.changed {
-            let key = (progress.peer.clone(), i32::try_from(progress.layer).unwrap_or(i32::MAX));
-            // A scheduler has no word on a peer that has gone to another one.
-            let kept = peers.binary_search(&key.0).ok().and_then(|_| placed.get(self.cluster, &key.0, key.1));
-            let Some(before) = changed.get(&key).or(kept) else { continue };
+impl Order {
+    fn changed(&self, placed: &Placed, reported: Vec<wire::LayerProgress>) -> Vec<Placement> {
+        let (request, now) = (&self.request, Timestamp::now().0);
+        let changed = |progress: wire::LayerProgress| {
+            // A scheduler's word on a peer that has gone to another one is outdated.
+            request.peers.binary_search(&progress.peer).ok()?;
+            let task = Some(progress.layer as usize)
+                .filter(|task| *task < request.layers.len() + request.files.len())?;
+            let before = placed.get(&(self.cluster, progress.peer.clone()), self.first_task + task)?;
             let lacks_pin =
-                self.pin_until > 0 && progress.state() == wire::PreheatState::Done && !progress.pinned;
+                request.pin_until > 0 && progress.state() == wire::PreheatState::Done && !progress.pinned;
             let error = if lacks_pin && progress.error.is_empty() { PIN_IGNORED } else { &progress.error };
             let row = Placement {
                 state: state(progress.state()),
                 bytes_done: bytes(progress.bytes_done),
                 bytes_total: bytes(progress.bytes_total),
-                error: error.chars().take(1024).collect(),
-                updated_at: before.updated_at,
+                error: clipped(error),
                 ..before.clone()
             };
-            if row != *before {
-                changed.insert(key, Placement { updated_at: now, ..row });
-            }
-        }
-        changed.into_values().collect()
+            (row != *before).then_some(Placement { updated_at: now, ..row })
+        };
+        reported.into_iter().filter_map(changed).collect()
     }
+}
 
-    /// The first rows of peers that are chosen.
-    pub fn all_waiting<'a>(&self, peers: impl IntoIterator<Item = &'a String>, now: i64) -> Vec<Placement> {
-        let of =
-            |peer: &'a String| (0..).take(self.layers.len()).map(move |layer| self.waiting(peer, layer, now));
-        peers.into_iter().flat_map(of).collect()
+/// The name of a job's variant at schedulers and peers. It has the time, because a manager that lost its database begins again at 1.
+pub(super) fn order_name(job: &job::Model, variant: usize) -> String {
+    match variant {
+        0 => format!("{}.{}", job.id, job.created_at),
+        _ => format!("{}.{}.{variant}", job.id, job.created_at),
     }
+}
 
-    fn waiting(&self, peer: &str, layer: i32, now: i64) -> Placement {
-        Placement {
-            job_id: self.job,
-            cluster_id: self.cluster,
-            peer: peer.to_owned(),
-            layer,
-            state: PlacementState::Waiting,
-            bytes_done: 0,
-            bytes_total: 0,
-            error: String::new(),
-            updated_at: now,
+pub(super) fn to_wire(tasks: &[Content]) -> (Vec<Layer>, Vec<File>) {
+    let (mut layers, mut files) = (Vec::new(), Vec::new());
+    for task in tasks {
+        match task {
+            Content::Layer(layer) => layers.push(d7y_proto::layer_to_wire(layer)),
+            Content::File(file) => files.push(d7y_proto::file_to_wire(file)),
         }
     }
+    (layers, files)
+}
+
+/// A peer's sentence, fit for the database and a terminal.
+pub(super) fn clipped(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(MAX_ERROR_CHARS).collect()
+}
+
+pub(super) fn bytes(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 fn state(state: wire::PreheatState) -> PlacementState {
@@ -184,67 +167,38 @@ fn state(state: wire::PreheatState) -> PlacementState {
     }
 }
 
-fn bytes(bytes: u64) -> i64 {
-    i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn report(peers: &[&str], changed: &[(&str, u32, wire::PreheatState, u64)]) -> wire::PreheatReport {
-        let progress = changed.iter().map(|(peer, layer, state, bytes_done)| wire::LayerProgress {
-            peer: (*peer).to_owned(),
-            layer: *layer,
-            state: (*state).into(),
-            bytes_done: *bytes_done,
-            bytes_total: 9,
-            pinned: false,
-            error: String::new(),
-        });
-        let peers = peers.iter().map(|peer| (*peer).to_owned()).collect();
-        wire::PreheatReport { peers, changed: progress.collect(), ..Default::default() }
-    }
-
     #[test]
-    fn rows_follow_what_the_scheduler_says() {
-        use wire::PreheatState::{Done, Fetching};
-        let layer = |n: u8| d7y_types::LayerRef {
-            registry: "r".into(),
-            repository: "a".into(),
-            digest: Sha256Digest([n; 32]),
-            diff_id: Sha256Digest([n; 32]),
-            size: 9,
-            compression: d7y_types::Compression::None,
-            format: d7y_types::Format::Tar,
+    fn rows_follow_the_report_on_their_own_peer_and_variant() {
+        use wire::PreheatState::{Done, Waiting};
+        let waiting = |(peer, layer): (&str, i32)| Placement {
+            job_id: 1,
+            cluster_id: 3,
+            peer: peer.into(),
+            layer,
+            state: PlacementState::Waiting,
+            bytes_done: 0,
+            bytes_total: 0,
+            error: String::new(),
+            updated_at: 0,
         };
-        let layers = [layer(1), layer(2)].map(Content::Layer);
-        let image = Sha256Digest([0; 32]);
-        let wanted = Wanted {
-            job: 1,
-            created_at: 2,
-            cluster: 3,
-            image,
-            layers: &layers,
-            scope: Scope::AllPeers,
-            grant: None,
-            pin_until: 0,
+        let mut placed = Placed::default();
+        placed.note([("a", 0), ("a", 1), ("a", 2), ("b", 1)].map(waiting).into());
+        let changed = |pin_until, (peer, layer, state): (&str, u32, wire::PreheatState)| {
+            let (peers, layers) = (vec!["a".into()], vec![Layer::default()]);
+            let request = wire::PreheatRequest { peers, layers, pin_until, ..Default::default() };
+            let said =
+                wire::LayerProgress { peer: peer.into(), layer, state: state.into(), ..Default::default() };
+            let row = Order { cluster: 3, first_task: 1, request }.changed(&placed, vec![said]).pop();
+            row.map(|row| (row.layer, row.error))
         };
-        let (peers, mut placed) = (["a", "b"].map(String::from), Placed::default());
-        let first =
-            wanted.changed(&[], &placed, report(&["a", "b"], &[("a", 1, Fetching, 4), ("c", 0, Done, 9)]));
-        assert_eq!(first.len(), 4, "a row for each layer on each chosen peer, none for others");
-        let fetching: Vec<_> = first.iter().filter(|row| row.state == PlacementState::Fetching).collect();
-        assert_eq!((fetching.len(), fetching[0].peer.as_str(), fetching[0].bytes_done), (1, "a", 4));
-        placed.note(first);
-        let same = wanted.changed(&peers, &placed, report(&["a", "b"], &[("a", 1, Fetching, 4)]));
-        assert!(same.is_empty(), "what is as it was is not written again");
-        let more =
-            wanted.changed(&peers, &placed, report(&["a", "b"], &[("b", 0, Done, 9), ("b", 7, Done, 9)]));
-        assert_eq!((more.len(), more[0].state), (1, PlacementState::Done));
-        assert_eq!(wanted.key(), "1.2");
-        let pinning = Wanted { pin_until: 1, ..wanted };
-        let of_old_peer = pinning.changed(&peers, &placed, report(&["b"], &[("b", 0, Done, 9)]));
-        assert_eq!([more[0].error.as_str(), of_old_peer[0].error.as_str()], ["", PIN_IGNORED]);
+        assert_eq!(changed(0, ("a", 0, Done)), Some((1, String::new())));
+        assert_eq!(changed(1, ("a", 0, Done)), Some((1, PIN_IGNORED.into())));
+        assert_eq!(changed(0, ("a", 0, Waiting)), None, "an unchanged row is not written again");
+        assert_eq!(changed(0, ("a", 1, Done)), None, "the task is of another variant");
+        assert_eq!(changed(0, ("b", 0, Done)), None, "the peer is ordered through another scheduler");
     }
 }

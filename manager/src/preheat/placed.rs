@@ -1,74 +1,70 @@
-//! The placements of a job as its driver remembers them. It is their one writer, so a step without news looks at none.
+//! The placements of a job as its driver remembers them. The driver is their only writer, so a step without news reads none.
 
 use std::collections::BTreeMap;
 
+use d7y_manager_core::{PeerKey, Progress};
 use d7y_manager_db::{Database, DbError, Placement, PlacementState};
-
-use super::outcome::{Step, outcome};
 
 #[derive(Debug, Default)]
 pub(super) struct Placed {
-    /// By cluster, peer and layer.
-    rows: BTreeMap<i64, BTreeMap<String, BTreeMap<i32, Placement>>>,
-    /// Those that are neither done nor failed.
-    open: usize,
+    /// By peer and task.
+    rows: BTreeMap<PeerKey, BTreeMap<i32, Placement>>,
 }
 
 impl Placed {
-    /// Reads those of clusters of which it knows none: another driver may have chosen peers there, or a commit's answer was lost.
-    pub async fn recall(&mut self, db: &Database, job: i64, clusters: &[i64]) -> Result<(), DbError> {
-        for cluster in clusters {
-            if !self.has_begun_in(*cluster) {
-                self.note(db.placements_in(job, *cluster).await?);
-            }
-        }
-        Ok(())
+    pub async fn load(db: &Database, job: i64) -> Result<Self, DbError> {
+        let mut placed = Self::default();
+        placed.note(db.placements(job).await?);
+        Ok(placed)
     }
 
-    /// Writes rows, and then remembers them; returns the bytes by which they are further.
+    /// Writes rows, and then remembers them. Returns the bytes that they have gained.
     pub async fn keep(&mut self, db: &Database, changed: Vec<Placement>) -> Result<i64, DbError> {
         db.keep_placements(changed.clone()).await?;
         Ok(self.note(changed))
     }
 
     pub fn note(&mut self, rows: Vec<Placement>) -> i64 {
-        let is_open =
-            |row: &Placement| matches!(row.state, PlacementState::Waiting | PlacementState::Fetching);
         let mut more = 0_i64;
         for row in rows {
-            self.open += usize::from(is_open(&row));
             more = more.saturating_add(row.bytes_done);
-            let layers = self.rows.entry(row.cluster_id).or_default().entry(row.peer.clone()).or_default();
-            if let Some(before) = layers.insert(row.layer, row) {
-                self.open -= usize::from(is_open(&before));
-                more = more.saturating_sub(before.bytes_done);
-            }
+            let tasks = self.rows.entry((row.cluster_id, row.peer.clone())).or_default();
+            more = more.saturating_sub(tasks.insert(row.layer, row).map_or(0, |before| before.bytes_done));
         }
         more
     }
 
-    pub fn has_begun(&self) -> bool {
-        !self.rows.is_empty()
+    pub fn all(&self) -> impl Iterator<Item = &Placement> {
+        self.rows.values().flat_map(BTreeMap::values)
     }
 
-    pub fn has_begun_in(&self, cluster: i64) -> bool {
-        self.rows.contains_key(&cluster)
+    pub fn of(&self, peer: &PeerKey) -> impl Iterator<Item = &Placement> + Clone {
+        self.rows.get(peer).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// The chosen ones, sorted.
-    pub fn peers(&self, cluster: i64) -> impl Iterator<Item = &String> {
-        self.rows.get(&cluster).into_iter().flat_map(BTreeMap::keys)
+    pub fn get(&self, peer: &PeerKey, task: usize) -> Option<&Placement> {
+        self.rows.get(peer)?.get(&i32::try_from(task).ok()?)
     }
 
-    pub fn get(&self, cluster: i64, peer: &str, layer: i32) -> Option<&Placement> {
-        self.rows.get(&cluster)?.get(peer)?.get(&layer)
-    }
-
-    pub fn outcome(&self) -> Step {
-        if self.open > 0 {
-            return Step::UnderWay;
+    pub fn progress(&self, peer: &PeerKey) -> Progress {
+        let mut open = self
+            .of(peer)
+            .filter(|row| matches!(row.state, PlacementState::Waiting | PlacementState::Fetching));
+        let failed =
+            self.of(peer).find(|row| row.state == PlacementState::Failed).map(|row| row.error.clone());
+        match (failed, open.clone().next()) {
+            (Some(why), Some(_)) => Progress::Failing(why),
+            (Some(why), None) => Progress::Failed(why),
+            (None, Some(_)) => Progress::Running(
+                open.find(|row| !row.error.is_empty()).map(|row| row.error.clone()).unwrap_or_default(),
+            ),
+            (None, None) => Progress::Done,
         }
-        let rows = self.rows.values().flat_map(BTreeMap::values).flat_map(BTreeMap::values);
-        outcome(&rows.collect::<Vec<_>>())
+    }
+
+    /// The rows of a peer that would change if they all had this state and error.
+    pub fn changed_to(&self, peer: &PeerKey, state: PlacementState, error: &str) -> Vec<Placement> {
+        let others = self.of(peer).filter(|row| row.state != state || row.error != error);
+        others.map(|row| Placement { state, error: error.to_owned(), ..row.clone() }).collect()
     }
 }

@@ -1,11 +1,9 @@
-use std::fmt;
-use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::DateTime;
+use d7y_manager_core::{Scope, Selector};
 use d7y_manager_db::Timestamp;
 use d7y_origin::image::{ImageName, Platform};
-use d7y_proto::scheduler as wire;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +12,11 @@ pub(crate) const MAX_IPS: usize = 1000;
 /// A DNS name's limit.
 const MAX_NAME_BYTES: usize = 253;
 pub(super) const MAX_PLATFORM_BYTES: usize = 64;
+/// Platforms that one job names.
+const MAX_PLATFORMS: usize = 8;
+/// A user can have no more pending jobs.
+const MAX_JOBS_OF_A_REQUEST: u32 = 1000;
+const MAX_REQUEST_ID_BYTES: usize = 64;
 /// A forgotten pin must not take cache space for ever.
 const MAX_PIN: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -24,7 +27,14 @@ pub(crate) struct PreheatArgs {
     pub url: String,
     #[serde(rename = "type", default, skip_serializing_if = "Kind::is_image")]
     pub kind: Kind,
+    /// The platforms that were named, separated by commas. With `own_platforms`, the first one that was needed.
     pub platform: String,
+    /// Set if no platform was named. Each node then gets its own, and a seed those of its cluster's nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own_platforms: bool,
+    /// A label selector that restricts the nodes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub selector: String,
     /// single_seed_peer, all_seed_peers or all_peers.
     pub scope: String,
     /// The percentage of the nodes to preheat.
@@ -60,31 +70,60 @@ impl Kind {
     }
 }
 
-/// Whose disks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
-    SingleSeed,
-    AllSeeds,
-    /// Nodes and seeds.
-    AllPeers,
-    /// This many percent of the nodes.
-    Share(u32),
-    /// So many nodes, or all if there are fewer.
-    Nodes(u32),
-    /// The same of the seeds.
-    Seeds(u32),
+/// A job's place in a request. The jobs of a request begin when all have been created, and are judged together: a peer counts only if it
+/// has the content of all that chose it. Each fails as soon as its failure is certain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RequestPart {
+    /// A new random name, the same in all jobs of the request: up to 64 letters, digits and hyphens.
+    id: String,
+    /// The number of jobs in the request, at most 1000. All must be created within a minute.
+    jobs: u32,
+    /// This job's number, from 1.
+    number: u32,
+}
+
+impl RequestPart {
+    pub fn checked(self) -> Result<Self, &'static str> {
+        let is_name = (1..=MAX_REQUEST_ID_BYTES).contains(&self.id.len())
+            && self.id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        match is_name && self.jobs <= MAX_JOBS_OF_A_REQUEST && (1..=self.jobs).contains(&self.number) {
+            true => Ok(self),
+            false => Err(
+                "a request needs an id of up to 64 letters, digits and hyphens, at most 1000 jobs, and a number from 1 to its jobs",
+            ),
+        }
+    }
+
+    /// The causes of all jobs of the request. They name the user, so that nobody can join another user's request.
+    pub fn causes(&self, user: i64) -> Vec<String> {
+        (1..=self.jobs).map(|number| self.cause_of(user, number)).collect()
+    }
+
+    pub fn cause(&self, user: i64) -> String {
+        self.cause_of(user, self.number)
+    }
+
+    fn cause_of(&self, user: i64, number: u32) -> String {
+        format!("request {user} {} {number}/{}", self.id, self.jobs)
+    }
 }
 
 impl PreheatArgs {
     /// The same in the words that rows have, or what is wrong with it.
-    pub fn checked(self) -> Result<Self, String> {
+    pub fn checked(mut self) -> Result<Self, String> {
+        self.own_platforms |= self.platform.is_empty() && self.kind.is_image();
         let platform = match self.platform.as_str() {
-            "" => Platform::own(),
-            text if text.len() > MAX_PLATFORM_BYTES => {
-                return Err("the platform must have the form os/architecture".to_owned());
-            }
-            text => text.parse().map_err(|error| format!("{error}"))?,
+            "" => Platform::own().to_string(),
+            text => platforms(text)?,
         };
+        if !self.selector.parse::<Selector>()?.is_empty() && !self.ips.is_empty() {
+            return Err("give either a selector or the peers' names, not both".to_owned());
+        }
+        // Both are about nodes, and the default scope has none.
+        if self.scope.is_empty() && (self.min_share.is_some() || !self.selector.is_empty()) {
+            self.scope = Scope::AllPeers.to_string();
+            self.percentage = self.percentage.filter(|percent| *percent > 0);
+        }
         // Also where the scope has no use for it.
         self.percentage.map(Scope::share).transpose()?;
         self.min_share.map(Scope::share).transpose()?;
@@ -103,15 +142,11 @@ impl PreheatArgs {
             Scope::Share(percent) => Some(percent),
             _ => None,
         };
-        Ok(Self { url, platform: platform.to_string(), scope: scope.to_string(), percentage, ..self })
+        Ok(Self { url, platform, scope: scope.to_string(), percentage, ..self })
     }
 
     pub fn image(&self) -> Option<ImageName> {
         self.url.parse().ok().filter(|_| self.kind.is_image())
-    }
-
-    pub fn platform(&self) -> Option<Platform> {
-        self.platform.parse().ok()
     }
 
     pub fn scope(&self) -> Option<Scope> {
@@ -151,78 +186,13 @@ pub(crate) fn pin_end(text: &str, now: Timestamp) -> Result<String, &'static str
     Ok(humantime::format_rfc3339_seconds(UNIX_EPOCH + end).to_string())
 }
 
-impl Scope {
-    /// Dragonfly's words (`single_seed_peer`, `all_seed_peers`, `all_peers` with a percentage), the one from before its
-    /// rename that Harbor still sends by default (`single_peer`: a seed peer in Dragonfly too), and the CLI's
-    /// (`single-seed`, `all-seeds`, `all-peers`, `25%`). Nothing means one seed.
-    pub fn parse(text: &str, percentage: Option<u32>) -> Result<Self, String> {
-        match text {
-            "" => Ok(Self::SingleSeed),
-            "all_peers" => percentage.map_or(Ok(Self::AllPeers), Self::share),
-            other => other.parse(),
-        }
+fn platforms(list: &str) -> Result<String, String> {
+    if list.split(',').count() > MAX_PLATFORMS || list.split(',').any(|text| text.len() > MAX_PLATFORM_BYTES)
+    {
+        return Err(format!("name at most {MAX_PLATFORMS} platforms, each in the form os/architecture"));
     }
-
-    fn share(percent: u32) -> Result<Self, String> {
-        match percent {
-            1..=100 => Ok(Self::Share(percent)),
-            _ => Err("a share of the nodes must be from 1% to 100%".to_owned()),
-        }
-    }
-
-    /// None where schedulers have no word for it: the manager chooses then.
-    pub fn to_wire(self) -> Option<(wire::Scope, u32)> {
-        match self {
-            Self::SingleSeed => Some((wire::Scope::SingleSeed, 0)),
-            Self::AllSeeds => Some((wire::Scope::AllSeeds, 0)),
-            Self::AllPeers => Some((wire::Scope::AllPeers, 0)),
-            Self::Share(percent) => Some((wire::Scope::Share, percent)),
-            Self::Nodes(_) | Self::Seeds(_) => None,
-        }
-    }
-
-    /// Who is missing when the scope names nobody.
-    pub fn missing(self) -> &'static str {
-        match self {
-            Self::SingleSeed | Self::AllSeeds | Self::Seeds(_) => {
-                "no seed peer is connected; start d7y-peer with role: seed, or preheat with --scope all-peers"
-            }
-            Self::AllPeers => "no peer is connected; start d7y-peer on the nodes, and check its scheduler",
-            Self::Share(_) | Self::Nodes(_) => {
-                "no node is connected; start d7y-peer on the nodes, and check its scheduler"
-            }
-        }
-    }
-}
-
-impl FromStr for Scope {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || {
-            let text: String = text.chars().take(32).collect();
-            format!("{text:?} is not a scope; use single-seed, all-seeds, all-peers or a share such as 25%")
-        };
-        match text {
-            "single-seed" | "single_seed_peer" | "single_peer" => Ok(Self::SingleSeed),
-            "all-seeds" | "all_seed_peers" => Ok(Self::AllSeeds),
-            "all-peers" | "all_peers" => Ok(Self::AllPeers),
-            share => {
-                let percent = share.strip_suffix('%').and_then(|number| number.parse().ok());
-                Self::share(percent.ok_or_else(refuse)?)
-            }
-        }
-    }
-}
-
-impl fmt::Display for Scope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::SingleSeed => "single_seed_peer",
-            Self::AllSeeds | Self::Seeds(_) => "all_seed_peers",
-            Self::AllPeers | Self::Share(_) | Self::Nodes(_) => "all_peers",
-        })
-    }
+    let parsed = list.split(',').map(|text| text.parse::<Platform>().map(|platform| platform.to_string()));
+    Ok(parsed.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?.join(","))
 }
 
 #[cfg(test)]
@@ -284,7 +254,21 @@ mod tests {
             let args = args.checked().unwrap();
             let row: PreheatArgs = serde_json::from_str(&serde_json::to_string(&args).unwrap()).unwrap();
             assert_eq!(row.scope(), Some(scope));
-            assert!(row.image().is_some() && row.platform().is_some());
+            assert!(row.image().is_some() && row.own_platforms);
+        }
+    }
+
+    #[test]
+    fn a_share_or_a_selector_means_all_nodes_unless_a_scope_is_given() {
+        for (scope, min_share, selector, expected) in [
+            ("", Some(90), "", Scope::AllPeers),
+            ("", None, "gpu", Scope::AllPeers),
+            ("25%", Some(90), "gpu", Scope::Share(25)),
+            ("single-seed", None, "gpu", Scope::SingleSeed),
+        ] {
+            let (url, scope, selector) = ("app".into(), scope.into(), selector.into());
+            let args = PreheatArgs { url, scope, min_share, selector, ..PreheatArgs::default() };
+            assert_eq!(args.checked().unwrap().scope(), Some(expected));
         }
     }
 }

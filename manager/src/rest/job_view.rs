@@ -11,9 +11,9 @@ use serde::Serialize;
 use super::files;
 use super::listing::Listed;
 use super::pages::time;
-use crate::preheat::{OUT_OF_TIME, PreheatArgs, Terms};
+use crate::preheat::{Holders, OUT_OF_TIME, PreheatArgs, RequestPart, Terms, Variant};
 
-/// A preheat job.
+/// A preheat, or a removal.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Job")]
 pub(super) struct JobView {
@@ -42,10 +42,26 @@ pub(super) struct JobView {
     overdue: bool,
     /// The manifest digest that the image name resolved to, once it is known.
     manifest: Option<String>,
+    /// The manifests that the job brings, one for each platform that its peers need. Empty for a preheat of files.
+    platforms: Vec<JobPlatform>,
+    /// The job's place in a request, if it is judged together with others.
+    request: Option<RequestPart>,
+    /// Known once the job has ended, unless it was cancelled or never chose peers.
+    holders: Option<Holders>,
+    /// How long the peers keep the content after the job has succeeded.
+    keep_seconds: u32,
     result: JobResult,
     /// Detailed progress. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<JobProgress>,
+}
+
+/// One manifest of a job's image.
+#[derive(Serialize, JsonSchema)]
+struct JobPlatform {
+    /// Such as linux/arm64. Null for an image that has no index of platforms.
+    platform: Option<String>,
+    manifest: String,
 }
 
 /// A peer in the job's scope on which the job never began.
@@ -53,8 +69,10 @@ pub(super) struct JobView {
 struct MissedPeer {
     scheduler_cluster_id: i64,
     peer: String,
-    /// Null if the peer connected after the job had chosen its peers.
+    /// Null for a connected peer.
     offline_since: Option<String>,
+    /// Why the job had nothing for a peer that it chose, such as an image that lacks the peer's platform.
+    reason: Option<String>,
 }
 
 impl Listed for JobView {
@@ -142,9 +160,11 @@ struct JobPlacement {
     layer: i32,
     /// waiting, fetching, done or failed.
     state: &'static str,
+    /// In a removal, the bytes that were freed.
     bytes_done: i64,
     /// Total size in bytes. 0 until it is known.
     bytes_total: i64,
+    /// Why it failed or waits. In a removal that is done, why the layer stays.
     error: String,
 }
 
@@ -158,6 +178,7 @@ impl JobView {
             scheduler_cluster_id: peer.cluster,
             peer: peer.name,
             offline_since: peer.offline_since.map(time),
+            reason: peer.reason,
         });
         let progress = JobProgress {
             missed: missed.collect(),
@@ -168,7 +189,16 @@ impl JobView {
     }
 
     fn with(job: &job::Model, placements: &[Placement]) -> Self {
-        let (args, clusters) = (Terms::of(job).unwrap_or_default().args, job.cluster_ids());
+        let (terms, clusters) = (Terms::of(job).unwrap_or_default(), job.cluster_ids());
+        let keep_seconds = terms.keep_seconds(job);
+        let Terms { args, request, holders, resolution, .. } = terms;
+        let platform = |Variant { platforms, manifest, .. }| JobPlatform {
+            platform: (!platforms.is_empty()).then(|| platforms.join(",")),
+            manifest,
+        };
+        let used =
+            resolution.variants.into_iter().filter(|variant| !variant.is_unused && args.kind.is_image());
+        let platforms = used.map(platform).collect();
         let (state, name) = (state(job.state), format!("preheat-{}", job.id));
         let (created_at, updated_at) = (time(job.created_at), time(job.updated_at));
         let has_failed = job.state == JobState::Failure;
@@ -199,6 +229,10 @@ impl JobView {
             note: job.note.clone(),
             overdue: has_failed && job.note.starts_with(OUT_OF_TIME),
             manifest: job.manifest.clone(),
+            platforms,
+            request,
+            holders,
+            keep_seconds,
             result: JobResult { group_uuid: name, state, created_at, updated_at, job_states: vec![part] },
             progress: None,
         }

@@ -23,9 +23,11 @@ use super::files;
 use super::job_view::JobView;
 use super::listing::Listing;
 use super::pages::Paged;
+use super::preheated;
 use crate::manager::App;
 use crate::preheat::{
-    DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, Terms, Unwished, Wish, pin_end,
+    CANCELLED, DEFAULT_TIMEOUT, Kind, MAX_IPS, MAX_TIMEOUT, PreheatArgs, REMOVAL, RequestPart, Terms,
+    Unwished, Wish, pin_end,
 };
 
 pub(super) const MAX_BIO_CHARS: usize = 1024;
@@ -37,9 +39,10 @@ pub(super) struct JobRequest {
     #[serde(default)]
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
-    /// Always `preheat`.
+    /// `preheat`, or `delete_task` to remove the content from the caches. A removal's default scope is all_peers. Without `files`, it
+    /// also removes what earlier jobs have preheated under this name.
     #[serde(rename = "type")]
-    #[schemars(extend("enum" = ["preheat"]))]
+    #[schemars(extend("enum" = ["preheat", REMOVAL]))]
     kind: String,
     args: ArgsRequest,
     /// Ids of the clusters. Default: all clusters that have a scheduler and allow preheats.
@@ -48,6 +51,9 @@ pub(super) struct JobRequest {
     /// Names of the clusters, as an alternative to their ids.
     #[serde(default)]
     clusters: Vec<String>,
+    /// Makes this job one of several that are judged together.
+    #[serde(default)]
+    request: Option<RequestPart>,
 }
 
 /// The content to preheat and the target peers.
@@ -64,10 +70,14 @@ struct ArgsRequest {
     #[serde(default)]
     #[schemars(schema_with = "files::schema")]
     files: Vec<FileRef>,
-    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
+    /// Platforms of the image, such as linux/arm64, separated by commas. Default: each node's own, and for a seed those of the nodes.
     #[serde(default)]
     platform: Option<String>,
-    /// single_seed_peer (the default), all_seed_peers, all_peers, or a share of the nodes such as 25%.
+    /// Restricts the job to nodes with these labels, in the syntax of `kubectl get -l`. `||` separates alternatives.
+    #[serde(default)]
+    selector: Option<String>,
+    /// single_seed_peer, all_seed_peers, all_peers, or a share of the nodes such as 25%. Default: all_peers with `min_share` or
+    /// `selector`, and otherwise single_seed_peer.
     #[serde(default)]
     scope: String,
     /// With all_peers, the percentage of nodes to preheat, from 1 to 100. With another scope, 0 is the same as leaving it out.
@@ -81,8 +91,8 @@ struct ArgsRequest {
     #[serde(default)]
     #[schemars(length(max = MAX_IPS))]
     ips: Option<Vec<String>>,
-    /// The job succeeds if this percentage of the nodes in its scope has the content, offline nodes included. Without it, no
-    /// connected peer may fail, and at least one node must be reached if any is known.
+    /// The job succeeds if this percentage of the nodes in its scope has the content, offline nodes included. Without it, every
+    /// connected peer must have it, and at least one node must be reached if any is known.
     #[serde(default)]
     #[schemars(range(min = 1, max = 100))]
     min_share: Option<u32>,
@@ -116,18 +126,29 @@ impl JobRequest {
     pub fn preheat(url: String, headers: Option<HashMap<String, Secret>>) -> Self {
         let login = BroughtLogin { headers, ..BroughtLogin::default() };
         let args = ArgsRequest { url, login, ..ArgsRequest::default() };
-        Self { bio: None, kind: "preheat".into(), args, scheduler_cluster_ids: None, clusters: Vec::new() }
+        Self {
+            bio: None,
+            kind: "preheat".into(),
+            args,
+            scheduler_cluster_ids: None,
+            clusters: Vec::new(),
+            request: None,
+        }
     }
 
     /// Without its clusters.
     fn check(&self, now: Timestamp) -> Result<Wish, ApiError> {
         let asked = &self.args;
+        let is_removal = self.kind == REMOVAL;
         let (kind, url, resolved) = match (self.kind.as_str(), asked.kind.as_str()) {
-            ("preheat", "image" | "") => (Kind::Image, asked.url.clone(), None),
-            ("preheat", "file") => (Kind::File, files::shown(&asked.url), Some(files::tasks(&asked.files)?)),
+            ("preheat" | REMOVAL, "image" | "") => (Kind::Image, asked.url.clone(), None),
+            (REMOVAL, "file") if asked.files.is_empty() => (Kind::File, files::shown(&asked.url), None),
+            ("preheat" | REMOVAL, "file") => {
+                (Kind::File, files::shown(&asked.url), Some(files::tasks(&asked.files)?))
+            }
             _ => {
                 return Err(ApiError::bad(
-                    "the job's type must be preheat, and args.type must be image or file",
+                    "the job's type must be preheat or delete_task, and args.type must be image or file",
                 ));
             }
         };
@@ -135,7 +156,9 @@ impl JobRequest {
             url,
             kind,
             platform: asked.platform.clone().unwrap_or_default(),
-            scope: asked.scope.clone(),
+            own_platforms: false,
+            selector: asked.selector.clone().unwrap_or_default(),
+            scope: if is_removal && asked.scope.is_empty() { "all_peers" } else { &asked.scope }.to_owned(),
             // Clients written in Go send 0 for a number that is not set.
             percentage: asked.percentage.filter(|percent| *percent > 0 || asked.scope == "all_peers"),
             count: asked.count.filter(|count| *count > 0),
@@ -154,7 +177,14 @@ impl JobRequest {
         };
         let (args, bio) =
             (args.checked().map_err(ApiError::bad)?, bio(self.bio.clone().unwrap_or_default())?);
-        Ok(Wish { login: asked.login.check()?, resolved, ..Wish::new(args, bio, timeout) })
+        let request = self.request.clone().map(RequestPart::checked).transpose().map_err(ApiError::bad)?;
+        Ok(Wish {
+            login: asked.login.check()?,
+            resolved,
+            request,
+            is_removal,
+            ..Wish::new(args, bio, timeout)
+        })
     }
 }
 
@@ -197,7 +227,19 @@ pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> 
     if request.kind == "preheat" && request.args.kind == "file" && request.args.files.is_empty() {
         request.args.files = file_lookup::find(app, &request.args.url).await?;
     }
-    let (wish, ids) = (request.check(app.clock.wall())?, request.scheduler_cluster_ids.unwrap_or_default());
+    let (mut wish, ids) =
+        (request.check(app.clock.wall())?, request.scheduler_cluster_ids.unwrap_or_default());
+    if wish.is_removal && wish.resolved.is_none() {
+        let earlier = preheated::content_named(app, caller, &wish.args.url).await?;
+        wish.resolved =
+            earlier.variants().first().map(|first| (first.manifest.clone(), earlier.tasks().to_vec()));
+        wish.resolution = earlier.resolution().clone();
+        if wish.resolved.is_none() && !wish.args.kind.is_image() {
+            return Err(ApiError::conflict(
+                "no earlier preheat has this name; list the files to remove in args.files".to_owned(),
+            ));
+        }
+    }
     let clusters = app.cluster_ids(&caller.reach, &ids, &request.clusters).await?;
     Ok(app.begin(app.plan(caller.user_id, &caller.reach, Wish { clusters, ..wish }).await?).await?)
 }
@@ -234,7 +276,7 @@ pub(super) async fn end(Call { app, caller }: Call, Path(id): Path<i64>) -> Resu
     let job = find(&app, &caller, id).await?;
     let by = caller.name;
     let now = (app.clock.wall(), app.clock.steady());
-    app.db.end_job(job.id, JobState::Failure, &format!("cancelled by {by}"), now).await?;
+    app.db.end_job(job.id, JobState::Failure, &format!("{CANCELLED} {by}"), now).await?;
     tracing::info!(job = id, by, "a preheat job was cancelled");
     Ok(StatusCode::OK)
 }

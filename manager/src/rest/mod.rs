@@ -131,7 +131,7 @@ fn of_jobs(routes: Routes) -> Routes {
         .get("/api/v1/jobs", Read(Jobs), jobs::list)
         .named("job.ls", "List jobs, the newest first")
         .post("/api/v1/jobs", Write(Jobs), jobs::create)
-        .named("job.create", "Start a preheat")
+        .named("job.create", "Start a preheat, or a removal")
         .get("/api/v1/jobs/{id}", Read(Jobs), jobs::get)
         .named("job.get", "Show a job with its progress")
         .delete("/api/v1/jobs/{id}", Write(Jobs), jobs::end)

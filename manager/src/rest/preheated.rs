@@ -1,25 +1,27 @@
 //! The content that jobs have brought, and the peers that hold it now. Jobs say what was wanted; only schedulers know what is left.
 
 use std::collections::{BTreeMap, HashSet};
+use std::ops::Range;
 
 use axum::extract::Query;
 use d7y_manager_db::entity::{cluster, job, member};
 use d7y_manager_db::{Kind, PlacementState, Selection};
 use d7y_origin::image::ImageName;
 use d7y_proto::observe::LocateRequest;
+use d7y_types::{Content, FileRef};
 use futures_util::future::join_all;
 use http::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::access::Call;
+use super::access::{Call, Caller};
 use super::error::ApiError;
 use super::job_view;
 use super::pages::{PageQuery, Paged, time};
 use super::tenure::{HolderReports, PeerTenure};
 use crate::auth::pace::Cost;
 use crate::manager::App;
-use crate::preheat::{PreheatArgs, Terms};
+use crate::preheat::{JobContent, PreheatArgs, Terms, is_removal};
 
 /// The newest jobs that are looked through.
 const MAX_JOBS: u64 = 1000;
@@ -28,6 +30,8 @@ const MAX_ROWS: usize = 50;
 /// Of the holders of one image in one cluster.
 const MAX_NAMES: usize = 100;
 const MAX_IMAGE_CHARS: usize = 255;
+/// The newest manifests or lists of files of one name that a removal covers.
+const MAX_REMOVED_VARIANTS: usize = 64;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct PreheatedQuery {
@@ -36,7 +40,7 @@ pub(super) struct PreheatedQuery {
     image: String,
 }
 
-/// An image or a set of files that was preheated in one cluster. It does not expire; a peer evicts it when it needs the space.
+/// An image or a set of files that was preheated in one cluster. After its keep time, a peer evicts it when it needs the space.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Preheated {
     url: String,
@@ -66,7 +70,11 @@ pub(super) struct Preheated {
 /// The last job of a name in a cluster.
 struct Brought<'a> {
     job: &'a job::Model,
-    args: PreheatArgs,
+    url: String,
+    platform: String,
+    manifest: String,
+    /// Its place among the job's tasks. None for all.
+    tasks: Option<Range<usize>>,
     cluster: &'a cluster::Model,
 }
 
@@ -78,14 +86,9 @@ pub(super) async fn list(
     uri: Uri,
 ) -> Paged<Preheated> {
     app.logins.pace.admit(caller.payer(), Cost::Question)?;
-    let image = query.image.parse::<ImageName>().map_or(query.image, |name| name.to_string());
-    let search: String =
-        image.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
-    let newest =
-        Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, MAX_JOBS) };
-    let (jobs, _) = app.db.jobs(caller.reach.ids(), &newest).await?;
+    let jobs = jobs_named(&app, &caller, &query.image).await?;
     let clusters = app.db.clusters().await?;
-    let all = brought(&jobs, &clusters, &image);
+    let all = brought(&jobs, &clusters);
     if page.of(&all).len() > MAX_ROWS {
         return Err(ApiError::bad(
             "per_page must be at most 50 for this list, because each row queries the schedulers",
@@ -106,18 +109,59 @@ pub(super) async fn list(
     Ok(page.answer(&uri, &rows, all.len() as u64))
 }
 
-fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &str) -> Vec<Brought<'a>> {
-    let (mut seen, mut all) = (HashSet::new(), Vec::new());
-    for job in jobs.iter().filter(|job| job.manifest.is_some()) {
-        let (args, ids) = (Terms::of(job).unwrap_or_default().args, job.cluster_ids());
-        // A push adds its digest to the tag, and a long list of files a number to its name.
-        let name = args.url.split(['@', '#']).next().unwrap_or_default();
-        if !["", name, &args.url].contains(&image) {
-            continue;
+/// The content that earlier jobs have preheated under this name, one variant for each manifest or list of files.
+pub(super) async fn content_named(app: &App, caller: &Caller, name: &str) -> Result<JobContent, ApiError> {
+    let (mut all, mut seen) = (JobContent::default(), HashSet::new());
+    for (job, terms) in jobs_named(app, caller, name).await?.into_iter().filter(|_| !name.is_empty()) {
+        let manifests =
+            Vec::from_iter(terms.resolution.variants.iter().map(|variant| variant.manifest.clone()));
+        if all.variants().len() < MAX_REMOVED_VARIANTS && seen.insert((job.manifest.clone(), manifests)) {
+            let content =
+                JobContent::new(terms.resolution, job.manifest.as_deref(), app.db.layers(job.id).await?);
+            for variant in content.variants() {
+                all.add(variant.manifest.clone(), None, content.tasks_of(variant).to_vec());
+            }
         }
+    }
+    Ok(all)
+}
+
+/// The preheats of this name whose content is known, the newest first. An empty name gives all.
+async fn jobs_named(app: &App, caller: &Caller, name: &str) -> Result<Vec<(job::Model, Terms)>, ApiError> {
+    let wanted = name.parse::<ImageName>().map_or_else(|_| name.to_owned(), |name| name.to_string());
+    let search: String =
+        wanted.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
+    let newest =
+        Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, MAX_JOBS) };
+    let (jobs, _) = app.db.jobs(caller.reach.ids(), &newest).await?;
+    let preheats = jobs.into_iter().filter(|job| job.manifest.is_some() && !is_removal(job));
+    // A push adds its digest to the tag, a model may have a revision, and a long list of files adds a number.
+    let has_name = |PreheatArgs { url, .. }: &PreheatArgs| {
+        url.strip_prefix(&wanted)
+            .is_some_and(|rest| wanted.is_empty() || rest.is_empty() || rest.starts_with(['@', '#']))
+    };
+    Ok(preheats
+        .filter_map(|job| Terms::of(&job).filter(|terms| has_name(&terms.args)).map(|terms| (job, terms)))
+        .collect())
+}
+
+fn brought<'a>(jobs: &'a [(job::Model, Terms)], clusters: &'a [cluster::Model]) -> Vec<Brought<'a>> {
+    let (mut seen, mut all) = (HashSet::new(), Vec::new());
+    for (job, Terms { args, resolution, .. }) in jobs {
+        let used = resolution.variants.iter().filter(|variant| !variant.is_unused);
+        let mut variants: Vec<_> =
+            used.map(|it| (it.platforms.join(","), it.manifest.clone(), Some(it.tasks.clone()))).collect();
+        if variants.is_empty() {
+            variants.push((String::new(), job.manifest.clone().unwrap_or_default(), None));
+        }
+        let ids = job.cluster_ids();
         for cluster in clusters.iter().filter(|cluster| ids.contains(&cluster.id)) {
-            if seen.insert((args.url.clone(), args.platform.clone(), cluster.id)) {
-                all.push(Brought { job, args: args.clone(), cluster });
+            for (platform, manifest, tasks) in variants.iter().cloned() {
+                let (url, platform) =
+                    (args.url.clone(), if platform.is_empty() { args.platform.clone() } else { platform });
+                if seen.insert((url.clone(), platform.clone(), cluster.id)) {
+                    all.push(Brought { job, url, platform, manifest, tasks, cluster });
+                }
             }
         }
     }
@@ -125,21 +169,29 @@ fn brought<'a>(jobs: &'a [job::Model], clusters: &'a [cluster::Model], image: &s
 }
 
 async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) -> Result<Preheated, ApiError> {
-    let Brought { job, args, cluster } = brought;
+    let Brought { job, cluster, .. } = brought;
     let content = app.db.layers(job.id).await?;
-    let ids: HashSet<_> =
-        content.iter().filter(|part| job_view::is_tracked(part)).map(job_view::task_of).collect();
-    let tasks: Vec<_> = ids.iter().map(|id| id.0.to_vec()).collect();
+    let content = brought.tasks.clone().and_then(|tasks| content.get(tasks)).unwrap_or(&content);
+    let tracked = || content.iter().filter(|part| job_view::is_tracked(part));
+    let ids: HashSet<_> = tracked().map(job_view::task_of).collect();
+    // Each task to locate, with the part that it stands for. A node that pulls through the mirror has a layer's blob instead.
+    let mut tasks: Vec<_> = ids.iter().map(|id| (*id, *id)).collect();
+    tasks.extend(tracked().filter_map(|part| match part {
+        Content::Layer(layer) => Some((FileRef::of_blob(layer).task(), job_view::task_of(part))),
+        Content::File(_) => None,
+    }));
     let schedulers: Vec<_> = schedulers.iter().filter(|row| row.cluster_id == cluster.id).collect();
     let mut silent = schedulers.is_empty().then(|| "the cluster has no scheduler".to_owned());
     // Sets: several schedulers know of the same task.
-    let mut complete: BTreeMap<String, HashSet<(usize, u32)>> = BTreeMap::new();
+    let mut complete: BTreeMap<String, HashSet<_>> = BTreeMap::new();
     for scheduler in schedulers {
-        for (part, tasks) in tasks.chunks(LocateRequest::MAX_TASKS).enumerate() {
-            match app.survey.locate(scheduler, tasks.to_vec()).await {
+        for tasks in tasks.chunks(LocateRequest::MAX_TASKS) {
+            match app.survey.locate(scheduler, tasks.iter().map(|(task, _)| task.0.to_vec()).collect()).await
+            {
                 Ok(holders) => holders.into_iter().for_each(|holder| {
-                    let places = holder.complete.into_iter().map(|place| (part, place));
-                    complete.entry(holder.name).or_default().extend(places);
+                    let parts =
+                        holder.complete.into_iter().filter_map(|place| Some(tasks.get(place as usize)?.1));
+                    complete.entry(holder.name).or_default().extend(parts);
                 }),
                 Err(why) => {
                     silent = Some(format!("{}: {why}", scheduler.name));
@@ -153,11 +205,11 @@ async fn held(app: &App, brought: &Brought<'_>, schedulers: &[member::Model]) ->
             finished_peers(app, job.id, cluster.id).await?.into_iter().map(|peer| (peer, HashSet::new())),
         );
     }
-    let whole: Vec<_> = complete.iter().filter(|(_, places)| places.len() == tasks.len()).collect();
+    let whole: Vec<_> = complete.iter().filter(|(_, parts)| parts.len() == ids.len()).collect();
     Ok(Preheated {
-        url: args.url.clone(),
-        platform: args.platform.clone(),
-        manifest: job.manifest.clone().unwrap_or_default(),
+        url: brought.url.clone(),
+        platform: brought.platform.clone(),
+        manifest: brought.manifest.clone(),
         cluster: cluster.name.clone(),
         job_id: job.id,
         state: job_view::state(job.state),

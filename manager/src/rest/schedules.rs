@@ -70,6 +70,9 @@ pub(super) struct NewSchedule {
     /// Number of nodes to preheat, or of seeds with all-seeds.
     #[schemars(range(min = 1))]
     count: Option<u32>,
+    /// Restricts each run to nodes with these labels, in the syntax of `kubectl get -l`.
+    #[serde(default)]
+    selector: Option<String>,
     /// Addresses or names of the peers to preheat. They are resolved for each run.
     #[serde(default)]
     #[schemars(length(max = MAX_IPS))]
@@ -119,6 +122,7 @@ pub(super) async fn create(
         url: followed.as_ref().map_or(new.image, |followed| followed.with_tag("latest")),
         platform,
         scope,
+        selector: new.selector.unwrap_or_default(),
         count: new.count,
         ips: new.ips,
         ..PreheatArgs::default()

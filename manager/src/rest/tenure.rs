@@ -15,21 +15,21 @@ const ASKED: usize = 5;
 /// One that hangs does not hold up the list of holders for longer.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The one that goes first, first.
-const KEPT: [&str; 4] = ["cached", "image", "pinned", "mounted"];
+const KEPT: [&str; 5] = ["cached", "preheated", "image", "pinned", "mounted"];
 
-/// Retention of the part of some content that a peer would evict first. Content does not expire.
+/// Retention of the part of some content that a peer would evict first.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct PeerTenure {
     pub cluster_id: i64,
     peer: String,
-    /// `cached`; `image`, which is evicted when the node's image is removed or the disk is full; or `pinned` or `mounted`,
+    /// `cached`; `preheated`, during a preheat's keep time; `image`, which is evicted when the node's image is removed or the disk is full; or `pinned` or `mounted`,
     /// which are not evicted. Content with `pinned_until` is evicted if the rest of the cache is not enough.
     kept: String,
     /// Seconds since the last use, or since the peer started.
     idle_seconds: u64,
     /// For cached content: approximately how many bytes of new data the peer can store before it evicts this content, unless it is used again.
     room_bytes: Option<u64>,
-    /// For content that a preheat has pinned: the end of the pin, in seconds since 1970.
+    /// For content that a preheat keeps or has pinned: the end of that, in seconds since 1970.
     pinned_until: Option<u64>,
 }
 

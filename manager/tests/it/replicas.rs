@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use d7y_databases::{Dbms, Server};
 use d7y_origin::testing::FakeRegistry;
 use d7y_proto::manager::Kind;
+use d7y_proto::observe;
+use d7y_proto::observe::observation_server::{Observation, ObservationServer};
 use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::placement_server::{Placement, PlacementServer};
 use serde_json::json;
@@ -61,7 +63,7 @@ impl Replica {
     }
 }
 
-/// A scheduler whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
+/// A scheduler of release b4bb11d8 whose one peer fetches until it is let go. It stands in because a real one's peers cannot be held.
 #[derive(Clone, Default)]
 struct Holding {
     is_let_go: Arc<AtomicBool>,
@@ -74,6 +76,7 @@ impl Holding {
         let (holding, listener) = (Self::default(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let address = listener.local_addr().unwrap().to_string();
         let serving = tonic::transport::Server::builder().add_service(PlacementServer::new(holding.clone()));
+        let serving = serving.add_service(ObservationServer::new(holding.clone()));
         tokio::spawn(serving.serve_with_incoming(TcpIncoming::from(listener)));
         (holding, address)
     }
@@ -120,6 +123,26 @@ impl Placement for Holding {
         _: Request<wire::QueryRequest>,
     ) -> Result<Response<wire::QueryReport>, Status> {
         Err(Status::unimplemented("release b4bb11d8"))
+    }
+}
+
+#[tonic::async_trait]
+impl Observation for Holding {
+    async fn survey(&self, _: Request<observe::SurveyRequest>) -> Result<Response<observe::Census>, Status> {
+        let node =
+            observe::Peer { name: "node".into(), vitals: Some(Default::default()), ..Default::default() };
+        Ok(Response::new(observe::Census { peers: vec![node], ..Default::default() }))
+    }
+
+    async fn inspect(
+        &self,
+        _: Request<observe::InspectRequest>,
+    ) -> Result<Response<observe::Report>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+
+    async fn locate(&self, _: Request<observe::LocateRequest>) -> Result<Response<observe::Holders>, Status> {
+        Ok(Response::new(Default::default()))
     }
 }
 

@@ -1,0 +1,291 @@
+//! [`Driver`] takes the steps of one request: it feeds the request's [`Gate`] with facts, and carries out its decisions.
+//!
+//! It remembers nothing that is not in the database or at the schedulers, apart from timers. A new driver can take over at any step.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use d7y_manager_core::policy::START_WAIT;
+use d7y_manager_core::{Answer, Check, Cluster, Failure, Gate, Labels, Now, PeerKey, Progress};
+use d7y_manager_db::entity::job;
+use d7y_manager_db::{DbError, JobState};
+use d7y_proto::scheduler as wire;
+use d7y_proto::scheduler::answer::Delivery;
+use d7y_types::Sha256Digest;
+use futures_util::future::join_all;
+
+use super::ending::Ending;
+use super::fleet::{Fleet, View};
+use super::order::OUT_OF_TIME;
+use super::place::{Schedulers, clipped};
+use super::run::{Prepared, Run};
+use crate::manager::Manager;
+
+/// The time that a step has for the registry when the job's time is over.
+const LAST_STEP: Duration = Duration::from_secs(2);
+/// The interval at which the labels of Kubernetes Nodes are listed for a selector.
+const LABELS_EVERY: Duration = Duration::from_secs(15);
+
+/// The parts that all drivers of a manager share.
+#[derive(Debug)]
+pub(super) struct Site {
+    pub manager: Arc<Manager>,
+    pub schedulers: Schedulers,
+    pub fleet: Fleet,
+}
+
+pub(super) struct Driver<'a> {
+    site: &'a Site,
+    runs: Vec<Run>,
+    failure: Failure,
+    /// With the time at which it was made. There is none until every job's name is resolved.
+    gate: Option<(Gate, Instant)>,
+    began: Instant,
+    deadline: Instant,
+    /// The last time at which a peer made progress.
+    moved: Instant,
+    /// By a Node's name, with the time of the listing.
+    node_labels: Option<(Instant, HashMap<String, Labels>)>,
+}
+
+impl<'a> Driver<'a> {
+    /// Ends the jobs whose rows cannot be read.
+    pub async fn load(
+        site: &'a Site,
+        jobs: &[i64],
+        failure: Failure,
+        deadline: Instant,
+    ) -> Result<Self, DbError> {
+        let mut runs = Vec::new();
+        for id in jobs {
+            let Some(job) = site.manager.db.job(*id).await? else { continue };
+            match Run::load(&site.manager, job.clone()).await? {
+                Some(run) => runs.push(run),
+                None => {
+                    site.fail(&job, "the job's database record is malformed; start a new preheat".into())
+                        .await?
+                }
+            }
+        }
+        let now = Instant::now();
+        Ok(Self { site, runs, failure, gate: None, began: now, deadline, moved: now, node_labels: None })
+    }
+
+    pub fn jobs(&self) -> impl Iterator<Item = i64> {
+        self.runs.iter().map(|run| run.row().id)
+    }
+
+    /// True when no peer has made progress for so long that fewer steps will do.
+    pub fn is_idle(&self) -> bool {
+        self.moved.elapsed() > START_WAIT
+    }
+
+    /// After a step that has ended a job, the remaining jobs need a new driver.
+    pub async fn step(&mut self) -> Result<(), DbError> {
+        let Some(views) = self.views().await?.filter(|_| !self.runs.is_empty()) else { return Ok(()) };
+        let labels = self.list_node_labels().await;
+        let none = HashMap::new();
+        let known = self.node_labels.as_ref().map_or(&none, |(_, labels)| labels);
+        let mut clusters: Vec<_> = views.values().map(|view| view.cluster(known)).collect();
+        if let Err(why) = labels {
+            clusters.iter_mut().for_each(|cluster| cluster.outage = Some(why.clone()));
+        }
+        if !self.prepare(&clusters).await? {
+            return Ok(());
+        }
+        let (mut gate, made) = self.gate.take().unwrap_or_else(|| (self.new_gate(), Instant::now()));
+        let stepped = async {
+            self.place(&mut gate, &views, &mut clusters).await?;
+            let is_overdue = Instant::now() >= self.deadline;
+            self.decide(&mut gate, &views, Now { clusters: &clusters, elapsed: made.elapsed(), is_overdue })
+                .await
+        };
+        let stepped = stepped.await;
+        self.gate = Some((gate, made));
+        stepped
+    }
+
+    /// Returns None after ending the jobs of a deleted cluster.
+    async fn views(&self) -> Result<Option<BTreeMap<i64, Arc<View>>>, DbError> {
+        let mut views = BTreeMap::new();
+        for run in &self.runs {
+            for &id in &run.target().clusters {
+                if views.contains_key(&id) {
+                    continue;
+                }
+                let Some(view) = self.site.fleet.view(&self.site.manager, id, self.began).await? else {
+                    let why = format!("cluster {id} was deleted; retry the job for the others");
+                    return self.site.fail(run.row(), why).await.map(|()| None);
+                };
+                views.insert(id, view);
+            }
+        }
+        Ok(Some(views))
+    }
+
+    /// Fails only while there has been no listing, because a selector would then choose the wrong nodes.
+    async fn list_node_labels(&mut self) -> Result<(), String> {
+        let has_selector = self.runs.iter().any(|run| !run.target().selector.is_empty());
+        let is_due =
+            has_selector && self.node_labels.as_ref().is_none_or(|(at, _)| at.elapsed() > LABELS_EVERY);
+        let Some(kubernetes) = self.site.manager.kubernetes.as_ref().filter(|_| is_due) else {
+            return Ok(());
+        };
+        let labels = match (kubernetes.node_labels().await, self.node_labels.take()) {
+            (Ok(labels), _) | (Err(_), Some((_, labels))) => labels,
+            (Err(error), None) => {
+                return Err(format!("failed to list the labels of the Kubernetes Nodes: {error}"));
+            }
+        };
+        self.node_labels = Some((Instant::now(), labels));
+        Ok(())
+    }
+
+    /// Returns true if all jobs are ready. One that fails ends at once, even while the registry of another is silent.
+    async fn prepare(&mut self, clusters: &[Cluster]) -> Result<bool, DbError> {
+        let (site, deadline, has_gate) = (self.site, self.deadline, self.gate.is_some());
+        let mut steps = Vec::new();
+        for run in &mut self.runs {
+            steps.push(async move {
+                let left = deadline.saturating_duration_since(Instant::now()).max(LAST_STEP);
+                let prepared = match tokio::time::timeout(left, run.prepare(&site.manager, clusters)).await {
+                    Ok(prepared) => prepared?,
+                    Err(_) if has_gate => Prepared::Ready,
+                    Err(_) => Prepared::Waits("the registry has not answered yet".to_owned()),
+                };
+                match prepared {
+                    Prepared::Ready => return Ok(true),
+                    Prepared::Waits(why) if Instant::now() < deadline => run.note(&site.manager, why).await?,
+                    Prepared::Waits(why) => site.fail(run.row(), format!("{OUT_OF_TIME}: {why}")).await?,
+                    Prepared::Fails(why) => site.fail(run.row(), why).await?,
+                }
+                Ok::<_, DbError>(false)
+            });
+        }
+        let ready = join_all(steps).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(!ready.contains(&false))
+    }
+
+    fn new_gate(&self) -> Gate {
+        let key = self.runs.first().and_then(Run::manifest).unwrap_or(Sha256Digest([0; 32]));
+        let mut gate =
+            Gate::new(self.runs.iter().map(|run| run.target().clone()).collect(), key, self.failure);
+        for (job, run) in self.runs.iter().enumerate() {
+            run.peers().for_each(|peer| gate.report(job, peer.clone(), Progress::Running(String::new())));
+        }
+        gate
+    }
+
+    /// Passes each job to the peers that the gate chooses, and reports their progress to it.
+    async fn place(
+        &mut self,
+        gate: &mut Gate,
+        views: &BTreeMap<i64, Arc<View>>,
+        clusters: &mut [Cluster],
+    ) -> Result<(), DbError> {
+        let Site { manager, schedulers, .. } = self.site;
+        gate.choose(clusters);
+        for (job, run) in self.runs.iter_mut().enumerate() {
+            for (view, cluster) in
+                views.values().zip(clusters.iter_mut()).filter(|(_, it)| it.outage.is_none())
+            {
+                let chosen: Vec<_> = gate.chosen(job).filter(|(of, _)| *of == cluster.id).cloned().collect();
+                run.assign(manager, cluster, &chosen).await?;
+                if run.place(manager, schedulers, view, cluster).await? {
+                    self.moved = Instant::now();
+                }
+                for peer in chosen {
+                    let progress = run.progress(cluster, &peer);
+                    gate.report(job, peer, progress);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn decide(
+        &mut self,
+        gate: &mut Gate,
+        views: &BTreeMap<i64, Arc<View>>,
+        now: Now<'_>,
+    ) -> Result<(), DbError> {
+        let manager = &self.site.manager;
+        let outcomes = match gate.check(now) {
+            Some(check) => gate.conclude(now, &self.ask(views, check).await),
+            None => Vec::new(),
+        };
+        if outcomes.is_empty() {
+            for (job, run) in self.runs.iter_mut().enumerate() {
+                run.note(manager, gate.delay(job, now).unwrap_or_default()).await?;
+            }
+            return Ok(());
+        }
+        let mut endings = Vec::new();
+        for (job, outcome) in outcomes {
+            let offline_since = |(cluster, name): &PeerKey| views.get(cluster)?.offline_since(name);
+            let (state, note) = self.runs[job].record(manager, outcome, offline_since).await?;
+            endings.push(Ending { job: self.runs[job].row().id, state, note });
+        }
+        self.site.end(&endings).await
+    }
+
+    /// Sends one query for each scheduler and list of orders, all at once.
+    async fn ask(&self, views: &BTreeMap<i64, Arc<View>>, check: Check) -> BTreeMap<PeerKey, Answer> {
+        let (mut answers, mut groups) = (BTreeMap::new(), BTreeMap::<_, Vec<String>>::new());
+        for (peer, jobs) in check {
+            let orders = |job: &usize| {
+                Some(self.runs[*job].orders_of(&peer)?.into_iter().map(|name| (name, *job)).collect())
+            };
+            let orders: Vec<Vec<_>> = jobs.iter().filter_map(orders).collect();
+            match views.get(&peer.0).and_then(|view| view.scheduler_of(&peer.1)) {
+                _ if orders.is_empty() => drop(answers.insert(peer, Answer::HasAllBut([].into()))),
+                Some(scheduler) => {
+                    groups.entry((peer.0, scheduler, orders.concat())).or_default().push(peer.1)
+                }
+                None => {}
+            }
+        }
+        let mut queries = Vec::new();
+        for ((cluster, scheduler, orders), peers) in groups {
+            queries.push(async move {
+                let check = wire::Check { jobs: orders.iter().map(|(name, _)| name.clone()).collect() };
+                let said =
+                    self.site.schedulers.query(scheduler, peers, wire::query::Kind::Check(check)).await;
+                let read = |said: wire::Answer| {
+                    ((cluster, said.peer.clone()), answer_of(&said, &orders, &views[&cluster]))
+                };
+                said.into_iter().map(read).collect::<Vec<_>>()
+            });
+        }
+        answers.extend(join_all(queries).await.into_iter().flatten());
+        answers
+    }
+}
+
+impl Site {
+    /// Ends pending jobs, all or none, and tells their schedulers.
+    pub async fn end(&self, endings: &[Ending]) -> Result<(), DbError> {
+        super::ending::end(&self.manager, &self.schedulers, endings).await
+    }
+
+    pub async fn fail(&self, job: &job::Model, note: String) -> Result<(), DbError> {
+        self.end(&[Ending { job: job.id, state: JobState::Failure, note }]).await
+    }
+}
+
+/// `orders` has the name of each order that was checked, with its job.
+fn answer_of(said: &wire::Answer, orders: &[(String, usize)], view: &View) -> Answer {
+    let lacking = orders.iter().filter(|(name, _)| said.lacking_jobs.contains(name));
+    let problem = match (said.delivery(), view.unhealthy(&said.peer)) {
+        (Delivery::Answered, _) if said.problem.is_empty() => {
+            return Answer::HasAllBut(lacking.map(|(_, job)| *job).collect());
+        }
+        (Delivery::Unsupported, None) => return Answer::TooOld,
+        (Delivery::Unsupported, Some(why)) => why,
+        (Delivery::Answered, _) => &said.problem,
+        (Delivery::NotConnected, _) => "it is offline",
+        (Delivery::TimedOut | Delivery::Unspecified, _) => "it does not answer; run d7y doctor on its host",
+    };
+    Answer::Problem(clipped(problem))
+}

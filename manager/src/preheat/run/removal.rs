@@ -1,0 +1,113 @@
+//! A removal: every chosen peer is asked to drop each variant, until it has answered. A row's bytes are those that were freed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use d7y_manager_core::{PeerKey, Progress};
+use d7y_manager_db::{DbError, Placement, PlacementState};
+use d7y_origin::image::ImageName;
+use d7y_proto::scheduler as wire;
+use d7y_proto::scheduler::answer::Delivery;
+
+use super::{Prepared, Run};
+use crate::manager::Manager;
+use crate::preheat::fleet::View;
+use crate::preheat::place::{self, Schedulers};
+
+const TOO_OLD: &str = "the peer or its scheduler is too old to remove content; upgrade it";
+
+impl Run {
+    /// Adds the image that the name has at its registry now to those that earlier jobs have preheated. It may be gone by now.
+    pub(super) async fn prepare_removal(
+        &mut self,
+        manager: &Manager,
+        image: &ImageName,
+        platforms: &BTreeSet<String>,
+    ) -> Result<Prepared, DbError> {
+        if self.content.resolution().root.is_some() || self.content.first_unavailable().is_some() {
+            return Ok(Prepared::Ready);
+        }
+        for (text, platform) in platforms.iter().filter_map(|text| Some((text, text.parse().ok()?))) {
+            match manager.resolve(self.reader(), &self.pinned(image), &platform).await {
+                Ok(found) => self.content.add_image(text, &found),
+                Err(error) => self.content.lacks(text, error.sentence()),
+            }
+        }
+        self.save_content(manager).await?;
+        Ok(match self.content.first_unavailable().filter(|_| self.content.variants().is_empty()) {
+            Some(why) => Prepared::Fails(format!("no earlier preheat has this name, and {why}")),
+            None => Prepared::Ready,
+        })
+    }
+
+    /// Returns true if any peer has answered.
+    pub(super) async fn remove(
+        &mut self,
+        manager: &Manager,
+        schedulers: &Schedulers,
+        view: &View,
+        cluster: i64,
+    ) -> Result<bool, DbError> {
+        let mut open: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for peer in self.assigned.keys().filter(|(of, _)| *of == cluster) {
+            if let (Progress::Running(_), Some(scheduler)) =
+                (self.placed.progress(peer), view.scheduler_of(&peer.1))
+            {
+                open.entry(scheduler).or_default().push(peer.1.clone());
+            }
+        }
+        let mut rows = BTreeMap::new();
+        // A layer that two variants share stays until the keep times of both have ended, so the first is asked again after the last.
+        let variants = self.content.variants();
+        for (scheduler, mut peers) in open {
+            for variant in variants.iter().chain(&variants[..variants.len().saturating_sub(1)]) {
+                let (layers, files) = place::to_wire(self.content.tasks_of(variant));
+                let removal = wire::query::Kind::Removal(wire::Removal { layers, files });
+                for answer in schedulers.query(scheduler, std::mem::take(&mut peers), removal).await {
+                    let peer = (cluster, answer.peer.clone());
+                    if matches!(answer.delivery(), Delivery::Answered | Delivery::Unsupported) {
+                        peers.push(answer.peer.clone());
+                        self.note_removed(
+                            rows.entry(peer.clone()).or_default(),
+                            &peer,
+                            variant.tasks.clone(),
+                            &answer,
+                        );
+                    } else {
+                        rows.remove(&peer);
+                    }
+                }
+            }
+        }
+        let has_moved = !rows.is_empty();
+        self.placed.keep(&manager.db, rows.into_values().flat_map(BTreeMap::into_values).collect()).await?;
+        Ok(has_moved)
+    }
+
+    fn note_removed(
+        &self,
+        rows: &mut BTreeMap<usize, Placement>,
+        peer: &PeerKey,
+        tasks: std::ops::Range<usize>,
+        answer: &wire::Answer,
+    ) {
+        for (place, task) in tasks.enumerate() {
+            let Some(before) = rows.get(&task).or_else(|| self.placed.get(peer, task)) else { continue };
+            let (state, freed, error) = match answer.parts.get(place) {
+                Some(part) if answer.problem.is_empty() => {
+                    (PlacementState::Done, part.freed_bytes, &*part.kept_because)
+                }
+                _ if answer.delivery() == Delivery::Unsupported => (PlacementState::Failed, 0, TOO_OLD),
+                _ => (PlacementState::Failed, 0, &*answer.problem),
+            };
+            let bytes = before.bytes_done.saturating_add(place::bytes(freed));
+            let row = Placement {
+                state,
+                bytes_done: bytes,
+                bytes_total: bytes,
+                error: place::clipped(error),
+                ..before.clone()
+            };
+            rows.insert(task, row);
+        }
+    }
+}
