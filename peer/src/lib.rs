@@ -24,7 +24,7 @@ mod reloadable;
 mod services;
 mod start;
 
-pub use cluster::report::doctor_file;
+pub use cluster::report::{doctor_file, snapshotter_marker};
 pub use config::{Config, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role};
 pub use daemon::{DAEMON, described_metrics};
 pub use front::status;

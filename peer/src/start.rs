@@ -157,6 +157,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     store.raise_format().map_err(store_obstacle)?;
 
     supervise(&tasks, "fetch loop", fetch_loop);
+    supervise(&tasks, "snapshotter", crate::cluster::report::watch_snapshotter(&config, &services));
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
     let observed = Observed::new(&config, &services, &health);
     let orders = control.begin(&tasks, observed.clone(), gossip).await;
@@ -250,6 +251,7 @@ fn observed(
 ) -> anyhow::Result<(metrics::Registry, Arc<Metrics>, Spans)> {
     let mut registry = metrics::registry(DAEMON.name, DAEMON.version);
     let peer_metrics = Arc::new(Metrics::register(&mut registry));
+    peer_metrics.standalone.set(config.standalone.into());
     let counts = SpanCounts::register(&mut registry);
     identity.register(&mut registry);
     let spans = Spans::start(&config.tracing, &DAEMON, identity.name(), counts, tasks)?;

@@ -216,7 +216,7 @@ impl Metrics {
         registry.register("mounted_layers", "Layers mounted now", self.mounted_layers.clone());
         registry.register(
             "stranded_starts",
-            "Container starts that failed because a lazily pulled layer is invalid, or can be neither mounted nor unpacked",
+            "Container starts that failed because a lazily pulled layer is unavailable or invalid, or can be neither mounted nor unpacked",
             self.stranded_starts.clone(),
         );
         registry.register(

@@ -6,9 +6,17 @@ export type Traffic = {
   node_bytes: number;
   uploaded_bytes: number;
   cross_zone_bytes: number;
+  plain_pull_bytes: number;
 };
 export type Zone = { name: string; peers: number; traffic: Traffic; per_second: Traffic };
-export type Sum = { count: number; store_bytes: number; traffic: Traffic; per_second: Traffic; cold_starts: number[] };
+export type Sum = {
+  count: number;
+  uncounted: number;
+  store_bytes: number;
+  traffic: Traffic;
+  per_second: Traffic;
+  cold_starts: number[];
+};
 export type Sample = [unixMs: number, origin: number, seed: number, node: number];
 export type Trouble =
   | "unhealthy_manager"

@@ -4,6 +4,7 @@ use std::time::Duration;
 use d7y_chassis::metrics::{Labels, Registry};
 use d7y_origin::{HostStats, OriginStats};
 use d7y_store::Usage;
+use d7y_types::Content;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -91,6 +92,7 @@ pub struct Metrics {
     pub received_chunks: Family<BySource, Counter>,
     pub uploaded_bytes: Counter,
     pub cross_zone_bytes: Counter,
+    pub plain_pull_bytes: Counter,
     pub rejected_chunks: Family<BySource, Counter>,
     pub hedged_chunks: Counter,
     pub hedged_downloads: Counter,
@@ -119,6 +121,9 @@ pub struct Metrics {
     pub store_limit_bytes: Gauge<u64, AtomicU64>,
     pub connected_parents: Gauge,
     pub scheduler_connected: Gauge,
+    pub standalone: Gauge,
+    pub snapshotter_connected: Gauge,
+    pub snapshotter_down: Gauge,
     pub parked_descriptors: Gauge,
     pub store_bytes: Gauge<u64, AtomicU64>,
     /// The same by layer, for `d7y status`.
@@ -176,11 +181,7 @@ impl Metrics {
             "Connected peers from which this peer downloads",
             m.connected_parents.clone(),
         );
-        registry.register(
-            "scheduler_connected",
-            "1 while the peer is connected to a scheduler",
-            m.scheduler_connected.clone(),
-        );
+        m.register_links(registry);
         registry.register(
             "parked_descriptors",
             "FUSE descriptors held for the snapshotter, so that mounts survive its restart",
@@ -189,6 +190,25 @@ impl Metrics {
         registry.register("store_bytes", "Bytes that the store uses on disk", m.store_bytes.clone());
         registry.register("demand_wait_seconds", "Time that reads waited for missing data", demand_wait);
         metrics
+    }
+
+    fn register_links(&self, registry: &mut Registry) {
+        for (name, help, gauge) in [
+            (
+                "scheduler_connected",
+                "1 while the peer is connected to a scheduler",
+                &self.scheduler_connected,
+            ),
+            ("standalone", "1 if the peer is configured to work without a scheduler", &self.standalone),
+            ("snapshotter_connected", "1 while a snapshotter answers the peer", &self.snapshotter_connected),
+            (
+                "snapshotter_down",
+                "1 while a node that has had a snapshotter has none that is running and healthy",
+                &self.snapshotter_down,
+            ),
+        ] {
+            registry.register(name, help, gauge.clone());
+        }
     }
 
     fn register_traffic(&self, registry: &mut Registry) {
@@ -207,6 +227,11 @@ impl Metrics {
             "cross_zone_bytes",
             "Chunk bytes received from peers in other zones",
             self.cross_zone_bytes.clone(),
+        );
+        registry.register(
+            "plain_pull_bytes",
+            "Bytes that this node would have downloaded without d7y: the size at the origin of each new layer and file",
+            self.plain_pull_bytes.clone(),
         );
     }
 
@@ -335,6 +360,13 @@ impl Metrics {
     pub fn received_chunk(&self, source: Source, bytes: u64) {
         self.received(source, bytes);
         self.received_chunks.get_or_create(&BySource { source }).inc();
+    }
+
+    /// Counts content that a node has opened, and did not have before.
+    pub fn pulled(&self, content: &Content) {
+        if content.has_origin() && self.tally.is_new_pull(content) {
+            self.plain_pull_bytes.inc_by(content.bytes().unwrap_or(0));
+        }
     }
 
     pub fn rejected(&self, source: Source) {

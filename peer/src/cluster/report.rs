@@ -4,13 +4,14 @@ use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_chassis::metrics::Health;
 use d7y_origin::image::Platform;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
 use d7y_store::{Layer, Tenure};
 
-use crate::config::Config;
+use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
 use crate::overview::RiskView;
 use crate::services::Services;
@@ -18,6 +19,8 @@ use d7y_peer_engine::metrics::{BySource, Source};
 
 const MAX_NAME_CHARS: usize = 256;
 const MAX_DOCTOR_BYTES: u64 = 64 << 10;
+/// A snapshotter that is back within this time, as after an upgrade, is not reported as a problem.
+const SNAPSHOTTER_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Observed {
@@ -31,30 +34,60 @@ pub fn doctor_file(config: &Config) -> PathBuf {
     config.store.directory.join("doctor.json")
 }
 
+/// The file which records that this node has had a snapshotter.
+pub fn snapshotter_marker(config: &Config) -> PathBuf {
+    config.store.directory.join("has-snapshotter")
+}
+
+/// Returns the task that checks the snapshotter. A snapshotter that is down counts as such from this call on.
+pub fn watch_snapshotter(config: &Config, services: &Arc<Services>) -> impl Future<Output = ()> + use<> {
+    let (marker, services) = (snapshotter_marker(config), services.clone());
+    if config.role == Role::Node {
+        services.cluster.starts.recall(&marker);
+    }
+    async move { services.cluster.starts.watch(marker, &services.metrics).await }
+}
+
 impl Observed {
     pub fn new(config: &Config, services: &Arc<Services>, health: &Health) -> Self {
         Self { services: services.clone(), health: health.clone(), doctor_file: doctor_file(config) }
+    }
+
+    /// Why this node cannot start containers now, if it has had a snapshotter.
+    pub fn snapshotter_problem(&self) -> Option<String> {
+        let outage = self.services.cluster.starts.outage()?;
+        Some(format!("{}, so containers cannot start on this node", outage.cause))
+    }
+
+    /// The snapshotter's problem is not part of `/healthy`, because a restart of the peer does not repair it.
+    fn unhealthy(&self) -> String {
+        let outage = self.services.cluster.starts.outage();
+        let has_lasted = outage.is_some_and(|outage| outage.since.elapsed() >= SNAPSHOTTER_GRACE);
+        let problems = [self.snapshotter_problem().filter(|_| has_lasted), self.health.check().err()];
+        problems.into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 
     /// Never waits for the store: a heartbeat carries them.
     pub fn vitals(&self) -> Vitals {
         let metrics = &self.services.metrics;
         let from = |source| metrics.received_bytes.get(&BySource { source }).map_or(0, |bytes| bytes.get());
+        // This count has the bytes that were discarded too, such as those before a range at an origin without ranges.
+        let sent_by_origins = self.services.origin.stats().hosts.iter().map(|host| host.bytes).sum();
         let doubted = self.services.trust.doubted_seeds().into_iter().next();
         Vitals {
             version: DAEMON.version.to_owned(),
             traffic: Some(Traffic {
-                origin_bytes: from(Source::origin),
+                origin_bytes: from(Source::origin).max(sent_by_origins),
                 seed_bytes: from(Source::seed),
                 node_bytes: from(Source::node),
                 uploaded_bytes: metrics.uploaded_bytes.get(),
                 cross_zone_bytes: metrics.cross_zone_bytes.get(),
-                plain_pull_bytes: 0,
+                plain_pull_bytes: metrics.plain_pull_bytes.get(),
             }),
             store_bytes: metrics.store_bytes.get(),
             store_limit_bytes: metrics.store_limit_bytes.get(),
             waiting_reads: metrics.waiting_reads.get().try_into().unwrap_or(0),
-            unhealthy: self.health.check().err().unwrap_or_default(),
+            unhealthy: self.unhealthy(),
             untrusted_seed: doubted.map(|(_, address)| address).unwrap_or_default(),
             damaged_chunks: metrics.damaged_chunks.get(),
             images_at_risk: RiskView::summary(&RiskView::all(&self.services.engine.completer))

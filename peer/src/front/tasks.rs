@@ -2,14 +2,16 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_peer_client::{Answer, digest_from_wire};
 use d7y_proto::local::locate_task::Name;
 use d7y_proto::local::{
-    Change, ChangeTask, File, FileImported, GetFile, ImportFile, LocateTask, Reason, Task, Tasks, response,
+    Change, ChangeTask, Download, File, FileImported, GetFile, ImportFile, LocateTask, Reason, Task, Tasks,
+    response,
 };
 use d7y_store::{Layer, Summary};
-use d7y_types::{Content, FileRef};
+use d7y_types::{Content, FileRef, TaskId};
 
 use crate::front::answers::{done_or_refused, refuse};
 use crate::front::get::resolve;
@@ -24,17 +26,42 @@ const MAX_VERSION_BYTES: usize = 128;
 const MAX_APPLICATION_BYTES: usize = 48;
 /// Small files in one answer, and the rest of a segment.
 const PAGE_TASKS: usize = 4096;
+/// They must fit into the first answer too.
+const MAX_DOWNLOADS: usize = 1024;
+/// An incomplete task is being downloaded if bytes have come within this time.
+const RUNNING_WITHIN: Duration = Duration::from_secs(5);
 
 pub async fn list(services: &Services, from: u64) -> Answer {
-    let cache = services.engine.cache.clone();
-    match tokio::task::spawn_blocking(move || cache.page(from, PAGE_TASKS)).await {
-        Ok(page) => Answer::of(response::Kind::Tasks(Tasks {
-            tasks: page.tasks.iter().map(|task| describe(services, task)).collect(),
-            next: page.next.unwrap_or_default(),
-            downloads: Vec::new(),
-        })),
-        Err(panic) => Answer::failure(Reason::Internal, chain(&panic)),
-    }
+    let (cache, opener) = (services.engine.cache.clone(), services.engine.opener.clone());
+    // In this order, a task that moves into the store meanwhile is not missed.
+    let read =
+        move || (if from == 0 { opener.downloads() } else { Vec::new() }, cache.page(from, PAGE_TASKS));
+    let (opening, page) = match tokio::task::spawn_blocking(read).await {
+        Ok(read) => read,
+        Err(panic) => return Answer::failure(Reason::Internal, chain(&panic)),
+    };
+    let opening = opening.into_iter().map(|download| Download {
+        task: Some(describe_content(services, download.content.task(), &download.content)),
+        done_bytes: download.done_bytes,
+        total_bytes: download.total_bytes.unwrap_or(0),
+    });
+    let stored = page.tasks.iter().filter(|_| from == 0).filter_map(|task| download_of(services, task));
+    Answer::of(response::Kind::Tasks(Tasks {
+        tasks: page.tasks.iter().map(|task| describe(services, task)).collect(),
+        next: page.next.unwrap_or_default(),
+        downloads: opening.chain(stored).take(MAX_DOWNLOADS).collect(),
+    }))
+}
+
+/// The download of a stored task's missing pieces, if it is running.
+fn download_of(services: &Services, task: &Summary) -> Option<Download> {
+    let is_running = task.pieces_present < task.pieces
+        && services.metrics.tally.of(task.task).is_some_and(|received| received.quiet() < RUNNING_WITHIN);
+    is_running.then(|| Download {
+        task: Some(describe(services, task)),
+        done_bytes: task.content_bytes / u64::from(task.pieces) * u64::from(task.pieces_present),
+        total_bytes: task.content_bytes,
+    })
 }
 
 pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
@@ -109,20 +136,7 @@ pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
 }
 
 fn describe(services: &Services, task: &Summary) -> Task {
-    let (name, version) = match &task.reference {
-        Content::Layer(layer) => (format!("{}/{}", layer.registry, layer.repository), String::new()),
-        Content::File(file) => (
-            if file.title.is_empty() { file.without_query() } else { &file.title }.to_owned(),
-            format!("{} {}", file.version.entity_tag, file.version.modified),
-        ),
-    };
-    let received = services.metrics.tally.of(task.task);
     Task {
-        id: task.task.to_string(),
-        is_layer: matches!(task.reference, Content::Layer(_)),
-        name: clip(&name, MAX_NAME_BYTES),
-        version: clip(&version, MAX_VERSION_BYTES),
-        application: clip(task.reference.application(), MAX_APPLICATION_BYTES),
         digest: task.content_digest.to_string(),
         bytes: task.content_bytes,
         kept_bytes: task.kept_bytes,
@@ -130,9 +144,30 @@ fn describe(services: &Services, task: &Summary) -> Task {
         pieces_present: task.pieces_present,
         pinned: task.is_retained,
         idle_seconds: task.idle.map(|idle| idle.as_secs()),
+        ..describe_content(services, task.task, &task.reference)
+    }
+}
+
+/// The part of a task that is known before its index.
+fn describe_content(services: &Services, id: TaskId, content: &Content) -> Task {
+    let (name, version) = match content {
+        Content::Layer(layer) => (format!("{}/{}", layer.registry, layer.repository), String::new()),
+        Content::File(file) => (
+            if file.title.is_empty() { file.without_query() } else { &file.title }.to_owned(),
+            format!("{} {}", file.version.entity_tag, file.version.modified),
+        ),
+    };
+    let received = services.metrics.tally.of(id);
+    Task {
+        id: id.to_string(),
+        is_layer: matches!(content, Content::Layer(_)),
+        name: clip(&name, MAX_NAME_BYTES),
+        version: clip(&version, MAX_VERSION_BYTES),
+        application: clip(content.application(), MAX_APPLICATION_BYTES),
         origin_bytes: received.map_or(0, |received| received.origin_bytes),
         seed_bytes: received.map_or(0, |received| received.seed_bytes),
         node_bytes: received.map_or(0, |received| received.node_bytes),
+        ..Task::default()
     }
 }
 

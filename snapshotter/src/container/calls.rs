@@ -54,12 +54,20 @@ impl Containers {
             }
             mounting => {
                 self.reporter.note_start(&new.name, &chain, began, &mounting);
+                self.count_missing_layers(&mounting);
                 let (name, parent, mounted) = (new.name.clone(), new.parent.clone(), mounting?);
                 let is_served = mounted.is_served();
                 let mounts = self.snapshots.create_on(mounted, Kind::Active, new).await?;
                 self.container_stands(&name, &parent, is_served);
                 Ok(mounts)
             }
+        }
+    }
+
+    /// Counts a start whose layers did not arrive or mount. Layers that are refused for their content are counted when they are unpacked.
+    fn count_missing_layers<T>(&self, mounting: &Result<T, SnapshotError>) {
+        if matches!(mounting, Err(SnapshotError::Layer(_) | SnapshotError::Unpacking(_))) {
+            self.metrics.start_stranded();
         }
     }
 
@@ -74,6 +82,9 @@ impl Containers {
         let mounting = self.mount_proven(key, &chain[1..], self.waits.start).await;
         if row.kind == Kind::Active && is_first {
             self.reporter.note_start(key, &chain[1..], began, &mounting);
+        }
+        if row.kind == Kind::Active {
+            self.count_missing_layers(&mounting);
         }
         let mounted = mounting?;
         let (is_served, width) = (mounted.is_served(), mounted.width());

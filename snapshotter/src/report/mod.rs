@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use d7y_chassis::Spans;
-use d7y_chassis::metrics::Views;
+use d7y_chassis::metrics::{Health, Views};
 use d7y_chassis::spans::About;
 use d7y_peer_client::LocalClient;
 
@@ -62,8 +62,9 @@ impl Reporter {
     }
 
     /// Sends the peer what the console shows. Never ends.
-    pub async fn inform(&self, peer: LocalClient) {
-        let starts = why::offer(peer.clone(), self.starts.clone(), self.layers.clone(), self.volumes.clone());
+    pub async fn inform(&self, peer: LocalClient, health: Health) {
+        let starts =
+            why::offer(peer.clone(), self.starts.clone(), self.layers.clone(), self.volumes.clone(), health);
         tokio::join!(starts, cold_starts::tell(peer, self.starts.clone()));
     }
 

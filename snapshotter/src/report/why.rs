@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use d7y_chassis::Health;
 use d7y_peer_client::{LinkState, LocalClient};
 use d7y_types::Sha256Digest;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,10 @@ use crate::volumes::{Records, VolumeView};
 const SAME_RUN: Duration = Duration::from_secs(60);
 /// To a peer that is too old to know the offer.
 const OFFER_EVERY: Duration = Duration::from_secs(5);
+/// After the peer has closed the socket. The peer counts the snapshotter as down until the next offer.
+const OFFER_AGAIN: Duration = Duration::from_millis(100);
+/// The peer's health check; any other byte asks for the starts.
+const ASK_FOR_HEALTH: u8 = 1;
 /// So that they fit into a message to the scheduler.
 const STARTS_OFFERED: usize = 16;
 
@@ -122,18 +127,31 @@ fn views(starts: Vec<(Start, Option<Pull>)>, layers: &Layers, names: &mut Names)
     starts.into_iter().map(|(start, pull)| start_view(start, pull, names)).collect()
 }
 
-/// Tells the peer the last starts whenever it asks, for ever.
-pub(crate) async fn offer(peer: LocalClient, starts: Arc<Starts>, layers: Arc<Layers>, volumes: Records) {
-    let (mut link, mut names) = (peer.link(), Names::new());
+/// Tells the peer the last starts and the health whenever it asks, for ever.
+pub(crate) async fn offer(
+    peer: LocalClient,
+    starts: Arc<Starts>,
+    layers: Arc<Layers>,
+    volumes: Records,
+    health: Health,
+) {
+    let mut link = peer.link();
     loop {
         let _ = link.wait_for(|link| matches!(link, LinkState::Up(_))).await;
-        if let Ok(socket) = peer.offer_starts(OFFER_EVERY).await
-            && let Err(error) = answer(socket, &starts, &layers, &volumes, &mut names).await
-        {
+        let Ok(socket) = peer.offer_starts(OFFER_EVERY).await else {
+            let _ = tokio::time::timeout(OFFER_EVERY, link.changed()).await;
+            continue;
+        };
+        if let Err(error) = answer(socket, &starts, &layers, &volumes, &health).await {
             tracing::debug!(%error, "the connection on which d7y-peer collects container start times ended");
         }
-        tokio::time::sleep(OFFER_EVERY).await;
+        tokio::time::sleep(OFFER_AGAIN).await;
     }
+}
+
+async fn reply(socket: &mut UnixStream, bytes: &[u8]) -> std::io::Result<()> {
+    socket.write_u32(bytes.len() as u32).await?;
+    socket.write_all(bytes).await
 }
 
 async fn answer(
@@ -141,11 +159,15 @@ async fn answer(
     starts: &Starts,
     layers: &Arc<Layers>,
     volumes: &Records,
-    names: &mut Names,
+    health: &Health,
 ) -> std::io::Result<()> {
+    let mut names = Names::new();
     loop {
-        socket.read_u8().await?;
-        let (mut last, layers, mut known) = (starts.all(), Arc::clone(layers), std::mem::take(names));
+        if socket.read_u8().await? == ASK_FOR_HEALTH {
+            reply(&mut socket, health.check_process().err().unwrap_or_default().as_bytes()).await?;
+            continue;
+        }
+        let (mut last, layers, mut known) = (starts.all(), Arc::clone(layers), std::mem::take(&mut names));
         last.truncate(STARTS_OFFERED);
         let volumes = volumes.clone();
         let describe = move || {
@@ -155,10 +177,8 @@ async fn answer(
             (all, known)
         };
         let (views, known) = tokio::task::spawn_blocking(describe).await?;
-        *names = known;
-        let json = serde_json::to_vec(&views)?;
-        socket.write_u32(json.len() as u32).await?;
-        socket.write_all(&json).await?;
+        names = known;
+        reply(&mut socket, &serde_json::to_vec(&views)?).await?;
     }
 }
 

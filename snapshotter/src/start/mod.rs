@@ -85,8 +85,8 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     format.raise()?;
 
     let views = reporter.views(keep_images(&parts, &images, &containers));
-    metrics::serve_views(&tasks, observability, Arc::new(registry), health, views);
-    inform_peer(&parts, reporter, session);
+    metrics::serve_views(&tasks, observability, Arc::new(registry), health.clone(), views);
+    inform_peer(&parts, reporter, session, health);
     if !config.volumes.kubelet_directories.is_empty() {
         let (records, directories) =
             (Records::new(&config.run_directory), config.volumes.kubelet_directories.clone());
@@ -101,13 +101,13 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>) {
+fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>, health: Health) {
     let Parts { config, tasks, peer, layers, .. } = parts.clone();
     supervise(&tasks, "peer watch", session::watch_peer(peer.clone(), config.peer.socket.clone()));
     supervise(&tasks, "peer link", session::follow_peer(peer.clone(), session.clone(), layers.clone()));
     session::watch_session(&tasks, session);
     let informed = peer.clone();
-    supervise(&tasks, "starts", async move { reporter.inform(informed).await });
+    supervise(&tasks, "starts", async move { reporter.inform(informed, health).await });
     supervise(&tasks, "pins", async move { layers.pins().tell(&peer, List::Mounted).await });
 }
 

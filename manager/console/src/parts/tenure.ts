@@ -11,7 +11,8 @@ const KEPT: Record<string, string | undefined> = {
 const room = (left: number) => (left ? t("Evicted after {0} of new data", bytes(left)) : t("May be evicted at any time"));
 
 function retention(row: Tenure) {
-  if (row.pinned_until) return t("Pinned until {0}", date(row.pinned_until * 1000));
+  if (row.pinned_until)
+    return t(row.kept === "preheated" ? "Kept for a rollout until {0}" : "Pinned until {0}", date(row.pinned_until * 1000));
   return row.room_bytes === null ? (KEPT[row.kept] ?? t("Unknown")) : room(row.room_bytes);
 }
 

@@ -51,11 +51,20 @@ export function Strip({ cells, label }: { cells: number[]; label: string }) {
   );
 }
 
+/** Compares bytes at the origin with bytes at the origin. Between peers, a layer travels in another form and size. */
+function saved(clusters: LiveCluster[]): [share: string, note: string] {
+  const plain = sum(clusters, ({ nodes }) => nodes.traffic.plain_pull_bytes);
+  const sent = sum(clusters, ({ seeds, nodes }) => seeds.traffic.origin_bytes + nodes.traffic.origin_bytes);
+  if (clusters.some(({ problems }) => problems.some(({ kind }) => kind === "scheduler_unreachable")))
+    return [t("Unknown"), t("A scheduler is unreachable")];
+  if (clusters.some(({ nodes }) => nodes.uncounted > 0))
+    return [t("Unknown"), t("{0} read from origins; older nodes and schedulers do not count plain pulls", bytes(sent))];
+  return [percent(Math.max(0, plain - sent), plain), t("{0} read from origins, {1} with plain pulls", bytes(sent), bytes(plain))];
+}
+
 /** Figures, throughput and flow of one cluster, or of all. */
 export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: number }) {
   const all = clusters.flatMap((cluster) => [cluster.seeds, cluster.nodes]);
-  const delivered = sum(clusters, (cluster) => received(cluster.nodes.traffic));
-  const fromOrigins = sum(all, (peers) => peers.traffic.origin_bytes);
   const history = useLive<Sample[]>(`live/throughput?${query({ cluster: only ?? "" })}`);
   return (
     <>
@@ -76,11 +85,7 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
             rate(sum(all, (peers) => received(peers.per_second))),
             t("{0} of it from origins", rate(sum(all, (peers) => peers.per_second.origin_bytes))),
           ],
-          [
-            t("Registry traffic saved"),
-            percent(Math.max(0, delivered - fromOrigins), delivered),
-            t("{0} delivered to nodes, {1} read from origins", bytes(delivered), bytes(fromOrigins)),
-          ],
+          [t("Registry traffic saved"), ...saved(clusters)],
           [t("Cache"), bytes(sum(all, (peers) => peers.store_bytes)), t("on all disks")],
         ]}
       />

@@ -45,7 +45,7 @@ use crate::fetch::Fetcher;
 use crate::fetch::downloader::Downloader;
 use crate::metrics::{Metrics, opened};
 use crate::progress::reporter::Reporter;
-use crate::progress::{self, Open, Outcome, Progress, Supply};
+use crate::progress::{self, Download, Open, Outcome, Progress, Supply};
 use crate::rates::Rates;
 use crate::{background, stored};
 
@@ -261,6 +261,9 @@ impl Opener {
         let outcome = match obtained {
             Ok(ready) => {
                 tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready, so its data can be read on demand");
+                if !self.config.seed {
+                    self.metrics.pulled(&content);
+                }
                 self.downloader.announce(&ready);
                 self.downloader.engage(&ready).await;
                 self.access.note_arrival(&ready, &content).await;
@@ -321,6 +324,11 @@ impl Opener {
     /// The progress of the task's opening, while it runs or its failure stands.
     pub(crate) fn running(&self, task: TaskId) -> Option<watch::Receiver<Progress>> {
         self.openings.running(task)
+    }
+
+    /// The downloads whose index is not in the store yet.
+    pub fn downloads(&self) -> Vec<Download> {
+        self.openings.downloads()
     }
 
     pub(crate) fn is_opening(&self, task: TaskId) -> bool {

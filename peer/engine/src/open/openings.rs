@@ -23,8 +23,9 @@ use crate::content::can_be_supplied;
 use crate::content::names::{self, Asker};
 use crate::failure::OpenFailure;
 use crate::open::inherited::Inherited;
+use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
-use crate::progress::{Outcome, Progress, Supply};
+use crate::progress::{Download, Outcome, Progress, Supply};
 
 /// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
 const MAX_OPENINGS: usize = 4096;
@@ -35,6 +36,7 @@ struct Registered {
     /// As it was asked for first: a forged config must not stand between others and their layer.
     content: Content,
     progress: watch::Receiver<Progress>,
+    meter: Arc<Meter>,
     given_up: CancellationToken,
     /// This node's snapshotter or a preheat wants it: they come back to ask.
     wanted_here: Arc<AtomicBool>,
@@ -161,6 +163,7 @@ impl Openings {
         let opening = Registered {
             content: content.clone(),
             progress: progress.clone(),
+            meter: reporter.meter.clone(),
             given_up: reporter.given_up.clone(),
             wanted_here: reporter.wanted_here.clone(),
             failed_until: None,
@@ -202,6 +205,16 @@ impl Openings {
     /// True from the beginning of an opening to its outcome.
     pub fn is_running(&self, task: Sha256Digest) -> bool {
         self.table.lock().get(&task).is_some_and(|opening| opening.failed_until.is_none())
+    }
+
+    pub fn downloads(&self) -> Vec<Download> {
+        let state = |it: &Registered| (it.content.clone(), it.progress.borrow().clone(), it.meter.clone());
+        let running: Vec<_> =
+            self.table.lock().by_task.values().filter(|it| it.failed_until.is_none()).map(state).collect();
+        running
+            .into_iter()
+            .map(|(content, progress, meter)| Download::new(content, &progress, &meter))
+            .collect()
     }
 
     /// Waits until it shows whether somebody can give the layer; without that the opening is given up.

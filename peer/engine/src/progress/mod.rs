@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, watch};
 
 use self::early::EarlyPieces;
+use self::meter::Meter;
 use crate::failure::OpenFailure;
 
 #[derive(Debug, Clone)]
@@ -113,6 +114,28 @@ impl Progress {
     /// True when this peer itself is reading the layer from its origin.
     pub fn reads_origin(&self) -> bool {
         self.staging.is_some() && self.chain.is_empty()
+    }
+}
+
+/// A running opening, for people.
+#[derive(Debug)]
+pub struct Download {
+    pub content: Content,
+    pub done_bytes: u64,
+    /// None while a layer's chunks come from a peer: their total is known only with the index.
+    pub total_bytes: Option<u64>,
+}
+
+impl Download {
+    pub(crate) fn new(content: Content, progress: &Progress, meter: &Meter) -> Self {
+        let last = progress.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
+        let (read, total_bytes) = (meter.intake(&content).bytes, content.bytes());
+        let (done_bytes, total_bytes) = match last {
+            Some((chunk, _)) if content.is_verbatim() => (read.max(chunk.device_range().end()), total_bytes),
+            Some(_) if read == 0 => (progress.staged_bytes(), None),
+            _ => (read, total_bytes),
+        };
+        Self { content, done_bytes: done_bytes.min(total_bytes.unwrap_or(u64::MAX)), total_bytes }
     }
 }
 

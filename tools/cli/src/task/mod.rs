@@ -43,7 +43,7 @@ impl Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Command {
-    /// List the cached layers and files, the most recently used first
+    /// List the running downloads, then the cached layers and files, the most recently used first
     Ls(Shown),
     /// Show a cached layer or file: which peers have it, its progress on this node, how long it is kept, and its sources
     #[command(visible_alias = "why")]
@@ -84,7 +84,9 @@ struct Named {
 
 pub fn run(args: &Args) -> Result<ExitCode> {
     match &args.command {
-        Command::Ls(shown) => with_tasks(args, async |_, all| show::list(all, shown.output)),
+        Command::Ls(shown) => with_peer(args, async |client| {
+            show::list(&client.tasks_and_downloads(ANSWER_WITHIN).await?, shown.output)
+        }),
         Command::Stat { named, shown } => {
             with_tasks(args, async |client, all| show::stat(client, &named.tasks, all, shown.output).await)
         }

@@ -1,5 +1,6 @@
 //! `d7y task ls|stat`.
 
+use std::collections::{HashMap, HashSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use d7y_command::table::{Table, amount, percent, short};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::digest_from_wire;
 use d7y_proto::local::locate_task::Name;
-use d7y_proto::local::{Task, TaskHolder, Whereabouts};
+use d7y_proto::local::{Download, Task, TaskHolder, Tasks, Whereabouts};
 use d7y_types::FileRef;
 use serde_json::{Value, json};
 
@@ -22,10 +23,69 @@ enum Stat<'a> {
     Elsewhere(Whereabouts),
 }
 
-pub fn list(tasks: &[Task], output: Output) -> Result<ExitCode> {
+/// A line of `d7y task ls`.
+struct Row<'a> {
+    task: &'a Task,
+    download: Option<&'a Download>,
+    /// False until the task's index is in the store.
+    is_stored: bool,
+}
+
+pub fn list(all: &Tasks, output: Output) -> Result<ExitCode> {
+    let rows = rows(all);
     match output {
-        Output::Text => print(&table(tasks)),
-        Output::Json => print_json(tasks.iter().map(task_json)),
+        Output::Text => print(&table(&rows)),
+        Output::Json => print_json(rows.iter().map(Row::json)),
+    }
+}
+
+/// The running downloads first.
+fn rows(all: &Tasks) -> Vec<Row<'_>> {
+    let running = || all.downloads.iter().filter_map(|download| Some((download.task.as_ref()?, download)));
+    let downloads: HashMap<_, _> = running().map(|(task, download)| (&task.id, download)).collect();
+    let stored: HashSet<_> = all.tasks.iter().map(|task| &task.id).collect();
+    let opening = running().filter(|(task, _)| !stored.contains(&task.id));
+    let mut rows: Vec<_> =
+        opening.map(|(task, download)| Row { task, download: Some(download), is_stored: false }).collect();
+    rows.sort_by_key(|row| (&row.task.name, &row.task.id));
+    rows.extend(all.tasks.iter().map(|task| {
+        let download = downloads.get(&task.id).copied().filter(|_| task.pieces_present < task.pieces);
+        Row { task, download, is_stored: true }
+    }));
+    rows.sort_by_key(|row| row.download.is_none());
+    rows
+}
+
+impl Row<'_> {
+    fn json(&self) -> Value {
+        let mut json = task_json(self.task);
+        json["download"] = self.download.map_or(Value::Null, |download| {
+            json!({"doneBytes": download.done_bytes, "totalBytes": Some(download.total_bytes).filter(|bytes| *bytes > 0)})
+        });
+        if !self.is_stored {
+            // With 0 of 0 pieces, a script would take it for complete.
+            for unknown in ["digest", "bytes", "pieces"] {
+                json[unknown] = Value::Null;
+            }
+        }
+        json
+    }
+
+    /// The columns SIZE and HERE.
+    fn progress(&self) -> [String; 2] {
+        match self.download {
+            None => [amount(self.task.bytes), here(self.task)],
+            Some(_) if self.is_stored => {
+                [amount(self.task.bytes), format!("{}, downloading", here(self.task))]
+            }
+            Some(Download { done_bytes, total_bytes: 0, .. }) => {
+                ["-".into(), format!("{}, downloading", amount(*done_bytes))]
+            }
+            Some(Download { done_bytes, total_bytes, .. }) => [
+                amount(*total_bytes),
+                format!("{}, downloading", percent(*done_bytes as f64 / *total_bytes as f64)),
+            ],
+        }
     }
 }
 
@@ -178,17 +238,18 @@ fn print(text: &str) -> Result<ExitCode> {
     }
 }
 
-fn table(tasks: &[Task]) -> String {
+fn table(rows: &[Row<'_>]) -> String {
     let mut table = Table::new(["NAME", "ID", "KIND", "APPLICATION", "SIZE", "HERE", "PINNED"]);
-    for task in tasks {
+    for row in rows {
+        let (task, [size, here]) = (row.task, row.progress());
         let pinned = if task.pinned { "yes" } else { "" };
         table.row([
             task.name.clone(),
             short(&task.id),
             kind(task).into(),
             task.application.clone(),
-            amount(task.bytes),
-            here(task),
+            size,
+            here,
             pinned.into(),
         ]);
     }
@@ -201,4 +262,45 @@ fn kind(task: &Task) -> &'static str {
 
 fn here(task: &Task) -> String {
     percent(if task.pieces == 0 { 1.0 } else { f64::from(task.pieces_present) / f64::from(task.pieces) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_puts_running_downloads_first_and_never_calls_them_complete() {
+        let task = |id: &str, pieces, pieces_present| Task {
+            id: id.into(),
+            pieces,
+            pieces_present,
+            ..Task::default()
+        };
+        let download =
+            |id, done_bytes, total_bytes| Download { task: Some(task(id, 0, 0)), done_bytes, total_bytes };
+        let all = Tasks {
+            tasks: vec![task("whole", 4, 4), task("paused", 4, 2), task("part", 4, 1)],
+            downloads: vec![
+                download("read", 1, 2),
+                download("part", 1, 4),
+                download("whole", 1, 1),
+                download("sent", 7, 0),
+            ],
+            next: 0,
+        };
+        let rows = rows(&all);
+        let expected = [
+            ("read", format!("{}, downloading", percent(0.5))),
+            ("sent", format!("{}, downloading", amount(7))),
+            ("part", format!("{}, downloading", percent(0.25))),
+            ("whole", percent(1.0)),
+            ("paused", percent(0.5)),
+        ];
+        assert_eq!(
+            Vec::from_iter(rows.iter().map(|row| (&*row.task.id, row.progress()[1].clone()))),
+            expected
+        );
+        let complete = rows.iter().map(Row::json).filter(|json| json["pieces"] == json["piecesPresent"]);
+        assert_eq!(Vec::from_iter(complete.map(|json| json["id"].clone())), ["whole"]);
+    }
 }

@@ -268,6 +268,8 @@ impl Host {
         if systemd::is_running() {
             systemd::shut_down(&UNITS.map(|(unit, _, _)| unit))?;
         }
+        // A store in a custom path is kept. A later peer on it must not report the snapshotter as down.
+        let _ = std::fs::remove_file(d7y_peer::snapshotter_marker(&self.settings.peer));
         self.name_kept(report);
         unmount_below(&self.settings.snapshotter.run_directory.join("v"))?;
         unmount_below(&self.settings.snapshotter.run_directory.join("m"))?;
