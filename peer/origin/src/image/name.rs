@@ -77,6 +77,7 @@ impl ImageName {
             _ => (name, None),
         };
         let (registry, repository) = match name.split_once('/') {
+            Some((HUB, rest)) if !rest.contains('/') => (HUB, format!("library/{rest}")),
             Some((first, rest)) if is_host(first) => (first, rest.to_owned()),
             Some(_) => (HUB, name.to_owned()),
             None => (HUB, format!("library/{name}")),
@@ -136,6 +137,7 @@ mod tests {
         let digest = format!("sha256:{}", "0a".repeat(32));
         let table = [
             ("nginx", "docker.io/library/nginx:latest".to_owned()),
+            ("docker.io/nginx", "docker.io/library/nginx:latest".to_owned()),
             ("team/app:1", "docker.io/team/app:1".into()),
             ("localhost/app", "localhost/app:latest".into()),
             ("oci://r.example/app", "r.example/app:latest".into()),
