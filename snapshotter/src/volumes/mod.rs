@@ -18,5 +18,6 @@ pub use confine::SLICE;
 pub(crate) use csi::serve;
 pub use progress::{Admission, PROGRESS_ATTRIBUTE, Progress};
 pub use record::{PodName, Records};
+pub use request::source_and_flags;
 pub use view::VolumeView;
 pub(crate) use view::report_failures;

@@ -108,14 +108,14 @@ pub(super) struct MountRequest {
     pub web_identity: Option<(String, String)>,
 }
 
+/// The source of a volume with these attributes, and the flags of `d7y mount` that it gets, each as `--NAME=VALUE`.
+pub fn source_and_flags(attributes: &HashMap<String, String>) -> Result<(String, Vec<String>), String> {
+    MountRequest::without_credentials(attributes).map(|(request, _)| (request.source, request.flags))
+}
+
 impl MountRequest {
-    /// The error is a sentence for the pod's Event.
-    pub fn parse(
-        attributes: &HashMap<String, String>,
-        secret: &HashMap<String, String>,
-    ) -> Result<Self, String> {
-        let value =
-            |name: &str| attributes.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
+    fn without_credentials(attributes: &HashMap<String, String>) -> Result<(Self, &'static Origin), String> {
+        let value = |name: &str| attribute(attributes, name);
         let of_kubelet = |name: &str| value(&format!("{KUBELET}{name}")).unwrap_or_default().to_owned();
         let source =
             value("source").ok_or("volumeAttributes needs a source, such as hf://ORG/NAME@REVISION")?;
@@ -148,7 +148,18 @@ impl MountRequest {
         if has_login || request.flags.iter().any(|flag| flag.contains('$')) {
             return Err("only the attribute source may contain a dollar sign or a login".to_owned());
         }
-        if value("roleArn").is_none() {
+        Ok((request, origin))
+    }
+
+    /// The error is a sentence for the pod's Event.
+    pub fn parse(
+        attributes: &HashMap<String, String>,
+        secret: &HashMap<String, String>,
+    ) -> Result<Self, String> {
+        let (mut request, origin) = Self::without_credentials(attributes)?;
+        let of_kubelet =
+            |name: &str| attribute(attributes, &format!("{KUBELET}{name}")).unwrap_or_default().to_owned();
+        if attribute(attributes, "roleArn").is_none() {
             request.add_secret(origin, secret)?;
             return Ok(request);
         }
@@ -235,6 +246,10 @@ impl Origin {
         }
         Ok(())
     }
+}
+
+fn attribute<'a>(attributes: &'a HashMap<String, String>, name: &str) -> Option<&'a str> {
+    attributes.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
 }
 
 /// Refuses a login that would be taken for a host, a bucket or a path, and so be shown in an Event.

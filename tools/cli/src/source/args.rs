@@ -132,7 +132,7 @@ pub fn digest(text: &str) -> Result<Sha256Digest, &'static str> {
     text.to_ascii_lowercase().parse().map_err(|_| "a digest must be sha256: and 64 hex digits")
 }
 
-fn glob(text: &str) -> Result<Glob, globset::Error> {
+pub fn glob(text: &str) -> Result<Glob, globset::Error> {
     Glob::new(text.trim_start_matches("./").trim_end_matches('/'))
 }
 

@@ -53,6 +53,9 @@ pub struct HubFlags {
     /// Revision for an opencsg:// URL without @REVISION
     #[arg(long, default_value = "main", value_name = "REVISION")]
     pub csg_revision: String,
+    /// The hub is not the user's choice, and gets none of the user's tokens.
+    #[arg(skip)]
+    pub is_anonymous: bool,
 }
 
 pub struct Repository {
@@ -90,7 +93,7 @@ impl Repository {
         config: &Config,
     ) -> Result<Self> {
         let name = name.context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
-        let token = token.filter(|token| !token.trim().is_empty());
+        let token = token.filter(|token| !token.trim().is_empty() && !args.hubs.is_anonymous);
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let authorization = authorization.context("the hub's token is more than one line")?;
         Ok(Self {

@@ -58,6 +58,7 @@ impl Model {
         let named = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
         let named = flags.ms_base_url.clone().or(named);
         let token = flags.ms_token.clone().or_else(|| variable("MODELSCOPE_API_TOKEN"));
+        let token = token.filter(|_| !flags.is_anonymous);
         let name = Name::parse(name, &flags.ms_revision)
             .filter(|name| name.kind == "models")
             .context("expected a model as ms://ORG/NAME[@REVISION][/PATH]")?;

@@ -1,0 +1,83 @@
+//! Turns a model volume into the source and the flags of a preheat. The CSI driver's own parser reads the attributes.
+
+use std::collections::HashMap;
+
+use d7y_origin::image::ImageName;
+use d7y_snapshotter::volumes::source_and_flags;
+use serde_json::Value;
+
+use super::pods::{shown, text};
+use crate::source::args::{Choice, glob};
+
+/// The source, and `command` with the volume's settings. The error never quotes the source, which may hold a secret.
+pub fn of(attributes: &Value, command: &Choice) -> Result<(String, Choice), String> {
+    let attributes = attributes.as_object().into_iter().flatten();
+    let attributes: HashMap<_, _> =
+        attributes.map(|(name, value)| (name.clone(), text(value).unwrap_or_default())).collect();
+    if let Some(name) = attributes.iter().filter(|(_, value)| is_unrendered(value)).map(|it| it.0).min() {
+        return Err(format!("the attribute {} is not rendered", shown(&name.as_str().into())));
+    }
+    let (source, flags) = source_and_flags(&attributes)?;
+    let mut choice = unfiltered(command);
+    // An artifact is preheated whole.
+    if source.starts_with("oci://") {
+        let name = source.parse::<ImageName>().map_err(|error| error.to_string())?;
+        return Ok((format!("oci://{name}"), choice));
+    }
+    for (flag, value) in flags.iter().filter_map(|flag| flag.split_once('=')) {
+        let pattern = || glob(value).map_err(|error| error.to_string());
+        match flag {
+            "--include" => choice.include.push(pattern()?),
+            "--exclude" => choice.exclude.push(pattern()?),
+            "--hf-base-url" => choice.hubs.hf_base_url = Some(value.to_owned()),
+            "--ms-base-url" => choice.hubs.ms_base_url = Some(value.to_owned()),
+            "--storage-endpoint" => choice.storage.endpoint = Some(value.to_owned()),
+            "--storage-region" => choice.storage.region = Some(value.to_owned()),
+            _ => return Err(format!("a preheat cannot apply the volume's {flag}")),
+        }
+    }
+    choice.hubs.is_anonymous = names_another_hub(&choice, command);
+    Ok((source, choice))
+}
+
+/// `command` without the flags that a pod cannot give, and that would select other files or tasks.
+pub fn unfiltered(command: &Choice) -> Choice {
+    let mut choice = Choice {
+        digest: None,
+        checksums: None,
+        filter_query: Vec::new(),
+        tag: String::new(),
+        application: String::new(),
+        recursive: false,
+        include: Vec::new(),
+        exclude: Vec::new(),
+        hf_revision: "main".to_owned(),
+        ..command.clone()
+    };
+    "master".clone_into(&mut choice.hubs.ms_revision);
+    choice
+}
+
+/// Compares the fields that [`of`] sets.
+pub fn select_the_same(one: &Choice, other: &Choice) -> bool {
+    let [one, other] = [one, other].map(|Choice { include, exclude, hubs, storage, .. }| {
+        (include, exclude, &hubs.hf_base_url, &hubs.ms_base_url, &storage.endpoint, &storage.region)
+    });
+    one == other
+}
+
+/// True for a placeholder of Helm or `envsubst`.
+pub fn is_unrendered(text: &str) -> bool {
+    text.contains("{{") || text.contains("${")
+}
+
+/// The user's token belongs to the hub of the command. The author of a chart must not be able to have it sent elsewhere.
+fn names_another_hub(volume: &Choice, command: &Choice) -> bool {
+    let configured = command.peer.config_for_downloads().unwrap_or_default().hub;
+    let differs = |named: &Option<String>, own: &Option<String>, default: &str| {
+        let own = own.as_deref().unwrap_or(default).trim_end_matches('/');
+        named.as_ref().is_some_and(|named| named.trim_end_matches('/') != own)
+    };
+    differs(&volume.hubs.hf_base_url, &command.hubs.hf_base_url, &configured.endpoint)
+        || differs(&volume.hubs.ms_base_url, &command.hubs.ms_base_url, &configured.modelscope_endpoint)
+}
