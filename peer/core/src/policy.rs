@@ -4,6 +4,7 @@
 mod completion;
 mod early;
 mod following;
+mod preheat;
 mod read_ahead;
 pub mod supplying;
 mod traces;
@@ -16,6 +17,7 @@ use d7y_types::{FailureCode, Lane, OpenFailure};
 pub use self::completion::*;
 pub use self::early::*;
 pub use self::following::*;
+pub use self::preheat::*;
 pub(crate) use self::read_ahead::*;
 pub use self::traces::*;
 
@@ -158,8 +160,6 @@ pub const BAD_LAYER_STANDS: Duration = Duration::from_secs(60);
 pub const SHARED_FROM_BYTES: u64 = 1 << 20;
 /// And so is one that is larger than this part of the store, where its blob would lie beside it.
 pub const SHARED_PART: u64 = 8;
-/// A preheated layer is built from its blob if that is at most this part of the store. A larger one cannot lie beside its layer.
-pub const PREHEATED_BLOB_PART: u64 = 2;
 
 /// The bytes that a parent may send of a layer before its table, by the blob's size. Frames are about as large as the blob; those of a
 /// layer that repeats itself across chunks are larger.
@@ -210,21 +210,6 @@ pub const NEW_SEEDS: Duration = Duration::from_secs(3);
 /// The interval at which seeds that have not answered are asked for their ids; the second one applies while this peer is new.
 pub const SEEDS_AGAIN: Duration = Duration::from_secs(2);
 pub const SEEDS_AGAIN_SOON: Duration = Duration::from_millis(250);
-
-/// Between two attempts of a preheat; then twice as long, up to the second one.
-pub(crate) const PREHEAT_AGAIN: Duration = Duration::from_millis(500);
-pub(crate) const PREHEAT_MOST: Duration = Duration::from_secs(5);
-/// The time from the start of a session by which all preheats have been ordered again: a restarted scheduler hears of them from the
-/// manager, which polls each of them all the time.
-pub(crate) const ORDERED_AGAIN: Duration = Duration::from_secs(120);
-/// The time for which a preheat retries after the registry's refusal, when a newer token may be on its way.
-pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(20);
-/// The manager's clock may be this far ahead. A pin without a keep time that ends within it is a request to end the pin.
-pub const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
-/// The rounds of a preheat, each of which fetches again what was evicted meanwhile, before the store is reported as too small.
-pub const PREHEAT_ROUNDS: usize = 3;
-/// The time that a snapshotter may take to hear that room is wanted, and to unmount what no container uses.
-pub const ROOM_COMES: Duration = Duration::from_secs(3);
 
 /// Between two rounds of asking all parents for a table; then twice as long, up to the second one: an answer may be there
 /// any moment, and a round costs a connection to each.

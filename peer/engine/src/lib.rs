@@ -50,6 +50,6 @@ pub mod trust;
 mod testing;
 
 pub use config::{EngineConfig, EngineParts, PrivateContent};
-pub use content::is_named_by_diff_id;
 pub use content::names::Asker;
+pub use content::{blob_of, is_named_by_diff_id};
 pub use engine::Engine;

@@ -26,17 +26,17 @@ const REPORT_EVERY: Duration = Duration::from_millis(300);
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const NOT_HTTP: &str = "file://, hdfs:// and ftp:// are not preheated; run `d7y get` on a node";
 
-pub(super) struct Download<'a> {
+pub(super) struct TaskDownload<'a> {
     pub services: &'a Services,
     pub holdings: &'a Holdings,
     pub job: &'a Job,
     pub hold: &'a PreheatHold,
     pub content: &'a Content,
-    pub report: &'a (dyn Fn(Step<'_>) + Sync),
+    pub report: &'a (dyn Fn(DownloadEvent<'_>) + Sync),
 }
 
 /// A change in the state of a download.
-pub(super) enum Step<'a> {
+pub(super) enum DownloadEvent<'a> {
     /// The bytes that are here, and all bytes. The second is 0 until the index is here.
     Bytes(u64, u64),
     /// An attempt has failed for this reason, and another will follow.
@@ -49,7 +49,7 @@ struct Missing {
     why: String,
 }
 
-impl Download<'_> {
+impl TaskDownload<'_> {
     /// Returns when the task is here, or with the reason why it never will be.
     pub async fn run(&self) -> Result<(), String> {
         // It would be read with this peer's own rights, for somebody who is not on its machine.
@@ -59,24 +59,24 @@ impl Download<'_> {
         let task = self.content.task();
         let mut attempts = Attempts::new(if self.job.order.granted { Login::Renewed } else { Login::Own });
         self.services.engine.downloader.tell(task, TaskEvent::Renewed).await;
-        let mut has_lacked_room = false;
+        let mut may_get_room = !self.services.engine.cache.mounted().is_empty();
         loop {
             self.hold.forget_refusal(task);
             let Err(Missing { lack, why }) = self.attempt().await else { return Ok(()) };
             let pause = match self.hold.refusal(task) {
-                Some(shortage) if has_lacked_room || lack == Lack::Lasting => {
+                Some(shortage) if !may_get_room || lack == Lack::Lasting => {
                     return Err(self.give_up_for(shortage).await);
                 }
                 // The snapshotter may unmount layers that no container uses.
                 Some(_) => {
-                    has_lacked_room = true;
+                    may_get_room = false;
                     Some(ROOM_COMES)
                 }
                 None => attempts.next(lack, clock::now()),
             };
             let Some(pause) = pause else { return Err(why) };
             tracing::debug!(layer = %task, why, "a layer that is to be preheated is not available yet");
-            (self.report)(Step::Retry(&why));
+            (self.report)(DownloadEvent::Retry(&why));
             tokio::time::sleep(pause).await;
         }
     }
@@ -138,7 +138,7 @@ impl Download<'_> {
                 Some(Outcome::Failed(failure)) => return Err(failure.into()),
                 None => {}
             }
-            (self.report)(Step::Bytes(now.staged_bytes(), 0));
+            (self.report)(DownloadEvent::Bytes(now.staged_bytes(), 0));
             if progress.changed().await.is_err() {
                 return Err(Missing::yet("the peer is stopping"));
             }
@@ -168,7 +168,7 @@ impl Download<'_> {
         let mut stands = Standstill::new(0, asked);
         loop {
             let (done, total) = holdings.bytes(layer).map_err(|error| Missing::yet(chain(&error)))?;
-            (self.report)(Step::Bytes(done, total));
+            (self.report)(DownloadEvent::Bytes(done, total));
             // What is being fetched is in use: others are evicted first.
             if !holdings.store.layer(task).is_some_and(|held| Arc::ptr_eq(&held, layer)) {
                 return Err(Missing::yet("the layer was evicted from this peer's store"));

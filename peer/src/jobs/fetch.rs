@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
-use super::download::{Download, Step};
+use super::download::{DownloadEvent, TaskDownload};
 use super::holdings::Holdings;
 use super::job::{Job, progress};
 use super::{listings, room};
@@ -109,11 +109,11 @@ impl<'a> Fetch<'a> {
         let tasks = self.tasks_of(number);
         let bytes = &Mutex::new(vec![(0, 0); tasks.len()]);
         let downloads = tasks.iter().enumerate().map(|(place, content)| async move {
-            let report = |step: Step<'_>| {
+            let report = |event: DownloadEvent<'_>| {
                 let (mut bytes, mut now) = (bytes.lock(), progress(number, PreheatState::Fetching));
-                match step {
-                    Step::Bytes(done, total) => bytes[place] = (done, total),
-                    Step::Retry(why) => now.error = why.to_owned(),
+                match event {
+                    DownloadEvent::Bytes(done, total) => bytes[place] = (done, total),
+                    DownloadEvent::Retry(why) => now.error = why.to_owned(),
                 }
                 now.bytes_done = bytes.iter().map(|(done, _)| done).sum();
                 if bytes.iter().all(|(_, total)| *total > 0) {
@@ -121,7 +121,7 @@ impl<'a> Fetch<'a> {
                 }
                 job.report(now);
             };
-            Download { services, holdings, job, hold, content, report: &report }.run().await
+            TaskDownload { services, holdings, job, hold, content, report: &report }.run().await
         });
         try_join_all(downloads).await.map(drop)
     }

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::plan::Plan;
+use super::plan::JobPlan;
 
 pub(super) struct Job {
     pub order: Preheat,
-    pub plan: Plan,
+    pub plan: JobPlan,
     name: Arc<str>,
     cluster: Arc<Cluster>,
     /// The time at which it was last ordered.
@@ -39,7 +39,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub fn new(order: Preheat, plan: Plan, cluster: Arc<Cluster>) -> Self {
+    pub fn new(order: Preheat, plan: JobPlan, cluster: Arc<Cluster>) -> Self {
         let reported = (0..).zip(&plan.parts).map(|(part, _)| progress(part, PreheatState::Fetching));
         let reported = Mutex::new(reported.collect());
         let (repeated, end, cancelled, gone, has_finished, is_kept) = Default::default();

@@ -1,5 +1,6 @@
 //! The tasks that this peer needs for the layers and files of an order.
 
+use d7y_peer_engine::blob_of;
 use d7y_proto::local::{File, Layer};
 use d7y_store::PreheatContent;
 use d7y_types::{Content, FileRef};
@@ -7,7 +8,7 @@ use d7y_types::{Content, FileRef};
 use super::listings;
 use crate::profile::Forms;
 
-pub(super) struct Plan {
+pub(super) struct JobPlan {
     pub forms: Forms,
     /// One for each layer and file, in the order's sequence. A part has one task, or a layer followed by its blob.
     pub parts: Vec<Vec<Content>>,
@@ -16,7 +17,7 @@ pub(super) struct Plan {
     pub content: PreheatContent,
 }
 
-impl Plan {
+impl JobPlan {
     /// Returns `None` if a layer or file is malformed.
     pub fn new(layers: &[Layer], files: &[File], forms: Forms) -> Option<Self> {
         let layers = layers.iter().map(|it| d7y_proto::layer_from_wire(it.clone()).map(Content::of_entry));
@@ -36,8 +37,8 @@ impl Plan {
 }
 
 fn in_forms(content: Content, forms: Forms) -> Vec<Content> {
-    let Content::Layer(layer) = &content else { return vec![content] };
-    let blob = Content::File(FileRef::of_blob(layer));
+    let Some(layer) = blob_of(&content).filter(|_| !content.is_verbatim()) else { return vec![content] };
+    let blob = Content::from(FileRef::of_blob(&layer));
     match forms {
         Forms::Layers => vec![content],
         Forms::Blobs => vec![blob],

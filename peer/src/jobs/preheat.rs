@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::fetch::Fetch;
 use super::holdings::Holdings;
 use super::job::{self, Job};
-use super::plan::Plan;
+use super::plan::JobPlan;
 use super::{check, removal};
 use crate::cluster::{Observed, Order};
 use crate::profile::Forms;
@@ -102,7 +102,7 @@ impl Preheater {
             }
             _ => {}
         }
-        let Some(plan) = Plan::new(&order.layers, &order.files, forms) else {
+        let Some(plan) = JobPlan::new(&order.layers, &order.files, forms) else {
             tracing::warn!(job = order.job, "ignoring a preheat request with a malformed layer");
             return;
         };
@@ -191,12 +191,14 @@ impl Preheater {
 
     /// The reason why this host cannot use any content now.
     fn problem(&self) -> Option<String> {
-        let unhealthy = Some(self.observed.vitals().unhealthy).filter(|reason| !reason.is_empty());
-        unhealthy.map(|reason| format!("the peer is unhealthy: {reason}"))
+        self.observed.snapshotter_problem().or_else(|| {
+            let unhealthy = self.observed.vitals().unhealthy;
+            Some(format!("the peer is unhealthy: {}", unhealthy.lines().next()?))
+        })
     }
 
     async fn remove(&self, removal: &Removal) -> Result<Answer, String> {
-        let plan = Plan::new(&removal.layers, &removal.files, Forms::Both);
+        let plan = JobPlan::new(&removal.layers, &removal.files, Forms::Both);
         let plan = plan.ok_or("the request names a malformed layer or file")?;
         // A job that finishes in the background would keep the content again.
         let is_leftover = |job: &&Arc<Job>| job.has_ended() && job.plan.content.is_same_as(&plan.content);

@@ -9,13 +9,13 @@ use d7y_proto::scheduler::RemovedPart;
 use d7y_store::{Removed, Store};
 use d7y_types::{Content, TaskId};
 
-use super::plan::Plan;
+use super::plan::JobPlan;
 
 /// Ends the content's pin and keep time, and removes each part that nothing else needs. The plan has all forms of each part.
 pub(super) async fn remove(
     cache: &Cache,
     store: &Arc<Store>,
-    plan: &Plan,
+    plan: &JobPlan,
 ) -> Result<Vec<RemovedPart>, String> {
     let (store, content) = (store.clone(), plan.content.clone());
     let released = tokio::task::spawn_blocking(move || store.budget().release_preheated(&content)).await;

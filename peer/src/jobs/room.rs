@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bytesize::ByteSize;
+use d7y_peer_engine::blob_of;
 use d7y_store::{Misfit, PreheatHold, Shortage, Store, StoreError};
 use d7y_types::{Compression, Content, Role, TaskId};
 
@@ -48,7 +49,7 @@ pub(super) fn explain(store: &Store, hold: &PreheatHold, shortage: Shortage) -> 
 /// The space that a task takes even in the best case. A higher estimate would refuse preheats that fit.
 fn sure_bytes(store: &Store, role: Role, content: &Content) -> u64 {
     let bytes = content.bytes().unwrap_or(0);
-    let Content::Layer(layer) = content else { return bytes };
+    let Some(layer) = blob_of(content).filter(|_| !content.is_verbatim()) else { return bytes };
     match (role, store.keeps_uncompressed(bytes), layer.compression == Compression::None) {
         // Only the frames are stored, and their size is unknown.
         (Role::Seed, false, true) => 0,

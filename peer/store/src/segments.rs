@@ -48,6 +48,14 @@ pub(crate) struct Stored {
     pub record: Record,
 }
 
+/// The files that outlast the eviction of their segment.
+struct Survivors<'a> {
+    /// They survive as pinned files do, unless the disk is full.
+    spared: &'a HashSet<TaskId>,
+    /// The new places of those that were appended so far.
+    moved: Vec<Entry>,
+}
+
 impl Segments {
     /// Reads the tables, and no record.
     pub fn open(directory: PathBuf) -> Result<Self, StoreError> {
@@ -188,10 +196,10 @@ impl Segments {
             return Ok(None);
         };
         head.take_if(|head| *head == number);
-        let mut moved = Vec::new();
-        if let Err(error) = self.move_survivors(number, spared, (&mut head, now), &mut moved) {
+        let mut survivors = Survivors { spared, moved: Vec::new() };
+        if let Err(error) = self.move_survivors(number, &mut head, now, &mut survivors) {
             // No task may lie in two places: removed from one, it would be back after a restart.
-            moved.into_iter().for_each(|entry| drop(self.erase(entry)));
+            survivors.moved.into_iter().for_each(|entry| drop(self.erase(entry)));
             return Err(error);
         }
         self.delete(number).map_err(StoreError::io(path))?;
@@ -202,10 +210,11 @@ impl Segments {
     fn move_survivors(
         &self,
         number: u32,
-        spared: &HashSet<TaskId>,
-        (head, now): (&mut Option<u32>, Moment),
-        moved: &mut Vec<Entry>,
+        head: &mut Option<u32>,
+        now: Moment,
+        survivors: &mut Survivors<'_>,
     ) -> Result<(), StoreError> {
+        let Survivors { spared, moved } = survivors;
         let Some(path) = self.path_of(number) else { return Ok(()) };
         let opened = SegmentFile::look(&path).and_then(|file| Ok((file.table()?, file)));
         let (table, file) = match opened.map_err(StoreError::io(&path)) {

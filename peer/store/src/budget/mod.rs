@@ -1,7 +1,7 @@
 //! [`Budget`]: how much the store may keep, and what it evicts to stay within that.
 //!
 //! `evict` keeps the limits on bytes and tasks, `images` the part of the disk that must stay free, and `quotas` each application's limit.
-//! `preheats` protects preheated tasks, `pins` stores for how long, and `removal` removes them on request.
+//! `preheats` protects preheated tasks, `running` and `pins` list them, and `removal` removes them on request.
 //! `reservations` lists the space that `admit` has set aside for downloads in progress.
 //! `volumes` admits the files of pods' volumes, which are never evicted.
 
@@ -14,6 +14,7 @@ pub(crate) mod preheats;
 mod quotas;
 pub(crate) mod removal;
 pub(crate) mod reservations;
+pub(crate) mod running;
 pub(crate) mod volumes;
 
 use std::collections::{HashMap, HashSet};
@@ -60,7 +61,7 @@ pub struct Budget {
     quotas: Mutex<HashMap<String, u64>>,
     pins: pins::Pins,
     kept: pins::Pins,
-    preheats: preheats::RunningPreheats,
+    preheats: running::RunningPreheats,
     reservations: reservations::Reservations,
     /// Held from a check of the free space until its reservation is made. Taken before `evicting`.
     admitting: Mutex<()>,
@@ -88,7 +89,7 @@ impl Budget {
             quotas: Mutex::default(),
             pins: pins::Pins::open(contents.options.directory.join("pins")),
             kept: pins::Pins::open(contents.options.directory.join("kept")),
-            preheats: preheats::RunningPreheats::default(),
+            preheats: running::RunningPreheats::default(),
             reservations: reservations::Reservations::default(),
             admitting: Mutex::default(),
             owed_bytes: AtomicU64::new(0),

@@ -1,0 +1,20 @@
+//! The waits and limits of preheats.
+
+use std::time::Duration;
+
+/// Between two attempts of a preheat; then twice as long, up to the second one.
+pub(crate) const PREHEAT_AGAIN: Duration = Duration::from_millis(500);
+pub(crate) const PREHEAT_MOST: Duration = Duration::from_secs(5);
+/// The time from the start of a session by which all preheats have been ordered again: a restarted scheduler hears of them from the
+/// manager, which polls each of them all the time.
+pub(crate) const ORDERED_AGAIN: Duration = Duration::from_secs(120);
+/// The time for which a preheat retries after the registry's refusal, when a newer token may be on its way.
+pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(20);
+/// The manager's clock may be this far ahead. A pin without a keep time that ends within it is a request to end the pin.
+pub const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
+/// The rounds of a preheat, each of which fetches again what was evicted meanwhile, before the store is reported as too small.
+pub const PREHEAT_ROUNDS: usize = 3;
+/// The time that a snapshotter may take to hear that room is wanted, and to unmount what no container uses.
+pub const ROOM_COMES: Duration = Duration::from_secs(3);
+/// A preheated layer is built from its blob if that is at most this part of the store. A larger one cannot lie beside its layer.
+pub const PREHEATED_BLOB_PART: u64 = 2;
