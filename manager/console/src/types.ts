@@ -153,13 +153,27 @@ export type Job = {
   note: string;
   created_at: string;
   updated_at: string;
-  args: { url: string; type?: "file"; platform: string; scope: string; percentage?: number; count?: number; ips?: string[] };
+  type: "preheat" | "delete_task";
+  args: {
+    url: string;
+    type?: "file";
+    platform: string;
+    own_platforms?: boolean;
+    selector?: string;
+    scope: string;
+    percentage?: number;
+    count?: number;
+    ips?: string[];
+  };
+  platforms: { platform: string | null; manifest: string; first_layer: number; layer_count: number }[];
+  holders: { seeds: number; nodes: number } | null;
   scheduler_clusters: { id: number }[];
   progress?: { layers: Layer[]; placements: Placement[]; missed: Missed[] };
 };
-export type Missed = { scheduler_cluster_id: number; peer: string; offline_since: string | null };
+export type Missed = { scheduler_cluster_id: number; peer: string; offline_since: string | null; reason: string | null };
 export type Preheated = {
   url: string;
+  platform: string;
   cluster: string;
   job_id: number;
   preheated_at: string;

@@ -22,7 +22,7 @@ export const zh = {
   "Received from other zones": "来自其他可用区",
   "Share of peer traffic": "占节点间流量的比例",
   "From other zones now": "当前跨可用区速率",
-  "on all disks": "所有磁盘合计",
+  "on the connected peers": "在线节点合计",
   "Throughput by source": "按来源的吞吐量",
   "Traffic flow": "数据流向",
   "Peak of {0} since {1}": "自 {1} 起最高 {0}",
@@ -159,7 +159,7 @@ export const zh = {
   "{0} in total; median {1}, 95th percentile {2}": "共 {0} 次；中位数 {1}，95 分位 {2}",
   "Seconds that an image's first container on a node waited for the pull, the mount and reads. Each bar is labelled with its upper bound.":
     "镜像在节点上的首个容器等待拉取、挂载和读取的秒数。每个柱形标注的是其上限。",
-  "No node has started a container of a new image yet.": "还没有节点启动过新镜像的容器。",
+  "The connected nodes have reported no cold start since their snapshotters began.": "在线节点的快照器启动以来，尚未报告冷启动。",
   Details: "详情",
   OK: "正常",
   Warning: "警告",
@@ -256,6 +256,15 @@ export const zh = {
   "Run again": "重新运行",
   "Preheats the same name and scope again, with the stored registry login. Peers download only missing data.":
     "以相同的名称和范围重新预热，使用已保存的镜像仓库凭据。节点只下载缺少的数据。",
+  "each node's own": "各节点自身的平台",
+  "Node selector": "节点选择器",
+  "Labels in the syntax of kubectl get -l. Leave it empty for all nodes.": "标签语法与 kubectl get -l 相同。留空表示所有节点。",
+  "Unfinished when the job ended": "任务结束时尚未完成",
+  "Removal {0}": "清除 {0}",
+  "Removal of {0}": "清除 {0}",
+  "Removes the content from the same peers again. Content that is in use stays.":
+    "再次从相同的节点清除该内容。使用中的内容会保留。",
+  Freed: "已释放",
   "Preheat {0}": "预热 {0}",
   "Peers done": "已完成节点",
   "layers: {0}": "{0} 层",

@@ -59,9 +59,12 @@ pub(super) struct JobView {
 /// One manifest of a job's image.
 #[derive(Serialize, JsonSchema)]
 struct JobPlatform {
-    /// Such as linux/arm64. Null for an image that has no index of platforms.
+    /// Such as linux/arm64. Null if the image names none.
     platform: Option<String>,
     manifest: String,
+    /// The index of its first layer in `progress.layers`.
+    first_layer: usize,
+    layer_count: usize,
 }
 
 /// A peer in the job's scope on which the job never began.
@@ -192,9 +195,11 @@ impl JobView {
         let (terms, clusters) = (Terms::of(job).unwrap_or_default(), job.cluster_ids());
         let keep_seconds = terms.keep_seconds(job);
         let Terms { args, request, holders, resolution, .. } = terms;
-        let platform = |Variant { platforms, manifest, .. }| JobPlatform {
-            platform: (!platforms.is_empty()).then(|| platforms.join(",")),
+        let platform = |Variant { platforms, built_for, manifest, tasks, .. }| JobPlatform {
+            platform: (!platforms.is_empty()).then(|| platforms.join(",")).or(built_for),
             manifest,
+            first_layer: tasks.start,
+            layer_count: tasks.len(),
         };
         let used =
             resolution.variants.into_iter().filter(|variant| !variant.is_unused && args.kind.is_image());

@@ -63,7 +63,7 @@ pub(super) struct NewSchedule {
     /// The image to preheat. Its tag is resolved again for each run. If the tag has a `*`, each run preheats the new tags that match.
     #[schemars(length(min = 1))]
     image: String,
-    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
+    /// Platform of the image, such as linux/arm64. Default: each node's own.
     platform: Option<String>,
     /// single-seed (the default), all-seeds, all-peers, or a share of the nodes such as 25%.
     scope: Option<String>,

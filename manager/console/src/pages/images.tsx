@@ -1,5 +1,5 @@
 import { Alert, Button, Group, TextInput, type TextInputProps, Title } from "@mantine/core";
-import { useState } from "react";
+import { Fragment, useState } from "react";
 import { Link, useLocation } from "wouter";
 import { query, request, useLive, useMay, usePaged, useParam } from "../api";
 import { bytes, short, sum } from "../format";
@@ -88,26 +88,46 @@ function OfJob({ id }: { id: number }) {
   const live = useLive<Job>(`jobs/${id}`, { refreshInterval: 0 });
   return (
     <Loaded of={live}>
-      {({ args, progress }) => {
+      {({ args, platforms, progress }) => {
         const all = progress?.layers ?? [];
-        const tracked = all.filter((layer) => layer.tracked);
-        const shown = tracked.slice(0, MAX_TASKS);
         return (
           <>
             <Title order={2} size="h4" className="wrap">
               {args.url}
             </Title>
-            {tracked.length < all.length && (
-              <Note>{t("Files of up to 64 KiB are not tracked, and are left out here: {0}.", all.length - tracked.length)}</Note>
+            {platforms.length > 1 ? (
+              // A node is complete with the layers of its own platform.
+              platforms.map(({ platform, manifest, first_layer, layer_count }) => (
+                <Fragment key={manifest}>
+                  <Title order={2} size="h5">
+                    {platform ?? short(manifest)}
+                  </Title>
+                  <Copies all={all.slice(first_layer, first_layer + layer_count)} />
+                </Fragment>
+              ))
+            ) : (
+              <Copies all={platforms.length ? all.slice(platforms[0].first_layer).slice(0, platforms[0].layer_count) : all} />
             )}
-            {shown.length < tracked.length && (
-              <Note>{t("Only the first {0} of {1} files are shown.", shown.length, tracked.length)}</Note>
-            )}
-            {shown.length > 0 && <WhoHas tasks={shown.map((layer) => layer.task)} layers={shown} />}
           </>
         );
       }}
     </Loaded>
+  );
+}
+
+function Copies({ all }: { all: Layer[] }) {
+  const tracked = all.filter((layer) => layer.tracked);
+  const shown = tracked.slice(0, MAX_TASKS);
+  return (
+    <>
+      {tracked.length < all.length && (
+        <Note>{t("Files of up to 64 KiB are not tracked, and are left out here: {0}.", all.length - tracked.length)}</Note>
+      )}
+      {shown.length < tracked.length && (
+        <Note>{t("Only the first {0} of {1} files are shown.", shown.length, tracked.length)}</Note>
+      )}
+      {shown.length > 0 && <WhoHas tasks={shown.map((layer) => layer.task)} layers={shown} />}
+    </>
   );
 }
 

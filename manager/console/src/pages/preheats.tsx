@@ -2,7 +2,7 @@ import { Alert, Box, Button, Group, NativeSelect, Text, TextInput } from "@manti
 import { useState } from "react";
 import { Link, useLocation } from "wouter";
 import { ONCE, change, query, useMay, useLive, useOverview, usePaged, useParam } from "../api";
-import { bytes, date, duration, percent, sum } from "../format";
+import { bytes, date, duration, percent, short, sum } from "../format";
 import { t } from "../i18n";
 import { PlatformInput, namesFiles } from "./images";
 import { useClusterChoices } from "./peers";
@@ -28,7 +28,9 @@ const STATES: Record<Job["state"], [Tone, string]> = {
 };
 
 const stateOf = ({ state }: Pick<Job, "state">) => <Dot tone={STATES[state][0]}>{STATES[state][1]}</Dot>;
-function scopeOf({ args: { ips, count, percentage, scope } }: Pick<Job, "args">) {
+const isRemoval = (job?: Job) => job?.type === "delete_task";
+const scopeOf = ({ args }: Pick<Job, "args">) => (args.selector ? `${peersOf(args)} · ${args.selector}` : peersOf(args));
+function peersOf({ ips, count, percentage, scope }: Job["args"]) {
   if (ips) return t("Named peers: {0}", ips.length);
   if (count) return scope === "all_seed_peers" ? t("{0} of the seeds", count) : t("{0} of the nodes", count);
   return percentage ? t("{0} % of the nodes", percentage) : SCOPES[scope];
@@ -37,8 +39,8 @@ const tookOf = (job: Job) => (job.state === "PENDING" ? "–" : duration(Date.pa
 
 function useBegin() {
   const [, navigate] = useLocation();
-  return async (args: object, clusters: number[]) => {
-    const job = await change<Job>("POST", "jobs", { type: "preheat", args, scheduler_cluster_ids: clusters });
+  return async (args: object, clusters: number[], type: Job["type"] = "preheat") => {
+    const job = await change<Job>("POST", "jobs", { type, args, scheduler_cluster_ids: clusters });
     navigate(`/preheats/${job.id}`);
   };
 }
@@ -71,7 +73,7 @@ export function PreheatsPage() {
                   t("Content"),
                   (row) => (
                     <div className="wrap">
-                      <To href={`/preheats/${row.id}`}>{row.args.url}</To>
+                      <To href={`/preheats/${row.id}`}>{isRemoval(row) ? t("Removal of {0}", row.args.url) : row.args.url}</To>
                     </div>
                   ),
                 ],
@@ -106,7 +108,9 @@ export function NewPreheatPage() {
     },
   });
   const [[listed, setListed], [cron, setCron], [, navigate]] = [useState(""), useState(""), useLocation()];
+  const [labels, setLabels] = useState("");
   const { url, platform, cluster, scope, share, count } = fields;
+  const selector = scope === "ips" ? "" : labels.trim();
   const isFiles = namesFiles(url);
   const isScheduled = !isFiles && cron.trim() !== "";
   const ips = listed.split(/[\s,]+/).filter(Boolean);
@@ -122,7 +126,7 @@ export function NewPreheatPage() {
     })[scope] ?? Math.ceil((nodes.count * Number(share)) / 100);
   const schedule = async () => {
     const names = cluster ? clusters.map(({ name }) => name) : [];
-    await change("POST", "schedules", { cron: cron.trim(), image: url, platform, ...aim, clusters: names });
+    await change("POST", "schedules", { cron: cron.trim(), image: url, platform, selector, ...aim, clusters: names });
     navigate("/preheats");
   };
   const estimate = ({ layers }: Image) => {
@@ -148,7 +152,8 @@ export function NewPreheatPage() {
             submit={
               isScheduled
                 ? schedule
-                : () => begin({ url, type: isFiles ? "file" : "image", platform, ...aim }, cluster ? [Number(cluster)] : [])
+                : () =>
+                    begin({ url, type: isFiles ? "file" : "image", platform, selector, ...aim }, cluster ? [Number(cluster)] : [])
             }
           >
             <TextInput
@@ -162,7 +167,7 @@ export function NewPreheatPage() {
               required
               {...bound("url")}
             />
-            {!isFiles && <PlatformInput {...bound("platform")} />}
+            {!isFiles && <PlatformInput placeholder={t("each node's own")} {...bound("platform")} />}
             <NativeSelect label={t("Cluster")} data={useClusterChoices()} {...bound("cluster")} />
             <NativeSelect
               label={t("Where")}
@@ -183,6 +188,15 @@ export function NewPreheatPage() {
                 onChange={({ target }) => setListed(target.value)}
               />
             )}
+            {scope !== "ips" && (
+              <TextInput
+                label={t("Node selector")}
+                placeholder="accelerator=gpu"
+                description={t("Labels in the syntax of kubectl get -l. Leave it empty for all nodes.")}
+                value={labels}
+                onChange={({ target }) => setLabels(target.value)}
+              />
+            )}
             <TextInput
               label={t("Times (UTC)")}
               placeholder="0 3 * * *"
@@ -191,10 +205,14 @@ export function NewPreheatPage() {
               value={cron}
               onChange={({ target }) => setCron(target.value)}
             />
-            {named ? (
+            {named && !selector ? (
               <Loaded of={image}>{estimate}</Loaded>
             ) : (
-              <Button {...QUIET} disabled={!url || isFiles} onClick={() => setNamed(`images?${query({ name: url, platform })}`)}>
+              <Button
+                {...QUIET}
+                disabled={!url || isFiles || selector !== ""}
+                onClick={() => setNamed(`images?${query({ name: url, platform })}`)}
+              >
                 {t("Estimate")}
               </Button>
             )}
@@ -220,8 +238,25 @@ function byPeer({ layers, placements }: NonNullable<Job["progress"]>) {
     done: rows.every((row) => row.state === "done"),
     failed: rows.some((row) => row.state === "failed"),
     bytes: sum(rows, (row) => shareOf(row) * layers[row.layer].size),
+    // Peers of different platforms get different layers.
+    size: sum(rows, (row) => layers[row.layer].size),
+    freed: sum(rows, (row) => row.bytes_done),
   }));
   return peers.sort((a, b) => Number(b.failed) - Number(a.failed) || a.bytes - b.bytes);
+}
+
+type JobPeer = ReturnType<typeof byPeer>[number];
+
+/** A job may end before its slower peers. Their progress is not recorded after that. */
+function peerStateOf({ done, failed }: JobPeer, job: Job) {
+  if (done || failed) return stateOf({ state: failed ? "FAILURE" : "SUCCESS" });
+  return job.state === "PENDING" ? stateOf(job) : <Dot tone="step">{t("Unfinished when the job ended")}</Dot>;
+}
+
+function aboutOf({ args, platforms }: Job) {
+  const named = args.type || args.own_platforms ? [] : [args.platform];
+  const resolved = platforms.map(({ platform, manifest }) => `${platform ?? ""} ${short(manifest)}`.trim());
+  return [args.url, ...(resolved.length ? resolved : named)].join(" · ");
 }
 
 export function PreheatPage({ params: { id } }: { params: { id: string } }) {
@@ -230,9 +265,10 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
   const [job, begin, mayWrite] = [live.data, useBegin(), useMay("write jobs")];
   const progress = job?.progress ?? { layers: [], placements: [], missed: [] };
   const [peers, size] = [byPeer(progress), sum(progress.layers, (layer) => layer.size)];
+  const doneCount = job?.holders ? job.holders.seeds + job.holders.nodes : peers.filter((peer) => peer.done).length;
   const page = useCut(peers);
   const [, navigate] = useLocation();
-  const retry = job?.state === "FAILURE" && (
+  const retry = job?.state === "FAILURE" && !isRemoval(job) && (
     <Ask
       verb={t("Retry the failed ones")}
       submit={async () => navigate(`/preheats/${(await change<Job>("POST", `${path}/retry`, {})).id}`)}
@@ -253,21 +289,24 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
           look={QUIET}
           submit={() =>
             begin(
-              job.args,
+              { ...job.args, platform: job.args.own_platforms ? "" : job.args.platform },
               job.scheduler_clusters.map(({ id }) => id),
+              job.type,
             )
           }
         >
           <Text>
-            {t("Preheats the same name and scope again, with the stored registry login. Peers download only missing data.")}
+            {isRemoval(job)
+              ? t("Removes the content from the same peers again. Content that is in use stays.")
+              : t("Preheats the same name and scope again, with the stored registry login. Peers download only missing data.")}
           </Text>
         </Ask>
       )
     );
   return (
     <Page
-      title={t("Preheat {0}", id)}
-      about={job && (job.args.type ? job.args.url : `${job.args.url} · ${job.args.platform}`)}
+      title={t(isRemoval(job) ? "Removal {0}" : "Preheat {0}", id)}
+      about={job && aboutOf(job)}
       actions={
         mayWrite && (
           <Group gap="xs">
@@ -288,14 +327,10 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
                   STATES[job.state][1],
                   percent(
                     sum(peers, (peer) => peer.bytes),
-                    size * peers.length,
+                    sum(peers, (peer) => peer.size),
                   ),
                 ],
-                [
-                  t("Peers done"),
-                  `${peers.filter((peer) => peer.done).length} / ${peers.length + progress.missed.length}`,
-                  scopeOf(job),
-                ],
+                [t("Peers done"), `${doneCount} / ${peers.length + progress.missed.length}`, scopeOf(job)],
                 [t("Size"), bytes(size), t(job.args.type ? "files: {0}" : "layers: {0}", progress.layers.length)],
                 [t("Duration"), tookOf(job), date(job.created_at)],
               ]}
@@ -309,7 +344,11 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
                     [
                       t("State"),
                       (row) =>
-                        row.offline_since ? <OfflineSince at={row.offline_since} /> : t("Connected after the preheat began"),
+                        row.offline_since ? (
+                          <OfflineSince at={row.offline_since} />
+                        ) : (
+                          (row.reason ?? t("Connected after the preheat began"))
+                        ),
                     ],
                   ]}
                 />
@@ -329,14 +368,16 @@ export function PreheatPage({ params: { id } }: { params: { id: string } }) {
                 {...page}
                 columns={[
                   [t("Name"), ({ rows: [first] }) => <ToPeer cluster={first.scheduler_cluster_id} name={first.peer} />],
-                  [t("State"), (peer) => stateOf({ state: peer.failed ? "FAILURE" : peer.done ? "SUCCESS" : job.state })],
+                  [t("State"), (peer) => peerStateOf(peer, job)],
                   [
                     job.args.type ? t("Files") : t("Layers"),
                     ({ rows }) => (
                       <Strip cells={rows.map(shareOf)} label={rows.map((row) => percent(shareOf(row), 1)).join(", ")} />
                     ),
                   ],
-                  [t("Present"), (peer) => percent(peer.bytes, size)],
+                  isRemoval(job)
+                    ? [t("Freed"), (peer) => bytes(peer.freed)]
+                    : [t("Present"), (peer) => percent(peer.bytes, peer.size)],
                   [t("Note"), ({ rows }) => <div className="wrap">{rows.find((row) => row.error)?.error}</div>],
                 ]}
               />

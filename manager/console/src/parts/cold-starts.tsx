@@ -45,7 +45,7 @@ export function ColdStarts({ clusters, only }: { clusters: LiveCluster[]; only?:
           </Note>
         </>
       ) : (
-        <Note>{t("No node has started a container of a new image yet.")}</Note>
+        <Note>{t("The connected nodes have reported no cold start since their snapshotters began.")}</Note>
       )}
     </Section>
   );

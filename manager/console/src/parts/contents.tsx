@@ -31,6 +31,7 @@ export function PreheatedContent({ name }: { name: string }) {
                   </div>
                 ),
               ],
+              [t("Platform"), (row) => row.platform],
               [t("Cluster"), (row) => row.cluster],
               [t("Complete copies"), (row) => (row.silent ? t("Unknown") : row.whole)],
               [t("Partial copies"), (row) => (row.silent ? t("Unknown") : row.partial)],

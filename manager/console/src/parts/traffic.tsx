@@ -86,7 +86,7 @@ export function Dashboard({ clusters, only }: { clusters: LiveCluster[]; only?: 
             t("{0} of it from origins", rate(sum(all, (peers) => peers.per_second.origin_bytes))),
           ],
           [t("Registry traffic saved"), ...saved(clusters)],
-          [t("Cache"), bytes(sum(all, (peers) => peers.store_bytes)), t("on all disks")],
+          [t("Cache"), bytes(sum(all, (peers) => peers.store_bytes)), t("on the connected peers")],
         ]}
       />
       <Grid>

@@ -70,7 +70,8 @@ impl Starts {
             let _turn = self.turn.lock().await;
             self.exchange(ASK_FOR_STARTS).await
         };
-        tokio::time::timeout(ANSWER_TIMEOUT, asking).await.ok()?.ok()?
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await.ok()?;
+        answer.inspect_err(|_| self.fail(NOT_RUNNING)).ok()?
     }
 
     /// None on a node whose snapshotter works, or that has none. A snapshotter's end is noticed at once.
