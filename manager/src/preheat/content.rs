@@ -7,6 +7,8 @@ use d7y_origin::image::Image;
 use d7y_types::{Content, Sha256Digest};
 use serde::{Deserialize, Serialize};
 
+use super::place::clipped;
+
 /// The part of a job's row that says which of its tasks belong to which platform.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Resolution {
@@ -22,6 +24,9 @@ pub(crate) struct Resolution {
 pub(crate) struct Variant {
     /// The platforms that led to this manifest. Empty for files, and for an image without an index.
     pub platforms: Vec<String>,
+    /// The platform in the config of an image without an index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub built_for: Option<String>,
     pub manifest: String,
     /// Its place among the job's tasks.
     pub tasks: Range<usize>,
@@ -61,6 +66,7 @@ impl JobContent {
         let range = self.tasks.len()..self.tasks.len() + tasks.len();
         variants.push(Variant {
             platforms: platform.into_iter().collect(),
+            built_for: None,
             manifest,
             tasks: range,
             is_unused: false,
@@ -72,6 +78,11 @@ impl JobContent {
         self.resolution.root = Some(image.root);
         let layers = image.layers.iter().map(Into::into).collect();
         self.add(image.manifest.to_string(), (image.root != image.manifest).then_some(platform), layers);
+        if let [only] = &mut self.resolution.variants[..]
+            && image.root == image.manifest
+        {
+            only.built_for = image.built_for.as_ref().map(|it| clipped(&it.to_string()));
+        }
     }
 
     pub(super) fn lacks(&mut self, platform: &str, why: String) {
@@ -85,6 +96,13 @@ impl JobContent {
         };
         let found = self.variants().iter().position(fits).map(Ok);
         found.or_else(|| self.unavailable.get(platform).map(|why| Err(why.as_str())))
+    }
+
+    /// A warning if the image has no index and is for another platform. Nodes still pull it, and may only mount or emulate it.
+    pub(super) fn mismatch(&self, platform: &str) -> Option<String> {
+        let built_for =
+            self.variants().first()?.built_for.as_ref().filter(|it| !platform.starts_with(*it))?;
+        Some(format!("the image is built only for {built_for}, so it may not run on {platform}"))
     }
 
     pub(super) fn variant_of_task(&self, task: usize) -> Option<usize> {

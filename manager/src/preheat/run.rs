@@ -40,6 +40,8 @@ pub(super) struct Run {
     assigned: BTreeMap<PeerKey, BTreeSet<usize>>,
     /// By a scheduler's address and a variant.
     seen: HashMap<(String, usize), Seen>,
+    /// See [`JobContent::mismatch`].
+    mismatch: Option<String>,
     /// The first and the last time of the registry's failures in a row, with the last one's sentence.
     registry_failure: Option<(Instant, Instant, String)>,
 }
@@ -69,8 +71,19 @@ impl Run {
             let variant = usize::try_from(row.layer).ok().and_then(|task| content.variant_of_task(task));
             assigned.entry((row.cluster_id, row.peer.clone())).or_default().extend(variant);
         }
-        let (access, seen) = (Access::default(), HashMap::new());
-        Ok(Some(Self { row, terms, target, content, access, placed, assigned, seen, registry_failure: None }))
+        let (access, seen, mismatch, registry_failure) = Default::default();
+        Ok(Some(Self {
+            row,
+            terms,
+            target,
+            content,
+            access,
+            placed,
+            assigned,
+            seen,
+            mismatch,
+            registry_failure,
+        }))
     }
 
     pub fn row(&self) -> &job::Model {
@@ -107,6 +120,7 @@ impl Run {
             true => return self.prepare_removal(manager, &image, &platforms).await,
             false => self.resolve(manager, &image, &platforms).await?,
         };
+        self.mismatch = platforms.iter().find_map(|platform| self.content.mismatch(platform));
         let result = match (result, self.manifest()) {
             (Ok(()), Some(manifest)) => self.access.keep(manager, self.reader(), (&image, manifest)).await,
             (Ok(()), None) => {
@@ -220,7 +234,12 @@ impl Run {
             }
             _ => self.terms.args.image().and_then(|image| self.access.remark(&image)),
         };
-        let parts = [Some(outcome.note).filter(|note| !note.is_empty()), self.exceptions(), remark];
+        let parts = [
+            Some(outcome.note).filter(|note| !note.is_empty()),
+            self.exceptions(),
+            remark,
+            self.mismatch.take(),
+        ];
         let note = parts.into_iter().flatten().collect::<Vec<_>>().join("; ");
         Ok(match outcome.verdict {
             Verdict::Success => (JobState::Success, note),

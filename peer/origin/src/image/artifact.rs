@@ -56,6 +56,7 @@ impl Origin {
         Ok(Image {
             root,
             manifest: digest,
+            built_for: None,
             layers: files.filter(|file| file.size > 0).collect(),
             other_blobs: 0,
             annotations: HashMap::new(),

@@ -93,6 +93,12 @@ pub(super) fn runs_on(config: &[u8], wanted: &Platform) -> bool {
         && (wanted.variant.is_none() || of.variant.is_none() || of.variant == wanted.variant)
 }
 
+/// The operating system and architecture that a config names.
+pub(super) fn platform_of(config: &[u8]) -> Option<Platform> {
+    let of = serde_json::from_slice::<ConfigPlatform>(config).ok()?;
+    format!("{}/{}", of.os, of.architecture).parse().ok()
+}
+
 #[derive(Deserialize)]
 struct RootFs {
     diff_ids: Vec<Sha256Digest>,

@@ -40,6 +40,8 @@ pub struct Image {
     pub root: Sha256Digest,
     /// Of the one platform's manifest.
     pub manifest: Sha256Digest,
+    /// As its config says. An image without an index is returned whatever platform was wanted, as containerd pulls it.
+    pub built_for: Option<Platform>,
     /// Bottom layer first; without those below a Nydus bootstrap, which stands for them.
     pub layers: Vec<LayerRef>,
     /// Blobs that the manifest lists among the layers, and that are none.
@@ -74,10 +76,11 @@ impl Origin {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
         let Found { root, digest, manifest, config: config_text } = self.find(name, platform).await?;
         let Manifest { config, mut layers, annotations } = manifest;
-        let diff_ids = documents::diff_ids(&match config_text {
+        let config = match config_text {
             Some(text) => text,
             None => self.config(name, &config).await?,
-        });
+        };
+        let (diff_ids, built_for) = (documents::diff_ids(&config), documents::platform_of(&config));
         let listed = layers.len();
         // Without a single layer it is an artifact.
         if layers.iter().any(|blob| Format::is_layer(&blob.media_type)) {
@@ -93,7 +96,7 @@ impl Origin {
         });
         let mut layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
         layers.drain(..layers.iter().rposition(|layer| layer.format == Format::NydusBootstrap).unwrap_or(0));
-        Ok(Image { root, manifest: digest, layers, other_blobs, annotations })
+        Ok(Image { root, manifest: digest, built_for, layers, other_blobs, annotations })
     }
 
     /// The config of an image that was found under this name, whatever the name means by now.
