@@ -33,9 +33,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     (
         "preheat",
         "d7y preheat registry.example/app:1.2 --scope all-peers  # on every connected node and seed\n\
-         d7y preheat registry.example/app:1.2 --scope all-peers --min-share 90%  # fail below 90% of the nodes\n\
+         helm template my-app ./chart | d7y preheat -f - --min-share 95%  # gate a rollout\n\
+         d7y preheat registry.example/trainer:3 --selector gpu=true  # only on nodes with this label\n\
          d7y preheat hf://org/model --count 8  # a model on eight nodes\n\
-         d7y preheat stat  # what was preheated, and which peers have it now",
+         d7y preheat stat  # what was preheated, and which peers have it now\n\
+         d7y preheat rm registry.example/app:1.1  # remove it from all peers",
     ),
     (
         "get",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, ensure};
 use d7y_origin::Origin;
 use d7y_proto::file_from_wire;
-use d7y_types::FileRef;
+use d7y_types::{FileRef, is_commit};
 
 use crate::source::args::{Choice, headers};
 use crate::source::{self, Located, Source, pinned};
@@ -21,6 +21,15 @@ pub struct File {
     pub located: Located,
 }
 
+/// The files of one source.
+pub struct Listing {
+    pub files: Vec<File>,
+    /// The client that has asked their origin.
+    pub origin: Rc<Origin>,
+    /// Their commit, digest or number, in words.
+    pub version: String,
+}
+
 /// Harbor names an image by the URL of its manifest.
 pub fn are_meant(name: &str) -> bool {
     name.contains("://")
@@ -30,11 +39,10 @@ pub fn are_meant(name: &str) -> bool {
 
 /// The manager has no code for this refusal, and its text is fixed in that release.
 pub fn is_refused_by_older_manager(error: &anyhow::Error) -> bool {
-    error.to_string().contains("a length, and a digest, entity tag or date")
+    error.root_cause().to_string().contains("a length, and a digest, entity tag or date")
 }
 
-/// The files, and the client that has asked their origin.
-pub async fn of(url: &str, choice: &Choice) -> Result<(Vec<File>, Rc<Origin>)> {
+pub async fn of(url: &str, choice: &Choice) -> Result<Listing> {
     let config = choice.peer.config_for_downloads()?;
     let (source, origin) =
         (Arc::new(Source::new(url, choice, headers(&choice.header)?, &config)?), source::origin(&config)?);
@@ -62,5 +70,16 @@ pub async fn of(url: &str, choice: &Choice) -> Result<(Vec<File>, Rc<Origin>)> {
         eprintln!("d7y: skipping {:?}: {why}", found.path);
     }
     ensure!(!files.is_empty(), "none of the files can be preheated; for a private file, use a signed URL");
-    Ok((files, Rc::new(origin)))
+    // The URL of a hub's file names its commit.
+    let is_at_hub = matches!(*source, Source::Hub(_) | Source::ModelScope(_));
+    let commit = listed[0].name.split(['/', '=', '&']).find(|part| is_commit(part) && is_at_hub);
+    let mut version = match (commit, files.as_slice()) {
+        (Some(commit), _) => format!("commit {commit}"),
+        (None, [only]) => only.reference.digest.map(|digest| digest.to_string()).unwrap_or_default(),
+        (None, all) => format!("{} files", all.len()),
+    };
+    if files.len() < listed.len() {
+        version = format!("{version}, without {} skipped file(s)", listed.len() - files.len());
+    }
+    Ok(Listing { files, origin: Rc::new(origin), version: version.trim_start_matches(", ").to_owned() })
 }

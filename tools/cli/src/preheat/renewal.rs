@@ -1,51 +1,48 @@
-//! Replaces a job of files whose signed URLs have expired. Only this command has the credentials to sign new ones.
+//! The signed URLs of one job's files. Only this command has the credentials to sign new ones.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
 use d7y_origin::{FileAccess, Origin, OriginError};
 use d7y_types::FileRef;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::files::File;
-use crate::manager::Api;
 
-/// The request that made a job of files, and the means to locate those again.
 pub struct Renewal {
-    request: Value,
     files: Vec<File>,
     origin: Rc<Origin>,
-    /// Later jobs get what is left of `--timeout`.
-    deadline: Instant,
 }
 
 impl Renewal {
-    pub fn new(request: &Value, files: Vec<File>, origin: &Rc<Origin>, timeout: Duration) -> Self {
-        Self { request: request.clone(), files, origin: origin.clone(), deadline: Instant::now() + timeout }
+    pub fn new(files: Vec<File>, origin: &Rc<Origin>) -> Self {
+        Self { files, origin: origin.clone() }
     }
 
-    /// Starts a job with new URLs if `job` has failed on a URL that the origin now refuses, and returns its number. Peers continue with
-    /// the bytes that they have.
-    pub async fn replace(&self, api: &Api, job: &Value) -> Result<Option<i64>> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        let Some(file) = failed_file(job).and_then(|number| self.files.get(number)) else { return Ok(None) };
-        let url = file.located.url();
-        if left < Duration::from_secs(1) || !self.is_refused(&url.current()).await {
-            return Ok(None);
+    /// The files with their newest URLs.
+    pub fn references(&self) -> Vec<FileRef> {
+        self.files
+            .iter()
+            .map(|file| FileRef { url: file.located.url().current(), ..file.reference.clone() })
+            .collect()
+    }
+
+    /// True if `job` has failed on a URL that the origin now refuses, and a new one is accepted. All URLs are new then.
+    pub async fn would_help(&self, job: &Value) -> bool {
+        let Some(url) = failed_file(job).and_then(|number| Some(self.files.get(number)?.located.url()))
+        else {
+            return false;
+        };
+        if !self.is_refused(&url.current()).await {
+            return false;
         }
+        self.refresh().await;
+        !self.is_refused(&url.current()).await
+    }
+
+    pub async fn refresh(&self) {
         for file in &self.files {
             file.located.url().refresh().await;
         }
-        if self.is_refused(&url.current()).await {
-            return Ok(None);
-        }
-        let renewed = |file: &File| FileRef { url: file.located.url().current(), ..file.reference.clone() };
-        let mut request = self.request.clone();
-        request["args"]["files"] = json!(self.files.iter().map(renewed).collect::<Vec<_>>());
-        request["args"]["timeout"] = json!(u64::try_from(left.as_nanos()).unwrap_or(u64::MAX));
-        let made = api.post("/api/v1/jobs", &request).await.context("cannot renew the signed URLs")?;
-        Ok(made["id"].as_i64())
     }
 
     async fn is_refused(&self, url: &str) -> bool {
@@ -53,10 +50,10 @@ impl Renewal {
     }
 }
 
-/// The number of a file that has failed, if the job has run to its end. One that was cancelled or is overdue has unfinished placements.
+/// The number of a file that has failed, unless the job was cancelled or is overdue.
 fn failed_file(job: &Value) -> Option<usize> {
-    let placements = job["progress"]["placements"].as_array().filter(|_| job["state"] == "FAILURE")?;
-    let has_ended = placements.iter().all(|row| row["state"] == "done" || row["state"] == "failed");
-    let failed = placements.iter().find(|row| has_ended && row["state"] == "failed")?;
-    usize::try_from(failed["layer"].as_u64()?).ok()
+    let is_cancelled = job["note"].as_str().is_some_and(|note| note.starts_with("cancelled by"));
+    let has_failed = job["state"] == "FAILURE" && job["overdue"] != true && !is_cancelled;
+    let placements = job["progress"]["placements"].as_array().filter(|_| has_failed)?;
+    usize::try_from(placements.iter().find(|row| row["state"] == "failed")?["layer"].as_u64()?).ok()
 }

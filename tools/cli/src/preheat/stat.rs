@@ -13,8 +13,8 @@ use crate::manager::Api;
 const ROWS: usize = 50;
 /// Holders that a row names.
 const NAMED: usize = 3;
-const UNTIL: &str = "Preheated content does not expire. A peer keeps it until it needs the space (store.limit; least recently used \
-                     first), or until the image is removed from the node. Pinned content goes last. UNTIL shows the holder that will evict it first.";
+const UNTIL: &str = "A peer keeps preheated content for an hour, and then until it needs the space (store.limit; least recently used \
+                     first) or the image is removed from the node. UNTIL shows the holder that will evict it first.";
 
 pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
@@ -49,7 +49,8 @@ fn until(tenure: &Value) -> String {
     // A later time cannot be formatted.
     if let Some(end) = tenure["pinned_until"].as_u64().filter(|end| *end < 1 << 37) {
         let end = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(end));
-        return format!("its pin on {peer} ends at {end}");
+        let what = if tenure["kept"] == "preheated" { "keep time" } else { "pin" };
+        return format!("its {what} on {peer} ends at {end}");
     }
     let idle = Duration::from_secs(tenure["idle_seconds"].as_u64().unwrap_or_default());
     match (tenure["kept"].as_str(), tenure["room_bytes"].as_u64()) {

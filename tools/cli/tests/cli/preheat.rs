@@ -1,6 +1,8 @@
 //! `d7y preheat` against a manager, a scheduler and a node in this process.
 
+mod gate;
 mod later;
+mod manifests;
 mod not_shared;
 mod offline;
 mod public_files;

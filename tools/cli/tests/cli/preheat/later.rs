@@ -43,8 +43,8 @@ async fn named_and_counted_peers_get_an_image_and_stat_says_who_has_it() {
 
     site.until(&["stat"], |rows| rows[0]["holders"] == json!(["node-other"]) && rows[1]["whole"] == 2).await;
     assert_eq!(site.json(&["stat", &counted]).as_array().unwrap().len(), 1);
-    site.until(&["stat", &named], |rows| rows[0]["tenures"][0]["kept"] == "cached").await;
-    site.check(&["stat", &named], 0, &["node-other receives", "until it needs the space"]);
+    site.until(&["stat", &named], |rows| rows[0]["tenures"][0]["kept"] == "preheated").await;
+    site.check(&["stat", &named], 0, &["its keep time on node-other ends at"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,6 +82,7 @@ async fn a_preheat_is_pinned_until_its_pin_is_ended() {
     site.check(&["stat"], 0, &["its pin on node- ends at"]);
     site.check(&pin("0s"), 0, &["done"]);
     site.until(&["stat"], |rows| rows[0]["tenures"][0]["kept"] == "cached").await;
+    site.check(&["stat"], 0, &["node- receives", "until it needs the space"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,137 @@
+//! The arguments of `d7y preheat`.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use d7y_command::output::Form;
+
+use crate::manager::At;
+use crate::source::args::Choice;
+
+/// The manager gives a job no more.
+const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Arguments that a job which is there already has.
+const OF_NEW_JOBS: [&str; 11] = [
+    "filename",
+    "selector",
+    "min_share",
+    "pin_until",
+    "images",
+    "platform",
+    "scope",
+    "count",
+    "ips",
+    "cluster",
+    "schedule",
+];
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Images, with a tag or digest, or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://. `stat [NAME]` shows what
+    /// was preheated, and which peers have it now. `rm NAME...` removes content from all peers, unless it is in use
+    #[arg(value_name = "IMAGE", required_unless_present_any = ["cancel", "retry", "filename"])]
+    pub images: Vec<String>,
+    /// Kubernetes manifests whose images and model volumes are preheated, each on the nodes that its pod may run on. A file, a directory,
+    /// or - for standard input. Can be repeated
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["schedule", "ips"])]
+    pub filename: Vec<PathBuf>,
+    /// Cancel this job. Peers keep what they have downloaded
+    #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS, conflicts_with = "retry")]
+    pub cancel: Option<i64>,
+    /// Preheat again on the peers that this failed job did not finish or reach
+    #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS)]
+    pub retry: Option<i64>,
+    /// Preheat on this cron schedule in UTC, such as '0 3 * * *', instead of now. With a * in the tag, each run preheats the new tags that match. `d7y schedule` lists and deletes schedules
+    #[arg(long, value_name = "CRON", conflicts_with = "username")]
+    pub schedule: Option<String>,
+    /// Platform of the images for all peers, such as linux/arm64. Can be repeated. Default: each node's own, and for a seed those of
+    /// the nodes
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Vec<String>,
+    /// Peers to preheat: single-seed, all-seeds, all-peers, or a share of the nodes such as 25%. Default: all-peers with -f, --selector
+    /// or --min-share, and otherwise single-seed
+    #[arg(long)]
+    pub scope: Option<String>,
+    /// Labels that the nodes must have, as for kubectl, such as 'gpu=true,zone in (a,b)'
+    #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "ips", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub selector: Option<String>,
+    /// Number of nodes to preheat, or of seeds with --scope all-seeds
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub count: Option<u32>,
+    /// Addresses or names of the peers to preheat, separated by commas
+    #[arg(long, value_name = "IP", visible_alias = "peers", value_delimiter = ',', conflicts_with_all = ["scope", "count"])]
+    pub ips: Vec<String>,
+    /// Share of the selected nodes that must have all of the content, such as 90%; offline nodes count as not reached. Default: every
+    /// connected node, and at least one
+    #[arg(long, value_name = "PERCENT", value_parser = percent, conflicts_with = "schedule")]
+    pub min_share: Option<u32>,
+    /// Have peers evict the content last until this time, such as 2030-01-31T18:00:00Z, or for a duration such as 48h. At most 30 days.
+    /// 0s ends an earlier pin
+    #[arg(long, value_name = "TIME", conflicts_with = "schedule")]
+    pub pin_until: Option<String>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Form::Text)]
+    pub output: Form,
+    /// Wait until the jobs have ended. With --wait=false, only start them and print their ids
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = clap::ArgAction::Set)]
+    pub wait: bool,
+    /// Time limit, at most a week. The exit code is 3 if it is exceeded
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = timeout)]
+    pub timeout: Duration,
+    /// Cluster to preheat in. Can be repeated. Default: all clusters that have a scheduler
+    #[arg(long)]
+    pub cluster: Vec<String>,
+    #[command(flatten)]
+    pub manager: At,
+    /// Registry user for private images. Needs --password-stdin
+    #[arg(long, value_name = "NAME", requires = "password_stdin")]
+    pub username: Option<String>,
+    /// Read the registry's password from standard input
+    #[arg(long, requires = "username")]
+    pub password_stdin: bool,
+    #[command(flatten, next_help_heading = "Files")]
+    pub choice: Choice,
+}
+
+impl Args {
+    /// Manifests, labels and shares are about nodes, and a single seed is none.
+    pub fn scope(&self) -> &str {
+        let is_for_nodes = !self.filename.is_empty() || self.selector.is_some() || self.min_share.is_some();
+        self.scope.as_deref().unwrap_or(if is_for_nodes { "all-peers" } else { "single-seed" })
+    }
+
+    pub fn platforms(&self) -> Option<String> {
+        (!self.platform.is_empty()).then(|| self.platform.join(","))
+    }
+
+    /// Reads the registry's password from standard input.
+    pub fn password(&self) -> Result<Option<String>> {
+        if !self.password_stdin {
+            return Ok(None);
+        }
+        ensure!(
+            !self.filename.iter().any(|file| file == Path::new("-")),
+            "-f - and --password-stdin both read standard input; write the manifests to a file"
+        );
+        let mut password = String::new();
+        std::io::stdin().read_to_string(&mut password).context("cannot read the password")?;
+        let password =
+            d7y_chassis::config::secret_in(&password).context("the password on standard input is empty")?;
+        Ok(Some(password.to_owned()))
+    }
+}
+
+fn percent(text: &str) -> Result<u32, &'static str> {
+    let number = text.strip_suffix('%').and_then(|number| number.parse().ok());
+    number.filter(|percent| (1..=100).contains(percent)).ok_or("write a percentage from 1% to 100%")
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    let timeout = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    match timeout.is_zero() || timeout > MAX_TIMEOUT {
+        true => Err("must be more than 0s and at most 7days".to_owned()),
+        false => Ok(timeout),
+    }
+}

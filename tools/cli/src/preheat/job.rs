@@ -1,0 +1,148 @@
+//! [`Job`]: one job at the manager, as this command last saw it.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+/// A job's content, in words for people.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Label {
+    /// With `#` and a number if its source has several jobs.
+    pub name: String,
+    pub source: String,
+    /// Of files: their commit or digest. The manager knows those of images.
+    pub version: String,
+    pub selector: String,
+}
+
+pub struct Job {
+    pub label: Label,
+    pub id: i64,
+    /// The manager's last answer.
+    pub answer: Value,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Running,
+    Done,
+    Failed,
+    /// It has failed because its time was over.
+    Overdue,
+}
+
+/// The sums of a job's placements.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub bytes_done: u64,
+    /// A layer whose index is not known yet counts with its size in the registry.
+    pub bytes_total: u64,
+    pub peers_done: usize,
+    pub peers: usize,
+    /// Names of the peers in the job's scope on which it never began.
+    pub missed: Vec<String>,
+}
+
+impl Label {
+    pub fn of(name: &str) -> Self {
+        Self { name: name.to_owned(), source: name.to_owned(), ..Self::default() }
+    }
+}
+
+impl Job {
+    /// `made` is the manager's answer to the job's creation.
+    pub fn new(label: Label, made: &Value) -> Result<Self> {
+        let id = made["id"].as_i64().context("the manager's response has no job id")?;
+        Ok(Self { label, id, answer: made.clone() })
+    }
+
+    pub fn path(&self) -> String {
+        format!("/api/v1/jobs/{}", self.id)
+    }
+
+    pub fn state(&self) -> State {
+        match self.answer["state"].as_str() {
+            Some("SUCCESS") => State::Done,
+            Some("FAILURE") if self.answer["overdue"] == true => State::Overdue,
+            Some("FAILURE") => State::Failed,
+            _ => State::Running,
+        }
+    }
+
+    pub fn note(&self) -> &str {
+        text(&self.answer["note"])
+    }
+
+    pub fn is_removal(&self) -> bool {
+        self.answer["type"] == "delete_task"
+    }
+
+    pub fn placements(&self) -> &[Value] {
+        items(&self.answer["progress"]["placements"])
+    }
+
+    /// The layer or file of a placement.
+    pub fn task_of(&self, placement: &Value) -> &Value {
+        let number = placement["layer"].as_u64().and_then(|number| usize::try_from(number).ok());
+        &self.answer["progress"]["layers"][number.unwrap_or(usize::MAX)]
+    }
+
+    pub fn totals(&self) -> Totals {
+        let (mut totals, mut peers) = (Totals::default(), BTreeMap::new());
+        for row in self.placements() {
+            let done = row["bytes_done"].as_u64().unwrap_or(0);
+            let total = row["bytes_total"].as_u64().filter(|total| *total > 0);
+            totals.bytes_done += done;
+            totals.bytes_total += total.or(self.task_of(row)["size"].as_u64()).unwrap_or(0).max(done);
+            let peer = (row["scheduler_cluster_id"].as_i64(), text(&row["peer"]));
+            *peers.entry(peer).or_insert(true) &= row["state"] == "done";
+        }
+        (totals.peers, totals.peers_done) = (peers.len(), peers.values().filter(|done| **done).count());
+        let missed = items(&self.answer["progress"]["missed"]).iter();
+        Totals { missed: missed.map(|row| text(&row["peer"]).to_owned()).collect(), ..totals }
+    }
+}
+
+impl State {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Overdue => "overdue",
+        }
+    }
+}
+
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_peer_is_done_when_all_its_layers_are() {
+        let row = |peer: &str, layer: u32, state: &str, done: u64, total: u64| json!({ "scheduler_cluster_id": 1, "peer": peer, "layer": layer, "state": state, "bytes_done": done, "bytes_total": total });
+        let placements = [
+            row("a", 0, "done", 10, 10),
+            row("a", 1, "done", 5, 5),
+            row("b", 0, "done", 10, 10),
+            row("b", 1, "fetching", 3, 0),
+        ];
+        let progress = json!({ "layers": [{ "size": 8 }, { "size": 7 }], "placements": placements });
+        let job = Job::new(Label::default(), &json!({ "id": 1, "state": "PENDING", "progress": progress }))
+            .unwrap();
+        let expected =
+            Totals { bytes_done: 28, bytes_total: 32, peers_done: 1, peers: 2, missed: Vec::new() };
+        assert_eq!((job.state(), job.totals()), (State::Running, expected));
+    }
+}

@@ -1,0 +1,237 @@
+//! The result of a command: a row and a note for each job, a last line that says what is where, and the exit code.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use d7y_command::output::Form;
+use d7y_command::table::amount;
+use serde_json::{Value, json};
+
+use super::job::{Job, State, items, text};
+
+/// Exit code when all that was missing is time.
+const OVERDUE: u8 = 3;
+/// Peers that one line names.
+const NAMED: usize = 10;
+
+/// `cold` counts the parts of the manifests that have no job.
+pub fn print(jobs: &[Job], cold: usize, form: Form) -> Result<ExitCode> {
+    let mut table = format!("{:<8} {:>7} {:>10}  IMAGE\n", "STATE", "PEERS", "BYTES");
+    for job in jobs {
+        let (totals, state) = (job.totals(), job.state().word());
+        let peers = format!("{}/{}", totals.peers_done, totals.peers + totals.missed.len());
+        table += &format!("{state:<8} {peers:>7} {:>10}  {}\n", amount(totals.bytes_done), job.label.name);
+    }
+    form.print(&jobs.iter().map(value).collect(), &table)?;
+    for job in jobs {
+        notes(job).iter().for_each(|note| eprintln!("d7y: {}: {note}", job.label.name));
+    }
+    match form {
+        Form::Text => println!("{}", last_line(jobs, cold)),
+        Form::Json | Form::Yaml => eprintln!("{}", last_line(jobs, cold)),
+    }
+    let all = |states: &[State]| cold == 0 && jobs.iter().all(|job| states.contains(&job.state()));
+    Ok(match (all(&[State::Done]), all(&[State::Done, State::Overdue])) {
+        (true, _) => ExitCode::SUCCESS,
+        (false, true) => ExitCode::from(OVERDUE),
+        (false, false) => ExitCode::FAILURE,
+    })
+}
+
+fn value(job: &Job) -> Value {
+    let totals = job.totals();
+    json!({
+        "id": job.id,
+        "image": job.label.name,
+        "state": job.state().word(),
+        "peers": totals.peers,
+        "peers_done": totals.peers_done,
+        "missed": totals.missed,
+        "bytes_done": totals.bytes_done,
+        "note": job.note(),
+        "selector": job.label.selector,
+        "version": version(job),
+        "platforms": job.answer["platforms"],
+        "holders": job.answer["holders"],
+    })
+}
+
+fn notes(job: &Job) -> Vec<String> {
+    let (note, id) = (job.note(), job.id);
+    let note = match job.state() {
+        State::Running => format!("job {id} continues in the manager; `d7y preheat --cancel {id}` stops it"),
+        State::Overdue => {
+            format!("{note}; peers keep what they have downloaded, so preheat again with a longer --timeout")
+        }
+        State::Failed if job.totals().peers > job.totals().peers_done || !job.totals().missed.is_empty() => {
+            format!("{note}; `d7y preheat --retry {id}` tries the rest again")
+        }
+        State::Failed | State::Done => note.to_owned(),
+    };
+    Some(note).filter(|note| !note.is_empty()).into_iter().chain(staying(job)).collect()
+}
+
+/// For a removal, a line for each reason why content stays.
+fn staying(job: &Job) -> Vec<String> {
+    let rows = job
+        .placements()
+        .iter()
+        .filter(|row| job.is_removal() && row["state"] == "done" && row["error"] != "");
+    let mut peers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for row in rows {
+        let names = peers.entry(text(&row["error"])).or_default();
+        names.push(text(&row["peer"]));
+        names.dedup();
+    }
+    let line = |(why, names): (&str, Vec<&str>)| {
+        let more =
+            if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
+        format!("stays on {}{more}: {why}", names[..names.len().min(NAMED)].join(", "))
+    };
+    peers.into_iter().map(line).collect()
+}
+
+/// Such as `Preheated: app:1 (linux/amd64 sha256:…) on 1 seed and no node. Kept for 1h.`
+fn last_line(jobs: &[Job], cold: usize) -> String {
+    // The jobs of one source count as the one that has reached the fewest peers.
+    let mut sources: Vec<&Job> = Vec::new();
+    for job in jobs {
+        let rank = |job: &Job| (job.state() == State::Done, job.totals().peers_done);
+        let is_same = |known: &&mut &Job| {
+            (&known.label.source, &known.label.selector) == (&job.label.source, &job.label.selector)
+        };
+        match sources.iter_mut().find(is_same) {
+            Some(known) if rank(job) < rank(known) => *known = job,
+            Some(_) => {}
+            None => sources.push(job),
+        }
+    }
+    let is_removal = jobs.iter().all(Job::is_removal);
+    let (done, others): (Vec<&Job>, Vec<&Job>) = sources.iter().partition(|job| job.state() == State::Done);
+    let mut others = Vec::from_iter(others.iter().map(|job| {
+        let holders = &job.answer["holders"];
+        match holders["seeds"].as_u64() > Some(0) || holders["nodes"].as_u64() > Some(0) {
+            true => format!("{}, only {}", what(job), place(job)),
+            false => what(job),
+        }
+    }));
+    others.extend((cold > 0).then(|| format!("{} of the manifests", counted(cold as u64, "part"))));
+    let places = done.chunk_by(|one, other| place(one) == place(other));
+    let places = places.map(|jobs| {
+        format!("{} {}", Vec::from_iter(jobs.iter().map(|job| what(job))).join(", "), place(jobs[0]))
+    });
+    let (success, failure) =
+        if is_removal { ("Removed", "Not removed") } else { ("Preheated", "Not preheated") };
+    let sentences = [
+        (!others.is_empty()).then(|| format!("{failure}: {}.", others.join("; "))),
+        (!done.is_empty()).then(|| format!("{success}: {}.", Vec::from_iter(places).join("; "))),
+        if is_removal { Some(freed(jobs)) } else { retention(&done) },
+    ];
+    Vec::from_iter(sentences.into_iter().flatten()).join(" ")
+}
+
+fn what(job: &Job) -> String {
+    match version(job).as_str() {
+        "" => job.label.source.clone(),
+        version => format!("{} ({version})", job.label.source),
+    }
+}
+
+/// The digests of an image with their platforms, or the commit of a model.
+fn version(job: &Job) -> String {
+    let entry =
+        |it: &Value| format!("{} {}", text(&it["platform"]), text(&it["manifest"])).trim_start().to_owned();
+    match items(&job.answer["platforms"]) {
+        [] if job.answer["args"]["type"] == "file" => job.label.version.clone(),
+        [] => text(&job.answer["manifest"]).to_owned(),
+        platforms => Vec::from_iter(platforms.iter().map(entry)).join(", "),
+    }
+}
+
+fn place(job: &Job) -> String {
+    let (holders, word) = (&job.answer["holders"], if job.is_removal() { "from" } else { "on" });
+    let (Some(seeds), Some(nodes)) = (holders["seeds"].as_u64(), holders["nodes"].as_u64()) else {
+        let peers = counted(job.totals().peers_done as u64, "peer");
+        return format!("{word} {peers}, by finished downloads that this older manager cannot check again");
+    };
+    let selector = Some(&job.label.selector).filter(|selector| !selector.is_empty());
+    let selector = selector.map(|selector| format!(" with {selector}")).unwrap_or_default();
+    format!("{word} {} and {}{selector}", counted(seeds, "seed"), counted(nodes, "node"))
+}
+
+fn retention(done: &[&Job]) -> Option<String> {
+    let first = &done.first()?.answer;
+    let seconds = first["keep_seconds"].as_u64().filter(|seconds| *seconds > 0)?;
+    let are_pinned =
+        done.iter().flat_map(|job| job.placements()).all(|row| row["state"] != "done" || row["error"] == "");
+    let pin = first["args"]["pin_until"]
+        .as_str()
+        .filter(|_| are_pinned)
+        .map(|end| format!(", and pinned until {end}"));
+    Some(format!(
+        "Kept for {}{}.",
+        humantime::format_duration(Duration::from_secs(seconds)),
+        pin.unwrap_or_default()
+    ))
+}
+
+fn freed(jobs: &[Job]) -> String {
+    let stays =
+        if jobs.iter().any(|job| !staying(job).is_empty()) { "; content that is in use stays" } else { "" };
+    format!("Freed {}{stays}.", amount(jobs.iter().map(|job| job.totals().bytes_done).sum()))
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    match count {
+        0 => format!("no {noun}"),
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::job::Label;
+    use super::*;
+
+    #[test]
+    fn last_line_says_what_is_where() {
+        let job = |name: &str, state: &str, holders: Value| {
+            let source = name.split('#').next().unwrap();
+            let label = Label { name: name.into(), version: "commit c".into(), ..Label::of(source) };
+            let (kind, platforms) = match source {
+                "model" => ("file", json!([])),
+                _ => ("image", json!([{ "platform": "linux/arm64", "manifest": "sha256:1" }])),
+            };
+            let answer = json!({ "id": 1, "state": state, "args": { "type": kind }, "platforms": platforms, "holders": holders, "keep_seconds": 3600 });
+            Job::new(label, &answer).unwrap()
+        };
+        let on = |seeds: u8, nodes: u8| json!({ "seeds": seeds, "nodes": nodes });
+        let table = [
+            (
+                vec![job("a", "SUCCESS", on(1, 0))],
+                0,
+                "Preheated: a (linux/arm64 sha256:1) on 1 seed and no node. Kept for 1h.",
+            ),
+            (
+                vec![
+                    job("a", "SUCCESS", on(2, 3)),
+                    job("model#1", "SUCCESS", on(2, 3)),
+                    job("model#2", "SUCCESS", on(2, 3)),
+                ],
+                0,
+                "Preheated: a (linux/arm64 sha256:1), model (commit c) on 2 seeds and 3 nodes. Kept for 1h.",
+            ),
+            (
+                vec![job("model#1", "SUCCESS", on(1, 2)), job("model#2", "FAILURE", on(1, 1))],
+                2,
+                "Not preheated: model (commit c), only on 1 seed and 1 node; 2 parts of the manifests.",
+            ),
+        ];
+        for (jobs, cold, expected) in table {
+            assert_eq!(last_line(&jobs, cold), expected);
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! [`Request`]: the jobs of one command. All are planned before the first is created, and the manager judges them together.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+
+use super::args::Args;
+use super::files::{self, Listing};
+use super::job::{Job, Label};
+use super::renewal::Renewal;
+use super::wanted::{Wanted, Wishlist, shown};
+use crate::manager::{Api, Refused};
+use crate::source::args::{Choice, Purpose};
+
+/// A user can have no more pending jobs.
+const MAX_JOBS: usize = 1000;
+
+pub struct Request {
+    planned: Vec<Planned>,
+    /// The number of things that the manifests need and that have no job.
+    cold: usize,
+    /// Jobs that replace earlier ones get what is left of `--timeout`.
+    deadline: Instant,
+}
+
+struct Planned {
+    label: Label,
+    body: Value,
+    renewal: Option<Renewal>,
+}
+
+impl Request {
+    /// Lists the files of each source, and creates the jobs.
+    pub async fn start(
+        api: &Api,
+        args: &Args,
+        list: &Wishlist,
+        password: Option<&str>,
+    ) -> Result<(Self, Vec<Job>)> {
+        let request = Self::plan(args, list, password, Purpose::Preheat).await?;
+        match request.create(api, args.timeout).await {
+            Err(error) if files::is_refused_by_older_manager(&error) => {
+                let request = Self::plan(args, list, password, Purpose::PreheatAtOlderManager).await?;
+                request.create(api, args.timeout).await.map(|jobs| (request, jobs))
+            }
+            jobs => Ok((request, jobs?)),
+        }
+    }
+
+    /// For jobs that exist already.
+    pub fn none() -> Self {
+        Self { planned: Vec::new(), cold: 0, deadline: Instant::now() }
+    }
+
+    pub fn cold(&self) -> usize {
+        self.cold
+    }
+
+    /// If the job with this number has failed on an expired URL, signs all URLs again and returns a new job for each. Peers continue
+    /// with the bytes that they have.
+    pub async fn renew(&self, api: &Api, number: usize, job: &Value) -> Result<Option<Vec<Job>>> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        let Some(failed) = self.planned.get(number).and_then(|it| it.renewal.as_ref()) else {
+            return Ok(None);
+        };
+        if left < Duration::from_secs(1) || !failed.would_help(job).await {
+            return Ok(None);
+        }
+        for other in self.planned.iter().enumerate().filter(|(place, _)| *place != number) {
+            if let Some(renewal) = &other.1.renewal {
+                renewal.refresh().await;
+            }
+        }
+        self.create(api, left).await.map(Some).context("cannot renew the signed URLs")
+    }
+
+    async fn plan(args: &Args, list: &Wishlist, password: Option<&str>, purpose: Purpose) -> Result<Self> {
+        let (mut planned, mut cold) = (Vec::new(), list.cold);
+        for wanted in &list.wanted {
+            let jobs = jobs_for(args, wanted, password, purpose).await;
+            match jobs.with_context(|| format!("{} cannot be preheated", shown(&wanted.name))) {
+                Ok(jobs) => planned.extend(jobs),
+                Err(error) if wanted.is_from_manifest => {
+                    eprintln!("d7y: {error:#}");
+                    cold += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        ensure!(!planned.is_empty(), "nothing in the manifests can be preheated");
+        ensure!(planned.len() <= MAX_JOBS, "one command can have at most {MAX_JOBS} jobs; split it");
+        Ok(Self { planned, cold, deadline: Instant::now() + args.timeout })
+    }
+
+    /// Creates all jobs, or cancels those that it has created.
+    async fn create(&self, api: &Api, timeout: Duration) -> Result<Vec<Job>> {
+        let (id, mut jobs) = (format!("{:016x}", RandomState::new().hash_one(Instant::now())), Vec::new());
+        for (number, planned) in (1..).zip(&self.planned) {
+            let mut body = planned.body.clone();
+            body["request"] = json!({ "id": id, "jobs": self.planned.len(), "number": number });
+            body["args"]["timeout"] = json!(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
+            if let Some(renewal) = &planned.renewal {
+                body["args"]["files"] = json!(renewal.references());
+            }
+            if let Err(error) = add(api, &body, &planned.label, &mut jobs).await {
+                for job in &jobs {
+                    let _ = api.ask("DELETE", &job.path(), None).await;
+                }
+                return Err(error.context(format!("{} cannot be preheated", planned.label.name)));
+            }
+        }
+        Ok(jobs)
+    }
+}
+
+/// Starts the removal of each name. A source also gets jobs for the files that it has now, which a volume or `d7y get` may have cached.
+pub async fn remove(api: &Api, args: &Args, list: &Wishlist, password: Option<&str>) -> Result<Vec<Job>> {
+    let mut jobs = Vec::new();
+    for wanted in &list.wanted {
+        let (name, before) = (shown(&wanted.name), jobs.len());
+        let failed = || format!("{name} cannot be removed");
+        let removal = |mut body: Value| {
+            (body["type"], body["args"]["scope"]) =
+                (json!("delete_task"), json!(args.scope.as_deref().unwrap_or("all-peers")));
+            body["args"]["selector"] = json!(args.selector);
+            body
+        };
+        if wanted.is_files() && wanted.choice.include.is_empty() && wanted.choice.exclude.is_empty() {
+            let mut by_name = removal(body(args, wanted, &name, None));
+            by_name["args"]["type"] = json!("file");
+            match add(api, &by_name, &Label::of(&name), &mut jobs).await {
+                // No earlier job has this name.
+                Err(error) if error.downcast_ref().is_some_and(|it: &Refused| it.status == 409) => {}
+                added => added.with_context(failed)?,
+            }
+        }
+        match jobs_for(args, wanted, password, Purpose::Preheat).await {
+            Ok(planned) => {
+                for Planned { label, mut body, renewal } in planned {
+                    body["args"]["files"] = json!(renewal.map(|it| it.references()).unwrap_or_default());
+                    add(api, &removal(body), &label, &mut jobs).await.with_context(failed)?;
+                }
+            }
+            Err(error) if jobs.len() > before => {
+                eprintln!("d7y: removing only what was preheated as {name}: {error:#}")
+            }
+            Err(error) => return Err(error.context(failed())),
+        }
+    }
+    Ok(jobs)
+}
+
+/// Creates a job. An older manager ignores the arguments that it does not know, which is an error for those that decide the result.
+async fn add(api: &Api, body: &Value, label: &Label, jobs: &mut Vec<Job>) -> Result<()> {
+    let made = api.post("/api/v1/jobs", body).await?;
+    jobs.push(Job::new(label.clone(), &made)?);
+    for (key, flag) in
+        [("min_share", "--min-share"), ("pin_until", "--pin-until"), ("selector", "--selector and -f")]
+    {
+        if !body["args"][key].is_null() && made["args"][key].is_null() {
+            bail!("this manager is too old for {flag}; upgrade it");
+        }
+    }
+    Ok(())
+}
+
+async fn jobs_for(
+    args: &Args,
+    wanted: &Wanted,
+    password: Option<&str>,
+    purpose: Purpose,
+) -> Result<Vec<Planned>> {
+    let (name, choice) = (&wanted.name, &wanted.choice);
+    let label = |name: &str| Label { selector: wanted.shown_selector().to_owned(), ..Label::of(name) };
+    if !wanted.is_files() {
+        ensure!(!name.contains('*'), "a * in the tag needs --schedule, such as --schedule '* * * * *'");
+        ensure!(
+            wanted.is_from_manifest || (choice.include.is_empty() && choice.exclude.is_empty()),
+            "images and artifacts are preheated whole, without --include and --exclude"
+        );
+        return Ok(vec![Planned {
+            label: label(name),
+            body: body(args, wanted, name, password),
+            renewal: None,
+        }]);
+    }
+    let Listing { files, origin, version } = files::of(name, &Choice { purpose, ..choice.clone() }).await?;
+    let (source, jobs, mut files) = (shown(name), files.len().div_ceil(files::PER_JOB), files.into_iter());
+    let job = |number| {
+        let name = if jobs > 1 { format!("{source}#{number}") } else { source.clone() };
+        let mut body = body(args, wanted, &name, None);
+        body["args"]["type"] = json!("file");
+        let renewal = Renewal::new(files.by_ref().take(files::PER_JOB).collect(), &origin);
+        let label = Label { source: source.clone(), version: version.clone(), ..label(&name) };
+        Planned { label, body, renewal: Some(renewal) }
+    };
+    Ok((1..=jobs).map(job).collect())
+}
+
+fn body(args: &Args, wanted: &Wanted, name: &str, password: Option<&str>) -> Value {
+    json!({
+        "type": "preheat",
+        "args": {
+            "type": "image",
+            "url": name,
+            "platform": args.platforms(),
+            "scope": args.scope(),
+            "selector": Some(&wanted.selector).filter(|selector| !selector.is_empty()),
+            "count": args.count,
+            "ips": args.ips,
+            "min_share": args.min_share,
+            "pin_until": args.pin_until,
+            "timeout": u64::try_from(args.timeout.as_nanos()).unwrap_or(u64::MAX),
+            "username": args.username.as_ref().filter(|_| password.is_some()),
+            "password": password,
+        },
+        "clusters": args.cluster,
+    })
+}
