@@ -19,6 +19,8 @@ const LIFE_LIMITS: (Duration, Duration) = (Duration::from_secs(3), Duration::fro
 /// The configuration key of the database's place.
 pub(crate) const DIRECTORY: &str = "directory";
 pub(crate) const MIN_PASSWORD_CHARS: usize = 8;
+/// Each image of a cluster's list is a job for every wave of new nodes.
+pub(crate) const MAX_WARM_UP_IMAGES: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -45,6 +47,7 @@ pub struct Config {
     pub pending_pods: PendingPodsConfig,
     /// Startup taints of Kubernetes Nodes. The Helm chart sets these keys.
     pub new_nodes: NewNodesConfig,
+    pub warm_up: WarmUpConfig,
     pub hub: HubConfig,
     pub hosts: HostsConfig,
     /// Authentication between the cluster's daemons.
@@ -106,7 +109,7 @@ pub struct KeepAliveConfig {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct DiscoveryConfig {
-    /// Interval at which peers refresh their list of schedulers and seeds.
+    /// Interval at which peers refresh their list of schedulers and seeds, and at which the manager looks for nodes that lack a warm-up image.
     pub refresh: HumanDuration,
 }
 
@@ -158,6 +161,14 @@ pub struct NewNodesConfig {
     pub hold: bool,
     /// Labels of the Nodes that get an agent. Each entry is `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`.
     pub selector: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, JsonSchema, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct WarmUpConfig {
+    /// File with up to 32 images, one on each line. They replace the default cluster's warm-up list at each start, and when the file
+    /// changes. An empty file leaves the list as it is. The Helm chart sets this key.
+    pub images_file: Option<PathBuf>,
 }
 
 impl Default for NewNodesConfig {
@@ -227,6 +238,7 @@ impl Default for Config {
             jobs: JobsConfig::default(),
             pending_pods: PendingPodsConfig::default(),
             new_nodes: NewNodesConfig::default(),
+            warm_up: WarmUpConfig::default(),
             hub: HubConfig::default(),
             hosts: HostsConfig::default(),
             cluster: ClusterConfig::default(),

@@ -64,7 +64,7 @@ pub use clock::Clock;
 use config::DIRECTORY;
 pub use config::{
     Config, DatabaseConfig, DiscoveryConfig, HostsConfig, HubConfig, JobsConfig, KeepAliveConfig,
-    ListenConfig, NewNodesConfig, PeersConfig, PendingPodsConfig, RestConfig, SecretsConfig,
+    ListenConfig, NewNodesConfig, PeersConfig, PendingPodsConfig, RestConfig, SecretsConfig, WarmUpConfig,
 };
 pub use daemon::{COPY_FROM_SQLITE, DAEMON, RESET_ROOT_PASSWORD};
 pub use groups::GroupMapping;
@@ -168,7 +168,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         pulse: pulse::Pulse::default(),
         _lock: lock,
     });
-    take_up(&manager, tasks).await?;
+    take_up(&manager, &config.warm_up, tasks).await?;
     // Before anybody is answered: who finds the manager healthy can log in.
     let first_password = secrets::first_user(&manager.db, &config).await?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], manager.about.registry.clone(), health);
@@ -189,7 +189,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
 }
 
 /// Goes on from what the database has, beside whichever replicas use it.
-async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
+async fn take_up(manager: &Arc<Manager>, warm_up: &WarmUpConfig, tasks: &Tasks) -> Result<(), DbError> {
     let Manager { db, clock, .. } = &**manager;
     match db.is_shared() {
         true => db.agree_on_key(&manager.vault).await?,
@@ -199,9 +199,19 @@ async fn take_up(manager: &Arc<Manager>, tasks: &Tasks) -> Result<(), DbError> {
     clock.join(db.join_clock(clock.wall()).await?);
     db.default_cluster(clock.wall()).await?;
     manager.issuing.list_revoked(db).await?;
+    keep_nodes_warm(tasks, manager.clone(), warm_up).await;
     let manager = manager.clone();
     keep(tasks, "pulse", tasks.shutdown().stopping(), async move { manager.keep_pulse().await });
     Ok(())
+}
+
+/// The configured list is applied before the first node can ask for it.
+async fn keep_nodes_warm(tasks: &Tasks, manager: Arc<Manager>, config: &WarmUpConfig) {
+    if let Some(file) = config.images_file.clone() {
+        let list = preheat::WarmUpList::open(manager.clone(), file).await;
+        keep(tasks, "warm-up list", tasks.shutdown().closing(), list.watch());
+    }
+    keep(tasks, "warm nodes", tasks.shutdown().closing(), async move { manager.keep_warm().await });
 }
 
 async fn open(address: SocketAddr, key: &'static str) -> Result<(TcpListener, SocketAddr), BindError> {

@@ -1,4 +1,4 @@
-//! Nodes that warm up, and the waves in which they share jobs.
+//! Nodes that warm up, and the waves in which they share jobs. Also the jobs that keep them warm.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use sea_orm::{
 
 use crate::database::{Database, DbError, Timestamp};
 use crate::entity::warm_up::{Column, Entity, Model};
-use crate::entity::{peer, placement};
+use crate::entity::{job, peer, placement};
 use crate::offline;
 
 /// Far longer than a node waits.
@@ -80,6 +80,21 @@ impl Database {
             .filter(placement::Column::Peer.eq(node.peer.as_str()));
         Ok(rows.all(&self.connection).await?)
     }
+
+    /// The newest jobs whose causes begin with `series`, the newest first.
+    pub async fn jobs_of_series(&self, series: &str, most: u64) -> Result<Vec<job::Model>, DbError> {
+        Ok(jobs_of(series).limit(most).all(&self.connection).await?)
+    }
+
+    /// The id of the newest of those jobs that knows its layers.
+    pub async fn last_resolved_job(&self, series: &str) -> Result<Option<i64>, DbError> {
+        let resolved = jobs_of(series).filter(job::Column::Manifest.is_not_null());
+        Ok(resolved.select_only().column(job::Column::Id).into_tuple().one(&self.connection).await?)
+    }
+}
+
+fn jobs_of(series: &str) -> sea_orm::Select<job::Entity> {
+    job::Entity::find().filter(job::Column::Cause.starts_with(series)).order_by_desc(job::Column::Id)
 }
 
 /// Without those that have left their scheduler.

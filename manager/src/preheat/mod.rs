@@ -34,4 +34,4 @@ pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, RequestPart, pin_end};
 pub(crate) use resolve::Reader;
 pub(crate) use schedules::{MAX_CRON_BYTES, next_time};
 pub(crate) use tags::fits;
-pub(crate) use warm_up::WarmUps;
+pub(crate) use warm_up::{WarmUpList, WarmUps};

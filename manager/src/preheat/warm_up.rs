@@ -3,12 +3,20 @@
 //! A node asks again and again, and each question takes the next step from the rows, at whichever manager. Nodes that wait together
 //! become a *wave*, and a wave has one job for each image: five hundred nodes that join at once are a few waves, whose nodes
 //! trade with each other. A node hears of its own layers alone, and so does not wait for the slowest of its wave.
+//!
+//! `keep` gives the images to all other nodes that lack them, as often as `refill` allows. `holdings` says what nodes have now, and
+//! `list` reads the images from the configuration.
+
+mod holdings;
+mod keep;
+mod list;
+mod refill;
 
 use std::time::Duration;
 
 use d7y_identity::{Caller, Component};
 use d7y_manager_db::entity::{cluster, warm_up};
-use d7y_manager_db::{Caused, DbError, JobState, Placement, PlacementState, Timestamp};
+use d7y_manager_db::{Caused, DbError, JobState, Kind, Placement, PlacementState, Timestamp};
 use d7y_origin::image::Platform;
 use d7y_proto::manager as wire;
 use d7y_proto::manager::warm_up_image::State;
@@ -16,6 +24,8 @@ use d7y_proto::manager::warm_ups_server;
 use d7y_types::Sha256Digest;
 use tonic::{Request, Response, Status};
 
+use self::holdings::Holdings;
+pub(crate) use self::list::WarmUpList;
 use super::order::{Unwished, Wish, switched_off};
 use super::request::{MAX_PLATFORM_BYTES, PreheatArgs};
 use crate::auth::reach::Reach;
@@ -108,7 +118,46 @@ impl Manager {
                 None => self.begin_for_wave(&node, wave, image).await?,
             });
         }
+        self.confirm(&node, wave, &mut report).await?;
         Ok(report)
+    }
+
+    /// A finished job does not show that the node still has the image. The schedulers are asked only once nothing is pending,
+    /// because each of their answers lists all nodes.
+    async fn confirm(
+        &self,
+        node: &warm_up::Model,
+        wave: i64,
+        report: &mut [wire::WarmUpImage],
+    ) -> Result<(), DbError> {
+        let has = |state| report.iter().any(|image| image.state() == state);
+        let (has_pending, has_failed) = (has(State::Pending), has(State::Failed));
+        for image in report.iter_mut().filter(|image| image.state() == State::Done) {
+            if has_pending {
+                *image = said(&image.image, State::Pending, "downloaded; waiting for the other images");
+            } else if let Some(why) = self.doubt(node, cause(node.cluster_id, wave, &image.image)).await? {
+                // `keep` fetches it again. That is worth the wait only if the warm-up can still succeed.
+                *image = said(&image.image, if has_failed { State::Failed } else { State::Pending }, &why);
+            }
+        }
+        Ok(())
+    }
+
+    /// The reason why the node does not count as having the image of this cause's job, if there is one.
+    async fn doubt(&self, node: &warm_up::Model, cause: String) -> Result<Option<String>, DbError> {
+        let Some(job) = self.db.jobs_caused_by(&[cause]).await?.pop() else {
+            return Ok(Some("its job was deleted".to_owned()));
+        };
+        let mut schedulers = self.alive(Kind::Scheduler).await?;
+        schedulers.retain(|scheduler| scheduler.cluster_id == node.cluster_id);
+        let surveyed = self.survey.clusters();
+        let peer = surveyed.get(&node.cluster_id).and_then(|cluster| cluster.peer(&node.peer));
+        let wants_blobs = peer.and_then(|(peer, _)| peer.vitals.as_ref()).is_some_and(|it| it.wants_blobs);
+        Ok(match Holdings::ask(&self.survey, &schedulers, &self.db.layers(job.id).await?).await {
+            Ok(holdings) if holdings.has_all(&node.peer, wants_blobs) => None,
+            Ok(_) => Some("downloaded, but the node does not report all of its layers".to_owned()),
+            Err(why) => Some(format!("downloaded, but cannot be checked: {why}")),
+        })
     }
 
     /// The row of this attempt, or why it has none yet. A new attempt stays in a wave that is still at work for the node.
@@ -191,6 +240,12 @@ impl Manager {
 
 fn cause(cluster: i64, wave: i64, image: &str) -> String {
     format!("{CAUSE}{cluster} {wave} {}", Sha256Digest::of_fields([image.to_owned()]).to_hex())
+}
+
+/// The wave in a [`cause`], if that is of this cluster and image.
+fn wave_of(text: &str, cluster: i64, image: &str) -> Option<i64> {
+    let wave = text.rsplit(' ').nth(1)?.parse().ok()?;
+    (cause(cluster, wave, image) == text).then_some(wave)
 }
 
 /// Of a job on the node that has these rows.

@@ -19,13 +19,13 @@ use super::error::ApiError;
 use super::listing::{Listed, Listing};
 use super::pages::{Paged, time};
 use super::versions::{IfMatch, Shown, Tagged};
+use crate::config::MAX_WARM_UP_IMAGES;
 use crate::manager::App;
 use crate::searcher::{Scopes, Whereabouts};
 use crate::settings::{self, Of};
 
 const MAX_NAME_CHARS: usize = 64;
 const MAX_BIO_CHARS: usize = 1024;
-const MAX_WARM_UP_IMAGES: usize = 32;
 
 /// A cluster: schedulers, seeds and nodes that share data.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use d7y_identity::{Component, Identity, Web};
 use d7y_proto::manager::WarmUpRequest;
+use d7y_proto::manager::warm_up_image::State;
 use d7y_proto::manager::warm_ups_client::WarmUpsClient;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -137,11 +138,76 @@ async fn a_node_takes_its_clusters_images_and_is_released_unless_it_is_to_be_hel
     };
     set(1).await;
     check("node-", &["--timeout", "2m"], 0, "has the 1 image(s) of cluster default", RELEASED).await;
-    assert_eq!([site.has("", &layer), site.has("other", &layer)], [true, false]);
+    assert!(site.has("", &layer));
     check("stranger", &["--timeout", "1s"], 0, "timed out after 1s", RELEASED).await;
     check("stranger", &["--timeout", "1s", "--on-failure", "hold"], 3, "timed out after 1s", HELD).await;
     set(2).await;
     check("node-other", &["--timeout", "2m", "--on-failure", "hold"], 1, "has no image 2 in app", HELD).await;
+}
+
+/// Waits until the manager's jobs are these, each as its state, its image and its description.
+async fn await_jobs(site: &Site, expected: &[String]) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let mut jobs = Vec::new();
+        for job in send(site.rest, "GET", "jobs", "").await.as_array().unwrap() {
+            jobs.push(format!("{} {} {}", job["state"], job["args"]["url"], job["bio"]).replace('"', ""));
+        }
+        jobs.sort();
+        if jobs == expected {
+            return;
+        }
+        assert!(Instant::now() < deadline && jobs.len() <= expected.len(), "{jobs:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_configured_list_reaches_only_the_nodes_that_lack_it() {
+    let (registry, layer) = registry_with_app().await;
+    let (file, image) = (tempfile::NamedTempFile::new().unwrap(), format!("{}/app:1", registry.host()));
+    std::fs::write(&file, "not an image\n").unwrap();
+    let site = Site::alone_with(|config| {
+        config.warm_up.images_file = Some(file.path().to_owned());
+        config.discovery.refresh = HumanDuration::from_millis(200);
+    })
+    .await;
+    site.populate("").await;
+    std::fs::write(&file, &image).unwrap();
+    let job = format!("SUCCESS {image} warm-up list for 1 node(s)");
+    await_jobs(&site, std::slice::from_ref(&job)).await;
+    assert!(site.has("", &layer));
+    site.add_node("", "late").await;
+    await_jobs(&site, &[job.clone(), job]).await;
+    assert!(site.has("late", &layer));
+
+    let replaced = Site::alone_with(|config| config.warm_up.images_file = Some(file.path().to_owned())).await;
+    assert_eq!(send(replaced.rest, "GET", "clusters/1", "").await["warm_up"], json!([image]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_finished_job_does_not_count_after_the_node_has_lost_the_image() {
+    let (registry, _) = registry_with_app().await;
+    let (site, image) = (Site::start().await, format!("{}/app:1", registry.host()));
+    send(site.rest, "PATCH", "clusters/1", &json!({ "warm_up": [image] }).to_string()).await;
+    let channel = d7y_manager_client::connect(&site.grpc.to_string(), &Identity::unencrypted("node-")).await;
+    let mut client = WarmUpsClient::new(channel.unwrap());
+    let (cluster, platform) = ("default".into(), d7y_origin::image::Platform::own().to_string());
+    let request = WarmUpRequest { cluster, peer_id: "node-".into(), platform, attempt: 1 };
+    let mut await_state = async |state: State| {
+        let deadline = Instant::now() + Duration::from_secs(120);
+        loop {
+            let image = client.warm_up(request.clone()).await.unwrap().into_inner().images.remove(0);
+            if image.state() == state {
+                return image.note;
+            }
+            assert!(Instant::now() < deadline, "{image:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    await_state(State::Done).await;
+    site.check(&["rm", &image], 0, &[]);
+    assert!(await_state(State::Pending).await.contains("does not report all of its layers"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
