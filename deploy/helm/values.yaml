@@ -161,7 +161,8 @@ warmUp:
   # The manager taints each new node until d7y works there, so that its first pods start lazily. Without d7y, it opens after 2 minutes.
   # Not with gossip or in mirror mode. For an older Karpenter, see the guide.
   holdNewNodes: true
-  # Images that each node downloads before its startup taint is removed, in host mode. If empty, the manager's list stays as it is.
+  # Images that the manager keeps on every node, in host mode. A new node downloads them before its startup taint is removed.
+  # If empty, the manager's list stays as it is.
   images: []
   taint: startup-taint.cluster-autoscaler.kubernetes.io/d7y
   # The taint is removed after this time, even if the node is not ready. With gossip, that needs a running agent.

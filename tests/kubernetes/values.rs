@@ -154,12 +154,21 @@ fn rendered_jobs_survive_no_hooks_and_are_renamed_when_they_change() {
         let rendered = helm(&program, "template d7y --no-hooks", &format!("{EVERYTHING},{values}")).unwrap();
         let jobs = objects(&rendered, "Job");
         let phases: Vec<_> = jobs.iter().map(|job| field(job, "argocd.argoproj.io/hook")).collect();
-        assert_eq!(phases, ["PreSync", "PostSync"]);
+        assert_eq!(phases, ["PreSync"]);
         jobs.iter().map(|job| field(job, "name").to_owned()).collect()
     };
     let (before, after) = (names("image.tag=1"), names("image.tag=2"));
     assert!(before.iter().all(|name| !after.contains(name)), "{before:?} {after:?}");
     assert_eq!(before, names("image.tag=1,node.parallel=9"));
+}
+
+#[test]
+fn the_warm_up_list_reaches_the_manager_without_replacing_its_pod() {
+    let Some(program) = crate::tool("helm") else { return };
+    let [none, two] = ["", "warmUp.images={nginx,[::1]:5000/team/a__b:1.2}"]
+        .map(|values| helm(&program, "template d7y", values).unwrap());
+    assert!(two.contains(r#"warm-up.txt: "nginx\n[::1]:5000/team/a__b:1.2""#), "{two}");
+    assert_eq!(objects(&none, "Deployment"), objects(&two, "Deployment"));
 }
 
 #[test]
@@ -275,6 +284,7 @@ fn bad_values_fail_with_their_key() {
         ("scheduler.replicas=9", "/scheduler/replicas"),
         ("seed.volumeSize=50GiB", "/seed/volumeSize"),
         ("node.parallel=many", "/node/parallel"),
+        ("warmUp.images={registry.example/App:1}", "is not the name of an image"),
         ("warmUp.timeout=10", "/warmUp/timeout"),
         ("manager.replicas=2", "manager.database.existingSecret"),
         ("node.endpoints.proxy=true", "node.endpoints.proxy"),

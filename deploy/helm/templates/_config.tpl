@@ -14,6 +14,8 @@
   {{- range $key, $value := merge (dict "kubernetes.io/os" "linux") .Values.node.nodeSelector }}{{ $selector = append $selector (print $key "=" $value) }}{{ end }}
   {{- $warmUp := .Values.warmUp }}
   {{- $_ = set $own "newNodes" (dict "hold" (dig "holdNewNodes" true $warmUp) "selector" $selector "taint" $warmUp.taint "timeout" $warmUp.timeout) }}
+  {{- /* The list is in a file of its own, so that a change does not replace the pod and a database in its emptyDir. */}}
+  {{- $_ = set $own "warmUp" (dict "imagesFile" "/etc/d7y/warm-up.txt") }}
 {{- end }}
 {{- if $manager.database.existingSecret }}
   {{- $_ = merge $own (dict "database" (dict "urlFile" "/etc/d7y/database-url") "directory" "/dev/shm/manager") }}

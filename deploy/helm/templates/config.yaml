@@ -8,6 +8,7 @@ data:
   {{- range list "manager" "scheduler" "seed" }}
   {{ . }}.yaml: {{ include (print "d7y.config." .) $ | toJson }}
   {{- end }}
+  warm-up.txt: {{ join "\n" .Values.warmUp.images | toJson }}
   {{- with .Values.registryCA }}
   registry-ca.crt: {{ toJson . }}
   {{- end }}

@@ -13,7 +13,7 @@ annotations:
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- else if not $root.Values.uninstall -}}
 annotations:
-  argocd.argoproj.io/hook: {{ get (dict "pre-install" "PreSync" "post-install" "PostSync" "pre-delete" "PreDelete") $phase }}
+  argocd.argoproj.io/hook: {{ get (dict "pre-install" "PreSync" "pre-delete" "PreDelete") $phase }}
   argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
   argocd.argoproj.io/sync-wave: {{ last . | quote }}
   {{- if eq $phase "pre-delete" }}
@@ -22,11 +22,10 @@ annotations:
 {{- end }}
 {{- end }}
 
-{{/* A hook's Job. Takes a dict: root, name, events, command, retries, and either rules (for its own account) or asRoot. */}}
+{{/* A hook's Job. Takes a dict: root, name, events, command, retries, and the rules of its own account. */}}
 {{- define "d7y.job" }}
 {{- $name := print "d7y-" .name }}
 {{- $metadata := include "d7y.metadata" (list .root $name .name) }}
-{{- if .rules }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -48,7 +47,6 @@ metadata:
   {{- include "d7y.hook" (list .root .events -2) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ .root.Release.Namespace }}}]
-{{- end }}
 {{- $pod := include "d7y.jobPod" . }}
 {{- $isConnected := include "d7y.connected" .root }}
 {{- $isReapplied := not (or $isConnected .root.Values.uninstall) }}
@@ -80,11 +78,7 @@ metadata:
   {{ include "d7y.podAnnotations" list }}
 spec:
   restartPolicy: Never
-  {{- if .rules }}
   serviceAccountName: d7y-{{ .name }}
-  {{- else }}
-  automountServiceAccountToken: false
-  {{- end }}
   {{- include "d7y.pod" .root | nindent 2 }}
   {{- include "d7y.restrictedPod" . | nindent 2 }}
   {{- include "d7y.placement" (list .root .root.Values.manager) | nindent 2 }}
@@ -103,24 +97,6 @@ spec:
       env:
         - name: APPLIED_WITHOUT_HOOKS
           valueFrom: {configMapKeyRef: {name: d7y-applied, key: {{ . }}, optional: true}}
-      {{- end }}
-      {{- if .asRoot }}
-      env:
-        - {name: HOME, value: /dev/shm}
-        - {name: D7Y_MANAGER, value: "d7y-manager.{{ .root.Release.Namespace }}.svc:8080"}
-        - {name: D7Y_MANAGER_CA, value: /etc/d7y/ca.crt}
-      volumeMounts:
-        - {name: login, mountPath: /etc/d7y, readOnly: true}
-  volumes:
-    - name: login
-      projected:
-        sources:
-          - secret: {name: {{ include "d7y.secret" .root }}, items: [{key: root-password, path: password}]}
-          {{- with .root.Values.manager.tlsSecret }}
-          - secret: {name: {{ . }}, items: [{key: ca.crt, path: ca.crt}]}
-          {{- else }}
-          - configMap: {name: d7y-cluster, items: [{key: ca.crt, path: ca.crt}]}
-          {{- end }}
       {{- end }}
 {{- end }}
 
@@ -142,11 +118,6 @@ spec:
   {{- $rules = append $rules (dict "apiGroups" $core "resources" (list "secrets") "verbs" (list "create")) }}
 {{- end }}
 {{- template "d7y.job" (dict "root" . "name" "init" "events" "pre-install,pre-upgrade,pre-rollback" "command" $command "rules" $rules "retries" 0) }}
-
-{{- if and (eq .Values.mode "host") .Values.warmUp.images }}
-{{- $command = list "as-root" "--password-file=/etc/d7y/password" "--" "cluster" "set" "default" "--warm-up" (toJson .Values.warmUp.images) }}
-{{- template "d7y.job" (dict "root" . "name" "warm-up" "events" "post-install,post-upgrade,post-rollback" "command" $command "asRoot" true "retries" 6) }}
-{{- end }}
 {{- end }}
 
 {{- if eq .Values.mode "host" }}

@@ -11,7 +11,7 @@
   {{- $_ = set $pod "data" ($hasVolume | empty | ternary (dict "emptyDir" dict) (dict "persistentVolumeClaim" (dict "claimName" "d7y-manager"))) }}
   {{- $_ = set $pod "mounts" (list (dict "name" "data" "mountPath" "/var/lib/d7y")) }}
 {{- end }}
-{{- $sources := list }}
+{{- $sources := list (dict "configMap" (dict "name" "d7y-config" "optional" true "items" (list (dict "key" "warm-up.txt" "path" "warm-up.txt")))) }}
 {{- with $database.existingSecret }}
   {{- $sources = append $sources (dict "secret" (dict "name" . "items" (list (dict "key" $database.key "path" "database-url")))) }}
 {{- end }}

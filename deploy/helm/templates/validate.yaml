@@ -70,6 +70,12 @@ The daemons' keys and types are read from the tables of the configuration refere
   {{- if and .gossip.enabled .warmUp.images }}
     {{- fail "warmUp.images needs the manager, and so cannot be combined with gossip.enabled" }}
   {{- end }}
+  {{- range .warmUp.images }}
+    {{- $reference := `(oci://)?((localhost|[\w-]*[.:\[][\w.:\]-]*)/)?[a-z0-9]+([._/-]+[a-z0-9]+)*(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?` }}
+    {{- if not (regexMatch (printf "^(%s|https?://.+/v2/.+/manifests/.+)$" $reference) .) }}
+      {{- fail (printf "warmUp.images: %q is not the name of an image, such as registry.example/team/app:1.2" .) }}
+    {{- end }}
+  {{- end }}
   {{- if and .gossip.enabled (gt (int .seed.replicas) 1) }}
     {{- fail "seed.replicas cannot be combined with gossip.enabled, because the chart then runs no seeds" }}
   {{- end }}
