@@ -23,6 +23,7 @@ mod managed;
 mod mirror;
 mod moved;
 mod parallel;
+mod preheats;
 mod private;
 mod releases;
 mod replies;
