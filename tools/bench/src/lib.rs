@@ -12,6 +12,7 @@ pub mod inside;
 pub mod matrix;
 pub mod measure;
 pub mod own_disk;
+pub mod preheats;
 pub mod progress;
 pub mod rig;
 pub mod table;

@@ -12,7 +12,7 @@ use d7y_bench::inside::workloads;
 use d7y_bench::rig::lab::Lab;
 use d7y_bench::rig::places::Places;
 use d7y_bench::rig::{flows, interrupt};
-use d7y_bench::{chaos, demo, histories, inside, matrix, upgrade};
+use d7y_bench::{chaos, demo, histories, inside, matrix, preheats, upgrade};
 
 #[derive(Parser, Debug)]
 #[command(about = "Starts d7y clusters on this machine and measures them")]
@@ -39,6 +39,7 @@ enum Command {
     Matrix(matrix::Options),
     Miss(miss::Options),
     Models(models::Options),
+    Preheats(preheats::Options),
     Report(report::Options),
     Rollout(rollout::Options),
     Scheduler(scheduler::Options),
@@ -80,6 +81,7 @@ fn main() -> ExitCode {
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
+        Command::Preheats(options) => preheats::run(&options),
         Command::Report(options) => report::run(&options),
         Command::Rollout(options) => rollout::run(&options).map(drop),
         Command::Scheduler(options) => scheduler::run(&options),

@@ -58,6 +58,9 @@ cargo xtask COMMAND
       --driver erofs|fuse    default each in turn
       --containerd 1|2       default each in turn
       --programs DIR         test the programs in DIR
+  preheats [OPTIONS]         play random preheats, removals and faults, and check the peers' stores after each exit 0 (root)
+      --minutes N            start new histories for so long; default one history
+      --seed S               repeat an earlier history
   inside [OPTIONS]           run the same operations inside a container on d7y and on overlayfs, and compare them (root, go)
       --minutes N            start new comparisons for so long
       --driver erofs|fuse    use only this driver
@@ -115,7 +118,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
     };
     match command.as_str() {
         "demo" if rest.iter().any(|arg| arg == "--kubernetes") => rig::kubernetes_demo(rest),
-        "demo" | "bench" | "chaos" | "histories" | "inside" | "matrix" | "workloads" => {
+        "demo" | "bench" | "chaos" | "histories" | "inside" | "matrix" | "preheats" | "workloads" => {
             rig::run(command, rest)
         }
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),

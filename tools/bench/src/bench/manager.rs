@@ -3,6 +3,8 @@
 //! Peers ask as real ones do, by the real client: each over a new TLS connection. Their scheduler is a stand-in that speaks the
 //! real protocols: it keeps alive, loses and gains a peer every second, and answers the manager's survey.
 
+mod final_check;
+
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::Arc;
@@ -51,8 +53,11 @@ pub struct Options {
     /// Of each measurement
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "sqlite,postgresql")]
+    #[arg(long, value_enum, value_delimiter = ',', num_args = 0.., default_value = "sqlite,postgresql")]
     databases: Vec<Kept>,
+    /// Number of nodes in the preheat whose final check is measured; 0 leaves it out
+    #[arg(long, value_name = "N", default_value_t = 1000)]
+    preheat_nodes: u32,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -74,8 +79,13 @@ pub fn run(options: &Options) -> Result<()> {
     for database in &options.databases {
         Lab::run(|lab| measure(lab, options, *database, &mut figures))?;
     }
+    if options.preheat_nodes > 0 {
+        Lab::run(|lab| final_check::measure(lab, options.preheat_nodes, &mut figures))?;
+    }
     figures.print();
-    println!("The targets are no failure, a p99 of 50 ms, and 200 MiB.");
+    println!(
+        "The targets are no failure, a p99 of 50 ms, 200 MiB, and 5 s for the final check of 1,000 nodes."
+    );
     Ok(())
 }
 

@@ -59,18 +59,27 @@ impl Manager {
         let (name, program) = ("manager".into(), "d7y-manager");
         let plan = Plan { name, program, config, arguments: Vec::new(), host, health };
         let service = Service::start(lab, plan)?;
-        let password = first_password(&service.daemon)?;
-        let login = format!("Basic {}", BASE64_STANDARD.encode(format!("root:{password}")));
-        let wanted = json!({ "name": "rig", "scopes": ["jobs", "schedulers", "seed-peers"] });
-        let made = http::post(rest, "/api/v1/personal-access-tokens", &login, &wanted.to_string())?;
-        let made: Value = serde_json::from_str(&made).context("the manager's answer is not JSON")?;
-        let token = made["token"].as_str().context("the manager's answer has no token")?.to_owned();
+        let (password, token) = log_in(&service.daemon, rest)?;
         let mut authority = command(lab.places.daemon("d7y")?, ["cluster", "authority", "--file"]);
         let printed = output(authority.arg(cluster_secret(lab)))?;
         let authority = service.host().dir.join("authority.pem");
         std::fs::write(&authority, printed)
             .with_context(|| format!("cannot write {}", authority.display()))?;
         Ok(Self { service, rest, grpc, password, token, authority })
+    }
+
+    /// Starts a manager that has ended again, without its database, and logs in again.
+    ///
+    /// # Errors
+    /// As [`Manager::start`].
+    pub fn restart_empty(&mut self, lab: &Lab) -> Result<()> {
+        std::fs::remove_dir_all(self.service.host().dir.join("manager"))?;
+        // The log has the earlier password.
+        let (log, pid) = (self.service.daemon.log(), self.service.daemon.pid());
+        std::fs::rename(log, log.with_extension(format!("{pid}.log")))?;
+        self.service.restart(lab)?;
+        (self.password, self.token) = log_in(&self.service.daemon, self.rest)?;
+        Ok(())
     }
 
     /// Has a host join as a node, with a token.
@@ -154,6 +163,17 @@ impl Manager {
         d7y.env("D7Y_MANAGER_CA", &self.authority);
         Ok(d7y)
     }
+}
+
+/// Returns the first password and a new token.
+fn log_in(daemon: &Daemon, rest: SocketAddr) -> Result<(String, String)> {
+    let password = first_password(daemon)?;
+    let login = format!("Basic {}", BASE64_STANDARD.encode(format!("root:{password}")));
+    let wanted = json!({ "name": "rig", "scopes": ["jobs", "schedulers", "seed-peers"] });
+    let made = http::post(rest, "/api/v1/personal-access-tokens", &login, &wanted.to_string())?;
+    let made: Value = serde_json::from_str(&made).context("the manager's answer is not JSON")?;
+    let token = made["token"].as_str().context("the manager's answer has no token")?.to_owned();
+    Ok((password, token))
 }
 
 /// The daemon is healthy before it has printed the password.

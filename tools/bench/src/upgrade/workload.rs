@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use super::site::Site;
 use crate::rig::client::{Client, Ctr, Started, Wanted};
 use crate::rig::cluster::D7yNode;
+use crate::rig::command::{command, output};
 use crate::rig::daemon::Daemon;
 use crate::rig::image::{Data, Files};
 use crate::rig::lab::Lab;
@@ -110,10 +111,18 @@ impl<'a> Workload<'a> {
     /// Preheats one new image with the old CLI and one with the new, and checks that both nodes have them.
     pub fn preheat(&mut self, site: &Site) -> Result<()> {
         let manager = site.cluster.manager.as_ref().context("the cluster has no manager")?;
+        // Peers and schedulers of that release answer no final check.
+        let is_before_checks =
+            output(&mut command(self.old.daemon("d7y")?, ["--version"]))?.contains("b4bb11d");
+        let has_unchecked_peers = is_before_checks && site.has_old_members_under_new_manager();
         for (version, places) in [("old", self.old.clone()), ("new", self.lab.places.clone())] {
             let (data, wanted) = self.push(site, PREHEATED_FILES)?;
             let name = format!("preheat-{}-with-{version}-cli", data.image.tag);
-            succeed(&self.lab.start(&name, &mut manager.preheat(&places, &wanted.reference)?)?)?;
+            let preheat = self.lab.start(&name, &mut manager.preheat(&places, &wanted.reference)?)?;
+            succeed(&preheat)?;
+            let said = preheat.log_tail();
+            let is_honest = version == "old" || said.contains("not checked again") == has_unchecked_peers;
+            ensure!(is_honest, "{name} is wrong about whether all peers were checked again:\n{said}");
             for node in &site.nodes {
                 let share = node.peer.share_present(&data.image)?;
                 ensure!(share >= 1.0, "{name} succeeded, but {} has {share:.2} of it", node.peer.host.name);

@@ -79,6 +79,7 @@ fn all() -> Vec<Part> {
     parts.extend((1..=3).map(|number| {
         Part::new(&format!("histories-{number}"), Build::Rig("histories"), 22, "histories --minutes 20")
     }));
+    parts.push(Part::new("histories-preheats", Build::Rig("preheats"), 25, "preheats --minutes 20"));
     parts.push(Part::new("upgrade-hosts", Build::Upgrade, 5, "upgrade-test"));
     parts.push(Part::new("upgrade-chart", Build::Upgrade, 15, "upgrade-test --kubernetes"));
     parts.extend((1..=TEST_SHARDS).map(|shard| {

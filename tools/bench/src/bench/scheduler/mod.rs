@@ -3,7 +3,7 @@
 //! Each [`Session`] is a real gRPC stream on its own TLS connection, from its own loopback address. Only the scheduler's CPU time is
 //! counted, so the result does not depend on how much of the machine the sessions take.
 
-mod session;
+pub(super) mod session;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::rig::usage;
 use session::{Outcome, Script, Session};
 
 /// The number of handshakes that are under way at a time.
-const CONNECTING: usize = 32;
+pub(super) const CONNECTING: usize = 32;
 const OTHER_DESCRIPTORS: u64 = 100;
 /// The time that the sessions get beyond their scripts.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -56,13 +56,7 @@ pub struct Options {
 /// # Errors
 /// The limit on descriptors is too low, or a session ends or gets no assignment.
 pub fn run(options: &Options) -> Result<()> {
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    let needed = u64::from(options.sessions) + OTHER_DESCRIPTORS;
-    ensure!(
-        most >= needed,
-        "the sessions need {needed} descriptors and the limit is {most}; raise `ulimit -Hn`"
-    );
-    setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
+    allow_descriptors(options.sessions)?;
     Lab::run(|lab| {
         let host = lab.host("scheduler", Link(None))?;
         let scheduler = start_scheduler(lab, host.clone(), None, &[])?;
@@ -77,6 +71,16 @@ pub fn run(options: &Options) -> Result<()> {
         figures.print();
         Ok(())
     })
+}
+
+pub(super) fn allow_descriptors(sessions: u32) -> Result<()> {
+    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let needed = u64::from(sessions) + OTHER_DESCRIPTORS;
+    ensure!(
+        most >= needed,
+        "the sessions need {needed} descriptors and the limit is {most}; raise `ulimit -Hn`"
+    );
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
 }
 
 async fn measure(scheduler: &Service, identity: &Identity, options: &Options) -> Result<Vec<Figure>> {

@@ -91,23 +91,7 @@ pub struct Session {
 impl Session {
     /// Connects, announces the peer and waits for the welcome.
     pub async fn connect(identity: Arc<Identity>, scheduler: SocketAddr, number: u32) -> Result<Self> {
-        let from = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number);
-        let channel = channel(identity, from, scheduler).await;
-        let channel = channel.with_context(|| format!("failed to connect session {number}"))?;
-        let (outbound, mut queued) = mpsc::unbounded_channel();
-        outbound.send(Message::Announce(wire::Announce {
-            peer_id: format!("node-{number:06}"),
-            role: if number == 0 { wire::Role::Seed } else { wire::Role::Node }.into(),
-            address: format!("{from}:4000"),
-            ..wire::Announce::default()
-        }))?;
-        let messages = stream::poll_fn(move |context| {
-            queued.poll_recv(context).map(|next| next.map(|message| PeerMessage { message: Some(message) }))
-        });
-        let (mut client, path) = (tonic::client::Grpc::new(channel), PathAndQuery::from_static(SESSION));
-        client.ready().await?;
-        let response = client.streaming(Request::new(messages), path, ProstCodec::default()).await?;
-        let mut inbound: Streaming<Answer> = response.into_inner();
+        let (outbound, mut inbound) = open::<Answer>(identity, scheduler, number).await?;
         let Some(welcome) = inbound.message().await?.and_then(|first| first.welcome) else {
             bail!("the scheduler did not welcome session {number}");
         };
@@ -179,6 +163,31 @@ impl Session {
     fn report(&self, task: Vec<u8>, state: State) -> Result<()> {
         Ok(self.outbound.send(Message::Inventory(wire::Inventory { task, state: state.into() }))?)
     }
+}
+
+/// Connects and announces the peer of this number. Returns both directions of its session.
+pub async fn open<T: prost::Message + Default + 'static>(
+    identity: Arc<Identity>,
+    scheduler: SocketAddr,
+    number: u32,
+) -> Result<(mpsc::UnboundedSender<Message>, Streaming<T>)> {
+    let from = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number);
+    let channel = channel(identity, from, scheduler).await;
+    let channel = channel.with_context(|| format!("failed to connect session {number}"))?;
+    let (outbound, mut queued) = mpsc::unbounded_channel();
+    outbound.send(Message::Announce(wire::Announce {
+        peer_id: format!("node-{number:06}"),
+        role: if number == 0 { wire::Role::Seed } else { wire::Role::Node }.into(),
+        address: format!("{from}:4000"),
+        ..wire::Announce::default()
+    }))?;
+    let messages = stream::poll_fn(move |context| {
+        queued.poll_recv(context).map(|next| next.map(|message| PeerMessage { message: Some(message) }))
+    });
+    let (mut client, path) = (tonic::client::Grpc::new(channel), PathAndQuery::from_static(SESSION));
+    client.ready().await?;
+    let response = client.streaming(Request::new(messages), path, ProstCodec::default()).await?;
+    Ok((outbound, response.into_inner()))
 }
 
 fn heartbeat() -> Message {
