@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod blobs;
+mod checked;
 mod layer_lists;
 mod rules;
 mod scopes;
@@ -298,7 +299,7 @@ async fn an_image_for_which_a_store_has_no_room_is_not_said_to_be_there() {
     let of = |peer: &str, state: &str| {
         placements.iter().filter(|row| row["peer"] == peer && row["state"] == state).count()
     };
-    assert_eq!((of("seed", "done"), of("one", "failed")), (2, 1), "{placements:?}");
+    assert_eq!((of("seed", "done"), of("one", "failed")), (2, 2), "{placements:?}");
     assert!(ended.to_string().contains("raise store.limit"), "{ended}");
     assert!(layer_requests(&registry, &layers) <= 2, "each layer once");
 }
