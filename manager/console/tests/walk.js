@@ -39,7 +39,7 @@ const follow = (name) => role("link", name).click();
 const press = (name, within) => role("button", name, within).click();
 const rig = async (order) => {
   console.log(order);
-  await once(process.stdin, "data");
+  return String(await once(process.stdin, "data"));
 };
 
 async function submit(within, fields) {
@@ -139,7 +139,7 @@ async function preheat() {
   await visit("preheat");
   await follow("Show current copies");
   await see("complete: 3,");
-  await row(/node-1.* ago(Evicted after [\d.]+ [kMGT]?B of new data|May be evicted at any time)/).waitFor();
+  await row(/node-1.* agoKept for a rollout until /).waitFor();
   await visit("preheated");
   await follow("Images and models");
   await see(image, role("region", "Preheated"));
@@ -172,17 +172,32 @@ async function retryAndSchedule() {
   await press("Retry the failed ones", dialog);
   await page.waitForURL((url) => url.href !== failed);
   await begin("registry.example/nightly:1", "all_peers");
+  await page.getByLabel("Node selector").fill("accelerator in (a, b)");
   await page.getByLabel("Times (UTC)").fill("0 3 1 1 *");
   await press("Schedule");
   await press("Pause", row("nightly"));
   await press("Pause", dialog);
   await see("Paused", row("nightly"));
+  await see("accelerator in (a, b)", row("nightly"));
   await visit("schedules");
+}
+
+/** The counts are those of the registry, of the images' manifests, and of du. The figures lag by a heartbeat and a survey. */
+async function compareWithIndependentCounts() {
+  for (const deadline = Date.now() + PATIENCE_MS; ; await page.waitForTimeout(1000)) {
+    const [sent, plain, disks] = JSON.parse(await rig("count"));
+    const expected = [Math.floor(100 - (100 * sent) / plain), sent / 1e6, plain / 1e6, disks / 1e6, 2, 1, 1, 0];
+    const texts = await Promise.all(["Registry traffic saved", "Cache", "Nodes"].map((name) => role("group", name).innerText()));
+    const shown = texts.join(" ").match(/\d[\d.]*/g);
+    if (expected.every((count, place) => Math.abs(shown[place] - count) <= 0.03 * count)) return;
+    assert(Date.now() < deadline, `the overview shows ${shown}, and the counts are ${expected}`);
+  }
 }
 
 async function configure() {
   await follow("Overview");
-  await see(/^[\d.]+ MB delivered to nodes, [\d.]+ MB read from origins/, role("group", "Registry traffic saved"));
+  await compareWithIndependentCounts();
+  await rig("kill a snapshotter");
   await see(/^2 in total; median [≤>] \d/, role("region", "Cold starts"));
   await visit("overview");
   await follow("The slowest nodes");
@@ -245,6 +260,9 @@ async function readTheAudit() {
 
 async function outliveFaults() {
   await page.evaluate(() => (window.isTheSamePage = true));
+  await see("d7y-snapshotter is not running");
+  await rig("start the snapshotter");
+  await page.getByText("d7y-snapshotter is not running").waitFor({ state: "hidden" });
   await rig("kill the manager");
   await see("The manager does not answer.");
   await see("Refreshing every 3 s");

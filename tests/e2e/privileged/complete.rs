@@ -33,7 +33,7 @@ pub fn for_second_layer(image: &Image, answer: impl Fn() -> Answer + Send + Sync
 }
 
 /// The pull succeeds while the data layer downloads. The registry then loses that layer, and the seed its download.
-fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted) -> Result<D7yNode> {
+pub fn pull_and_lose(lab: &Lab, cluster: &mut Cluster, data: &Data, wanted: &Wanted) -> Result<D7yNode> {
     let stall = || Answer::Stall(&[500_000], Duration::from_secs(3600));
     cluster.registry.counter.set_rule(for_second_layer(&data.image, stall));
     let node = node(cluster, lab, "node", &[IMPATIENT], &[])?;

@@ -32,6 +32,7 @@ mod manual;
 mod matrix;
 mod mirror;
 mod models;
+mod monitoring;
 mod preheat;
 mod registries;
 mod requests;
