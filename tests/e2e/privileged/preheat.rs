@@ -7,6 +7,7 @@
 
 use anyhow::{Context, Result, ensure};
 use d7y_bench::measure::drop_caches;
+use d7y_bench::preheats::{App, Fate, Fault, Process, Request, Step, Target, play};
 use d7y_bench::rig::client::{Client, Ctr, Wanted};
 use d7y_bench::rig::cluster::{Cluster, D7yNode};
 use d7y_bench::rig::command::output;
@@ -24,6 +25,22 @@ fn nerdctl_starts_what_was_preheated_when_everybody_else_is_gone() -> Result<()>
 #[test]
 fn a_cri_starts_what_was_preheated_when_everybody_else_is_gone() -> Result<()> {
     in_lab(|lab| starts_alone(lab, &Ctr))
+}
+
+/// A short form of `cargo xtask preheats`. It ends by running the images while the registry refuses their layers.
+#[test]
+fn exit_0_means_that_the_nodes_are_warm() -> Result<()> {
+    let request = |apps: &[App], target| Request { apps: apps.to_vec(), target, min_share: Some(100) };
+    let steps = [
+        Step::Preheat(request(&[App::Large1, App::Large2, App::Large3], Target::Nodes(vec![1]))),
+        Step::Pull(0, App::V1),
+        Step::PreheatDuring(
+            Fault::Of(Process::Peer(1), Fate::LosesState),
+            request(&[App::V2], Target::AllPeers),
+        ),
+        Step::Remove(0, App::V1),
+    ];
+    in_lab(|lab| play(lab, &steps))
 }
 
 fn starts_alone(lab: &Lab, client: &dyn Client) -> Result<()> {
