@@ -94,6 +94,9 @@ impl Player<'_> {
 
     fn preheat_during(&mut self, fault: Fault, request: &Request) -> Result<()> {
         let (link, apps) = (self.site.peer(SLOW).host.clone(), &request.apps);
+        if self.site.is_warm(SLOW, apps)? {
+            self.impose(Fault::Of(Process::Peer(SLOW), Fate::LosesState))?;
+        }
         let survives = dead(fault).is_none() && fault != Fault::Of(Process::Manager, Fate::LosesState);
         let must_succeed = survives && self.is_feasible(request);
         link.limit(Link(Some(1)))?;
@@ -217,11 +220,9 @@ impl Player<'_> {
         peers.for_each(|peer| self.peers[peer].claimed.extend(&request.apps));
     }
 
-    /// `--min-share` without a scope is left out, because the command may refuse it.
     fn is_feasible(&self, request: &Request) -> bool {
         let mut peers = requirements(request, None).into_iter().flat_map(|(peers, _)| peers);
-        (request.target != Target::Default || request.min_share.is_none())
-            && peers.all(|peer| self.fits(peer, &request.apps))
+        peers.all(|peer| self.fits(peer, &request.apps))
     }
 
     fn fits(&self, peer: usize, more: &[App]) -> bool {

@@ -26,7 +26,8 @@ pub enum Step {
     Preheat(Request),
     /// The fault comes just before the request. A killed daemon starts again after the request.
     PreheatAfter(Fault, Request),
-    /// The fault comes while the slow node holds the request open. The request must need every node.
+    /// The fault comes while the slow node holds the request open. The request must need every node. If the slow node has
+    /// the content already, it first loses its store.
     PreheatDuring(Fault, Request),
     /// `d7y preheat rm`, if the programs have it.
     Unpreheat(App),
