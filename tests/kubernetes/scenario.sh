@@ -1,15 +1,17 @@
 #!/bin/bash
-# Installs the chart with no values, starts a Deployment lazily on two nodes, upgrades and uninstalls. No running pod is restarted.
+# Installs the chart with no values, starts a Deployment lazily on two nodes, upgrades, preheats a chart and uninstalls. No running pod is restarted.
 # n2 uses the FUSE driver, as nodes with Linux before 6.12 do. n1 discards the blobs of unpacked layers, as EKS and GKE do.
 export DISCARD=n1
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
 # shellcheck source=own-node.sh
 source "$HERE/own-node.sh"
+# shellcheck source=pipeline.sh
+source "$HERE/pipeline.sh"
 
 step "Push d7y's image, and start a Deployment without d7y"
 publish
-for image in old first app; do make_image $image; done
+for image in old first app warm; do make_image $image; done
 deploy old old
 old=$(containers old)
 untag old
@@ -40,8 +42,10 @@ is "$(cluster on n2 grep -c ' /run/d7y/.* erofs ' /proc/mounts || true)" = 0
 has '^ok +containerd.config' kubectl -n d7y exec daemonset/d7y-node -- d7y doctor --no-sandbox
 has 'first-.*registry.test/first' kubectl -n d7y exec daemonset/d7y-node -- d7y why first
 
-step "helm upgrade, with other settings for the nodes' peers"
-release upgrade --set node.peer.store.limit=2GiB
+step "helm upgrade, with other settings for the nodes' peers and a warm-up list, and a new manager"
+release upgrade --set node.peer.store.limit=2GiB --set 'warmUp.images={registry.test/warm:1}'
+# The manager has no volume, so it loses its database.
+kubectl -n d7y delete pod -l app.kubernetes.io/component=manager >/dev/null
 rolled_out
 for node in n1 n2; do has '^d7y_peer_store_limit_bytes 2147483648$' metrics $node; done
 reads first first
@@ -54,6 +58,13 @@ is "$(layers app | grep -c 'lowerdir=/run/d7y/')" = 2
 reads app app
 await served_once app
 served_once app
+
+step "helm template | d7y preheat -f -, and the chart's pod starts although the registry has lost the layer"
+preheats_a_chart
+
+step "Both nodes have got the warm-up image"
+for node in n1 n2; do await has "$(layer_of warm | cut -c -12)" cluster on $node d7y task ls; done
+served_once warm
 
 step "An uninstall that cannot keep an image changes nothing"
 snapshots=/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs/snapshots

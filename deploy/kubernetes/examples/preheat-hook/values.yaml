@@ -2,3 +2,5 @@
 image: registry.example/app:1
 # The image from which d7y was installed.
 d7yImage: registry.example/d7y:0.3.0
+# Labels of the nodes that run the application. Only those are preheated.
+nodeSelector: {}

@@ -9,5 +9,6 @@ spec:
       labels: {app: {{ .Release.Name }}}
     spec:
       terminationGracePeriodSeconds: 1
+      nodeSelector: {{ toJson .Values.nodeSelector }}
       containers:
         - {name: app, image: {{ quote .Values.image }}, command: [sleep, inf]}

@@ -20,6 +20,9 @@ spec:
         - name: preheat
           image: {{ quote .Values.d7yImage }}
           command: [d7y, preheat, {{ quote .Values.image }}, --scope, all-peers, --timeout, 4m, --token-file, /login/token]
+          {{- with .Values.nodeSelector }}
+          args: [--selector, "{{ range $at, $key := keys . | sortAlpha }}{{ if $at }},{{ end }}{{ $key }}={{ get $.Values.nodeSelector $key }}{{ end }}"]
+          {{- end }}
           env:
             - {name: D7Y_MANAGER, value: "d7y-manager.d7y:8080"}
             - {name: D7Y_MANAGER_CA, value: /login/ca.crt}
