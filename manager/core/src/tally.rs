@@ -26,6 +26,8 @@ pub struct Outcome {
     pub seeds: usize,
     /// The nodes that have the content.
     pub nodes: usize,
+    /// Those of the seeds and nodes that were too old to be checked.
+    pub unchecked: usize,
     /// The chosen peers that lack this job's own content, each with the reason. That is empty for one that is still downloading.
     pub lacking: Vec<(PeerKey, String)>,
     /// The offline peers that the job would have chosen too.
@@ -194,6 +196,7 @@ impl Outcome {
             note: parts.join("; "),
             seeds,
             nodes: holders().count() - seeds,
+            unchecked: holders().filter(|(.., state)| **state == State::Unchecked).count(),
             lacking: lacking.collect(),
             missed: missed().map(|(cluster, name)| (cluster, name.to_owned())).collect(),
         }

@@ -56,6 +56,8 @@ pub(crate) struct CarryOn {
 struct Holding<'a> {
     since: Instant,
     deadline: Option<Instant>,
+    /// The cause of the job whose holder drives this one.
+    leader: Option<String>,
     driver: Option<Driver<'a>>,
 }
 
@@ -142,7 +144,7 @@ impl CarryOn {
 
     async fn drive(&self, id: i64) {
         tracing::info!(job = id, "running a preheat job");
-        let mut holding = Holding { since: Instant::now(), deadline: None, driver: None };
+        let mut holding = Holding { since: Instant::now(), deadline: None, leader: None, driver: None };
         while self.held.lock().contains(&id) {
             let pause = match self.step(id, &mut holding).await {
                 Ok(Some(pause)) => pause,
@@ -177,6 +179,12 @@ impl CarryOn {
             return Ok(None);
         };
         let deadline = *holding.deadline.get_or_insert_with(|| deadline_of(&job, self.manager.clock.wall()));
+        if holding.leader.is_some() {
+            let leader = db.jobs_caused_by(holding.leader.as_slice()).await?;
+            if leader.iter().any(|job| job.state == JobState::Pending) {
+                return Ok(Some(FOLLOW_EVERY));
+            }
+        }
         let (mut pending, mut failure) = (vec![id], Failure::WhenAllPeersHaveEnded);
         if let Some(request) = Terms::of(&job).and_then(|terms| terms.request) {
             let causes = request.causes(job.user_id);
@@ -184,6 +192,8 @@ impl CarryOn {
             pending = members.iter().filter(|job| job.state == JobState::Pending).map(|job| job.id).collect();
             pending.sort_unstable();
             if pending.first() != Some(&id) {
+                let leader = members.into_iter().find(|job| Some(&job.id) == pending.first());
+                holding.leader = leader.map(|job| job.cause);
                 return Ok(Some(FOLLOW_EVERY));
             }
             // A job with placements had a complete request. Members that have ended may be pruned later.
@@ -200,7 +210,7 @@ impl CarryOn {
             }
             failure = Failure::AtOnce;
         }
-        let driver = match holding.driver.take().filter(|driver| driver.jobs().eq(pending.iter().copied())) {
+        let driver = match holding.driver.take().and_then(|driver| driver.only(&pending)) {
             Some(driver) => driver,
             None => Driver::load(&self.site, &pending, failure, deadline).await?,
         };

@@ -2,7 +2,7 @@
 //!
 //! It remembers nothing that is not in the database or at the schedulers, apart from timers. A new driver can take over at any step.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use super::ending::Ending;
 use super::fleet::{Fleet, View};
 use super::order::OUT_OF_TIME;
-use super::place::{Schedulers, clipped};
+use super::place::{NO_ANSWER, Schedulers, clipped};
 use super::run::{Prepared, Run};
 use crate::manager::Manager;
 
@@ -47,6 +47,8 @@ pub(super) struct Driver<'a> {
     moved: Instant,
     /// By a Node's name, with the time of the listing.
     node_labels: Option<(Instant, HashMap<String, Labels>)>,
+    /// The peers that were connected at that time.
+    listed_for: HashSet<String>,
 }
 
 impl<'a> Driver<'a> {
@@ -69,11 +71,25 @@ impl<'a> Driver<'a> {
             }
         }
         let now = Instant::now();
-        Ok(Self { site, runs, failure, gate: None, began: now, deadline, moved: now, node_labels: None })
+        Ok(Self {
+            site,
+            runs,
+            failure,
+            gate: None,
+            began: now,
+            deadline,
+            moved: now,
+            node_labels: None,
+            listed_for: HashSet::new(),
+        })
     }
 
-    pub fn jobs(&self) -> impl Iterator<Item = i64> {
-        self.runs.iter().map(|run| run.row().id)
+    /// Drops the jobs that have ended. Returns None if it lacks one of the `pending` jobs.
+    pub fn only(mut self, pending: &[i64]) -> Option<Self> {
+        if self.runs.extract_if(.., |run| !pending.contains(&run.row().id)).count() > 0 {
+            self.gate = None;
+        }
+        (self.runs.len() == pending.len()).then_some(self)
     }
 
     /// True when no peer has made progress for so long that fewer steps will do.
@@ -81,10 +97,9 @@ impl<'a> Driver<'a> {
         self.moved.elapsed() > START_WAIT
     }
 
-    /// After a step that has ended a job, the remaining jobs need a new driver.
     pub async fn step(&mut self) -> Result<(), DbError> {
         let Some(views) = self.views().await?.filter(|_| !self.runs.is_empty()) else { return Ok(()) };
-        let labels = self.list_node_labels().await;
+        let labels = self.list_node_labels(&views).await;
         let none = HashMap::new();
         let known = self.node_labels.as_ref().map_or(&none, |(_, labels)| labels);
         let mut clusters: Vec<_> = views.values().map(|view| view.cluster(known)).collect();
@@ -125,10 +140,14 @@ impl<'a> Driver<'a> {
     }
 
     /// Fails only while there has been no listing, because a selector would then choose the wrong nodes.
-    async fn list_node_labels(&mut self) -> Result<(), String> {
+    async fn list_node_labels(&mut self, views: &BTreeMap<i64, Arc<View>>) -> Result<(), String> {
         let has_selector = self.runs.iter().any(|run| !run.target().selector.is_empty());
-        let is_due =
-            has_selector && self.node_labels.as_ref().is_none_or(|(at, _)| at.elapsed() > LABELS_EVERY);
+        let mut connected = views.values().flat_map(|view| view.connected());
+        // A node that has just joined may be one that the selector means.
+        let mut is_outdated = |(at, _): &(Instant, HashMap<String, Labels>)| {
+            at.elapsed() > LABELS_EVERY || connected.any(|name| !self.listed_for.contains(name))
+        };
+        let is_due = has_selector && self.node_labels.as_ref().is_none_or(&mut is_outdated);
         let Some(kubernetes) = self.site.manager.kubernetes.as_ref().filter(|_| is_due) else {
             return Ok(());
         };
@@ -139,6 +158,7 @@ impl<'a> Driver<'a> {
             }
         };
         self.node_labels = Some((Instant::now(), labels));
+        self.listed_for = views.values().flat_map(|view| view.connected()).map(str::to_owned).collect();
         Ok(())
     }
 
@@ -285,7 +305,7 @@ fn answer_of(said: &wire::Answer, orders: &[(String, usize)], view: &View) -> An
         (Delivery::Unsupported, Some(why)) => why,
         (Delivery::Answered, _) => &said.problem,
         (Delivery::NotConnected, _) => "it is offline",
-        (Delivery::TimedOut | Delivery::Unspecified, _) => "it does not answer; run d7y doctor on its host",
+        (Delivery::TimedOut | Delivery::Unspecified, _) => NO_ANSWER,
     };
     Answer::Problem(clipped(problem))
 }

@@ -135,6 +135,10 @@ impl View {
         Some(&self.schedulers[self.sessions.get(peer)?.scheduler].address)
     }
 
+    pub fn connected(&self) -> impl Iterator<Item = &str> {
+        self.sessions.keys().map(String::as_str)
+    }
+
     pub fn unhealthy(&self, peer: &str) -> Option<&str> {
         self.sessions.get(peer).map(|session| session.unhealthy.as_str()).filter(|why| !why.is_empty())
     }

@@ -26,8 +26,6 @@ pub(crate) const OUT_OF_TIME: &str = "timed out";
 pub(crate) const CANCELLED: &str = "cancelled by";
 /// The type of a job that removes content, as Dragonfly names it.
 pub(crate) const REMOVAL: &str = "delete_task";
-/// The beginning of the causes of jobs for pods that wait for a node.
-pub(super) const POD_CAUSE: &str = "pod ";
 /// Clusters that one sentence names.
 const NAMED: usize = 32;
 
@@ -45,6 +43,8 @@ pub(crate) struct Terms {
     pub request: Option<RequestPart>,
     #[serde(default)]
     pub resolution: Resolution,
+    #[serde(default)]
+    pub keep_seconds: u32,
     /// Recorded when the job ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders: Option<Holders>,
@@ -71,6 +71,9 @@ pub(crate) struct Missed {
 pub(crate) struct Holders {
     pub seeds: usize,
     pub nodes: usize,
+    /// Those of them that are too old to be checked. They count by their finished downloads, and have no keep time.
+    #[serde(default)]
+    pub unchecked: usize,
 }
 
 /// The logins with which a registry may be asked.
@@ -101,6 +104,8 @@ pub(crate) struct Wish {
     pub resolution: Resolution,
     pub request: Option<RequestPart>,
     pub is_removal: bool,
+    /// False for pushes, schedules and pods. Their content would fill the caches, so that a preheat before a rollout no longer fits.
+    pub is_kept: bool,
 }
 
 /// The reason why a wish makes no job, in one sentence.
@@ -119,7 +124,19 @@ pub(crate) enum Unwished {
 impl Wish {
     pub fn new(args: PreheatArgs, bio: String, timeout: Duration) -> Self {
         let (clusters, chosen, login, resolved, resolution, request) = Default::default();
-        Self { args, bio, timeout, clusters, chosen, login, resolved, resolution, request, is_removal: false }
+        Self {
+            args,
+            bio,
+            timeout,
+            clusters,
+            chosen,
+            login,
+            resolved,
+            resolution,
+            request,
+            is_removal: false,
+            is_kept: true,
+        }
     }
 }
 
@@ -142,13 +159,6 @@ impl Terms {
             named: self.chosen.clone(),
             min_share: self.args.min_share,
         })
-    }
-
-    /// 0 for a job that ends a pin, and for a pod's job, because a pod's author must not take cache space from others.
-    pub fn keep_seconds(&self, job: &job::Model) -> u32 {
-        let ends_pin = (1..=job.created_at.unsigned_abs() / 1000).contains(&self.args.pin_seconds());
-        let is_of_pod = job.cause.as_ref().is_some_and(|cause| cause.starts_with(POD_CAUSE));
-        if ends_pin || is_of_pod || is_removal(job) { 0 } else { KEEP_SECONDS }
     }
 }
 
@@ -179,6 +189,7 @@ impl Manager {
             resolution,
             request,
             is_removal,
+            is_kept,
         } = wish;
         let mut clusters = self.open_clusters(reach, &clusters).await?;
         if chosen.is_empty() && !args.ips.is_empty() {
@@ -192,9 +203,18 @@ impl Manager {
         if is_removal {
             (args.platform, args.own_platforms) = (String::new(), true);
         }
+        let ends_pin = (1..=self.clock.wall().0.unsigned_abs() / 1000).contains(&args.pin_seconds());
+        let keep_seconds = if is_kept && !ends_pin && !is_removal { KEEP_SECONDS } else { 0 };
         let cause = request.as_ref().map(|request| request.cause(user_id));
-        let terms =
-            Terms { args, chosen, keyring: Keyring::of(reach), request, resolution, ..Terms::default() };
+        let terms = Terms {
+            args,
+            chosen,
+            keyring: Keyring::of(reach),
+            request,
+            resolution,
+            keep_seconds,
+            ..Terms::default()
+        };
         Ok(NewJob {
             kind: if is_removal { REMOVAL } else { "preheat" }.to_owned(),
             bio,
@@ -294,7 +314,7 @@ impl Manager {
         Ok(all)
     }
 
-    /// Those that are named; else, of those that take preheats, all that have a scheduler now; else the first, which may still get one.
+    /// Those that are named; else, of those that take preheats, all that have a scheduler or offline peers; else the first, which may still get one.
     async fn open_clusters(&self, reach: &Reach, named: &[i64]) -> Result<Vec<i64>, Unwished> {
         let known = self.clusters_in(reach).await?;
         let open =
@@ -305,7 +325,12 @@ impl Manager {
         let schedulers = self.alive(Kind::Scheduler).await?;
         let mut meant: Vec<i64> = known.iter().map(|cluster| cluster.id).collect();
         let first = *meant.first().ok_or_else(|| unknown("to preheat in", &known))?;
-        meant.retain(|id| schedulers.iter().any(|scheduler| scheduler.cluster_id == *id));
+        // Leaving out a cluster whose scheduler is down would report a success while its nodes are cold.
+        let mut used: Vec<_> = schedulers.iter().map(|scheduler| scheduler.cluster_id).collect();
+        if meant.iter().any(|id| !used.contains(id)) {
+            used.extend(self.offline_peers().await?.iter().map(|peer| peer.cluster_id));
+        }
+        meant.retain(|id| used.contains(id));
         let switched_on: Vec<i64> = meant.iter().filter_map(|id| open(id).ok()).collect();
         match switched_on.is_empty() {
             true => Ok(vec![open(meant.first().unwrap_or(&first))?]),

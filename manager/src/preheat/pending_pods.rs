@@ -15,7 +15,7 @@ use d7y_types::{Content, Sha256Digest};
 use lru::LruCache;
 use serde_json::Value;
 
-use super::order::{POD_CAUSE as CAUSE, Unwished, Wish};
+use super::order::{Unwished, Wish};
 use super::pod_models::{self, PodModel};
 use super::request::{self, PreheatArgs};
 use super::warm_up::NOBODY;
@@ -30,6 +30,8 @@ const WATCH: &str =
 const WATCH_FOR: Duration = Duration::from_secs(300);
 /// The pause after a watch that has ended early, and before a skipped pod is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// The beginning of the causes of these jobs.
+const CAUSE: &str = "pod ";
 /// A seed that gets nowhere holds one of the [`MAX_PENDING`] places for this long.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// A registry that cannot be reached holds it for this long.
@@ -245,6 +247,7 @@ impl PendingPods {
         let wish = Wish {
             clusters: vec![cluster],
             resolved,
+            is_kept: false,
             ..Wish::new(args, format!("pod {namespace}/{name}"), TIMEOUT)
         };
         let new = self.app.plan(NOBODY, &reach, wish).await?;

@@ -10,6 +10,7 @@ use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::answer::Delivery;
 use d7y_proto::scheduler::placement_client::PlacementClient;
 use d7y_types::Content;
+use tonic::Code;
 use tonic::transport::Channel;
 
 use super::placed::Placed;
@@ -17,6 +18,7 @@ use crate::channels::{Channels, MAX_ANSWER_BYTES, said};
 
 /// Such a peer or scheduler does not know the field of the pin, and skips it.
 const PIN_IGNORED: &str = "this peer or its scheduler is too old for pins; upgrade it, and preheat again";
+pub(super) const NO_ANSWER: &str = "it does not answer; run d7y doctor on its host";
 const MAX_ERROR_CHARS: usize = 1024;
 
 /// One variant of a job, for some peers of one scheduler.
@@ -44,6 +46,12 @@ pub(super) struct Report {
     pub seen: Seen,
 }
 
+pub(super) enum Unplaced {
+    /// The order is too large, or the scheduler has too many.
+    Refused(String),
+    Silent(String),
+}
+
 /// Connections to schedulers, by address.
 #[derive(Debug)]
 pub(super) struct Schedulers(Channels);
@@ -60,12 +68,16 @@ impl Schedulers {
         order: Order,
         placed: &Placed,
         seen: Seen,
-    ) -> Result<Report, String> {
+    ) -> Result<Report, Unplaced> {
         let asked = BuildHasherDefault::<DefaultHasher>::new().hash_one(&order.request.peers);
         let Seen { incarnation, version, .. } = if seen.peers == asked { seen } else { Seen::default() };
         let request = wire::PreheatRequest { incarnation, version, ..order.request.clone() };
-        let report = self.client(scheduler)?.preheat(request).await;
-        let report = report.map_err(|status| said(&status))?.into_inner();
+        let report = self.client(scheduler).map_err(Unplaced::Silent)?.preheat(request).await;
+        let unplaced = |status: tonic::Status| match status.code() {
+            Code::InvalidArgument | Code::ResourceExhausted => Unplaced::Refused(said(&status)),
+            _ => Unplaced::Silent(said(&status)),
+        };
+        let report = report.map_err(unplaced)?.into_inner();
         let seen = Seen { incarnation: report.incarnation, version: report.version, peers: asked };
         Ok(Report { is_settling: report.settling, changed: order.changed(placed, report.changed), seen })
     }
@@ -85,7 +97,7 @@ impl Schedulers {
         };
         let delivery = match report {
             Ok(report) => return report.into_inner().answers,
-            Err(status) if status.code() == tonic::Code::Unimplemented => Delivery::Unsupported,
+            Err(status) if status.code() == Code::Unimplemented => Delivery::Unsupported,
             Err(_) => Delivery::TimedOut,
         };
         peers

@@ -8,7 +8,7 @@ mod removal;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use d7y_manager_core::policy::START_WAIT;
+use d7y_manager_core::policy::{RECOVERY, START_WAIT};
 use d7y_manager_core::{Cluster, Outcome, PeerKey, Progress, Target, Verdict};
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState, Placement, PlacementState};
@@ -40,6 +40,8 @@ pub(super) struct Run {
     assigned: BTreeMap<PeerKey, BTreeSet<usize>>,
     /// By a scheduler's address and a variant.
     seen: HashMap<(String, usize), Seen>,
+    /// The time at which each peer first could not be given its order.
+    stalled: HashMap<PeerKey, Instant>,
     /// See [`JobContent::mismatch`].
     mismatch: Option<String>,
     /// The first and the last time of the registry's failures in a row, with the last one's sentence.
@@ -71,7 +73,7 @@ impl Run {
             let variant = usize::try_from(row.layer).ok().and_then(|task| content.variant_of_task(task));
             assigned.entry((row.cluster_id, row.peer.clone())).or_default().extend(variant);
         }
-        let (access, seen, mismatch, registry_failure) = Default::default();
+        let (access, seen, stalled, mismatch, registry_failure) = Default::default();
         Ok(Some(Self {
             row,
             terms,
@@ -81,6 +83,7 @@ impl Run {
             placed,
             assigned,
             seen,
+            stalled,
             mismatch,
             registry_failure,
         }))
@@ -225,7 +228,8 @@ impl Run {
             reason,
         });
         self.terms.missed = missed.collect();
-        self.terms.holders = Some(Holders { seeds: outcome.seeds, nodes: outcome.nodes });
+        self.terms.holders =
+            Some(Holders { seeds: outcome.seeds, nodes: outcome.nodes, unchecked: outcome.unchecked });
         self.content.mark_unused(&self.assigned.values().flatten().copied().collect());
         self.save_terms(manager).await?;
         let remark = match outcome.verdict {
@@ -260,12 +264,25 @@ impl Run {
         Ok(())
     }
 
+    /// Notes that these peers cannot be given their order now. They fail once that has lasted as long as a peer may be offline.
+    async fn stall(&mut self, manager: &Manager, peers: Vec<PeerKey>, why: &str) -> Result<(), DbError> {
+        let mut rows = Vec::new();
+        for peer in peers {
+            let since = self.stalled.entry(peer.clone()).or_insert_with(Instant::now);
+            let state =
+                if since.elapsed() > RECOVERY { PlacementState::Failed } else { PlacementState::Waiting };
+            rows.extend(self.placed.changed_to(&peer, state, why));
+        }
+        self.placed.keep(&manager.db, rows).await.map(drop)
+    }
+
     async fn resolve(
         &mut self,
         manager: &Manager,
         image: &ImageName,
         platforms: &BTreeSet<String>,
     ) -> Result<Result<(), ResolveError>, DbError> {
+        let mut failures = Vec::new();
         for text in platforms {
             let Some(platform) = text.parse().ok().filter(|_| self.content.variant_for(text).is_none())
             else {
@@ -273,15 +290,22 @@ impl Run {
             };
             match manager.resolve(self.reader(), &self.pinned(image), &platform).await {
                 Ok(found) => self.content.add_image(text, &found),
-                Err(error @ ResolveError::Image(ImageError::Platform { .. }))
-                    if self.terms.args.own_platforms =>
-                {
-                    self.content.lacks(text, error.sentence());
+                // A mirror may have copied an index with only some of its manifests.
+                Err(error) if self.terms.args.own_platforms && !error.is_transient() => {
+                    failures.push((text, error));
                     continue;
                 }
                 Err(error) => return Ok(Err(error)),
             }
             self.save_content(manager).await?;
+        }
+        for (platform, error) in failures {
+            if self.content.variants().is_empty()
+                && !matches!(error, ResolveError::Image(ImageError::Platform { .. }))
+            {
+                return Ok(Err(error));
+            }
+            self.content.lacks(platform, error.sentence());
         }
         Ok(Ok(()))
     }

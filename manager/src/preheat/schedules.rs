@@ -173,7 +173,8 @@ impl Manager {
         }
         let clusters = serde_json::from_str(&row.clusters).map_err(|_| malformed())?;
         let timeout = Duration::from_secs(row.timeout_seconds.unsigned_abs());
-        let wish = Wish { clusters, ..Wish::new(args, format!("schedule {}", row.id), timeout) };
+        let wish =
+            Wish { clusters, is_kept: false, ..Wish::new(args, format!("schedule {}", row.id), timeout) };
         self.plan(user.id, &Reach::of(&user), wish).await
     }
 }

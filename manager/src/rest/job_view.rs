@@ -193,8 +193,7 @@ impl JobView {
 
     fn with(job: &job::Model, placements: &[Placement]) -> Self {
         let (terms, clusters) = (Terms::of(job).unwrap_or_default(), job.cluster_ids());
-        let keep_seconds = terms.keep_seconds(job);
-        let Terms { args, request, holders, resolution, .. } = terms;
+        let Terms { args, request, holders, resolution, keep_seconds, .. } = terms;
         let platform = |Variant { platforms, built_for, manifest, tasks, .. }| JobPlatform {
             platform: (!platforms.is_empty()).then(|| platforms.join(",")).or(built_for),
             manifest,

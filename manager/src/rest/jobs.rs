@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::Path;
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
+use d7y_manager_core::Scope;
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, RegistryLogin, Timestamp};
 use d7y_types::FileRef;
@@ -45,7 +46,7 @@ pub(super) struct JobRequest {
     #[schemars(extend("enum" = ["preheat", REMOVAL]))]
     kind: String,
     args: ArgsRequest,
-    /// Ids of the clusters. Default: all clusters that have a scheduler and allow preheats.
+    /// Ids of the clusters. Default: all clusters that have a scheduler or peers, and allow preheats.
     #[serde(default)]
     scheduler_cluster_ids: Option<Vec<i64>>,
     /// Names of the clusters, as an alternative to their ids.
@@ -177,6 +178,16 @@ impl JobRequest {
         };
         let (args, bio) =
             (args.checked().map_err(ApiError::bad)?, bio(self.bio.clone().unwrap_or_default())?);
+        // The `d7y` of release b4bb11d8 sends its default scope, so the share would be that of one seed. It sends no request.
+        if args.min_share.is_some()
+            && args.ips.is_empty()
+            && args.scope() == Some(Scope::SingleSeed)
+            && self.request.is_none()
+        {
+            return Err(ApiError::bad(
+                "a minimum share needs more than a single seed; add --scope all-peers",
+            ));
+        }
         let request = self.request.clone().map(RequestPart::checked).transpose().map_err(ApiError::bad)?;
         Ok(Wish {
             login: asked.login.check()?,

@@ -51,7 +51,7 @@ pub(super) struct PushQuery {
     /// Number of nodes to preheat, or of seeds with all-seeds.
     #[schemars(range(min = 1))]
     count: Option<u32>,
-    /// Platform of the image, such as linux/arm64. Default: the manager's platform.
+    /// Platform of the image, such as linux/arm64. Default: each node's own, and for a seed those of the nodes.
     platform: Option<String>,
 }
 
@@ -159,7 +159,7 @@ fn is_fresh(app: &App, job: &Caused) -> bool {
 async fn plan(app: &App, caller: &Caller, query: &PushQuery, args: PreheatArgs) -> Result<NewJob, Unwished> {
     let names: Vec<_> = query.cluster.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
     let clusters = app.cluster_ids(&caller.reach, &[], &names).await?;
-    let wish = Wish { clusters, ..Wish::new(args, "push".to_owned(), DEFAULT_TIMEOUT) };
+    let wish = Wish { clusters, is_kept: false, ..Wish::new(args, "push".to_owned(), DEFAULT_TIMEOUT) };
     app.plan(caller.user_id, &caller.reach, wish).await
 }
 

@@ -96,7 +96,7 @@ impl Preheater {
             None if jobs.len() >= MAX_JOBS => {
                 tracing::warn!(
                     job = order.job,
-                    "too many preheats are in progress; the scheduler will retry"
+                    "ignoring a preheat because too many are in progress; its job will time out"
                 );
                 return;
             }

@@ -81,11 +81,8 @@ async fn each_node_gets_its_platform_and_a_seed_gets_both() {
         let digest = registry.add_image("app", architecture, std::slice::from_ref(layer));
         json!({ "digest": digest, "size": 1, "platform": { "os": "linux", "architecture": architecture } })
     });
-    registry.add_manifest(
-        "app",
-        "1",
-        json!({ "schemaVersion": 2, "manifests": Vec::from_iter(entries) }).to_string(),
-    );
+    let mut index = json!({ "schemaVersion": 2, "manifests": Vec::from_iter(entries) });
+    registry.add_manifest("app", "1", index.to_string());
     let (seed, node) = (site.join("seed", Role::Seed).await, site.join("one", Role::Node).await);
     let ordered = foreign_node(&site, "mainframe", other).await;
     let job = site.assert_ends(site.preheat(&name, "all-peers").await, "SUCCESS").await;
@@ -99,13 +96,22 @@ async fn each_node_gets_its_platform_and_a_seed_gets_both() {
     assert_eq!((held, &*ordered.lock()), ([true, true, true, false], &[second.digest.0.to_vec()].into()));
     assert_eq!(
         (&job["platforms"][1]["platform"], &job["holders"]),
-        (&json!(other), &json!({ "seeds": 1, "nodes": 2 }))
+        (&json!(other), &json!({ "seeds": 1, "nodes": 2, "unchecked": 0 }))
     );
 
     foreign_node(&site, "power", "linux/ppc64le").await;
     let job = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;
     let note = job["note"].as_str().unwrap();
     assert!(note.contains("failed; power: ") && note.contains("has no manifest for linux/ppc64le"), "{note}");
+    let absent = json!({ "digest": first.diff_id, "size": 1, "platform": { "os": "linux", "architecture": "ppc64le" } });
+    index["manifests"].as_array_mut().unwrap().push(absent);
+    registry.add_manifest("app", "1", index.to_string());
+    let job =
+        site.assert_ends(site.preheat_with(&name, "", json!({ "min_share": 60 })).await, "SUCCESS").await;
+    assert!(
+        job["note"].as_str().unwrap().contains("failed; power: "),
+        "a mirror may lack one manifest: {job}"
+    );
     let job = site.preheat_with(&name, "", json!({ "selector": "kubernetes.io/arch=s390x" })).await;
     let job = site.assert_ends(job, "SUCCESS").await;
     assert_eq!((job["platforms"].as_array().unwrap().len(), peers_of(&job)), (1, 2), "{job}");

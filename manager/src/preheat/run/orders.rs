@@ -10,7 +10,7 @@ use super::Run;
 use crate::manager::Manager;
 use crate::preheat::fleet::{self, View};
 use crate::preheat::order::is_removal;
-use crate::preheat::place::{self, Order, Schedulers};
+use crate::preheat::place::{self, Order, Schedulers, Unplaced};
 
 impl Run {
     /// Passes the job to its connected peers in this cluster, and keeps their progress. Returns true if any has made some.
@@ -36,7 +36,7 @@ impl Run {
         let mut has_moved = false;
         for ((scheduler, variant), peers) in groups {
             let (order, key) =
-                (self.order(view, cluster.id, variant, peers), (scheduler.to_owned(), variant));
+                (self.order(view, cluster.id, variant, peers.clone()), (scheduler.to_owned(), variant));
             let seen = self.seen.get(&key).cloned().unwrap_or_default();
             match schedulers.place(scheduler, order, &self.placed, seen).await {
                 Ok(report) => {
@@ -46,7 +46,15 @@ impl Run {
                     manager.metrics.placed_bytes.inc_by(u64::try_from(more).unwrap_or(0));
                     self.seen.insert(key, report.seen);
                 }
-                Err(why) => cluster.outage = Some(fleet::silent(&cluster.name, &why)),
+                Err(Unplaced::Silent(why)) => cluster.outage = Some(fleet::silent(&cluster.name, &why)),
+                // Orders end only with their request, so requests that waited for free places could block each other for ever.
+                Err(Unplaced::Refused(why)) => {
+                    // Their rows of other variants change too, and need a full report.
+                    self.seen.clear();
+                    let peers = peers.into_iter().map(|peer| (cluster.id, peer));
+                    self.stall(manager, peers.collect(), &format!("the scheduler refuses the job: {why}"))
+                        .await?;
+                }
             }
         }
         Ok(has_moved)
@@ -73,7 +81,7 @@ impl Run {
             peers,
             grant: self.terms.args.image().and_then(|image| self.access.grant(&image)),
             pin_until: self.terms.args.pin_seconds(),
-            keep_seconds: self.terms.keep_seconds(&self.row),
+            keep_seconds: self.terms.keep_seconds,
             wants_blobs: view.wants_blobs(),
             ..wire::PreheatRequest::default()
         };

@@ -11,7 +11,7 @@ use d7y_proto::scheduler::answer::Delivery;
 use super::{Prepared, Run};
 use crate::manager::Manager;
 use crate::preheat::fleet::View;
-use crate::preheat::place::{self, Schedulers};
+use crate::preheat::place::{self, NO_ANSWER, Schedulers};
 
 const TOO_OLD: &str = "the peer or its scheduler is too old to remove content; upgrade it";
 
@@ -55,7 +55,7 @@ impl Run {
                 open.entry(scheduler).or_default().push(peer.1.clone());
             }
         }
-        let mut rows = BTreeMap::new();
+        let (mut rows, mut silent) = (BTreeMap::new(), Vec::new());
         // A layer that two variants share stays until the keep times of both have ended, so the first is asked again after the last.
         let variants = self.content.variants();
         for (scheduler, mut peers) in open {
@@ -74,12 +74,14 @@ impl Run {
                         );
                     } else {
                         rows.remove(&peer);
+                        silent.push(peer);
                     }
                 }
             }
         }
         let has_moved = !rows.is_empty();
         self.placed.keep(&manager.db, rows.into_values().flat_map(BTreeMap::into_values).collect()).await?;
+        self.stall(manager, silent, NO_ANSWER).await?;
         Ok(has_moved)
     }
 

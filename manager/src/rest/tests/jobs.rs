@@ -158,6 +158,25 @@ async fn a_cluster_whose_switch_is_off_is_refused_by_name_and_left_out_of_all() 
 }
 
 #[tokio::test]
+async fn a_cluster_whose_scheduler_is_down_is_not_left_out() {
+    let (api, root) = site(1).await;
+    api.manager.db.add_cluster("unused", ClusterChange::default(), Timestamp::now()).await.unwrap();
+    api.manager.db.silence(&api.manager.alive(Kind::Scheduler).await.unwrap()[1]).await.unwrap();
+    api.preheat(200, &root, &[], &[]).await;
+    assert_eq!(api.aim(1).await.0, [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn a_share_of_one_seed_is_refused_and_a_push_has_no_keep_time() {
+    let (api, root) = site(1).await;
+    let job = |scope| json!({ "type": "preheat", "args": { "url": "app", "scope": scope, "min_share": 90 } });
+    assert!(says(&api.expect(400, "POST jobs", &root, job("single-seed")).await, "--scope all-peers"));
+    assert_eq!(api.expect(200, "POST jobs", &root, job("")).await["keep_seconds"], 3600);
+    api.expect(200, "POST /oapi/v1/pushes", &root, distribution("push", "1", DIGEST)).await;
+    assert_eq!(api.get("jobs/2", &root).await["keep_seconds"], 0);
+}
+
+#[tokio::test]
 async fn peers_are_named_and_a_retry_is_for_those_that_lack_something() {
     let (api, root) = site(3).await;
     api.preheat(200, &root, &[], &["10.2.0.1", "node-3-2", "::ffff:10.2.0.1"]).await;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::documents::{Descriptor, Manifest, Platform};
 use super::name::ImageName;
 use super::published::{MANIFEST, Pushed};
-use super::resolve::{Found, Image, ImageError, blob};
+use super::resolve::{Image, ImageError, PlatformManifest, blob};
 use crate::error::OriginError;
 use crate::fetch::Object;
 use crate::origin::Origin;
@@ -46,7 +46,7 @@ impl Origin {
             }
             other => return other,
         };
-        let Found { root, digest, manifest, .. } = self.find(name, platform).await?;
+        let PlatformManifest { root, digest, manifest, .. } = self.find(name, platform).await?;
         let mut layers = artifact_layers(name, manifest);
         layers.retain(|layer| layer.path().is_some());
         if layers.is_empty() {

@@ -25,7 +25,7 @@ struct Candidate {
 }
 
 /// The manifest that a name has for one platform.
-pub(super) struct Found {
+pub(super) struct PlatformManifest {
     pub root: Sha256Digest,
     pub digest: Sha256Digest,
     pub manifest: Manifest,
@@ -74,7 +74,8 @@ impl Origin {
     /// A refusal by the registry, or a fault of the image.
     pub async fn image(&self, name: &ImageName, platform: &Platform) -> Result<Image, ImageError> {
         let malformed = |document| ImageError::Malformed { image: name.to_string(), document };
-        let Found { root, digest, manifest, config: config_text } = self.find(name, platform).await?;
+        let PlatformManifest { root, digest, manifest, config: config_text } =
+            self.find(name, platform).await?;
         let Manifest { config, mut layers, annotations } = manifest;
         let config = match config_text {
             Some(text) => text,
@@ -111,7 +112,11 @@ impl Origin {
 
     /// The manifest for the platform, through indexes of indexes, depth first and in the order in which
     /// [`documents::candidates`] has the entries.
-    pub(super) async fn find(&self, name: &ImageName, platform: &Platform) -> Result<Found, ImageError> {
+    pub(super) async fn find(
+        &self,
+        name: &ImageName,
+        platform: &Platform,
+    ) -> Result<PlatformManifest, ImageError> {
         let mut next = vec![Candidate { version: name.version.clone(), depth: 0, platform_is_known: true }];
         let mut known = String::new();
         let (mut seen, mut root) = (HashSet::new(), None);
@@ -136,12 +141,12 @@ impl Origin {
                     }));
                 }
                 Document::Manifest(manifest) if candidate.platform_is_known => {
-                    return Ok(Found { root, digest, manifest, config: None });
+                    return Ok(PlatformManifest { root, digest, manifest, config: None });
                 }
                 Document::Manifest(manifest) => {
                     let config = self.config(name, &manifest.config).await?;
                     if documents::runs_on(&config, platform) {
-                        return Ok(Found { root, digest, manifest, config: Some(config) });
+                        return Ok(PlatformManifest { root, digest, manifest, config: Some(config) });
                     }
                 }
             }

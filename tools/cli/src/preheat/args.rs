@@ -80,7 +80,7 @@ pub struct Args {
     /// Time limit, at most a week. The exit code is 3 if it is exceeded
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = timeout)]
     pub timeout: Duration,
-    /// Cluster to preheat in. Can be repeated. Default: all clusters that have a scheduler
+    /// Cluster to preheat in. Can be repeated. Default: all clusters that have a scheduler or peers
     #[arg(long)]
     pub cluster: Vec<String>,
     #[command(flatten)]

@@ -15,6 +15,8 @@ use crate::source::{self, Located, Source, pinned};
 pub const PER_JOB: usize = 256;
 /// A store holds 16,384 tasks.
 const MOST_FILES: usize = 4096;
+/// A hub signs no URL for a gated model's files up to this size. They do not delay a rollout.
+const MOST_SKIPPED_BYTES: u64 = 10 << 20;
 
 pub struct File {
     pub reference: FileRef,
@@ -67,6 +69,11 @@ pub async fn of(url: &str, choice: &Choice) -> Result<Listing> {
             });
             continue;
         };
+        ensure!(
+            found.version.bytes <= Some(MOST_SKIPPED_BYTES),
+            "{:?} would stay cold, because {why}; leave it out with --exclude",
+            found.path
+        );
         eprintln!("d7y: skipping {:?}: {why}", found.path);
     }
     ensure!(!files.is_empty(), "none of the files can be preheated; for a private file, use a signed URL");

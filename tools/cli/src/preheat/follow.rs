@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::job::{Job, State, Totals};
-use super::request::Request;
+use super::request::{Request, cancel_all};
 use crate::manager::{Api, Refused};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ pub async fn until_certain(
                 bar.suspend(|| {
                     eprintln!("d7y: {}: a signed URL has expired; continuing as job {id}", label.name)
                 });
-                jobs = renewed;
+                cancel_all(api, &std::mem::replace(&mut jobs, renewed)).await;
             }
         }
         let has = |state| jobs.iter().any(|job| job.state() == state);

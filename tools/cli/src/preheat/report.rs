@@ -170,11 +170,10 @@ fn retention(done: &[&Job]) -> Option<String> {
         .as_str()
         .filter(|_| are_pinned)
         .map(|end| format!(", and pinned until {end}"));
-    Some(format!(
-        "Kept for {}{}.",
-        humantime::format_duration(Duration::from_secs(seconds)),
-        pin.unwrap_or_default()
-    ))
+    let has_old_peers = done.iter().any(|job| job.answer["holders"]["unchecked"].as_u64() > Some(0));
+    let old = if has_old_peers { ", except on the older peers that were not checked again" } else { "" };
+    let time = humantime::format_duration(Duration::from_secs(seconds));
+    Some(format!("Kept for {time}{old}{}.", pin.unwrap_or_default()))
 }
 
 fn freed(jobs: &[Job]) -> String {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::args::Args;
 use super::files::{self, Listing};
-use super::job::{Job, Label};
+use super::job::{Job, Label, State};
 use super::renewal::Renewal;
 use super::wanted::{Wanted, Wishlist, shown};
 use crate::manager::{Api, Refused};
@@ -105,9 +105,7 @@ impl Request {
                 body["args"]["files"] = json!(renewal.references());
             }
             if let Err(error) = add(api, &body, &planned.label, &mut jobs).await {
-                for job in &jobs {
-                    let _ = api.ask("DELETE", &job.path(), None).await;
-                }
+                cancel_all(api, &jobs).await;
                 return Err(error.context(format!("{} cannot be preheated", planned.label.name)));
             }
         }
@@ -150,6 +148,13 @@ pub async fn remove(api: &Api, args: &Args, list: &Wishlist, password: Option<&s
         }
     }
     Ok(jobs)
+}
+
+/// A job that cannot be cancelled now ends by itself.
+pub async fn cancel_all(api: &Api, jobs: &[Job]) {
+    for job in jobs.iter().filter(|job| job.state() == State::Running) {
+        let _ = api.ask("DELETE", &job.path(), None).await;
+    }
 }
 
 /// Creates a job. An older manager ignores the arguments that it does not know, which is an error for those that decide the result.

@@ -36,15 +36,22 @@ pub fn of(attributes: &Value, command: &Choice) -> Result<(String, Choice), Stri
             _ => return Err(format!("a preheat cannot apply the volume's {flag}")),
         }
     }
+    if let Some(endpoint) = choice.storage.endpoint.as_deref().filter(|it| !is_own_store(it, command)) {
+        let endpoint = shown(&endpoint.into());
+        return Err(format!(
+            "its endpoint {endpoint} would get your store's credentials; name it with --storage-endpoint to allow that"
+        ));
+    }
     choice.hubs.is_anonymous = names_another_hub(&choice, command);
     Ok((source, choice))
 }
 
-/// `command` without the flags that a pod cannot give, and that would select other files or tasks.
+/// `command` without the flags that a pod cannot give, and that would select other files or tasks. Headers may hold credentials.
 pub fn unfiltered(command: &Choice) -> Choice {
     let mut choice = Choice {
         digest: None,
         checksums: None,
+        header: Vec::new(),
         filter_query: Vec::new(),
         tag: String::new(),
         application: String::new(),
@@ -80,4 +87,14 @@ fn names_another_hub(volume: &Choice, command: &Choice) -> bool {
     };
     differs(&volume.hubs.hf_base_url, &command.hubs.hf_base_url, &configured.endpoint)
         || differs(&volume.hubs.ms_base_url, &command.hubs.ms_base_url, &configured.modelscope_endpoint)
+}
+
+/// Credentials come from flags, the environment or the machine's role, so only an endpoint that the user has named may get them.
+fn is_own_store(endpoint: &str, command: &Choice) -> bool {
+    let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT"];
+    let mut own = variables
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok())
+        .chain(command.storage.endpoint.clone());
+    own.any(|own| own.trim_end_matches('/') == endpoint.trim_end_matches('/'))
 }

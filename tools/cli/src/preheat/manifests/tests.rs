@@ -192,9 +192,15 @@ fn model_volumes_set_the_choice() {
         "source: 'hf://a/b@v1', endpoint: 'https://own.example/'",
         "source: 's3://b/p/', endpoint: 'http://store.example', region: r",
         "source: 'oci://r.io/m', include: a",
+        "source: 's3://b/p/', endpoint: 'http://other.example'",
     ];
     let flags = ["--tag=t", "--include=x", "--hf-revision=dev", "--hf-base-url=https://own.example"];
+    let flags =
+        [&flags[..], &["--storage-endpoint=http://store.example/", "--header=Authorization: x"]].concat();
     let found = read_with(volumes.map(model_pod).concat(), &flags).unwrap();
+    let refused = found.unusable.iter().filter(|it| it.leaves_cold && it.why.contains("would get"));
+    assert_eq!(refused.count(), 1, "no credential goes to a host that only the manifests name");
+    assert!(found.items.iter().all(|item| item.choice.header.is_empty()));
     let [image, filtered, other, own, store, artifact] = &found.items[..] else {
         panic!("{:?}", lines(&found))
     };
