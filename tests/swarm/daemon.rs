@@ -81,7 +81,7 @@ impl Scheduler {
 
     pub async fn metric(&self, name: &str) -> f64 {
         let value = |line: &str| line.strip_prefix("d7y_scheduler_")?.strip_prefix(name)?.trim().parse().ok();
-        // A labelled series exists only after its first use.
+        // A series with a host or a zone exists only after its first use.
         get(self.metrics, "/metrics").await.text().lines().find_map(value).unwrap_or(f64::NAN)
     }
 

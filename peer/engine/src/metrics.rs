@@ -4,7 +4,6 @@ use std::time::Duration;
 use d7y_chassis::metrics::{Labels, Registry};
 use d7y_origin::{HostStats, OriginStats};
 use d7y_store::Usage;
-use d7y_types::Content;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -360,13 +359,6 @@ impl Metrics {
     pub fn received_chunk(&self, source: Source, bytes: u64) {
         self.received(source, bytes);
         self.received_chunks.get_or_create(&BySource { source }).inc();
-    }
-
-    /// Counts content that a node has opened, and did not have before.
-    pub fn pulled(&self, content: &Content) {
-        if content.has_origin() && self.tally.is_new_pull(content) {
-            self.plain_pull_bytes.inc_by(content.bytes().unwrap_or(0));
-        }
     }
 
     pub fn rejected(&self, source: Source) {

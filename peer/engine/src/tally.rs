@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use d7y_peer_core::Parent;
-use d7y_types::{Content, Sha256Digest};
+use d7y_types::Sha256Digest;
 use lru::LruCache;
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelValue;
@@ -63,16 +63,9 @@ impl Tally {
 
     /// False for the second form of a blob. A node may get a layer both as chunks and as the registry's blob, where a plain pull
     /// downloads it once. The same form again is a new pull, after a removal.
-    pub fn is_new_pull(&self, content: &Content) -> bool {
-        let blob = match content {
-            Content::Layer(layer) => Some(layer.digest),
-            Content::File(file) => file.blob().map(|blob| blob.digest),
-        };
-        let Some(blob) = blob else { return true };
+    pub fn is_new_pull(&self, blob: Sha256Digest, task: Sha256Digest) -> bool {
         let most = NonZeroUsize::new(MAX_LAYERS).expect("not zero");
-        let mut pulls = self.pulls.lock();
-        *pulls.get_or_insert_with(|| LruCache::new(most)).get_or_insert(blob, || content.task())
-            == content.task()
+        *self.pulls.lock().get_or_insert_with(|| LruCache::new(most)).get_or_insert(blob, || task) == task
     }
 
     /// Replaces the parents with an open connection.
@@ -98,23 +91,12 @@ impl Received {
 
 #[cfg(test)]
 mod tests {
-    use d7y_types::{Compression, FileRef, Format, LayerRef};
-
     use super::*;
 
     #[test]
     fn a_layer_and_its_blob_are_one_pull() {
-        let layer = LayerRef {
-            registry: "registry.example".into(),
-            repository: "app".into(),
-            digest: Sha256Digest([1; 32]),
-            diff_id: Sha256Digest([2; 32]),
-            size: 9,
-            compression: Compression::Gzip,
-            format: Format::Tar,
-        };
-        let (blob, layer, tally) = (FileRef::of_blob(&layer).into(), Content::Layer(layer), Tally::default());
-        assert_eq!([&layer, &blob, &layer].map(|content| tally.is_new_pull(content)), [true, false, true]);
+        let ([layer, file], tally) = ([[1; 32], [2; 32]].map(Sha256Digest), Tally::default());
+        assert_eq!([layer, file, layer].map(|task| tally.is_new_pull(layer, task)), [true, false, true]);
     }
 
     #[test]

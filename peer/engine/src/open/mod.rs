@@ -39,13 +39,13 @@ use crate::cluster::Cluster;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::names::{Asker, Names};
 use crate::content::suppliers::Suppliers;
-use crate::content::{IsAlive, OriginReads, RecentTasks, is_guarded, is_local};
+use crate::content::{IsAlive, OriginReads, RecentTasks, blob_of, is_guarded, is_local};
 use crate::failure::OpenFailure;
 use crate::fetch::Fetcher;
 use crate::fetch::downloader::Downloader;
 use crate::metrics::{Metrics, opened};
 use crate::progress::reporter::Reporter;
-use crate::progress::{self, Download, Open, Outcome, Progress, Supply};
+use crate::progress::{self, Open, Outcome, Progress, RunningOpening, Supply};
 use crate::rates::Rates;
 use crate::{background, stored};
 
@@ -261,9 +261,7 @@ impl Opener {
         let outcome = match obtained {
             Ok(ready) => {
                 tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready, so its data can be read on demand");
-                if !self.config.seed {
-                    self.metrics.pulled(&content);
-                }
+                self.count_plain_pull(&content);
                 self.downloader.announce(&ready);
                 self.downloader.engage(&ready).await;
                 self.access.note_arrival(&ready, &content).await;
@@ -298,6 +296,17 @@ impl Opener {
         }
     }
 
+    /// Counts content that a node has opened, and did not have before.
+    fn count_plain_pull(&self, content: &Content) {
+        let is_new = |blob| self.metrics.tally.is_new_pull(blob, content.task());
+        if !self.config.seed
+            && content.has_origin()
+            && blob_of(content).is_none_or(|blob| is_new(blob.digest))
+        {
+            self.metrics.plain_pull_bytes.inc_by(content.bytes().unwrap_or(0));
+        }
+    }
+
     async fn make_room_in_quota(&self, content: &Content) {
         if self.store.budget().quota_of(content.application()).is_none() {
             return;
@@ -327,7 +336,7 @@ impl Opener {
     }
 
     /// The downloads whose index is not in the store yet.
-    pub fn downloads(&self) -> Vec<Download> {
+    pub fn downloads(&self) -> Vec<RunningOpening> {
         self.openings.downloads()
     }
 

@@ -25,7 +25,7 @@ use crate::failure::OpenFailure;
 use crate::open::inherited::Inherited;
 use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
-use crate::progress::{Download, Outcome, Progress, Supply};
+use crate::progress::{Outcome, Progress, RunningOpening, Supply};
 
 /// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
 const MAX_OPENINGS: usize = 4096;
@@ -207,13 +207,13 @@ impl Openings {
         self.table.lock().get(&task).is_some_and(|opening| opening.failed_until.is_none())
     }
 
-    pub fn downloads(&self) -> Vec<Download> {
+    pub fn downloads(&self) -> Vec<RunningOpening> {
         let state = |it: &Registered| (it.content.clone(), it.progress.borrow().clone(), it.meter.clone());
         let running: Vec<_> =
             self.table.lock().by_task.values().filter(|it| it.failed_until.is_none()).map(state).collect();
         running
             .into_iter()
-            .map(|(content, progress, meter)| Download::new(content, &progress, &meter))
+            .map(|(content, progress, meter)| RunningOpening::new(content, &progress, &meter))
             .collect()
     }
 

@@ -119,14 +119,14 @@ impl Progress {
 
 /// A running opening, for people.
 #[derive(Debug)]
-pub struct Download {
+pub struct RunningOpening {
     pub content: Content,
     pub done_bytes: u64,
     /// None while a layer's chunks come from a peer: their total is known only with the index.
     pub total_bytes: Option<u64>,
 }
 
-impl Download {
+impl RunningOpening {
     pub(crate) fn new(content: Content, progress: &Progress, meter: &Meter) -> Self {
         let last = progress.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
         let (read, total_bytes) = (meter.intake(&content).bytes, content.bytes());
