@@ -9,7 +9,6 @@ use super::site::{CACHE_BYTES, Site};
 use super::step::{App, Fate, Fault, Process, Request, SEED, SLOW, Step, Target};
 use crate::rig::command::{command, output};
 use crate::rig::daemon::Daemon;
-use crate::rig::host::Link;
 use crate::rig::lab::Lab;
 
 /// The `--timeout` of a request that must succeed, and the time that any command may take beyond its own.
@@ -82,7 +81,9 @@ impl Player<'_> {
         }
         if let Step::PreheatAfter(fault, _) | Step::PreheatDuring(fault, _) = step {
             dead(*fault).map_or(Ok(()), |process| self.site.revive(process))?;
+            self.site.await_connections()?;
         }
+        self.site.await_jobs()?;
         (0..=SEED).try_for_each(|peer| self.check_promises(peer))
     }
 
@@ -93,20 +94,20 @@ impl Player<'_> {
     }
 
     fn preheat_during(&mut self, fault: Fault, request: &Request) -> Result<()> {
-        let (link, apps) = (self.site.peer(SLOW).host.clone(), &request.apps);
+        let apps = &request.apps;
         if self.site.is_warm(SLOW, apps)? {
             self.impose(Fault::Of(Process::Peer(SLOW), Fate::LosesState))?;
         }
         let survives = dead(fault).is_none() && fault != Fault::Of(Process::Manager, Fate::LosesState);
         let must_succeed = survives && self.is_feasible(request);
-        link.limit(Link(Some(1)))?;
+        self.site.set_slow(true)?;
         let command = self.site.d7y(&self.words(request, dead(fault)))?;
         prepare(|| {
             Ok(command.ended().is_some() || self.site.is_warm(0, apps)? && self.site.is_warm(1, apps)?)
         })?;
         if command.ended().is_some() || self.site.is_warm(SLOW, apps)? {
             println!("    the slow node did not hold the request open");
-            link.limit(Link(None))?;
+            self.site.set_slow(false)?;
             self.judge(request, &command, must_succeed, None)?;
             return self.impose(fault);
         }
@@ -114,7 +115,7 @@ impl Player<'_> {
         self.impose(fault)?;
         // If the slow node has finished meanwhile, the request may have ended just before the fault.
         let is_in_order = !self.site.is_warm(SLOW, apps)?;
-        link.limit(Link(None))?;
+        self.site.set_slow(false)?;
         if !is_in_order {
             println!("    the slow node finished during the fault");
             self.claim(request);
@@ -139,9 +140,7 @@ impl Player<'_> {
             if must_succeed { ", must be 0" } else { "" }
         );
         ensure!(status.success() || !must_succeed, "a request that fits ended with {status}:\n{said}");
-        if status.success() || self.bytes(&request.apps) <= CACHE_BYTES {
-            self.claim(request);
-        }
+        self.claim(request);
         for (peers, required) in requirements(request, absent).into_iter().filter(|_| status.success()) {
             let mut warm = Vec::new();
             for peer in &peers {
@@ -214,7 +213,7 @@ impl Player<'_> {
             .with_context(|| format!("peer {peer} has lost a part of the preheated {promised:?}"))
     }
 
-    /// Even a failed request may leave kept content, on the peers that passed a check.
+    /// Even a failed request may leave kept content, because its other images continue.
     fn claim(&mut self, request: &Request) {
         let peers = requirements(request, None).into_iter().flat_map(|(peers, _)| peers);
         peers.for_each(|peer| self.peers[peer].claimed.extend(&request.apps));

@@ -10,13 +10,14 @@ use http::StatusCode;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::step::{App, Fate, Process, SEED};
+use super::step::{App, Fate, Process, SEED, SLOW};
 use crate::rig::client::{Client, Cri, Ctr, Wanted};
 use crate::rig::cluster::{Cluster, D7yNode, Extra, Peer};
 use crate::rig::command::{output, run};
 use crate::rig::counter::Answer;
 use crate::rig::daemon::Daemon;
 use crate::rig::host::Link;
+use crate::rig::http::get_as;
 use crate::rig::image::{Content, Image, assemble, busybox, noise};
 use crate::rig::lab::Lab;
 use crate::rig::manager::{Manager, Member};
@@ -36,6 +37,7 @@ pub struct Site<'a> {
     /// Each image, its name, and the checksum that its command prints.
     apps: Vec<(Image, Wanted, String)>,
     commands: usize,
+    is_slow: bool,
 }
 
 impl<'a> Site<'a> {
@@ -65,7 +67,7 @@ impl<'a> Site<'a> {
             let wanted = cluster.registry.offer(&image, "app")?;
             apps.push((image, wanted, hex::encode(sum.finalize())));
         }
-        Ok(Self { lab, cluster, nodes, apps, commands: 0 })
+        Ok(Self { lab, cluster, nodes, apps, commands: 0, is_slow: false })
     }
 
     pub fn name(&self, app: App) -> String {
@@ -130,6 +132,12 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
+    /// Limits the slow node's link to 1 Mbit/s, or ends that limit.
+    pub fn set_slow(&mut self, is_slow: bool) -> Result<()> {
+        self.is_slow = is_slow;
+        self.peer(SLOW).host.limit(Link(is_slow.then_some(1)))
+    }
+
     pub fn strike(&mut self, process: Process, fate: Fate) -> Result<()> {
         let lab = self.lab;
         self.service(process).daemon.kill()?;
@@ -151,8 +159,21 @@ impl<'a> Site<'a> {
         if service.daemon.ended().is_some() {
             service.restart(lab)?;
         }
+        // A handshake can time out in the queue of the slow link.
+        if self.is_slow { Ok(()) } else { self.await_connections() }
+    }
+
+    pub fn await_connections(&mut self) -> Result<()> {
         (0..=SEED).try_for_each(|peer| self.peer(peer).wait_connected())?;
         [Member::Scheduler, Member::Seed].into_iter().try_for_each(|member| self.manager().wait_for(member))
+    }
+
+    /// Waits until no job runs. The jobs of a request can outlast a command that has failed.
+    pub fn await_jobs(&mut self) -> Result<()> {
+        let manager = self.manager();
+        let list = || get_as(manager.rest(), "/api/v1/jobs", &format!("Bearer {}", manager.token()));
+        let are_over = || list().is_ok_and(|jobs| !jobs.contains(r#""state":"PENDING""#));
+        manager.service.daemon.wait_ready(2 * DEADLINE, are_over).context("a job outlasts its timeout")
     }
 
     /// Runs the images on every node, without the seed and while the registry refuses every layer. containerd still reads an
