@@ -14,5 +14,5 @@ mod target;
 pub use gate::{Answer, Check, Failure, Gate, Now, Progress};
 pub use scope::Scope;
 pub use selector::{Labels, Selector};
-pub use tally::{Outcome, Verdict};
+pub use tally::{Outcome, Verdict, name_some};
 pub use target::{Cluster, Peer, PeerKey, Target};

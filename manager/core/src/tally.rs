@@ -180,10 +180,10 @@ impl Outcome {
         parts.extend(tallies.iter().filter_map(Tally::shortfall));
         parts.extend(pending(&states));
         parts.extend(
-            list(missed().map(|(_, name)| format!("{name} (offline)")))
+            name_some(missed().map(|(_, name)| format!("{name} (offline)")))
                 .map(|it| format!("not reached: {it}")),
         );
-        parts.extend(list(unchecked).map(|names| {
+        parts.extend(name_some(unchecked).map(|names| {
             format!("not checked again, because the peer or its scheduler is of an older release, so the finished download counts: {names}")
         }));
         parts.extend(only_seeds.then(|| "no node is known, so only seeds were preheated".to_owned()));
@@ -229,19 +229,21 @@ fn by_reason<'a>(
     for (name, state) in states.iter().filter(|(_, state)| is_wanted(state)) {
         names.entry(state.reason().unwrap_or_default()).or_default().push(name);
     }
-    let row =
-        |(why, names): (&'a str, Vec<&str>)| (names.len(), list(names.into_iter()).unwrap_or_default(), why);
+    let row = |(why, names): (&'a str, Vec<&str>)| {
+        (names.len(), name_some(names.into_iter()).unwrap_or_default(), why)
+    };
     let mut rows: Vec<_> = names.into_iter().map(row).collect();
     rows.sort_by_key(|(count, ..)| std::cmp::Reverse(*count));
     // Reasons often differ only in a digest or a size, so the remaining peers are still named.
     let others = rows.split_off(rows.len().min(REASONS));
     let count = others.iter().map(|(count, ..)| count).sum();
-    let others = list(others.into_iter().map(|(_, names, _)| names));
+    let others = name_some(others.into_iter().map(|(_, names, _)| names));
     rows.extend(others.map(|names| (count, names, "other reasons, which `d7y job get` shows")));
     rows.into_iter()
 }
 
-fn list(names: impl Iterator<Item: Into<String>>) -> Option<String> {
+/// Lists the first ten names, and counts the others. None if there is none.
+pub fn name_some(names: impl Iterator<Item: Into<String>>) -> Option<String> {
     let mut names: Vec<String> = names.map(Into::into).collect();
     let more = names.split_off(names.len().min(NAMED)).len();
     names.extend((more > 0).then(|| format!("and {more} more")));

@@ -27,8 +27,8 @@ mod warm_up;
 pub(crate) use carry_on::CarryOn;
 pub(crate) use content::{JobContent, Variant};
 pub(crate) use order::{
-    CANCELLED, DEFAULT_TIMEOUT, Holders, Keyring, MAX_TIMEOUT, OUT_OF_TIME, REMOVAL, Terms, Unwished, Wish,
-    is_removal,
+    CANCELLED, DEFAULT_TIMEOUT, Holders, Keyring, MAX_TIMEOUT, NEWEST_JOBS, OUT_OF_TIME, REMOVAL, Terms,
+    Unwished, Wish, is_removal,
 };
 pub(crate) use request::{Kind, MAX_IPS, PreheatArgs, RequestPart, pin_end};
 pub(crate) use resolve::Reader;

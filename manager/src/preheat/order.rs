@@ -26,6 +26,8 @@ pub(crate) const OUT_OF_TIME: &str = "timed out";
 pub(crate) const CANCELLED: &str = "cancelled by";
 /// The type of a job that removes content, as Dragonfly names it.
 pub(crate) const REMOVAL: &str = "delete_task";
+/// The jobs that are searched for earlier preheats.
+pub(crate) const NEWEST_JOBS: u64 = 1000;
 /// Clusters that one sentence names.
 const NAMED: usize = 32;
 

@@ -145,6 +145,11 @@ impl PreheatArgs {
         Ok(Self { url, platform, scope: scope.to_string(), percentage, ..self })
     }
 
+    /// A push adds its digest to the tag, a model may have a revision, and a long list of files adds a number.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.url.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '#']))
+    }
+
     pub fn image(&self) -> Option<ImageName> {
         self.url.parse().ok().filter(|_| self.kind.is_image())
     }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use d7y_manager_core::policy::{RECOVERY, START_WAIT};
-use d7y_manager_core::{Cluster, Outcome, PeerKey, Progress, Target, Verdict};
+use d7y_manager_core::{Cluster, Outcome, PeerKey, Progress, Target, Verdict, name_some};
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState, Placement, PlacementState};
 use d7y_origin::image::{ImageError, ImageName, Platform, Version};
@@ -27,6 +27,10 @@ use crate::manager::Manager;
 
 /// The pause before a registry that has failed is asked again for a job that has begun.
 const REGISTRY_PAUSE: Duration = Duration::from_secs(5);
+/// A peer has fewer reasons to leave content in place.
+const MAX_EXCEPTIONS: usize = 10;
+const ONLY_EARLIER: &str =
+    "the registry has not resolved the name, so only its earlier preheats were removed";
 const NOT_CONNECTED: &str = "the peer is not connected; start d7y-peer there again";
 
 pub(super) struct Run {
@@ -233,6 +237,13 @@ impl Run {
         self.content.mark_unused(&self.assigned.values().flatten().copied().collect());
         self.save_terms(manager).await?;
         let remark = match outcome.verdict {
+            Verdict::Success if is_removal(&self.row) => self
+                .content
+                .resolution()
+                .root
+                .is_none()
+                .then_some(ONLY_EARLIER.to_owned())
+                .filter(|_| self.terms.args.kind.is_image()),
             Verdict::Success => {
                 self.content.first_unavailable().filter(|it| !outcome.note.contains(it)).map(str::to_owned)
             }
@@ -362,11 +373,17 @@ impl Run {
 
     /// A row that is done has an error only if its pin is missing, or if a removal has left the task in place.
     fn exceptions(&self) -> Option<String> {
-        let rows = self.placed.all().filter(|row| row.state == PlacementState::Done && !row.error.is_empty());
-        let peers: BTreeMap<_, _> = rows.map(|row| ((row.cluster_id, &row.peer), &row.error)).collect();
-        let ((_, first), why) = peers.first_key_value()?;
-        let what = if is_removal(&self.row) { "some content stays" } else { "preheated but not pinned" };
-        Some(format!("{what} on {} peer(s); {first}: {why}", peers.len()))
+        let mut peers: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for row in self.placed.all().filter(|row| row.state == PlacementState::Done && !row.error.is_empty())
+        {
+            peers.entry(&row.error).or_default().insert(&row.peer);
+        }
+        let what = if is_removal(&self.row) { "content stays" } else { "preheated but not pinned" };
+        let sentence = |(why, names): (&str, BTreeSet<&str>)| {
+            Some(format!("{what} on {}: {why}", name_some(names.into_iter())?))
+        };
+        let sentences: Vec<_> = peers.into_iter().take(MAX_EXCEPTIONS).filter_map(sentence).collect();
+        (!sentences.is_empty()).then(|| sentences.join("; "))
     }
 
     fn reader(&self) -> Reader {

@@ -42,6 +42,8 @@ pub(super) struct JobView {
     overdue: bool,
     /// The manifest digest that the image name resolved to, once it is known.
     manifest: Option<String>,
+    /// The digest of the image's index, if it has one. It names all platforms.
+    index: Option<String>,
     /// The manifests that the job brings, one for each platform that its peers need. Empty for a preheat of files.
     platforms: Vec<JobPlatform>,
     /// The job's place in a request, if it is judged together with others.
@@ -200,6 +202,8 @@ impl JobView {
             first_layer: tasks.start,
             layer_count: tasks.len(),
         };
+        let index = resolution.root.map(|root| root.to_string());
+        let index = index.filter(|root| resolution.variants.iter().all(|variant| variant.manifest != *root));
         let used =
             resolution.variants.into_iter().filter(|variant| !variant.is_unused && args.kind.is_image());
         let platforms = used.map(platform).collect();
@@ -233,6 +237,7 @@ impl JobView {
             note: job.note.clone(),
             overdue: has_failed && job.note.starts_with(OUT_OF_TIME),
             manifest: job.manifest.clone(),
+            index,
             platforms,
             request,
             holders,

@@ -40,7 +40,7 @@ pub(super) struct JobRequest {
     #[serde(default)]
     #[schemars(length(max = MAX_BIO_CHARS))]
     bio: Option<String>,
-    /// `preheat`, or `delete_task` to remove the content from the caches. A removal's default scope is all_peers. Without `files`, it
+    /// `preheat`, or `delete_task` to remove the content from the caches. A removal's default scope is all_peers, or with `selector` only those nodes. Without `files`, it
     /// also removes what earlier jobs have preheated under this name.
     #[serde(rename = "type")]
     #[schemars(extend("enum" = ["preheat", REMOVAL]))]
@@ -159,7 +159,12 @@ impl JobRequest {
             platform: asked.platform.clone().unwrap_or_default(),
             own_platforms: false,
             selector: asked.selector.clone().unwrap_or_default(),
-            scope: if is_removal && asked.scope.is_empty() { "all_peers" } else { &asked.scope }.to_owned(),
+            scope: match (asked.scope.as_str(), asked.selector.as_deref().unwrap_or_default()) {
+                ("", "") if is_removal => "all_peers".to_owned(),
+                // The other nodes still need the seeds' copies.
+                ("", _) if is_removal => "100%".to_owned(),
+                (scope, _) => scope.to_owned(),
+            },
             // Clients written in Go send 0 for a number that is not set.
             percentage: asked.percentage.filter(|percent| *percent > 0 || asked.scope == "all_peers"),
             count: asked.count.filter(|count| *count > 0),

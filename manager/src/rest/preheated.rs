@@ -21,10 +21,8 @@ use super::pages::{PageQuery, Paged, time};
 use super::tenure::{HolderReports, PeerTenure};
 use crate::auth::pace::Cost;
 use crate::manager::App;
-use crate::preheat::{JobContent, PreheatArgs, Terms, is_removal};
+use crate::preheat::{JobContent, NEWEST_JOBS, PreheatArgs, Terms, is_removal};
 
-/// The newest jobs that are looked through.
-const MAX_JOBS: u64 = 1000;
 /// Of one page: each costs a question to each scheduler.
 const MAX_ROWS: usize = 50;
 /// Of the holders of one image in one cluster.
@@ -132,14 +130,10 @@ async fn jobs_named(app: &App, caller: &Caller, name: &str) -> Result<Vec<(job::
     let search: String =
         wanted.chars().take_while(|letter| !letter.is_control()).take(MAX_IMAGE_CHARS).collect();
     let newest =
-        Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, MAX_JOBS) };
+        Selection { search: Some(search).filter(|text| !text.is_empty()), ..Selection::page(1, NEWEST_JOBS) };
     let (jobs, _) = app.db.jobs(caller.reach.ids(), &newest).await?;
     let preheats = jobs.into_iter().filter(|job| job.manifest.is_some() && !is_removal(job));
-    // A push adds its digest to the tag, a model may have a revision, and a long list of files adds a number.
-    let has_name = |PreheatArgs { url, .. }: &PreheatArgs| {
-        url.strip_prefix(&wanted)
-            .is_some_and(|rest| wanted.is_empty() || rest.is_empty() || rest.starts_with(['@', '#']))
-    };
+    let has_name = |args: &PreheatArgs| wanted.is_empty() || args.has_name(&wanted);
     Ok(preheats
         .filter_map(|job| Terms::of(&job).filter(|terms| has_name(&terms.args)).map(|terms| (job, terms)))
         .collect())

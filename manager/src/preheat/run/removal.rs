@@ -1,17 +1,19 @@
 //! A removal: every chosen peer is asked to drop each variant, until it has answered. A row's bytes are those that were freed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use d7y_manager_core::{PeerKey, Progress};
-use d7y_manager_db::{DbError, Placement, PlacementState};
-use d7y_origin::image::ImageName;
+use d7y_manager_db::{DbError, JobState, Placement, PlacementState, Selection};
+use d7y_origin::image::{ImageName, Version};
 use d7y_proto::scheduler as wire;
 use d7y_proto::scheduler::answer::Delivery;
 
 use super::{Prepared, Run};
 use crate::manager::Manager;
 use crate::preheat::fleet::View;
+use crate::preheat::order::{NEWEST_JOBS, Terms, is_removal};
 use crate::preheat::place::{self, NO_ANSWER, Schedulers};
+use crate::preheat::request::PreheatArgs;
 
 const TOO_OLD: &str = "the peer or its scheduler is too old to remove content; upgrade it";
 
@@ -55,11 +57,29 @@ impl Run {
                 open.entry(scheduler).or_default().push(peer.1.clone());
             }
         }
+        if open.is_empty() {
+            return Ok(false);
+        }
+        let claims = self.claims_of_other_names(manager, cluster).await?;
         let (mut rows, mut silent) = (BTreeMap::new(), Vec::new());
         // A layer that two variants share stays until the keep times of both have ended, so the first is asked again after the last.
         let variants = self.content.variants();
         for (scheduler, mut peers) in open {
             for variant in variants.iter().chain(&variants[..variants.len().saturating_sub(1)]) {
+                if let Some(job) = claims.get(&variant.manifest) {
+                    let kept_because = format!("job {job} keeps or pins it under another name");
+                    let parts = vec![wire::RemovedPart { freed_bytes: 0, kept_because }; variant.tasks.len()];
+                    let answer = wire::Answer { parts, ..wire::Answer::default() };
+                    for peer in peers.iter().map(|name| (cluster, name.clone())) {
+                        self.note_removed(
+                            rows.entry(peer.clone()).or_default(),
+                            &peer,
+                            variant.tasks.clone(),
+                            &answer,
+                        );
+                    }
+                    continue;
+                }
                 let (layers, files) = place::to_wire(self.content.tasks_of(variant));
                 let removal = wire::query::Kind::Removal(wire::Removal { layers, files });
                 for answer in schedulers.query(scheduler, std::mem::take(&mut peers), removal).await {
@@ -83,6 +103,36 @@ impl Run {
         self.placed.keep(&manager.db, rows.into_values().flat_map(BTreeMap::into_values).collect()).await?;
         self.stall(manager, silent, NO_ANSWER).await?;
         Ok(has_moved)
+    }
+
+    /// The manifests that a preheat of another name still keeps or pins, each with that job. Peers know content only by its tasks, so
+    /// the removal of a release candidate's tag would take the release with it. A removal by digest means the content itself.
+    async fn claims_of_other_names(
+        &self,
+        manager: &Manager,
+        cluster: i64,
+    ) -> Result<HashMap<String, i64>, DbError> {
+        let (mut claims, now) = (HashMap::new(), manager.clock.wall().0);
+        if is_by_digest(&self.terms.args) {
+            return Ok(claims);
+        }
+        let (jobs, _) = manager.db.jobs(None, &Selection::page(1, NEWEST_JOBS)).await?;
+        let mut removed = Vec::from_iter(self.terms.args.url.split('#').next().map(str::to_owned));
+        for job in jobs.iter().filter(|job| job.cluster_ids().contains(&cluster)) {
+            let Some(Terms { args, resolution, keep_seconds, .. }) = Terms::of(job) else { continue };
+            let is_kept = !is_by_digest(&args) && job.updated_at + i64::from(keep_seconds) * 1000 > now;
+            let is_pinned = args.pin_seconds() * 1000 > now.unsigned_abs();
+            if is_removal(job) {
+                removed.extend(args.url.split('#').next().map(str::to_owned));
+            } else if job.state == JobState::Success
+                && (is_kept || is_pinned)
+                && !removed.iter().any(|name| args.has_name(name))
+            {
+                let manifests = resolution.variants.into_iter().map(|variant| variant.manifest);
+                claims.extend(manifests.chain(job.manifest.clone()).map(|manifest| (manifest, job.id)));
+            }
+        }
+        Ok(claims)
     }
 
     fn note_removed(
@@ -112,4 +162,8 @@ impl Run {
             rows.insert(task, row);
         }
     }
+}
+
+fn is_by_digest(args: &PreheatArgs) -> bool {
+    args.image().is_some_and(|image| matches!(image.version, Version::Digest(_)))
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use d7y_command::table::amount;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::job::{Job, State, Totals};
@@ -10,6 +11,9 @@ use super::request::{Request, cancel_all};
 use crate::manager::{Api, Refused};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
+/// Without a terminal, the progress is printed as lines. CI systems end steps that stay silent.
+const FIRST_LINE: Duration = Duration::from_secs(10);
+const LINE_EVERY: Duration = Duration::from_secs(30);
 /// The manager ends a job that is overdue itself. The command waits this much longer for a manager that does not answer.
 const GRACE: Duration = Duration::from_secs(30);
 /// Once the command has failed, its other jobs get this long to end. They continue in the manager afterwards.
@@ -24,7 +28,7 @@ pub async fn until_certain(
 ) -> Result<Vec<Job>> {
     let (all, deadline) = (MultiProgress::new(), Instant::now() + timeout);
     let bars: Vec<_> = jobs.iter().map(|job| all.add(bar(&job.label.name))).collect();
-    let mut failed_at = None;
+    let (mut failed_at, mut next_line) = (None, Instant::now() + FIRST_LINE);
     loop {
         for (number, bar) in bars.iter().enumerate() {
             if jobs[number].state() != State::Running {
@@ -47,6 +51,13 @@ pub async fn until_certain(
         if !has(State::Running) || gives_up {
             bars.iter().for_each(ProgressBar::finish_and_clear);
             return Ok(jobs);
+        }
+        if all.is_hidden() && Instant::now() > next_line {
+            next_line = Instant::now() + LINE_EVERY;
+            for (job, bar) in jobs.iter().zip(&bars).filter(|(job, _)| job.state() == State::Running) {
+                let [done, total] = [bar.position(), bar.length().unwrap_or(0)].map(amount);
+                eprintln!("d7y: {}: job {} has {done} of {total}; {}", job.label.name, job.id, bar.message());
+            }
         }
         tokio::time::sleep(POLL_EVERY).await;
     }

@@ -15,7 +15,7 @@ mod wanted;
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use d7y_command::output::Form;
 use serde_json::json;
 
@@ -25,11 +25,23 @@ use self::request::Request;
 use self::wanted::{Wishlist, shown};
 use crate::manager::Api;
 
+/// Taken as images, these would preheat the names after them.
+const MISTAKEN_VERBS: [&str; 5] = ["remove", "delete", "ls", "list", "status"];
+
 pub fn run(args: &Args) -> Result<ExitCode> {
     let (verb, names) = match args.images.split_first() {
         Some((verb, names)) if verb == "stat" || verb == "rm" => (verb.as_str(), names),
         _ => ("", args.images.as_slice()),
     };
+    ensure!(
+        verb.is_empty() || args.filename.is_empty(),
+        "`d7y preheat {verb}` takes names, and no manifests"
+    );
+    if let Some(word) =
+        names.first().filter(|word| verb.is_empty() && MISTAKEN_VERBS.contains(&word.as_str()))
+    {
+        bail!("`d7y preheat` has no command {word}; use `stat` to list preheats, or `rm` to remove content");
+    }
     let password = args.password()?;
     let list = Wishlist::read(args, names)?;
     let (api, password) = (args.manager.api()?, password.as_deref());
@@ -37,12 +49,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     runtime.block_on(async {
         let (request, jobs) = match (verb, args.cancel, args.retry, &args.schedule) {
             ("stat", ..) => {
-                ensure!(names.len() <= 1 && args.filename.is_empty(), "`d7y preheat stat` takes at most one image, and no manifests");
+                ensure!(names.len() <= 1 && args.selector.is_none(), "`d7y preheat stat` takes at most one image, and no selector");
                 let name = names.first().map(|name| shown(name)).unwrap_or_default();
                 return stat::run(&api, &name, args.output).await.map(|()| ExitCode::SUCCESS);
             }
             ("rm", ..) => {
-                ensure!(!list.wanted.is_empty(), "`d7y preheat rm` needs an image, a model or -f");
+                ensure!(!list.wanted.is_empty(), "`d7y preheat rm` needs an image or a model");
                 ensure!(
                     args.schedule.is_none() && args.pin_until.is_none() && args.platform.is_empty(),
                     "`d7y preheat rm` removes all platforms now, and takes no --schedule, --pin-until or --platform"

@@ -1,6 +1,5 @@
 //! The result of a command: a row and a note for each job, a last line that says what is where, and the exit code.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,8 +12,6 @@ use super::job::{Job, State, items, text};
 
 /// Exit code when all that was missing is time.
 const OVERDUE: u8 = 3;
-/// Peers that one line names.
-const NAMED: usize = 10;
 
 /// `cold` counts the parts of the manifests that have no job.
 pub fn print(jobs: &[Job], cold: usize, form: Form) -> Result<ExitCode> {
@@ -26,7 +23,7 @@ pub fn print(jobs: &[Job], cold: usize, form: Form) -> Result<ExitCode> {
     }
     form.print(&jobs.iter().map(value).collect(), &table)?;
     for job in jobs {
-        notes(job).iter().for_each(|note| eprintln!("d7y: {}: {note}", job.label.name));
+        note(job).iter().for_each(|note| eprintln!("d7y: {}: {note}", job.label.name));
     }
     match form {
         Form::Text => println!("{}", last_line(jobs, cold)),
@@ -53,12 +50,13 @@ fn value(job: &Job) -> Value {
         "note": job.note(),
         "selector": job.label.selector,
         "version": version(job),
+        "index": job.answer["index"],
         "platforms": job.answer["platforms"],
         "holders": job.answer["holders"],
     })
 }
 
-fn notes(job: &Job) -> Vec<String> {
+fn note(job: &Job) -> Option<String> {
     let (note, id) = (job.note(), job.id);
     let note = match job.state() {
         State::Running => format!("job {id} continues in the manager; `d7y preheat --cancel {id}` stops it"),
@@ -70,27 +68,7 @@ fn notes(job: &Job) -> Vec<String> {
         }
         State::Failed | State::Done => note.to_owned(),
     };
-    Some(note).filter(|note| !note.is_empty()).into_iter().chain(staying(job)).collect()
-}
-
-/// For a removal, a line for each reason why content stays.
-fn staying(job: &Job) -> Vec<String> {
-    let rows = job
-        .placements()
-        .iter()
-        .filter(|row| job.is_removal() && row["state"] == "done" && row["error"] != "");
-    let mut peers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for row in rows {
-        let names = peers.entry(text(&row["error"])).or_default();
-        names.push(text(&row["peer"]));
-        names.dedup();
-    }
-    let line = |(why, names): (&str, Vec<&str>)| {
-        let more =
-            if names.len() > NAMED { format!(" and {} more", names.len() - NAMED) } else { String::new() };
-        format!("stays on {}{more}: {why}", names[..names.len().min(NAMED)].join(", "))
-    };
-    peers.into_iter().map(line).collect()
+    Some(note).filter(|note| !note.is_empty())
 }
 
 /// Such as `Preheated: app:1 (linux/amd64 sha256:…) on 1 seed and no node. Kept for 1h.`
@@ -146,7 +124,10 @@ fn version(job: &Job) -> String {
     match items(&job.answer["platforms"]) {
         [] if job.answer["args"]["type"] == "file" => job.label.version.clone(),
         [] => text(&job.answer["manifest"]).to_owned(),
-        platforms => Vec::from_iter(platforms.iter().map(entry)).join(", "),
+        platforms => {
+            let index = job.answer["index"].as_str().map(|digest| format!("index {digest}"));
+            Vec::from_iter(index.into_iter().chain(platforms.iter().map(entry))).join(", ")
+        }
     }
 }
 
@@ -164,22 +145,24 @@ fn place(job: &Job) -> String {
 fn retention(done: &[&Job]) -> Option<String> {
     let first = &done.first()?.answer;
     let seconds = first["keep_seconds"].as_u64().filter(|seconds| *seconds > 0)?;
-    let are_pinned =
-        done.iter().flat_map(|job| job.placements()).all(|row| row["state"] != "done" || row["error"] == "");
-    let pin = first["args"]["pin_until"]
-        .as_str()
-        .filter(|_| are_pinned)
-        .map(|end| format!(", and pinned until {end}"));
+    if let Some(end) =
+        first["args"]["pin_until"].as_str().filter(|_| !done.iter().any(|job| has_exception(job)))
+    {
+        return Some(format!("Pinned until {end}."));
+    }
     let has_old_peers = done.iter().any(|job| job.answer["holders"]["unchecked"].as_u64() > Some(0));
     let old = if has_old_peers { ", except on the older peers that were not checked again" } else { "" };
-    let time = humantime::format_duration(Duration::from_secs(seconds));
-    Some(format!("Kept for {time}{old}{}.", pin.unwrap_or_default()))
+    Some(format!("Kept for {}{old}.", humantime::format_duration(Duration::from_secs(seconds))))
 }
 
 fn freed(jobs: &[Job]) -> String {
-    let stays =
-        if jobs.iter().any(|job| !staying(job).is_empty()) { "; content that is in use stays" } else { "" };
+    let stays = if jobs.iter().any(has_exception) { "; content that is in use stays" } else { "" };
     format!("Freed {}{stays}.", amount(jobs.iter().map(|job| job.totals().bytes_done).sum()))
+}
+
+/// A finished placement has an error if its pin is missing, or if a removal has left it in place.
+fn has_exception(job: &Job) -> bool {
+    job.placements().iter().any(|row| row["state"] == "done" && row["error"] != "")
 }
 
 fn counted(count: u64, noun: &str) -> String {

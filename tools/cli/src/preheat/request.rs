@@ -121,8 +121,7 @@ pub async fn remove(api: &Api, args: &Args, list: &Wishlist, password: Option<&s
         let failed = || format!("{name} cannot be removed");
         let removal = |mut body: Value| {
             (body["type"], body["args"]["scope"]) =
-                (json!("delete_task"), json!(args.scope.as_deref().unwrap_or("all-peers")));
-            body["args"]["selector"] = json!(args.selector);
+                (json!("delete_task"), json!(args.scope.as_deref().unwrap_or_default()));
             body
         };
         if wanted.is_files() && wanted.choice.include.is_empty() && wanted.choice.exclude.is_empty() {

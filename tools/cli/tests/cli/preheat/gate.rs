@@ -77,4 +77,18 @@ async fn a_removal_spares_what_another_preheat_keeps_and_needs_no_registry() {
     assert_eq!(held(), [[false; 3], [true, false, true]]);
     site.check(&["rm", &format!("{new}0")], 1, &["no earlier preheat has this name"]);
     site.check(&["rm"], 1, &["needs an image"]);
+    site.check(&["remove", &old], 1, &["has no command remove"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_spares_another_tag_of_the_same_image_and_the_seed_of_a_selector() {
+    let (site, registry, layers, [release, _]) = site_with_labels().await;
+    registry.add_image("app", "candidate", &layers[..2]);
+    let candidate = format!("{}/app:candidate", registry.host());
+    site.check(&[&candidate, &release, "--scope", "all-peers"], 0, &[]);
+    let held = || ["seed", "cpu", "gpu"].map(|peer| site.has(peer, &layers[1]));
+    site.check(&["rm", &candidate], 0, &["job 2 keeps or pins it under another name"]);
+    assert_eq!(held(), [true; 3]);
+    site.check(&["rm", &release, "-l", "gpu"], 0, &["from no seed and 1 node with gpu"]);
+    assert_eq!(held(), [true, true, false]);
 }
