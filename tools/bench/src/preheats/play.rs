@@ -158,17 +158,28 @@ impl Player<'_> {
         Ok(())
     }
 
+    /// A job whose scheduler or manager was lost holds its content for a while. The command must say so, and succeed later.
     fn unpreheat(&mut self, app: App) -> Result<()> {
-        let command = self.site.d7y(&format!("preheat rm {}", self.site.name(app)))?;
-        let (status, said) = (command.wait(DEADLINE)?, command.log_tail());
-        let is_in_use = self.peers.iter().any(|peer| !peer.pulled.is_empty());
-        ensure!(status.success() || is_in_use, "the removal of unused content ended with {status}:\n{said}");
-        for peer in 0..=SEED {
-            self.peers[peer].promised.remove(&app);
-            if !self.peers[peer].pulled.contains(&app) {
-                self.peers[peer].claimed.remove(&app);
-                ensure!(!self.has_own_layer(peer, app)?, "peer {peer} still has {app:?}:\n{said}");
+        let end = Instant::now() + 2 * DEADLINE;
+        let unused = Vec::from_iter((0..=SEED).filter(|peer| !self.peers[*peer].pulled.contains(&app)));
+        loop {
+            let command = self.site.d7y(&format!("preheat rm {}", self.site.name(app)))?;
+            let (status, said) = (command.wait(DEADLINE)?, command.log_tail());
+            ensure!(status.success(), "the removal ended with {status}:\n{said}");
+            let mut holders: Vec<usize> = Vec::new();
+            for peer in &unused {
+                holders.extend(self.has_own_layer(*peer, app)?.then_some(*peer));
             }
+            if holders.is_empty() {
+                break;
+            }
+            let is_pending = said.contains("a running preheat needs it") && Instant::now() < end;
+            ensure!(is_pending, "the peers {holders:?} still have {app:?}:\n{said}");
+            std::thread::sleep(PREPARATION);
+        }
+        for peer in &mut self.peers {
+            peer.promised.remove(&app);
+            peer.claimed.retain(|other| *other != app || peer.pulled.contains(&app));
         }
         Ok(())
     }
