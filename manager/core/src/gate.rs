@@ -142,6 +142,11 @@ impl Gate {
         Some(check)
     }
 
+    /// True if the last check was requested because the reports pointed to a success.
+    pub fn expects_success(&self) -> bool {
+        self.certain_since.is_some_and(|(is_success, _)| is_success)
+    }
+
     /// Returns the jobs that end now. If only some do, the others need a new gate. A peer without an answer counts as missing.
     pub fn conclude(&mut self, now: Now<'_>, answers: &BTreeMap<PeerKey, Answer>) -> Vec<(usize, Outcome)> {
         self.next_check = now.elapsed + CHECK_AGAIN;

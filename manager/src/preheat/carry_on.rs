@@ -185,7 +185,7 @@ impl CarryOn {
                 return Ok(Some(FOLLOW_EVERY));
             }
         }
-        let (mut pending, mut failure) = (vec![id], Failure::WhenAllPeersHaveEnded);
+        let (mut pending, mut failure, mut has_failed) = (vec![id], Failure::WhenAllPeersHaveEnded, false);
         if let Some(request) = Terms::of(&job).and_then(|terms| terms.request) {
             let causes = request.causes(job.user_id);
             let members = db.jobs_caused_by(&causes).await?;
@@ -208,13 +208,17 @@ impl CarryOn {
                 }
                 return Ok(Some(STEP_EVERY));
             }
-            failure = Failure::AtOnce;
+            (failure, has_failed) =
+                (Failure::AtOnce, members.iter().any(|job| job.state == JobState::Failure));
         }
         let driver = match holding.driver.take().and_then(|driver| driver.only(&pending)) {
             Some(driver) => driver,
             None => Driver::load(&self.site, &pending, failure, deadline).await?,
         };
         let driver = holding.driver.insert(driver);
+        if has_failed {
+            driver.note_failed_member();
+        }
         driver.step().await?;
         Ok(Some(if driver.is_idle() { IDLE_STEP_EVERY } else { STEP_EVERY }))
     }

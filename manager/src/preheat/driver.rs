@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_manager_core::policy::START_WAIT;
-use d7y_manager_core::{Answer, Check, Cluster, Failure, Gate, Labels, Now, PeerKey, Progress};
+use d7y_manager_core::{Answer, Check, Cluster, Failure, Gate, Labels, Now, PeerKey, Progress, Verdict};
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState};
 use d7y_proto::scheduler as wire;
@@ -39,6 +39,7 @@ pub(super) struct Driver<'a> {
     site: &'a Site,
     runs: Vec<Run>,
     failure: Failure,
+    has_failed_member: bool,
     /// With the time at which it was made. There is none until every job's name is resolved.
     gate: Option<(Gate, Instant)>,
     began: Instant,
@@ -75,6 +76,7 @@ impl<'a> Driver<'a> {
             site,
             runs,
             failure,
+            has_failed_member: false,
             gate: None,
             began: now,
             deadline,
@@ -90,6 +92,11 @@ impl<'a> Driver<'a> {
             self.gate = None;
         }
         (self.runs.len() == pending.len()).then_some(self)
+    }
+
+    /// Notes that another job of the request has failed. The content of a failed request is not kept.
+    pub fn note_failed_member(&mut self) {
+        self.has_failed_member = true;
     }
 
     /// True when no peer has made progress for so long that fewer steps will do.
@@ -232,7 +239,10 @@ impl<'a> Driver<'a> {
     ) -> Result<(), DbError> {
         let manager = &self.site.manager;
         let outcomes = match gate.check(now) {
-            Some(check) => gate.conclude(now, &self.ask(views, check).await),
+            Some(check) => {
+                let skips_keep = self.has_failed_member || !gate.expects_success();
+                gate.conclude(now, &self.ask(views, check, skips_keep).await)
+            }
             None => Vec::new(),
         };
         if outcomes.is_empty() {
@@ -244,6 +254,9 @@ impl<'a> Driver<'a> {
         let mut endings = Vec::new();
         for (job, outcome) in outcomes {
             let offline_since = |(cluster, name): &PeerKey| views.get(cluster)?.offline_since(name);
+            if self.has_failed_member || outcome.verdict != Verdict::Success {
+                self.runs[job].drop_keep_time();
+            }
             let (state, note) = self.runs[job].record(manager, outcome, offline_since).await?;
             endings.push(Ending { job: self.runs[job].row().id, state, note });
         }
@@ -251,7 +264,12 @@ impl<'a> Driver<'a> {
     }
 
     /// Sends one query for each scheduler and list of orders, all at once.
-    async fn ask(&self, views: &BTreeMap<i64, Arc<View>>, check: Check) -> BTreeMap<PeerKey, Answer> {
+    async fn ask(
+        &self,
+        views: &BTreeMap<i64, Arc<View>>,
+        check: Check,
+        skips_keep: bool,
+    ) -> BTreeMap<PeerKey, Answer> {
         let (mut answers, mut groups) = (BTreeMap::new(), BTreeMap::<_, Vec<String>>::new());
         for (peer, jobs) in check {
             let orders = |job: &usize| {
@@ -269,7 +287,8 @@ impl<'a> Driver<'a> {
         let mut queries = Vec::new();
         for ((cluster, scheduler, orders), peers) in groups {
             queries.push(async move {
-                let check = wire::Check { jobs: orders.iter().map(|(name, _)| name.clone()).collect() };
+                let check =
+                    wire::Check { jobs: orders.iter().map(|(name, _)| name.clone()).collect(), skips_keep };
                 let said =
                     self.site.schedulers.query(scheduler, peers, wire::query::Kind::Check(check)).await;
                 let read = |said: wire::Answer| {

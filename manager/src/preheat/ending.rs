@@ -33,11 +33,12 @@ pub(super) async fn tell_end(manager: &Manager, schedulers: &Schedulers, job: &j
     let stops =
         job.state == JobState::Failure && [CANCELLED, OUT_OF_TIME].iter().any(|it| job.note.starts_with(it));
     let left = u32::try_from(job.deadline_at.saturating_sub(job.updated_at) / 1000).unwrap_or(0);
-    let variants = Terms::of(job).map_or(0, |terms| terms.resolution.variants.len()).max(1);
+    let Terms { resolution, keep_seconds, .. } = Terms::of(job).unwrap_or_default();
+    let (variants, finish_seconds) = (resolution.variants.len().max(1), if stops { 0 } else { left });
+    let succeeded = job.state == JobState::Success && keep_seconds > 0;
     let (alive, clusters) = (manager.alive(Kind::Scheduler).await.unwrap_or_default(), job.cluster_ids());
     for scheduler in alive.iter().filter(|row| clusters.contains(&row.cluster_id)) {
         for variant in 0..variants {
-            let (finish_seconds, succeeded) = (if stops { 0 } else { left }, job.state == JobState::Success);
             let end = EndPreheatRequest { job: order_name(job, variant), finish_seconds, succeeded };
             schedulers.end(&scheduler.address, end).await;
         }

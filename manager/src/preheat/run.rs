@@ -266,6 +266,10 @@ impl Run {
         })
     }
 
+    pub fn drop_keep_time(&mut self) {
+        self.terms.keep_seconds = 0;
+    }
+
     /// Says what the job waits for.
     pub async fn note(&mut self, manager: &Manager, note: String) -> Result<(), DbError> {
         if self.row.note != note {

@@ -50,7 +50,7 @@ pub(super) struct JobView {
     request: Option<RequestPart>,
     /// Known once the job has ended, unless it was cancelled or never chose peers.
     holders: Option<Holders>,
-    /// How long the peers keep the content after the job has succeeded.
+    /// How long the peers keep the content after the job has succeeded. 0 if another job of its request has failed.
     keep_seconds: u32,
     result: JobResult,
     /// Detailed progress. Omitted in lists.

@@ -14,6 +14,7 @@ pub(super) fn answer(
     holdings: &Holdings,
     asked: Vec<(String, Option<Arc<Job>>)>,
     problem: Option<String>,
+    skips_keep: bool,
 ) -> Answer {
     let (mut complete, mut lacking_jobs) = (Vec::new(), Vec::new());
     for (name, job) in asked {
@@ -26,7 +27,7 @@ pub(super) fn answer(
     let blocked =
         || complete.iter().flat_map(|job| job.plan.tasks()).find_map(|it| blocklist.admit(it).err());
     let mut problem = problem.or_else(|| blocked().map(|failure| failure.message));
-    if problem.is_none() && lacking_jobs.is_empty() {
+    if problem.is_none() && lacking_jobs.is_empty() && !skips_keep {
         problem = job::keep(&holdings.store, &complete).err().map(|error| error.to_string());
     }
     Answer { lacking_jobs, problem: problem.unwrap_or_default(), ..Answer::default() }

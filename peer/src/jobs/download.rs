@@ -52,7 +52,7 @@ struct Missing {
 impl TaskDownload<'_> {
     /// Returns when the task is here, or with the reason why it never will be.
     pub async fn run(&self) -> Result<(), String> {
-        // It would be read with this peer's own rights, for somebody who is not on its machine.
+        // The peer would read it with its own permissions, for a user of another host.
         if self.content.url().and_then(TreeProtocol::of).is_some() {
             return Err(NOT_HTTP.to_owned());
         }
@@ -222,7 +222,7 @@ impl From<OpenFailure> for Missing {
     fn from(failure: OpenFailure) -> Self {
         let lack = match failure.code {
             FailureCode::Unauthorized => Lack::Refused,
-            // Bad replies have been asked for again by then: somebody has to look.
+            // A bad reply has already been retried, so it needs an operator.
             FailureCode::NotFound | FailureCode::BadReply | FailureCode::Misnamed | FailureCode::NotTaken => {
                 Lack::Lasting
             }

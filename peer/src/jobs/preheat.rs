@@ -185,7 +185,8 @@ impl Preheater {
     async fn check(self: &Arc<Self>, check: Check) -> Result<Answer, String> {
         let asked = check.jobs.into_iter().map(|name| (name.clone(), self.job(&name))).collect();
         let this = self.clone();
-        let answer = move || check::answer(&this.services, &this.holdings, asked, this.problem());
+        let answer =
+            move || check::answer(&this.services, &this.holdings, asked, this.problem(), check.skips_keep);
         tokio::task::spawn_blocking(answer).await.map_err(|panic| chain(&panic))
     }
 

@@ -100,7 +100,11 @@ impl Site {
     }
 
     async fn check(&self, peer: &str, jobs: &[&str]) -> Answer {
-        self.ask(peer, Kind::Check(Check { jobs: jobs.iter().map(ToString::to_string).collect() })).await
+        self.ask(
+            peer,
+            Kind::Check(Check { jobs: jobs.iter().map(ToString::to_string).collect(), skips_keep: false }),
+        )
+        .await
     }
 
     async fn remove(&self, peer: &str, job: &PreheatRequest) -> Vec<RemovedPart> {

@@ -92,13 +92,13 @@ impl Host {
         self.store.push(layer);
     }
 
-    fn check(&mut self, images: &[(usize, Image)], now: u64) -> Answer {
+    fn check(&mut self, images: &[(usize, Image)], now: u64, keeps: bool) -> Answer {
         if now < self.frozen_until || now < self.snapshotter_from {
             return Answer::Problem("down".into());
         }
         let lacking: Vec<_> = images.iter().filter(|(_, image)| !self.has(*image)).collect();
         self.orders.extend(lacking.iter().map(|(_, image)| (*image, Progress::Running(String::new()))));
-        if lacking.is_empty() {
+        if lacking.is_empty() && keeps {
             self.kept_until.extend(images.iter().map(|(_, image)| (*image, now + KEEP)));
         }
         Answer::HasAllBut(lacking.iter().map(|(job, _)| *job).collect())
@@ -166,21 +166,33 @@ impl Site {
         let now = Now { clusters: &clusters, elapsed, is_overdue: self.now >= request.began + TIMEOUT };
         let ended = match self.rules {
             Rules::Old => old_verdicts(request, now.is_overdue),
-            Rules::New => self.verdicts(&mut gate, now, &images),
+            Rules::New => self.verdicts(&mut gate, now, &images, request.has_failed),
         };
         request.gate = ended.is_empty().then_some((gate, made));
         for (job, is_success) in ended {
             request.has_failed |= !is_success;
             request.rows.remove(&images[job]);
-            self.hosts.iter_mut().for_each(|host| drop(host.orders.remove(&images[job])));
+            for host in &mut self.hosts {
+                let is_done = host.orders.remove(&images[job]) == Some(Progress::Done);
+                if is_done && self.rules == Rules::New && !request.has_failed {
+                    host.kept_until.insert(images[job], self.now + KEEP);
+                }
+            }
         }
     }
 
-    fn verdicts(&mut self, gate: &mut Gate, now: Now<'_>, images: &[Image]) -> Vec<(usize, bool)> {
+    fn verdicts(
+        &mut self,
+        gate: &mut Gate,
+        now: Now<'_>,
+        images: &[Image],
+        has_failed: bool,
+    ) -> Vec<(usize, bool)> {
         let Some(check) = gate.check(now) else { return Vec::new() };
+        let keeps = gate.expects_success() && !has_failed;
         let answers = check.into_iter().map(|(peer, jobs)| {
             let asked = Vec::from_iter(jobs.into_iter().map(|job| (job, images[job])));
-            let answer = self.hosts[peer.1.parse::<usize>().unwrap()].check(&asked, self.now);
+            let answer = self.hosts[peer.1.parse::<usize>().unwrap()].check(&asked, self.now, keeps);
             (peer, answer)
         });
         let outcomes = gate.conclude(now, &answers.collect());

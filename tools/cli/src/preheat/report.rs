@@ -100,8 +100,11 @@ fn last_line(jobs: &[Job], cold: usize) -> String {
     let places = places.map(|jobs| {
         format!("{} {}", Vec::from_iter(jobs.iter().map(|job| what(job))).join(", "), place(jobs[0]))
     });
-    let (success, failure) =
-        if is_removal { ("Removed", "Not removed") } else { ("Preheated", "Not preheated") };
+    let (success, failure) = match is_removal {
+        true if jobs.iter().any(has_exception) => ("Removed what is not in use", "Not removed"),
+        true => ("Removed", "Not removed"),
+        false => ("Preheated", "Not preheated"),
+    };
     let sentences = [
         (!others.is_empty()).then(|| format!("{failure}: {}.", others.join("; "))),
         (!done.is_empty()).then(|| format!("{success}: {}.", Vec::from_iter(places).join("; "))),
@@ -156,8 +159,7 @@ fn retention(done: &[&Job]) -> Option<String> {
 }
 
 fn freed(jobs: &[Job]) -> String {
-    let stays = if jobs.iter().any(has_exception) { "; content that is in use stays" } else { "" };
-    format!("Freed {}{stays}.", amount(jobs.iter().map(|job| job.totals().bytes_done).sum()))
+    format!("Freed {}.", amount(jobs.iter().map(|job| job.totals().bytes_done).sum()))
 }
 
 /// A finished placement has an error if its pin is missing, or if a removal has left it in place.

@@ -106,6 +106,9 @@ async fn a_preheat_does_not_evict_a_pinned_one() {
     // A node keeps each of these layers in 2 to 4 MiB.
     node.store.limit = serde_json::from_value(json!("5900KiB")).unwrap();
     d7y_peer::start(node, tasks()).await.unwrap();
+    site.check(&[&pinned, &other, "--scope", "all-peers"], 1, &["Not preheated: "]);
+    // The failed request keeps nothing, whichever image it has brought.
+    site.check(&[&other, "--scope", "all-peers", "--pin-until", "0s"], 0, &["done"]);
     site.check(&[&pinned, "--scope", "all-peers", "--pin-until", "1h"], 0, &["done"]);
     site.check(&[&other, "--scope", "all-peers"], 1, &["beside the pinned content"]);
     site.check(&[&pinned, "--scope", "all-peers", "--pin-until", "0s"], 0, &["done"]);
