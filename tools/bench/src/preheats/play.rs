@@ -20,6 +20,8 @@ const PREPARATION: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 /// Content of this size fits a node's cache beside its indexes and one downloaded file.
 const FITTING_BYTES: u64 = CACHE_BYTES * 2 / 3;
+/// More than a node receives without a download.
+const BEGUN_BYTES: u64 = 128 << 10;
 /// The images of the final rollout.
 const ROLLOUT: [App; 2] = [App::V2, App::Large1];
 
@@ -101,11 +103,14 @@ impl Player<'_> {
         let survives = dead(fault).is_none() && fault != Fault::Of(Process::Manager, Fate::LosesState);
         let must_succeed = survives && self.is_feasible(request);
         self.site.set_slow(true)?;
+        let slow = self.site.peer(SLOW).host.clone();
+        let before = slow.received_bytes()?;
+        // Until the download has begun, the manager may not have selected the peers.
+        let has_begun = || anyhow::Ok(slow.received_bytes()? > before + BEGUN_BYTES);
         let command = self.site.d7y(&self.words(request, dead(fault)))?;
-        prepare(|| {
-            Ok(command.ended().is_some() || self.site.is_warm(0, apps)? && self.site.is_warm(1, apps)?)
-        })?;
-        if command.ended().is_some() || self.site.is_warm(SLOW, apps)? {
+        let is_due = || Ok(has_begun()? && self.site.is_warm(0, apps)? && self.site.is_warm(1, apps)?);
+        prepare(|| if command.ended().is_some() { Ok(true) } else { is_due() })?;
+        if command.ended().is_some() || !has_begun()? || self.site.is_warm(SLOW, apps)? {
             println!("    the slow node did not hold the request open");
             self.site.set_slow(false)?;
             self.judge(request, &command, must_succeed, None)?;
