@@ -145,7 +145,9 @@ impl Player<'_> {
             if must_succeed { ", must be 0" } else { "" }
         );
         ensure!(status.success() || !must_succeed, "a request that fits ended with {status}:\n{said}");
-        self.claim(request);
+        if status.success() || self.bytes(&request.apps) <= CACHE_BYTES {
+            self.claim(request);
+        }
         for (peers, required) in requirements(request, absent).into_iter().filter(|_| status.success()) {
             let mut warm = Vec::new();
             for peer in &peers {
@@ -229,7 +231,7 @@ impl Player<'_> {
             .with_context(|| format!("peer {peer} has lost a part of the preheated {promised:?}"))
     }
 
-    /// Even a failed request may leave kept content, because its other images continue.
+    /// Even a failed request may leave kept content, on the peers that passed a check.
     fn claim(&mut self, request: &Request) {
         let peers = requirements(request, None).into_iter().flat_map(|(peers, _)| peers);
         peers.for_each(|peer| self.peers[peer].claimed.extend(&request.apps));
