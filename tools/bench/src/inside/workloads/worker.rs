@@ -57,8 +57,20 @@ impl<'a> Worker<'a> {
         ctr.args(volumes.iter().map(|(from, to)| bind(from, to.as_ref(), "rw")));
         let path = std::env::join_paths(self.toolchains.iter().map(|prefix| prefix.join("bin")))?;
         ctr.arg(format!("--env=PATH={}:/usr/sbin", path.display()));
-        ctr.args([&image.to_string(), &self.node.host.name, "bash", "/mnt/tools.sh"]);
-        output_within(ctr.args(words), DEADLINE)
+        // On a busy machine, `ctr run` can lose the end of a container's output.
+        let result = self.node.host.dir.join("result");
+        fs::write(&result, "")?;
+        ctr.arg(bind(&result, "/result".as_ref(), "rw"));
+        ctr.args([
+            &image.to_string(),
+            &self.node.host.name,
+            "bash",
+            "-c",
+            r#"exec bash /mnt/tools.sh "$@" >/result"#,
+            "-",
+        ]);
+        output_within(ctr.args(words), DEADLINE)?;
+        Ok(String::from_utf8_lossy(&fs::read(&result)?).into_owned())
     }
 
     /// Builds a target with `docker` or `nerdctl`, and lists the files of the new image.
