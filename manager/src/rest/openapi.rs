@@ -7,7 +7,8 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json};
 use http::{HeaderMap, StatusCode, Uri};
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::transform::{RecursiveTransform, Transform};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use super::error::ApiError;
@@ -43,7 +44,16 @@ pub(super) struct Answered<T>(Response, PhantomData<fn() -> T>);
 /// The schema of what is read as a `T`, whole and without references.
 pub(super) fn taken<T: JsonSchema>() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|it| it.inline_subschemas = true);
-    settings.into_generator().subschema_for::<T>().to_value()
+    let mut schema = settings.into_generator().subschema_for::<T>();
+    RecursiveTransform(bound_u32).transform(&mut schema);
+    schema.to_value()
+}
+
+/// Validators do not know the format uint32, and would accept numbers that the API refuses.
+fn bound_u32(schema: &mut Schema) {
+    if schema.get("format").is_some_and(|format| format == "uint32") && schema.get("maximum").is_none() {
+        schema.insert("maximum".to_owned(), u32::MAX.into());
+    }
 }
 
 impl Operation<'_> {
