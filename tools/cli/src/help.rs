@@ -33,7 +33,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     (
         "preheat",
         "d7y preheat registry.example/app:1.2 --scope all-peers  # on every connected node and seed\n\
-         helm template my-app ./chart | d7y preheat -f - --min-share 95%  # gate a rollout\n\
+         d7y preheat -f - --min-share 95%  # gate a rollout on the output of `helm template`\n\
          d7y preheat registry.example/trainer:3 --selector gpu=true  # only on nodes with this label\n\
          d7y preheat hf://org/model --count 8  # a model on eight nodes\n\
          d7y preheat stat  # what was preheated, and which peers have it now\n\
