@@ -32,6 +32,8 @@ pub struct FakePeer {
     pub hold: watch::Sender<bool>,
     /// While true, no layer's index is there yet.
     pub building: watch::Sender<bool>,
+    /// How many requests to open a layer have arrived.
+    pub opens: watch::Sender<u64>,
     /// Layers whose registry is so slow that their index never comes.
     pub dripping: watch::Sender<BTreeSet<Sha256Digest>>,
     /// Layers that are refused once they have been read, and why.
@@ -248,6 +250,7 @@ impl Handler for FakePeer {
             }
             request::Kind::OpenLayer(open) => {
                 let layer = layer_from_wire(open.layer.unwrap()).unwrap();
+                self.opens.send_modify(|opens| *opens += 1);
                 let (mut building, mut dripping) = (self.building.subscribe(), self.dripping.subscribe());
                 let built = async {
                     let _ = building.wait_for(|building| !building).await;

@@ -110,13 +110,18 @@ impl Layers {
             InodeNumbers::Auto if top.is_some_and(|top| top.is_32_bit) => Width::Narrow,
             InodeNumbers::Auto | InodeNumbers::Wide => Width::Wide,
         };
-        let first = self.mount_with(chain, backing, width, deadline).await?;
+        // The peer may also stop during the mount, which ends in the timeout of whichever step was running.
+        let explain = |error: LayerError| {
+            let is_down = *self.parts.peer.link().borrow() == LinkState::Down;
+            if is_down && error.is_of_time() { LayerError::NoPeer } else { error }
+        };
+        let first = self.mount_with(chain, backing, width, deadline).await.map_err(explain)?;
         // The loader may be in any layer, so it is known only now.
         let needs_narrow = first.width == Some(Width::Wide) && first.loader == Some(Loader::Adds);
         if !needs_narrow || self.parts.inode_numbers != InodeNumbers::Auto {
             return Ok(first);
         }
-        let mut narrow = self.mount_with(chain, backing, Width::Narrow, deadline).await?;
+        let mut narrow = self.mount_with(chain, backing, Width::Narrow, deadline).await.map_err(explain)?;
         narrow.steps.splice(0..0, first.steps);
         Ok(narrow)
     }

@@ -143,6 +143,22 @@ async fn without_a_peer_what_is_not_mounted_fails_soon_and_says_why() {
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_stops_during_a_mount_is_reported_as_not_running() {
+    let mut setting = Setting::new("auto", &[]).await;
+    let top = setting.containerd.pull(&setting.chain_ids).await;
+    setting.peer.building.send_replace(true);
+    let (process, before) = (setting.peer_process.take().unwrap(), *setting.peer.opens.borrow());
+    let stop = async {
+        wait_until(&setting.peer.opens, "a request to open a layer", |opens| *opens > before).await;
+        process.stop().await;
+    };
+    let (prepared, ()) = tokio::join!(setting.containerd.prepare("extract-1-abcd", &top, &[]), stop);
+    let refused = prepared.unwrap_err();
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    assert!(refused.message().contains("d7y-peer is not running"), "{refused}");
+}
+
 /// A runtime that is given no mount, or a directory of the host, may take the host's disk for the container's.
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2026_24054_an_image_without_layers_is_an_empty_directory_of_its_own() {
