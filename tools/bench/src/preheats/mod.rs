@@ -1,6 +1,6 @@
 //! `cargo xtask preheats`: checks the exit code of `d7y preheat` against the peers' stores, over random histories with real daemons.
 //!
-//! `step` generates the [`Step`]s from a seed. `play` runs them on a new `Site`, and judges each result. They use only
+//! `step` generates the [`Step`]s from a seed. `play` runs them on a new `Site`, and checks each result. They use only
 //! commands that users have, so `D7Y_BIN_DIR` can name the programs of a release.
 
 mod play;

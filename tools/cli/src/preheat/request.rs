@@ -1,4 +1,4 @@
-//! [`Request`]: the jobs of one command. All are planned before the first is created, and the manager judges them together.
+//! [`Request`]: the jobs of one command. All are planned before the first is created, and the manager checks them together.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
