@@ -16,7 +16,7 @@ const BYTES: usize = (40 << 20) + 7;
 async fn read(node: &Peer, mut wanted: d7y_proto::local::GetFile, offset: usize, length: usize) -> Vec<u8> {
     wanted.deadline_ms = SOON.as_millis() as u32;
     let (offset, mut read) = (offset as u64, vec![0; length]);
-    let ask = ReadFile { wanted: Some(wanted), offset, length: length as u64, waits_far_ahead: false };
+    let ask = ReadFile { wanted: Some(wanted), offset, length: length as u64, ..ReadFile::default() };
     match node.client.read_file(ask, SOON).await.unwrap() {
         (_, Some(device)) => device.read_exact_at(&mut read, offset).unwrap(),
         (answer, None) => read = answer.bytes,

@@ -212,7 +212,7 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
 
 pub async fn read(
     services: &Arc<Services>,
-    ReadFile { wanted, offset, length, waits_far_ahead }: ReadFile,
+    ReadFile { wanted, offset, length, waits_far_ahead, .. }: ReadFile,
 ) -> Answer {
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());

@@ -339,6 +339,7 @@ impl LocalService {
                 .map(|it| it.task.0.to_vec())
                 .collect(),
             on_demand: !self.services.engine.completer.is_enabled(),
+            disk: None,
         }))
     }
 }

@@ -103,7 +103,13 @@ async fn a_read_lies_within_its_file_and_has_4_mib_at_most() {
         (&known, u64::MAX, 2, false),
         (&large, 0, (4 << 20) + 1, false),
     ] {
-        let read = ReadFile { wanted: Some(wanted(file.clone())), offset, length, waits_far_ahead: true };
+        let read = ReadFile {
+            wanted: Some(wanted(file.clone())),
+            offset,
+            length,
+            waits_far_ahead: true,
+            is_saved: false,
+        };
         let refusal = ask(&node, Kind::ReadFile(read)).await.err();
         assert_eq!(refusal, (!is_valid).then_some(Reason::Invalid), "{length} at {offset}");
     }

@@ -354,7 +354,13 @@ impl Files {
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
             let wanted = Some(self.source.wanted(&file.found, &download, &self.policy.choice));
-            let ask = ReadFile { wanted, offset: range.offset, length: range.length, waits_far_ahead };
+            let ask = ReadFile {
+                wanted,
+                offset: range.offset,
+                length: range.length,
+                waits_far_ahead,
+                is_saved: false,
+            };
             let (miss, why) = match self.of_peer(ask.clone()).await {
                 Ok(got) => {
                     url.note_progress();
