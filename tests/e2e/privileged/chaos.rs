@@ -16,6 +16,7 @@ fn every_process_dies_once_and_no_read_fails() -> Result<()> {
             seed: 1,
             converge: SOON,
             sizes: Sizes { walks: 6, preheats: 4, probes: 8, files: 24 },
+            has_slow_disks: false,
         };
         let report = play(lab, &plan)?;
         eprintln!("{report}");

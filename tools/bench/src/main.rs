@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    boot, cloud, fast, flood, idle, image, indexing, manager, miss, models, report, rollout, scheduler, sick,
-    spread, stages, volume,
+    boot, cloud, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout,
+    scheduler, sick, spread, stages, volume,
 };
 use d7y_bench::inside::workloads;
 use d7y_bench::rig::lab::Lab;
@@ -21,6 +21,7 @@ enum Command {
     Boot(boot::Options),
     Chaos(chaos::Options),
     Cloud(cloud::Options),
+    Disks(disks::Options),
     Fast(fast::Options),
     Flood(flood::Options),
     Histories(histories::Options),
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         Command::Boot(options) => boot::run(&options).map(drop),
         Command::Chaos(options) => chaos::run(&options),
         Command::Cloud(options) => Places::find().and_then(|places| cloud::run(&places, &options)).map(drop),
+        Command::Disks(options) => Places::find().and_then(|places| disks::run(places, &options)).map(drop),
         Command::Fast(options) => fast::run(&options).map(drop),
         Command::Flood(options) => flood::run(&options),
         Command::Histories(options) => Places::find().and_then(|places| histories::run(places, &options)),

@@ -2,6 +2,7 @@
 
 pub mod boot;
 pub mod cloud;
+pub mod disks;
 pub mod fast;
 pub mod figures;
 pub mod flood;

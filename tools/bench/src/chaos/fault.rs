@@ -32,11 +32,21 @@ pub enum Fault {
     Lie,
     /// Its wall clock is ten years ahead or behind; then it is right again
     Clock,
+    /// The disk of its store has no free space. This needs --slow-disks
+    Full,
 }
 
 impl Fault {
-    pub const ALL: [Self; 7] =
-        [Self::Kill, Self::Stop, Self::Drip, Self::Partition, Self::Corrupt, Self::Lie, Self::Clock];
+    pub const ALL: [Self; 8] = [
+        Self::Kill,
+        Self::Stop,
+        Self::Drip,
+        Self::Partition,
+        Self::Corrupt,
+        Self::Lie,
+        Self::Clock,
+        Self::Full,
+    ];
 
     /// Whether it can befall this process as nothing else does.
     pub fn befalls(self, process: Process) -> bool {
@@ -47,7 +57,7 @@ impl Fault {
             // On one machine with the node's peer.
             (Self::Drip | Self::Partition, Process::Snapshotter | Process::Containerd) => false,
             (Self::Drip | Self::Partition, _) => true,
-            (Self::Corrupt | Self::Lie, _) => matches!(process, Process::Peer | Process::Seed),
+            (Self::Corrupt | Self::Lie | Self::Full, _) => matches!(process, Process::Peer | Process::Seed),
             // Go's programs ask the kernel for the time, past libfaketime.
             (Self::Clock, _) => !matches!(process, Process::Containerd | Process::Registry),
         }
@@ -57,7 +67,7 @@ impl Fault {
     pub fn longest(self) -> Duration {
         match self {
             Self::Kill => DOWN,
-            Self::Stop | Self::Drip | Self::Partition | Self::Lie | Self::Clock => ILL,
+            Self::Stop | Self::Drip | Self::Partition | Self::Lie | Self::Clock | Self::Full => ILL,
             Self::Corrupt => Duration::ZERO,
         }
     }
@@ -73,6 +83,7 @@ impl fmt::Display for Fault {
             Self::Corrupt => "corrupted",
             Self::Lie => "lying",
             Self::Clock => "years off",
+            Self::Full => "disk full",
         })
     }
 }

@@ -66,6 +66,9 @@ pub struct Options {
     /// Whom it befalls; all without it
     #[arg(long, value_enum, value_delimiter = ',')]
     process: Vec<Process>,
+    /// Put each peer's store on a disk with a tenth of its link's rate, and limit the peer's memory
+    #[arg(long, required_if_eq("fault", "full"))]
+    slow_disks: bool,
 }
 
 /// What befalls whom, how often, and what is expected.
@@ -79,6 +82,7 @@ pub struct Plan {
     /// How soon all has to be well after that.
     pub converge: Duration,
     pub sizes: Sizes,
+    pub has_slow_disks: bool,
 }
 
 impl Plan {
@@ -106,6 +110,7 @@ pub fn run(options: &Options) -> Result<()> {
         seed,
         converge: Duration::from_secs(30),
         sizes: Sizes { walks: 8, preheats: 8, probes: 8, files: 64 },
+        has_slow_disks: options.slow_disks,
     };
     let results = Results::new("chaos", &lab.places)?;
     let report = lab.keep_logs(play(&lab, &plan))?;
@@ -122,7 +127,7 @@ pub fn run(options: &Options) -> Result<()> {
 /// # Errors
 /// Something does not come up; what goes wrong after that is in the report.
 pub fn play(lab: &Lab, plan: &Plan) -> Result<Report> {
-    let mut site = step("registry, manager, scheduler, seed, two nodes", || Site::set(lab, plan.sizes))?;
+    let mut site = step("registry, manager, scheduler, seed, two nodes", || Site::set(lab, plan))?;
     if plan.faults.contains(&Fault::Clock) {
         step("a clock for each daemon", || site.give_own_clocks(lab))?;
     }

@@ -6,22 +6,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 
+use super::Plan;
 use super::fault::{Fault, corrupt};
-use super::stock::Sizes;
 use crate::dice::Dice;
 use crate::rig::clock::Clock;
-use crate::rig::cluster::{Cluster, D7yNode, Extra, Peer};
+use crate::rig::cluster::{self, Cluster, D7yNode, Extra, Peer};
 use crate::rig::daemon::Daemon;
+use crate::rig::group::{Group, Share};
 use crate::rig::host::{Host, Link, Plug};
 use crate::rig::lab::Lab;
 use crate::rig::lie::Lie;
 use crate::rig::manager::Manager;
+use crate::rig::slow_disk::{DiskLimits, SlowDisk};
 
 /// Each node's link in Mbit/s: reads of missing data are under way at any time.
 const NODE: Link = Link(Some(200));
 const SEED: Link = Link(Some(1000));
 /// Of a machine that drips.
 const DRIP: Link = Link(Some(1));
+/// The memory of a peer with a slow disk.
+const MEMORY_BYTES: u64 = 256 << 20;
+/// Half of an image that is walked through, so that writers have to wait for the disk.
+const DIRTY_BYTES: u64 = 8 << 20;
+const NODES: [&str; 2] = ["node1", "node2"];
 /// Of a clock that jumps, ahead or back.
 const JUMPS: [&str; 2] = ["+10y", "-10y"];
 
@@ -121,12 +128,18 @@ pub struct Site {
     pub nodes: [D7yNode; 2],
     /// The one that is being told.
     lie: Option<Lie>,
+    /// The slow disks of the nodes and then of the seed, or none.
+    disks: Vec<SlowDisk>,
 }
 
 impl Site {
     /// # Errors
     /// One of the daemons does not come up.
-    pub fn set(lab: &Lab, sizes: Sizes) -> Result<Self> {
+    pub fn set(lab: &Lab, plan: &Plan) -> Result<Self> {
+        let hosts = [(NODES[0], NODE), (NODES[1], NODE), (cluster::SEED, SEED)];
+        let slow = hosts.into_iter().filter(|_| plan.has_slow_disks);
+        let disks = slow.map(|(host, link)| slow_store(lab, host, link)).collect::<Result<_>>()?;
+        let sizes = plan.sizes;
         let mut cluster = Cluster::managed(lab, SEED)?;
         let seed_limit = format!("--set=store.limit={}MiB", sizes.seed_limit_mib());
         cluster.seed.service.restart_with(lab, &[seed_limit])?;
@@ -139,8 +152,13 @@ impl Site {
             ..Extra::default()
         };
         let node = |name| cluster.node(lab, name, NODE, &extra);
-        let nodes = [node("node1")?, node("node2")?];
-        Ok(Self { cluster, nodes, lie: None })
+        let mut nodes = [node(NODES[0])?, node(NODES[1])?];
+        let peers = nodes.iter_mut().map(|node| &mut node.peer).chain([&mut cluster.seed]);
+        for peer in peers.filter(|_| plan.has_slow_disks) {
+            peer.service.confine(lab, Group::new(lab, &peer.host.name, Share::MemoryBytes(MEMORY_BYTES))?)?;
+            peer.wait_connected()?;
+        }
+        Ok(Self { cluster, nodes, lie: None, disks })
     }
 
     /// Starts each of d7y's daemons again with a wall clock of its own. Not in every run: each look at it reads a file.
@@ -179,6 +197,7 @@ impl Site {
             }
             Fault::Lie => Lie::begin(self.peer(victim).store()).map(|lie| self.lie = Some(lie)),
             Fault::Clock => self.clock(victim)?.set(JUMPS[dice.below(2) as usize]),
+            Fault::Full => self.disk(victim)?.fill_to(100),
         }
     }
 
@@ -196,7 +215,13 @@ impl Site {
             Fault::Corrupt => Ok(()),
             Fault::Lie => self.lie.take().map_or(Ok(()), Lie::end),
             Fault::Clock => self.clock(victim)?.set("+0y"),
+            Fault::Full => self.disk(victim)?.fill_to(0),
         }
+    }
+
+    fn disk(&self, victim: Victim) -> Result<&SlowDisk> {
+        let number = if victim.process == Process::Seed { NODES.len() } else { victim.node };
+        self.disks.get(number).context("a full disk needs --slow-disks")
     }
 
     fn clock(&self, victim: Victim) -> Result<&Clock> {
@@ -244,4 +269,15 @@ impl Site {
         }
         Ok(())
     }
+}
+
+/// Only the store is on the disk, because containerd itself starts no container on a full one.
+fn slow_store(lab: &Lab, host: &str, link: Link) -> Result<SlowDisk> {
+    let disk = SlowDisk::mount(lab, host, "peer")?;
+    let limits = link.0.map(|mbit| DiskLimits {
+        bytes_per_second: u64::from(mbit) * 1_000_000 / 8 / 10,
+        operations_per_second: 3000,
+        dirty_bytes: DIRTY_BYTES,
+    });
+    disk.limit(limits).map(|()| disk)
 }

@@ -184,6 +184,14 @@ impl D7yNode {
         self.snapshotter.daemon.wait_ready(deadline, is_reached).context("containerd did not reconnect")
     }
 
+    /// As [`Node::discard`], with d7y's daemons.
+    ///
+    /// # Errors
+    /// A daemon does not end, or a file cannot be deleted.
+    pub fn discard(&self) -> Result<()> {
+        self.node.discard(&[&self.snapshotter.daemon, &self.peer.service.daemon])
+    }
+
     pub(super) fn start(lab: &Lab, host: Host, shared: &config::Shared, extra: &Extra) -> Result<Self> {
         let peer = Peer::start(lab, host.clone(), shared, PeerRole::Node, &extra.peer)?;
         let dir = config::Snapshotter { dir: &host.dir, address: host.address };

@@ -33,6 +33,11 @@ impl Disk {
         Ok(Self { dir })
     }
 
+    /// A file system that is already mounted at this directory.
+    pub(super) fn at(dir: PathBuf) -> Self {
+        Self { dir }
+    }
+
     /// Resizes a filler file so that this percentage of the disk is used.
     ///
     /// # Errors

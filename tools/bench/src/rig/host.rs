@@ -32,6 +32,8 @@ pub struct Host {
     pub(super) namespace: String,
     /// The bridge's end of the link.
     pub(super) port: String,
+    /// The `cgroup.procs` of the group that the limits of its slow disk cover.
+    pub(super) io_group: Option<PathBuf>,
 }
 
 /// The name of the link's end inside the namespace.
@@ -136,8 +138,19 @@ impl Host {
     /// give it a mount namespace of its own and hide what it mounts.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut nsenter = Command::new("nsenter");
-        nsenter.arg(format!("--net={}", self.namespace_path().display())).arg("--").arg(program);
+        nsenter.arg(format!("--net={}", self.namespace_path().display())).arg("--");
+        if let Some(procs) = &self.io_group {
+            nsenter.arg("sh");
+            nsenter = super::group::joining(nsenter, procs);
+        }
+        nsenter.arg(program);
         nsenter
+    }
+
+    /// Subjects a container's process to the limits of the machine's slow disk, if it has one. runc has put it in a group without them.
+    pub(super) fn limit_io_of(&self, pid: u32) -> Result<()> {
+        let joined = self.io_group.iter().try_for_each(|procs| std::fs::write(procs, pid.to_string()));
+        joined.context("failed to move a container to the control group of its host's disk")
     }
 
     /// Runs a closure on a thread whose new sockets are this machine's.

@@ -15,7 +15,7 @@ use super::daemon::Daemon;
 use super::host::{Host, Link, ip};
 use super::places::{Places, make_dir};
 use super::weather::{self, Weather};
-use super::{interrupt, leftovers};
+use super::{interrupt, leftovers, slow_disk};
 
 /// How long a daemon may take to end after SIGTERM.
 const GRACE: Duration = Duration::from_secs(10);
@@ -135,10 +135,17 @@ impl Lab {
             dir: self.dir().join(name),
             namespace: format!("{}-{name}", self.id()),
             port: format!("{}p{number}", self.id()),
+            io_group: slow_disk::group_of(self, name),
         };
         make_dir(&host.dir)?;
         host.plug(self.id())?;
         Ok(host)
+    }
+
+    /// Delays the lab's end until `work` returns, so that the end finds all that it has created.
+    pub(super) fn while_open<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let _state = self.inner.open_state()?;
+        work()
     }
 
     /// Has packets of a machine's link lost, delayed and reordered, until the lab ends.
@@ -208,6 +215,7 @@ impl Inner {
         if std::mem::replace(&mut state.closed, true) {
             return;
         }
+        slow_disk::lift(&self.id);
         leftovers::end_containers(&self.id, &self.dir);
         for daemon in state.daemons.drain(..).rev() {
             if let Err(error) = daemon.stop(GRACE) {

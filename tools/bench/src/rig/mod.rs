@@ -33,6 +33,7 @@ pub mod nydusd;
 pub mod places;
 pub mod registry;
 pub mod service;
+pub mod slow_disk;
 pub mod swarm;
 pub mod usage;
 pub mod weather;

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::site::{Site, compare, write_random};
 use crate::bench::figures::Figure;
-use crate::rig::cluster::Peer;
+use crate::rig::cluster::{Cluster, Peer};
 use crate::rig::command::{command, run};
 use crate::rig::host::Host;
 use crate::rig::lab::Lab;
@@ -50,8 +50,7 @@ impl Model {
     pub fn with_aria2(&self, site: &Site<'_>) -> Result<Vec<Figure>> {
         let hosts = site.nodes("node", |name, link| site.lab.host(name, link))?;
         let fetch = |host: &Host| {
-            let (output, urls) =
-                (host.dir.join("model"), self.files.iter().map(|file| self.url(site) + file));
+            let (output, urls) = (host.dir.join("model"), self.urls(site));
             run(host.command("aria2c").args(ARIA2.split(' ')).arg(&output).args(urls)).map(|()| output)
         };
         site.measure(&hosts, self.bytes, fetch, |output| self.check_and_remove(&output))
@@ -68,17 +67,29 @@ impl Model {
                 Reader::Get => self.check_and_remove(&output),
                 Reader::Mount => run(&mut command("umount", [output])),
             })?;
-            for node in nodes {
-                node.service.daemon.stop(GRACE)?;
-                std::fs::remove_dir_all(node.store())?;
-            }
-            Ok(figures)
+            nodes.iter().try_for_each(leave).map(|()| figures)
         };
         ["first"].into_iter().chain(again.then_some("later")).map(measure).collect()
     }
 
+    /// Downloads the files on a node that then leaves, so that only the seed has them.
+    pub fn bring_to_seed(&self, site: &Site<'_>, cluster: &Cluster<()>) -> Result<()> {
+        let node = cluster.peer(site.lab, "first", site.link())?;
+        site.limit(&node)?;
+        self.check_and_remove(&self.fetch(site, &node, Reader::Get)?)?;
+        leave(&node)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn urls(&self, site: &Site<'_>) -> Vec<String> {
+        self.files.iter().map(|file| self.url(site) + file).collect()
+    }
+
     /// Returns the node's directory of the files. A mount's bytes are checked by the read that is timed.
-    fn fetch(&self, site: &Site<'_>, node: &Peer, reader: Reader) -> Result<PathBuf> {
+    pub fn fetch(&self, site: &Site<'_>, node: &Peer, reader: Reader) -> Result<PathBuf> {
         let (url, output) = (self.url(site), node.host.dir.join("model"));
         match reader {
             Reader::Get => run(node.get(site.lab, &url, &output)?.arg("--recursive"))?,
@@ -94,7 +105,7 @@ impl Model {
         format!("http://{}/{}/", site.origin(), self.name)
     }
 
-    fn check(&self, output: &Path) -> Result<()> {
+    pub fn check(&self, output: &Path) -> Result<()> {
         self.files.iter().try_for_each(|file| compare(&output.join(file), &self.directory.join(file)))
     }
 
@@ -102,4 +113,9 @@ impl Model {
         self.check(output)?;
         Ok(std::fs::remove_dir_all(output)?)
     }
+}
+
+fn leave(node: &Peer) -> Result<()> {
+    node.service.daemon.stop(GRACE)?;
+    Ok(std::fs::remove_dir_all(node.store())?)
 }

@@ -58,39 +58,40 @@ impl Weights {
     }
 
     pub fn with_containerd(&self, site: &Site<'_>) -> Result<Vec<Figure>> {
-        let nodes = site.nodes("node", |name, link| {
-            let mut node =
-                Node::plain(site.lab, site.lab.host(name, link)?, &self.containerd, &site.origin())?;
-            node.restart_with(site.lab, RANGES).map(|()| node)
-        })?;
-        Ok(self.start(site, &Vec::from_iter(&nodes), Snapshotter::Overlayfs)?.0)
+        let mut nodes = self.plain_nodes(site)?;
+        nodes.iter_mut().try_for_each(|node| node.restart_with(site.lab, RANGES))?;
+        Ok(self.start(site, &Vec::from_iter(&nodes), Snapshotter::Overlayfs, || Ok(()))?.0)
     }
 
     /// Measures nodes in a new cluster. With `again`, they then leave, and other nodes are measured too.
     pub fn with_d7y(&self, site: &Site<'_>, again: bool) -> Result<Vec<Vec<Figure>>> {
         let cluster = site.cluster()?;
-        let start = |nodes: &[D7yNode]| {
-            self.start(site, &Vec::from_iter(nodes.iter().map(|node| &node.node)), Snapshotter::D7y)
-        };
-        let first = self.d7y_nodes(site, &cluster, "first")?;
-        let (figures, containers) = start(&first)?;
-        if !again {
-            return Ok(vec![figures]);
-        }
+        let first = again.then(|| self.leave_on_seed(site, &cluster)).transpose()?;
+        let nodes = self.d7y_nodes(site, &cluster, if again { "later" } else { "first" })?;
+        Ok(first.into_iter().chain([self.start_lazily(site, &nodes)?.0]).collect())
+    }
+
+    /// Measures the cluster's first start, on nodes that then leave. Afterwards only the seed has the image.
+    pub fn leave_on_seed(&self, site: &Site<'_>, cluster: &Cluster<()>) -> Result<Vec<Figure>> {
+        let first = self.d7y_nodes(site, cluster, "first")?;
+        let (figures, containers) = self.start_lazily(site, &first)?;
         let has_trace = || Samples::of(cluster.scheduler.address()).is_ok_and(|it| it.sum(TRACES, &[]) > 0.0);
         // A start that finds the image complete may record none, and the later nodes then have to do without.
         if cluster.scheduler.daemon.wait_ready(RECORDED, has_trace).is_err() {
             println!("The first start has left no access trace.");
         }
-        first.iter().try_for_each(|node| node.peer.wait_complete(&self.image, TIMEOUT))?;
+        first.iter().try_for_each(|node| self.wait_complete(node))?;
         drop(containers);
-        for node in first {
-            node.node.discard(&[&node.snapshotter.daemon, &node.peer.service.daemon])?;
-        }
-        Ok(vec![figures, start(&self.d7y_nodes(site, &cluster, "later")?)?.0])
+        first.iter().try_for_each(D7yNode::discard).map(|()| figures)
     }
 
-    fn d7y_nodes(&self, site: &Site<'_>, cluster: &Cluster<()>, prefix: &str) -> Result<Vec<D7yNode>> {
+    pub fn plain_nodes(&self, site: &Site<'_>) -> Result<Vec<Node>> {
+        site.nodes("node", |name, link| {
+            Node::plain(site.lab, site.lab.host(name, link)?, &self.containerd, &site.origin())
+        })
+    }
+
+    pub fn d7y_nodes(&self, site: &Site<'_>, cluster: &Cluster<()>, prefix: &str) -> Result<Vec<D7yNode>> {
         let extra = Extra { containerd: self.containerd.clone(), ..Extra::default() };
         site.nodes(prefix, |name, link| {
             let node = cluster.node(site.lab, name, link, &extra)?;
@@ -99,15 +100,14 @@ impl Weights {
     }
 
     /// Times from the pull to the program's first output. Returns the running containers too.
-    fn start(
+    pub fn start(
         &self,
         site: &Site<'_>,
         nodes: &[&Node],
         snapshotter: Snapshotter,
+        mut before_check: impl FnMut() -> Result<()>,
     ) -> Result<(Vec<Figure>, Vec<Started>)> {
-        let reference =
-            Reference { registry: site.origin(), repository: REPOSITORY.into(), tag: self.image.tag.clone() };
-        let (wanted, mut containers) = (Wanted { reference, snapshotter }, Vec::new());
+        let (wanted, mut containers) = (self.wanted(site, snapshotter), Vec::new());
         // This call waits for a containerd that has just started.
         nodes.iter().try_for_each(|node| Cri::default().images(node).map(drop))?;
         let start = |node: &&Node| {
@@ -116,9 +116,36 @@ impl Weights {
             ensure!(line.trim() == READY, "the program printed {line:?}");
             Ok(container)
         };
-        let figures = site.measure(nodes, self.image.blob_bytes(), start, |container| {
-            compare(&container.rootfs.join(WEIGHTS), &self.original).map(|()| containers.push(container))
+        let figures = site.measure(nodes, self.bytes(), start, |container| {
+            before_check()?;
+            self.check(&container).map(|()| containers.push(container))
         })?;
         Ok((figures, containers))
+    }
+
+    /// Pulls the image and creates a container, but does not run its program.
+    pub fn hold(&self, site: &Site<'_>, node: &Node, snapshotter: Snapshotter) -> Result<Started> {
+        Ctr.hold(node, &self.wanted(site, snapshotter), WEIGHTS)
+    }
+
+    pub fn wait_complete(&self, node: &D7yNode) -> Result<()> {
+        node.peer.wait_complete(&self.image, TIMEOUT)
+    }
+
+    pub fn check(&self, container: &Started) -> Result<()> {
+        compare(&container.rootfs.join(WEIGHTS), &self.original)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.image.blob_bytes()
+    }
+
+    fn start_lazily(&self, site: &Site<'_>, nodes: &[D7yNode]) -> Result<(Vec<Figure>, Vec<Started>)> {
+        self.start(site, &Vec::from_iter(nodes.iter().map(|node| &node.node)), Snapshotter::D7y, || Ok(()))
+    }
+
+    fn wanted(&self, site: &Site<'_>, snapshotter: Snapshotter) -> Wanted {
+        let (repository, tag) = (REPOSITORY.into(), self.image.tag.clone());
+        Wanted { reference: Reference { registry: site.origin(), repository, tag }, snapshotter }
     }
 }

@@ -13,33 +13,41 @@ const LINK_MBIT: u32 = 25_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    slowdown: u32,
+    origin_connection: u32,
+    flow: u32,
+    link_mbit: u32,
     first_byte: Duration,
 }
 
 impl Limits {
     /// The cloud's rates divided by `slowdown`, with the origin's delay before each response.
     pub fn slowed(slowdown: u32, first_byte: Duration) -> Self {
-        Self { slowdown, first_byte }
+        let (origin_connection, flow) = (ORIGIN_CONNECTION / slowdown, FLOW / slowdown);
+        Self { origin_connection, flow, link_mbit: LINK_MBIT / slowdown, first_byte }
+    }
+
+    /// Links of this many Mbit/s, which one connection can fill.
+    pub fn of_link(link_mbit: u32, first_byte: Duration) -> Self {
+        Self { origin_connection: u32::MAX, flow: u32::MAX, link_mbit, first_byte }
     }
 
     /// In bytes per second.
     pub fn origin_connection(self) -> u32 {
-        ORIGIN_CONNECTION / self.slowdown
+        self.origin_connection
     }
 
     /// In bytes per second.
     pub fn flow(self) -> u32 {
-        FLOW / self.slowdown
+        self.flow
     }
 
     pub fn link(self) -> Link {
-        Link(Some(LINK_MBIT / self.slowdown))
+        Link(Some(self.link_mbit))
     }
 
     /// In bytes per second.
     pub fn link_rate(self) -> f64 {
-        f64::from(LINK_MBIT / self.slowdown) * 1e6 / 8.0
+        f64::from(self.link_mbit) * 1e6 / 8.0
     }
 
     pub fn first_byte(self) -> Duration {

@@ -3,10 +3,10 @@
 //! [`Limits`] describes the network. A [`Site`] is one lab with those limits, an origin, and the measurement of one row. [`files`] and
 //! [`image`] have the content and the clients. Each [`Part`] of a round has a new lab, so a seed has never read from its origin before.
 
-mod files;
-mod image;
+pub(super) mod files;
+pub(super) mod image;
 mod limits;
-mod site;
+pub(super) mod site;
 
 use std::time::Duration;
 

@@ -92,6 +92,10 @@ impl<'a> Site<'a> {
         (1..=self.nodes).map(|number| start(&format!("{prefix}{number}"), self.limits.link())).collect()
     }
 
+    pub fn link(&self) -> Link {
+        self.limits.link()
+    }
+
     /// Times `fetch` on all nodes at once, and then passes each result to `check`. The content has `bytes`.
     pub fn measure<N: Sync, T: Send>(
         &self,
