@@ -44,7 +44,7 @@ impl Layer {
         }
         let ([_, pack], mut frame) = (self.files(), vec![0; chunk.frame_bytes as usize]);
         pack.read_exact_at(&mut frame, chunk.pack_offset).is_ok()
-            && verified(chunk, &frame).is_ok_and(|right| right == data)
+            && verified(chunk, &frame).is_ok_and(|right| *right == *data)
     }
 
     /// Those that are in memory.

@@ -93,6 +93,6 @@ pub use store::scratch::Scratch;
 pub use store::small::Page;
 pub use store::{Recovered, Store};
 pub use summary::Summary;
-pub use verify::{VerifyError, decode_chunk, verified};
+pub use verify::{Verified, VerifyError, decode_chunk, verified};
 pub use wall_clock::MarkTime;
 pub use written::Unwritten;

@@ -1,8 +1,9 @@
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
+use std::ops::Deref;
 
-use d7y_image::{Chunk, Codec, MAX_CHUNK_BYTES, decode_span};
+use d7y_chassis::buffers::Buffer;
+use d7y_image::{Chunk, Codec, MAX_CHUNK_BYTES, decode_span_in};
 use d7y_types::ChunkHash;
 use zstd::bulk::Decompressor;
 
@@ -14,14 +15,40 @@ pub enum VerifyError {
     Hash,
 }
 
+/// A chunk's bytes, which match its hash.
+#[derive(Debug)]
+pub enum Verified<'a> {
+    /// The frame is not compressed, as those of files are.
+    Frame(&'a [u8]),
+    Decoded(Buffer),
+}
+
+impl Verified<'_> {
+    /// Copies the bytes. [`Buffer::freeze`] keeps decoded ones without a copy.
+    pub fn into_owned(self) -> Vec<u8> {
+        self.to_vec()
+    }
+}
+
+impl Deref for Verified<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Frame(data) => data,
+            Self::Decoded(data) => data,
+        }
+    }
+}
+
 /// Decodes a frame and checks it against the chunk's hash: nothing is readable or forwarded before this. A chunk of zeros,
 /// which may be as long as the device, yields nothing.
 pub fn decode_chunk(chunk: &Chunk, frame: &[u8]) -> Result<Vec<u8>, VerifyError> {
-    verified(chunk, frame).map(Cow::into_owned)
+    verified(chunk, frame).map(Verified::into_owned)
 }
 
-/// The same without a copy of a frame that is not compressed, as those of files are.
-pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Cow<'a, [u8]>, VerifyError> {
+/// The same without a copy, and in a pooled buffer.
+pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Verified<'a>, VerifyError> {
     let bytes = chunk.bytes() as usize;
     if matches!(chunk.codec, Codec::Raw | Codec::Zstd) && chunk.bytes() > MAX_CHUNK_BYTES {
         return Err(VerifyError::Decode(chunk.bytes()));
@@ -30,10 +57,14 @@ pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Cow<'a, [u8]>, Ver
         return Err(VerifyError::Decode(chunk.bytes()));
     }
     let data = match chunk.codec {
-        Codec::Zero => return Ok(Cow::default()),
-        Codec::Span => return decode_span(chunk, frame).map(Cow::Owned).ok_or(VerifyError::Hash),
-        Codec::Raw => Cow::Borrowed(frame),
-        Codec::Zstd => decompress(frame, bytes).map_err(|_| VerifyError::Decode(chunk.bytes()))?.into(),
+        Codec::Zero => return Ok(Verified::Frame(&[])),
+        Codec::Span => {
+            return decode_span_in(chunk, frame, Buffer::new).map(Verified::Decoded).ok_or(VerifyError::Hash);
+        }
+        Codec::Raw => Verified::Frame(frame),
+        Codec::Zstd => {
+            Verified::Decoded(decompress(frame, bytes).map_err(|_| VerifyError::Decode(chunk.bytes()))?)
+        }
     };
     if data.len() != bytes {
         return Err(VerifyError::Decode(chunk.bytes()));
@@ -45,7 +76,7 @@ pub fn verified<'a>(chunk: &Chunk, frame: &'a [u8]) -> Result<Cow<'a, [u8]>, Ver
 }
 
 /// A decoder's tables (160 KiB) cost as much to set up as a small chunk to decode: each thread keeps its own.
-fn decompress(frame: &[u8], bytes: usize) -> io::Result<Vec<u8>> {
+fn decompress(frame: &[u8], bytes: usize) -> io::Result<Buffer> {
     thread_local! {
         static DECODER: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
     }
@@ -54,7 +85,10 @@ fn decompress(frame: &[u8], bytes: usize) -> io::Result<Vec<u8>> {
             Some(decoder) => decoder,
             None => decoder.insert(Decompressor::new()?),
         };
-        decoder.decompress(frame, bytes)
+        let mut data = Buffer::new(bytes);
+        let decoded = decoder.decompress_to_buffer(frame, &mut *data)?;
+        data.truncate(decoded);
+        Ok(data)
     })
 }
 

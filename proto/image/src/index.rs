@@ -19,6 +19,8 @@
 //! | | | bootstrap, zstd; behind it, in frames to be skipped, samples, checkpoints and spans (`samples`, `checkpoints`, `spans`) |
 //! | | 96 | Ed25519 public key and signature of all before; zero when unsigned (`trust`) |
 
+use std::ops::DerefMut;
+
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Sha256Digest};
 
 use crate::checkpoints::Checkpoints;
@@ -315,7 +317,17 @@ impl LayerIndex {
 
 /// The bytes of a chunk of [`Codec::Span`], verified; `None` for a frame that is not the chunk's.
 pub fn decode_span(chunk: &Chunk, frame: &[u8]) -> Option<Vec<u8>> {
-    recipe::decode(chunk.hash, chunk.bytes(), frame)
+    decode_span_in(chunk, frame, |bytes| vec![0; bytes])
+}
+
+/// The same in a buffer that `allocate` returns for a length. Its earlier content does not matter.
+pub fn decode_span_in<B: DerefMut<Target = [u8]>>(
+    chunk: &Chunk,
+    frame: &[u8],
+    allocate: impl FnOnce(usize) -> B,
+) -> Option<B> {
+    let mut data = allocate(chunk.bytes() as usize);
+    recipe::decode(chunk.hash, frame, &mut data).map(|()| data)
 }
 
 /// The bootstrap as it is stored, with the frames behind it.

@@ -41,7 +41,7 @@ pub use convert::{
 };
 pub use index::{
     CHUNK_RECORD_BYTES, Chunk, Codec, INDEX_HEADER_BYTES, IndexError, LayerIndex, MAX_CHUNK_BYTES,
-    MAX_INDEX_BYTES, MAX_SPAN_BYTES, decode_span,
+    MAX_INDEX_BYTES, MAX_SPAN_BYTES, decode_span, decode_span_in,
 };
 pub use layer::LayerError;
 pub use samples::Samples;

@@ -9,13 +9,14 @@
 //! bytes u32, offset in the chunk i32, algorithm u8, digest 32. What of a slice lies outside the chunk is hashed and dropped.
 //! A member without slices goes on in the next, whose slices count from the beginning of both.
 
-use std::cell::{LazyCell, RefCell};
+use std::cell::{Cell, LazyCell, RefCell};
 use std::io::{self, Read, Write};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
 
 use d7y_types::{ChunkHash, Span};
-use ring::digest::{SHA256, digest};
+use ring::digest::{Context, Digest, SHA256, digest};
 
 use crate::build::gzip::{Gzip, Inlet};
 use crate::fields::Fields;
@@ -24,6 +25,12 @@ const MEMBER_BYTES: usize = 23;
 const SLICE_BYTES: usize = 45;
 /// Bytes that one recipe may decode and hash together: both for two of the largest foreign chunks, and some neighbours.
 pub(crate) const MAX_WORK_BYTES: u64 = 72 << 20;
+/// A gzip member of this size takes milliseconds to decode, so a second thread that hashes it meanwhile is worth starting.
+const OVERLAPPED_FROM_BYTES: usize = 512 << 10;
+/// The bytes that are handed to that thread at once.
+const HANDED_BYTES: usize = 128 << 10;
+/// The largest buffer for decoded members that a thread keeps for its next chunk.
+const MAX_SPARE_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coding {
@@ -104,10 +111,13 @@ impl Algorithm {
     pub fn digest(self, data: &[u8]) -> [u8; 32] {
         match self {
             Self::Blake3 => blake3::hash(data).into(),
-            // On processors without SHA instructions, `ring` is faster than `sha2`.
-            Self::Sha256 => digest(&SHA256, data).as_ref().try_into().expect("SHA-256 has 32 bytes"),
+            Self::Sha256 => bytes_of(digest(&SHA256, data)),
         }
     }
+}
+
+pub(crate) fn bytes_of(sha256: Digest) -> [u8; 32] {
+    sha256.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 impl Coding {
@@ -157,6 +167,31 @@ fn decode_whole_zstd(stored: &[u8], out: &mut [u8]) -> bool {
         .is_ok_and(|bytes| bytes == out.len())
 }
 
+/// Fills `out` from a gzip member, and returns its SHA-256. Without SHA instructions, hashing takes longer than inflating, and a
+/// reader would wait for one after the other.
+fn inflate_and_hash(stored: &[u8], out: &mut [u8]) -> io::Result<[u8; 32]> {
+    let mut gzip = Gzip::new(stored, u64::MAX);
+    let (decoded, unhashed) = mpsc::channel::<&[u8]>();
+    let hash = move || {
+        let mut sha = Context::new(&SHA256);
+        unhashed.iter().for_each(|part| sha.update(part));
+        bytes_of(sha.finish())
+    };
+    thread::scope(|scope| {
+        let hashing = thread::Builder::new().name("sha256".to_owned()).spawn_scoped(scope, hash);
+        let mut here = Context::new(&SHA256);
+        for part in out.chunks_mut(HANDED_BYTES) {
+            gzip.read_exact(part)?;
+            // The receiver is gone if the process can have no more threads.
+            if let Err(mpsc::SendError(part)) = decoded.send(part) {
+                here.update(part);
+            }
+        }
+        drop(decoded);
+        Ok(hashing.map_or_else(|_| bytes_of(here.finish()), |it| it.join().expect("hashing does not panic")))
+    })
+}
+
 /// Never that of a chunk's data.
 pub(crate) fn hash(recipe: &[u8]) -> ChunkHash {
     ChunkHash(blake3::derive_key("d7y recipe 1", recipe))
@@ -201,15 +236,27 @@ pub(crate) fn index_version(mut recipe: &[u8]) -> u32 {
     1
 }
 
-/// The bytes of a chunk of this size, from a frame whose recipe has the hash.
-pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> Option<Vec<u8>> {
+/// Overwrites all of `data` with a chunk's bytes, from a frame whose recipe has the hash.
+pub(crate) fn decode(wanted: ChunkHash, frame: &[u8], data: &mut [u8]) -> Option<()> {
+    thread_local!(static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
+    let mut decoded = SPARE.take();
+    decoded.clear();
+    data.fill(0);
+    let outcome = decode_members(wanted, frame, data, &mut decoded);
+    if decoded.capacity() <= MAX_SPARE_BYTES {
+        SPARE.set(decoded);
+    }
+    outcome
+}
+
+/// `decoded` takes the members that cannot be decoded in place.
+fn decode_members(wanted: ChunkHash, mut frame: &[u8], data: &mut [u8], decoded: &mut Vec<u8>) -> Option<()> {
     let length = Fields::take(&mut frame, 4)?.u32(0);
     let rest = &mut Fields::take(&mut frame, length as usize)?.0;
     if hash(rest) != wanted {
         return None;
     }
-    let (mut data, mut decoded, mut work) = (vec![0; chunk_bytes as usize], Vec::new(), MAX_WORK_BYTES);
-    let mut kept = 0;
+    let (mut work, mut kept) = (MAX_WORK_BYTES, 0);
     while !rest.is_empty() {
         let member = Fields::take(rest, MEMBER_BYTES)?;
         let [coding, bit, byte] = member.array(0);
@@ -228,7 +275,11 @@ pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> O
                 &mut decoded[kept..]
             }
         };
-        coding.decode(stored.0, resume, out).ok()?;
+        let is_one_sha256 = place.is_some() && rest[12] == Algorithm::Sha256 as u8;
+        let hashed = match is_one_sha256 && coding == Coding::Gzip && out.len() >= OVERLAPPED_FROM_BYTES {
+            true => Some(inflate_and_hash(stored.0, out).ok()?),
+            false => coding.decode(stored.0, resume, out).ok().map(|()| None)?,
+        };
         kept = if member.u32(19) == 0 { decoded.len() } else { 0 };
         work = work.checked_sub(coding.hashed_bytes(stored.0.len() as u64))?;
         let of_member = LazyCell::new(|| Algorithm::Sha256.digest(stored.0));
@@ -237,10 +288,11 @@ pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> O
             work = work.checked_sub(slice.u32(4).into())?;
             let bytes = match place.clone() {
                 Some(place) => &data[place],
-                None => Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0,
+                None => Fields::within(decoded, slice.u32(0).into(), slice.u32(4).into())?.0,
             };
-            let found = match coding {
-                Coding::Checkpoint => *of_member,
+            let found = match (coding, hashed) {
+                (_, Some(digest)) => digest,
+                (Coding::Checkpoint, _) => *of_member,
                 _ => Algorithm::numbered(slice.0[12].into())?.digest(bytes),
             };
             if found != slice.array(13) {
@@ -250,14 +302,14 @@ pub(crate) fn decode(wanted: ChunkHash, chunk_bytes: u64, mut frame: &[u8]) -> O
                 continue;
             }
             let at = slice.u32(8).cast_signed();
-            let bytes = Fields::within(&decoded, slice.u32(0).into(), slice.u32(4).into())?.0;
+            let bytes = Fields::within(decoded, slice.u32(0).into(), slice.u32(4).into())?.0;
             let from = bytes.get(at.min(0).unsigned_abs() as usize..)?;
             let to = data.get_mut(at.max(0) as usize..)?;
             let common = from.len().min(to.len());
             to[..common].copy_from_slice(&from[..common]);
         }
     }
-    Some(data)
+    Some(())
 }
 
 /// The place in a chunk of the first of these slices, if that is all of its member and lies within the chunk.

@@ -3,7 +3,8 @@
 //! It stands in the index in a frame that zstd decoders skip, itself one zstd frame: the number of blobs (u32) and their digests, then
 //! for each chunk: offset u64, length u32, blob u16, whether it is to be prefetched u16, bytes of the recipe u32, the recipe.
 
-use std::io;
+use std::io::{self, Write};
+use std::ops::DerefMut;
 
 use d7y_types::{ByteRange, Sha256Digest, Span};
 
@@ -39,13 +40,25 @@ impl Spans {
 
     /// The frame of a chunk, unverified, from the bytes of its blob that begin at `offset`. `None` where they do not cover it.
     pub fn frame(&self, chunk: u32, offset: u64, bytes: &[u8]) -> Option<Vec<u8>> {
+        self.frame_in(chunk, offset, bytes, |length| vec![0; length])
+    }
+
+    /// The same in a buffer that `allocate` returns for a length. Its earlier content does not matter.
+    pub fn frame_in<B: DerefMut<Target = [u8]>>(
+        &self,
+        chunk: u32,
+        offset: u64,
+        bytes: &[u8],
+        allocate: impl FnOnce(usize) -> B,
+    ) -> Option<B> {
         let (range, recipe) = (self.places.get(chunk as usize)?.range, self.recipes.get(chunk as usize)?);
         let stored = Fields::within(bytes, range.offset.checked_sub(offset)?, range.length)?;
-        Some(if recipe.is_empty() {
-            stored.0.into()
-        } else {
-            [&(recipe.len() as u32).to_le_bytes(), &**recipe, stored.0].concat()
-        })
+        let length = (recipe.len() as u32).to_le_bytes();
+        let parts = [if recipe.is_empty() { &[] } else { &length[..] }, recipe, stored.0];
+        let mut frame = allocate(parts.iter().map(|part| part.len()).sum());
+        let mut rest = &mut *frame;
+        parts.iter().try_for_each(|part| rest.write_all(part)).ok()?;
+        Some(frame)
     }
 
     pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {

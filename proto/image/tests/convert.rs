@@ -3,7 +3,8 @@
 
 use crate::fixture::{Built, Item, build, gunzip, layer_ref, listing, sha256, tar, unpacked};
 use d7y_image::{
-    BuildOptions, ConvertError, NodeId, NodeKind, RafsImage, layer_tree, read_index, write_estargz,
+    BuildOptions, Codec, ConvertError, NodeId, NodeKind, RafsImage, decode_span, decode_span_in, layer_tree,
+    read_index, write_estargz,
 };
 use d7y_types::{ByteRange, Compression, Format, LayerRef, Sha256Digest};
 
@@ -64,6 +65,36 @@ fn estargz(of: &Built) -> Result<(Vec<u8>, LayerRef), ConvertError> {
     let format = Format::Estargz { toc: layer.toc };
     let spec = LayerRef { format, ..layer_ref(&blob, &tar, Compression::Gzip) };
     Ok((blob, spec))
+}
+
+/// Large members are hashed on another thread than small ones.
+#[test]
+fn estargz_chunks_overwrite_used_buffers_and_refuse_other_content() {
+    for bytes in [5, 100_001, 700_001] {
+        // Noise is stored, so the blobs differ only in content and checksums.
+        let [right, other] = [0, 1].map(|change| {
+            let mut noise = large().split_off(3 << 20);
+            noise.truncate(bytes);
+            noise[0] ^= change;
+            estargz(&build(&tar(&[Item::file("a", noise)])).unwrap()).unwrap()
+        });
+        let read =
+            &mut |_, range: ByteRange| Ok(right.0[range.offset as usize..range.end() as usize].to_vec());
+        let index = read_index(&right.1, read, &BuildOptions::default()).unwrap();
+        let (mut device, mut refused, used) = (Vec::new(), 0, |length| vec![0xa5; length]);
+        for (number, chunk) in (0..).zip(&index.chunks).filter(|(_, chunk)| chunk.codec == Codec::Span) {
+            let frame = index.spans.frame_in(number, 0, &right.0, used).unwrap();
+            let data = decode_span_in(chunk, &frame, used).unwrap();
+            assert!(decode_span(chunk, &frame).unwrap() == data, "{bytes}");
+            assert!(decode_span(chunk, &frame[..frame.len() / 4]).is_none(), "{bytes}");
+            let other = index.spans.frame(number, 0, &other.0).unwrap();
+            refused += usize::from(decode_span(chunk, &other).is_none());
+            device.extend(data);
+        }
+        let content = &large()[3 << 20..][..bytes];
+        assert!((0..device.len()).step_by(4096).any(|at| device[at..].starts_with(content)), "{bytes}");
+        assert_eq!(refused, 1, "{bytes}");
+    }
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Pieces of a task that come before its index.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -236,8 +235,8 @@ fn verify(chunk: &Chunk, frame: &Bytes) -> Option<Bytes> {
         return Some(Bytes::new());
     }
     Some(match d7y_store::verified(chunk, frame).ok()? {
-        Cow::Borrowed(data) => frame.slice_ref(data),
-        Cow::Owned(data) => data.into(),
+        d7y_store::Verified::Frame(data) => frame.slice_ref(data),
+        d7y_store::Verified::Decoded(data) => data.freeze(),
     })
 }
 

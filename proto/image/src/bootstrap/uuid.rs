@@ -1,7 +1,8 @@
 use std::ops::Range;
 
 use d7y_types::Sha256Digest;
-use sha2::{Digest, Sha256};
+
+use crate::recipe::Algorithm;
 
 /// What no other hash of these digests means.
 const DOMAIN: &[u8] = b"d7y EROFS image 1\0";
@@ -20,13 +21,7 @@ impl ImageUuid {
     /// A version 8 UUID (RFC 9562, section 5.8) of what makes the image: the layer, the layout of its device, and the
     /// chain of a variant that is only for that chain.
     pub fn derived(layer: Sha256Digest, layout: Sha256Digest, chain: Option<Sha256Digest>) -> Self {
-        let hash = Sha256::new().chain_update(DOMAIN).chain_update(layer.0).chain_update(layout.0);
-        let hash: [u8; 32] = match chain {
-            Some(chain) => hash.chain_update(chain.0),
-            None => hash,
-        }
-        .finalize()
-        .into();
+        let hash = sha256(&[DOMAIN, &layer.0, &layout.0, chain.as_ref().map_or(&[], |chain| &chain.0)]);
         let mut uuid = [0; 16];
         uuid.copy_from_slice(&hash[..16]);
         uuid[6] = uuid[6] & 0x0f | VERSION_8;
@@ -36,16 +31,19 @@ impl ImageUuid {
 
     /// A pseudo-random number of `range`, or its start if it is empty. It depends only on the UUID and on `attempt`.
     pub fn pick(self, range: Range<u32>, attempt: u8) -> u32 {
-        let hash = Sha256::new().chain_update(self.0).chain_update([attempt]).finalize();
+        let hash = sha256(&[&self.0, &[attempt]]);
         range.start + u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]) % range.len().max(1) as u32
     }
 
     /// The UUID of the same image with other inode numbers.
     pub(super) fn variant(self, first: u32, spacing: u8) -> Self {
-        let hash = Sha256::new().chain_update(self.0).chain_update(first.to_le_bytes());
-        let hash = Sha256Digest(hash.chain_update([spacing]).finalize().into());
+        let hash = Sha256Digest(sha256(&[&self.0, &first.to_le_bytes(), &[spacing]]));
         Self::derived(hash, hash, None)
     }
+}
+
+fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    Algorithm::Sha256.digest(&parts.concat())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 
 use ::tar::{EntryType, Header};
 use d7y_types::{ByteRange, Sha256Digest};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use crate::bootstrap::{RAFS_CHUNK_BITS, WriteError};
 use crate::tar::RECORD;
@@ -79,18 +79,18 @@ pub(crate) fn write_last_file(tar: &mut impl Write, name: &str, content: &[u8]) 
 /// A writer that counts and hashes what passes it.
 pub struct Hashed<W> {
     out: W,
-    sha: Sha256,
+    sha: Context,
     bytes: u64,
 }
 
 impl<W> Hashed<W> {
     pub fn new(out: W) -> Self {
-        Self { out, sha: Sha256::new(), bytes: 0 }
+        Self { out, sha: Context::new(&SHA256), bytes: 0 }
     }
 
     /// The digest of what has passed so far.
     pub fn digest(&self) -> Sha256Digest {
-        Sha256Digest(self.sha.clone().finalize().into())
+        Sha256Digest(crate::recipe::bytes_of(self.sha.clone().finish()))
     }
 
     pub fn bytes(&self) -> u64 {
