@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
+use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Spans};
 use d7y_peer_core::{SpanRead, TaskEvent};
 use d7y_store::{Layer, Store};
 use d7y_types::{FailureCode, Lane, OpenFailure, Role, TaskId};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::handle::{Command, SpanCommand};
 use super::{Entry, FetchLoop};
 use crate::failure::chain;
 use crate::metrics::{Metrics, Source};
-use crate::pipeline::{self, Settled};
+use crate::pipeline::{self, Settled, Workers};
 
 /// The loop's knowledge of a seekable layer.
 #[derive(Default)]
@@ -68,7 +70,12 @@ impl FetchLoop {
         self.span_reads.spawn(async move {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
             let bytes = ranges.read_anywhere(reply.layer.reference(), blob, read.span.range).await;
-            workers.take(read.lane == Lane::Demand, move || reply.settle(read, bytes));
+            match bytes {
+                Ok(bytes) => reply.settle(read, bytes, &workers),
+                Err(failure) => {
+                    workers.take(true, move || reply.end(read.pieces.clone(), read, Err(failure)))
+                }
+            }
         });
     }
 }
@@ -83,15 +90,52 @@ struct Reply {
     commands: mpsc::Sender<Command>,
 }
 
+/// A range whose chunks are with the workers. The worker that finishes last ends the read.
+struct Settling {
+    reply: Reply,
+    read: SpanRead,
+    bytes: Vec<u8>,
+    /// The chunks that are not verified yet, or were rejected.
+    failed: Mutex<Vec<u32>>,
+}
+
+impl Settling {
+    fn settle(self: Arc<Self>, number: u32) {
+        if self.reply.settle_chunk(number, self.read.span.range.offset, &self.bytes) {
+            self.failed.lock().retain(|other| *other != number);
+        }
+        self.end_if_last();
+    }
+
+    fn end_if_last(self: Arc<Self>) {
+        let Some(Self { reply, read, failed, .. }) = Arc::into_inner(self) else { return };
+        let (failed, blob) = (failed.into_inner(), reply.table.blobs[usize::from(read.span.blob)]);
+        let offset = read.span.range.offset;
+        let problem = || {
+            format!(
+                "blob {blob} does not match the image's metadata after byte {offset}; push the image again"
+            )
+        };
+        let outcome =
+            if failed.is_empty() { Ok(()) } else { Err(OpenFailure::new(FailureCode::BadReply, problem())) };
+        reply.end(failed, read, outcome);
+    }
+}
+
 impl Reply {
-    fn settle(self, read: SpanRead, bytes: Result<Vec<u8>, OpenFailure>) {
-        let mut failed = read.pieces.clone();
-        let outcome = bytes.and_then(|bytes| {
-            failed.retain(|number| !self.settle_chunk(*number, read.span.range.offset, &bytes));
-            let (blob, offset) = (self.table.blobs[usize::from(read.span.blob)], read.span.range.offset);
-            let problem = || format!("blob {blob} does not match the image's metadata after byte {offset}; push the image again");
-            if failed.is_empty() { Ok(()) } else { Err(OpenFailure::new(FailureCode::BadReply, problem())) }
-        });
+    /// Hands each chunk of a range to the workers, the most urgent first.
+    fn settle(self, read: SpanRead, bytes: Vec<u8>, workers: &Workers) {
+        let (is_awaited, failed) = (read.lane == Lane::Demand, Mutex::new(read.pieces.clone()));
+        let settling = Arc::new(Settling { reply: self, read, bytes, failed });
+        for &number in &settling.read.pieces {
+            let settling = settling.clone();
+            workers.take(is_awaited, move || settling.settle(number));
+        }
+        // Ending blocks, so the runtime's thread must not be the one that does it.
+        workers.take(is_awaited, move || settling.end_if_last());
+    }
+
+    fn end(self, failed: Vec<u32>, read: SpanRead, outcome: Result<(), OpenFailure>) {
         let _ = self
             .commands
             .blocking_send(Command::Spans(self.layer, SpanCommand::Ended { read, failed, outcome }));
@@ -99,7 +143,7 @@ impl Reply {
 
     /// False for bytes that are not the chunk's.
     fn settle_chunk(&self, number: u32, offset: u64, bytes: &[u8]) -> bool {
-        let frame = self.table.frame(number, offset, bytes).unwrap_or_default();
+        let frame = self.table.frame_in(number, offset, bytes, Buffer::new).unwrap_or_else(|| Buffer::new(0));
         let outcome = pipeline::keep(&self.store, &self.layer, number, &self.chunks[number as usize], &frame);
         if matches!(outcome, Settled::Rejected) {
             self.metrics.rejected(Source::origin);
