@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use d7y_chassis::buffers::Buffer;
 use d7y_store::{Layer, Store};
 use d7y_types::{Sha256Digest, TaskId};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use crate::failure::{OpenFailure, chain};
 
@@ -43,11 +44,11 @@ pub async fn discard(store: &Arc<Store>, wrong: Option<Arc<Layer>>) {
 
 /// The sha256 of a whole file as it lies on the disk. Blocks.
 pub fn digest_of(task: &Layer) -> Result<Sha256Digest, OpenFailure> {
-    let (mut hash, mut buffer) = (Sha256::new(), vec![0; HASHED_BYTES as usize]);
+    let (mut hash, mut buffer) = (Context::new(&SHA256), Buffer::new(HASHED_BYTES as usize));
     for at in (0..task.content_bytes()).step_by(buffer.len()) {
         let part = &mut buffer[..(task.content_bytes() - at).min(HASHED_BYTES) as usize];
         task.read_device(part, at).map_err(|error| OpenFailure::internal(&error))?;
         hash.update(part);
     }
-    Ok(Sha256Digest(hash.finalize().into()))
+    Ok(Sha256Digest(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")))
 }

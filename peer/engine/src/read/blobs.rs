@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_store::{Destination, Reservation};
-use d7y_types::{FailureCode, FileRef, LayerRef, Sha256Digest, registry_host};
+use d7y_types::{FailureCode, FileRef, LayerRef, registry_host};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use sha2::{Digest, Sha256};
 
 use super::Files;
+use super::sent::SentFile;
 use crate::content::body::Stream;
 use crate::content::{Parts, blob_of};
 use crate::failure::{OpenFailure, chain, of_origin};
@@ -146,16 +146,14 @@ impl Files {
 
     /// The blob as a file of the cluster, once all of it is here and has its digest.
     async fn whole_blob(self: &Arc<Self>, layer: &LayerRef) -> Option<Parts> {
-        let (mut parts, mut hash) =
-            (Stream::Peers(self.opener.parts_of(layer).await?).parts(), Sha256::new());
+        let mut parts = Stream::Peers(self.opener.parts_of(layer).await?).parts();
+        let mut read = SentFile::new(self, FileRef::of_blob(layer).task(), layer.digest, layer.size);
         while let Some(part) = parts.next().await {
-            let part = part.ok()?;
-            hash = tokio::task::spawn_blocking(move || hash.chain_update(part)).await.ok()?;
-        }
-        if Sha256Digest(hash.finalize().into()) != layer.digest {
-            tracing::warn!(layer = %layer.digest, "the blob from peers does not match its digest; downloading it from the registry");
-            stored::discard(&self.store, self.store.layer(FileRef::of_blob(layer).task())).await;
-            return None;
+            if !read.admits(&part.ok()?).await.ok()? {
+                tracing::warn!(layer = %layer.digest, "the blob from peers does not match its digest; downloading it from the registry");
+                stored::discard(&self.store, self.store.layer(FileRef::of_blob(layer).task())).await;
+                return None;
+            }
         }
         self.opener.parts_of(layer).await
     }

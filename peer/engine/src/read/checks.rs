@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 
 use d7y_types::PackId;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::future::{self, BoxFuture, Shared};
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -40,6 +40,17 @@ impl Checks {
         let checking = self.0.lock().get_or_insert(table, begin).clone();
         checking.await.inspect_err(|_| drop(self.0.lock().pop(&table)))
     }
+
+    /// Records that bytes which match the table had the file's digest.
+    pub fn note_passed(&self, table: PackId) {
+        self.0.lock().put(table, future::ok(()).boxed().shared());
+    }
+
+    /// False while a check is still running.
+    pub fn has_passed(&self, table: PackId) -> bool {
+        let check = self.0.lock().get(&table).cloned();
+        matches!(check.and_then(FutureExt::now_or_never), Some(Ok(())))
+    }
 }
 
 #[cfg(test)]
@@ -52,7 +63,13 @@ mod tests {
         let (checks, (end, ended)) = (Checks::default(), std::sync::mpsc::channel());
         let table = PackId { layer: d7y_types::Sha256Digest([1; 32]), table: d7y_types::TableHash([2; 32]) };
         assert!(checks.once(table, move || ended.recv().unwrap()).now_or_never().is_none());
+        assert!(!checks.has_passed(table));
         end.send(Ok(())).unwrap();
         checks.once(table, || panic!("begun anew")).await.unwrap();
+        assert!(checks.has_passed(table));
+        let other = PackId { table: d7y_types::TableHash([3; 32]), ..table };
+        assert!(!checks.has_passed(other));
+        checks.note_passed(other);
+        assert!(checks.has_passed(other));
     }
 }

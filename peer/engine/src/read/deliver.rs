@@ -10,16 +10,14 @@ use d7y_origin::{FileAccess, Forwarder, OriginError, Parts, Renewal, SignedUrl};
 use d7y_peer_core::policy::{CORRUPT_FILE_STANDS, DELIVERY_FAULT_STANDS, FAR_AHEAD_BYTES, GLANCE_BYTES};
 use d7y_peer_core::{Await, Delivery, Stall};
 use d7y_types::{ByteRange, Content, FailureCode, FileRef, Priority, TaskId};
-use futures_util::future::{self, BoxFuture};
+use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, StreamExt};
 use lru::LruCache;
 use parking_lot::Mutex;
-use ring::digest::{Context, SHA256};
-use tokio::task::JoinError;
 
 use super::Files;
 use super::reader::Part;
+use super::sent::SentFile;
 use crate::content::IsAlive;
 use crate::failure::{OpenFailure, chain};
 use crate::metrics::Source;
@@ -85,7 +83,7 @@ impl Deliveries {
         if is_first_of_many(range, file.version.bytes) {
             self.expect_all(file.task());
         }
-        let is_checked = file.digest.is_some() && file.version.bytes == Some(range.length);
+        let digest = file.digest.filter(|_| file.version.bytes == Some(range.length));
         let task = file.task();
         self.files.rates.charge(task, &file.application);
         let mut download = Download {
@@ -97,7 +95,7 @@ impl Deliveries {
             has_begun: false,
             origin: None,
             origin_bytes: 0,
-            hash: is_checked.then(|| future::ok(Context::new(&SHA256)).boxed()),
+            sent: digest.map(|digest| SentFile::new(&self.files, task, digest, range.length)),
             url: SignedUrl::new(file.url.clone(), renewal),
             file,
             access,
@@ -161,8 +159,8 @@ struct Download {
     has_begun: bool,
     origin: Option<Parts>,
     origin_bytes: u64,
-    /// The hash of all bytes so far. The latest part is hashed while it is sent and the next one is read.
-    hash: Option<BoxFuture<'static, Result<Context, JoinError>>>,
+    /// `None` for a range, and for a file without a digest.
+    sent: Option<SentFile>,
 }
 
 enum Stir {
@@ -293,19 +291,11 @@ impl Download {
 
     /// Withholds the last part until the digest is verified.
     async fn check(&mut self, bytes: Bytes) -> io::Result<Bytes> {
-        let Some(earlier) = self.hash.take() else { return Ok(bytes) };
-        let (mut hash, part) = (earlier.await?, bytes.clone());
-        let hashing = tokio::task::spawn_blocking(move || {
-            hash.update(&part);
-            hash
-        });
-        if self.delivery.rest().length > 0 {
-            self.hash = Some(hashing.boxed());
-            return Ok(bytes);
-        }
-        let hash = hashing.await?;
-        if self.file.digest.is_some_and(|wanted| wanted.0 == hash.finish().as_ref()) {
-            self.all.spoiled.lock().pop(&self.task);
+        let Some(sent) = &mut self.sent else { return Ok(bytes) };
+        if sent.admits(&bytes).await? {
+            if self.delivery.rest().length == 0 {
+                self.all.spoiled.lock().pop(&self.task);
+            }
             return Ok(bytes);
         }
         tracing::error!(

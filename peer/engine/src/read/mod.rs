@@ -19,6 +19,7 @@ mod mirrored;
 mod pods;
 mod prefetch;
 pub mod reader;
+mod sent;
 mod sequential;
 pub mod whole;
 
