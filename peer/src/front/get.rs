@@ -10,13 +10,14 @@ pub(super) use resolve::resolve;
 
 use std::fs::File;
 use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_image::Chunk;
 use d7y_peer_client::Answer;
 use d7y_peer_core::Stall;
-use d7y_peer_engine::access::user::Requester;
+use d7y_peer_engine::access::user::{self, Requester};
 use d7y_peer_engine::read::WantedRange;
 use d7y_peer_engine::read::reader::{Far, Found};
 use d7y_peer_engine::read::whole::{Arrived, FileRequest, WholeFile};
@@ -116,7 +117,10 @@ impl Reports {
             progress.pieces_here = pieces.bits;
             pieces.device
         });
-        Answer { next: self.options.reports_progress.then(|| self.next()), ..answer_with(progress, device) }
+        progress.waits_for_disk &= self.options.ahead && !self.is_one_off && self.download.allows_ranges();
+        // The caller will read ranges instead, and cannot cancel this request, which would keep the disk busy with the peer's copy.
+        let goes_on = self.options.reports_progress && !progress.waits_for_disk;
+        Answer { next: goes_on.then(|| self.next()), ..answer_with(progress, device) }
     }
 
     /// Blocks.
@@ -213,13 +217,23 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
 pub async fn read(
     services: &Arc<Services>,
     ReadFile { wanted, offset, length, waits_far_ahead, .. }: ReadFile,
+    requester: Requester,
 ) -> Answer {
+    if length > SENT_BYTES {
+        return Answer::failure(Reason::Invalid, "the requested byte range is too long");
+    }
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
-    let Resolved { file, access, .. } = match resolve(services, wanted, Requester::Owner).await {
+    let Resolved { file, access, .. } = match resolve(services, wanted, requester).await {
         Ok(resolved) => resolved,
         Err(failure) => return refuse(&failure),
     };
+    if requester == Requester::User && user::needs_proof(&file.clone().into()) {
+        return Answer::failure(
+            Reason::Unavailable,
+            "without root this file cannot be read in ranges, because the proof of access needs the whole file",
+        );
+    }
     if !file.has_origin() {
         return Answer::failure(
             Reason::Invalid,
@@ -232,8 +246,17 @@ pub async fn read(
     }
     let far = if waits_far_ahead { Far::Wait } else { Far::Say };
     let wanted = WantedRange { range: ByteRange::new(offset, length), far, within: deadline };
-    let with = |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
+    let with = move |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
     match services.engine.files.find(file, access, wanted).await {
+        // This descriptor is open for writing.
+        Ok(Found::In(device)) if requester == Requester::User => {
+            blocking(move || {
+                let mut bytes = vec![0; length as usize];
+                device.read_exact_at(&mut bytes, offset).map_err(|error| OpenFailure::internal(&error))?;
+                Ok(with(bytes))
+            })
+            .await
+        }
         Ok(Found::In(device)) => match device.try_clone() {
             Ok(device) => Answer { descriptor: Some(device.into()), ..with(Vec::new()) },
             Err(error) => refuse(&OpenFailure::internal(&error)),

@@ -74,12 +74,7 @@ impl Handler for LocalService {
             }
             Some(request::Kind::PutLogin(login)) => self.put_login(login).await,
             Some(request::Kind::GetFile(wanted)) => get::get(&self.services, wanted, Requester::Owner).await,
-            Some(request::Kind::ReadFile(read)) if read.length <= MAX_RANGE_BYTES => {
-                get::read(&self.services, read).await
-            }
-            Some(request::Kind::ReadFile(_)) => {
-                Answer::failure(Reason::Invalid, "the requested byte range is too long")
-            }
+            Some(request::Kind::ReadFile(read)) => get::read(&self.services, read, Requester::Owner).await,
             Some(request::Kind::OfferStarts(_)) => {
                 match descriptor.map(|socket| self.services.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),

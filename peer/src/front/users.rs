@@ -34,6 +34,9 @@ impl Handler for UserService {
             Some(request::Kind::GetFile(wanted)) if wanted.task.is_empty() => {
                 get::get(&self.0, wanted, Requester::User).await
             }
+            Some(request::Kind::ReadFile(read)) if read.is_saved => {
+                get::read(&self.0, read, Requester::User).await
+            }
             _ => Answer::failure(
                 Reason::Unauthorized,
                 "permission denied: without root the peer serves only `d7y get`; use sudo",

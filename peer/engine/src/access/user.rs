@@ -48,7 +48,7 @@ pub fn bind_to_url(file: &mut FileRef) {
 }
 
 /// True when the name alone could find a copy that was downloaded with another user's signature or login.
-pub(crate) fn needs_proof(content: &Content) -> bool {
+pub fn needs_proof(content: &Content) -> bool {
     let Content::File(file) = content else { return true };
     !content.is_blob() && !is_unshared(file) && (content.claims_digest() || is_guarded(content))
 }

@@ -175,6 +175,12 @@ impl WholeFile {
         !self.needs_proof
     }
 
+    /// Whether the caller can read ranges in place of this download. Reads of ranges ignore a rate and a low priority.
+    pub fn allows_ranges(&self) -> bool {
+        let has_ranges = self.file.has_origin() && self.file.version.bytes.is_some();
+        has_ranges && self.shows_pieces() && self.rate.is_none() && self.priority != Priority::Low
+    }
+
     /// Blocks, because it may read the index and open the device.
     pub fn arrived(&self, with_pieces: bool) -> Arrived {
         let (task, with_pieces) = (self.file.task(), with_pieces && self.shows_pieces());

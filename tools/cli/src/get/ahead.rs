@@ -48,10 +48,8 @@ impl Source {
 }
 
 impl Ahead {
-    /// Nothing where the file system shares blocks: there the whole takes no time.
     pub fn begin(from: &File, progress: &FileProgress, to: &File) -> Option<Self> {
-        let source = Source::of(from, progress).filter(|_| rustix::fs::ioctl_ficlone(to, from).is_err())?;
-        Self::new(source, to)
+        Self::new(Source::of(from, progress)?, to)
     }
 
     fn new(source: Source, to: &File) -> Option<Self> {
@@ -79,6 +77,10 @@ impl Ahead {
                 return;
             }
         }
+    }
+
+    pub fn copied_bytes(&self) -> u64 {
+        self.copied.len() as u64 * self.source.piece_bytes
     }
 
     /// Copies all else of the whole file.

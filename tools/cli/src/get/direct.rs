@@ -3,15 +3,15 @@
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use d7y_origin::{Origin, OriginError, Parts, TreeProtocol, file_url};
 use d7y_peer::Config;
-use d7y_types::{ByteRange, Sha256Digest};
+use d7y_types::ByteRange;
 use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
-use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
+use super::checksum::Sha256;
 use super::output::Target;
 use crate::source::{self, Located};
 
@@ -58,11 +58,11 @@ async fn write(
     bar: &ProgressBar,
 ) -> Result<()> {
     bar.set_position(0);
-    let (mut draft, mut hash, mut paid) = (target.begin()?, Sha256::new(), Instant::now());
-    let mut length = 0;
+    let (mut draft, mut length, mut paid) = (target.begin()?, 0, Instant::now());
+    let mut check = located.download().digest.map(|wanted| (wanted, Sha256::new()));
     while let Some((_, bytes)) = parts.try_next().await? {
         length += bytes.len() as u64;
-        hash.update(&bytes);
+        check.iter_mut().for_each(|(_, hash)| hash.update(&bytes));
         draft.file.write_all(&bytes).context("cannot write the file")?;
         bar.inc(bytes.len() as u64);
         if rate > 0 {
@@ -70,10 +70,10 @@ async fn write(
             tokio::time::sleep_until(paid).await;
         }
     }
-    let found = Sha256Digest(hash.finalize().into());
     located.check_length(length)?;
-    if let Some(wanted) = located.download().digest.filter(|wanted| *wanted != found) {
-        bail!("digest mismatch: the file has the digest {found}; expected {wanted}");
+    if let Some((wanted, hash)) = check {
+        let found = hash.finish();
+        ensure!(found == wanted, "digest mismatch: the file has the digest {found}; expected {wanted}");
     }
     bar.finish_and_clear();
     target.finish(draft).await

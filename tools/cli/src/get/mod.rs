@@ -2,6 +2,9 @@
 //!
 //! `source` turns what is asked for into URLs of HTTP servers. This node's peer does the work, and keeps what has come when this
 //! command is killed. Where there is no peer, or it cannot take a file, the origin is read as curl would.
+//!
+//! The command copies a file from the peer's store (`ahead`). If the peer's disk is slower than the download, the command gets the
+//! file from the peer's memory instead (`ranges`), and does not wait for the peer's copy.
 
 mod ahead;
 mod args;
@@ -13,11 +16,13 @@ mod draft;
 mod many;
 mod output;
 mod peer;
+mod ranges;
 mod stall;
 mod transfer;
 mod unpack;
 
 pub use args::Args;
+pub(crate) use checksum::Sha256;
 pub use transfer::export;
 
 use std::path::PathBuf;
@@ -41,6 +46,7 @@ use self::checksum::hex;
 use self::draft::Draft;
 use self::output::Target;
 use self::peer::Peer;
+use self::ranges::Ranges;
 use crate::node_peer;
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
@@ -54,7 +60,7 @@ const USAGE: u8 = 2;
 /// Exit code when all that was missing is time.
 const OVERDUE: u8 = 3;
 
-/// A file that the peer has whole.
+/// A file that the peer has whole, or gives in ranges.
 struct Brought {
     progress: FileProgress,
     given: Given,
@@ -65,6 +71,15 @@ enum Given {
     Passed(std::fs::File, Option<(Draft, Ahead)>),
     /// All its bytes, which came over the connection.
     Sent(Draft),
+    /// The peer's disk is slow, and the ranges are still to be read.
+    Ranges(Box<Ranges>),
+}
+
+/// What to do when the peer reports that a file waits for its disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SlowDisk {
+    ReadRanges,
+    Wait,
 }
 
 /// Why the peer did not bring the file.
@@ -102,6 +117,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         let one = source.file().filter(|_| !args.choice.recursive);
         let own_name = || source.file_name(args.url());
         let target = one.as_ref().map(|_| Target::with_own_name(args.output.as_deref(), own_name)).transpose()?;
+        let target = target.map(|target| target.checked(args.checksum.clone()));
         let getter = Getter::new(args, source, checksums, config);
         let getting = async {
             match one.zip(target.as_ref()) {
@@ -114,7 +130,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         };
         let limit = args.timeout.unwrap_or(Duration::MAX);
         // What is dropped deletes the files that it has begun. Whoever writes to a pipe may wait there, and has begun none.
-        let has_drafts = !target.as_ref().is_some_and(Target::is_stream);
+        let has_drafts = !target.as_ref().is_some_and(Target::ends_in_stream);
         tokio::select! {
             ended = tokio::time::timeout(limit, getting) => match ended {
                 Ok(done) => done.map(|()| ExitCode::SUCCESS),
@@ -166,10 +182,7 @@ impl<'a> Getter<'a> {
 
     async fn get_one(&self, name: String, target: &Target) -> Result<()> {
         let file = self.source.find(name, self.args.url(), &self.args.choice).await?;
-        let Some(checksum) = &self.args.checksum else { return self.get(&file, target).await };
-        let copy = self.get_aside(&file, target.aside()).await?;
-        let bytes = checksum.check(&copy).await?;
-        target.write(copy, bytes).await
+        self.get(&file, target).await
     }
 
     async fn get_aside(&self, file: &Found, aside: Target) -> Result<std::fs::File> {
@@ -194,11 +207,20 @@ impl<'a> Getter<'a> {
         let ahead = send_from.is_none() && !target.is_stream();
         let name = target.name().map_or_else(|| public(&download.url), str::to_owned);
         let (located, mut position) = (Located::new(&self.source, file, download.clone()), 0);
+        let mut slow_disk = SlowDisk::ReadRanges;
         let answer = loop {
             let current = located.download();
             let wanted = wanted(self.args, self.source.wanted(file, &current, &self.args.choice));
-            let asking = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, &bar);
+            let asking = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, &bar, slow_disk);
             let answer = stall::reported(asking, &name, &bar).await;
+            if let Ok(Brought { progress, given: Given::Ranges(ranges) }) = answer {
+                let saving = ranges.save(progress, &self.peer, &located, &bar);
+                let Some(saved) = stall::reported(saving, &name, &bar).await.transpose() else {
+                    slow_disk = SlowDisk::Wait;
+                    continue;
+                };
+                break saved;
+            }
             if bar.position() > position {
                 position = bar.position();
                 located.url().note_progress();
@@ -245,13 +267,19 @@ impl<'a> Getter<'a> {
         })
     }
 
-    async fn ask_peer(&self, wanted: GetFile, target: &Target, bar: &ProgressBar) -> Result<Brought, Failed> {
+    async fn ask_peer(
+        &self,
+        wanted: GetFile,
+        target: &Target,
+        bar: &ProgressBar,
+        slow_disk: SlowDisk,
+    ) -> Result<Brought, Failed> {
         if !self.peer.is_connected() {
             node_peer::answers(&self.config.local.socket)
                 .await
                 .map_err(|problem| Failed(PeerFailure::Peer, problem))?;
         }
-        from_peer(wanted, &self.peer, target, bar).await
+        from_peer(wanted, &self.peer, target, bar, slow_disk).await
     }
 
     fn bar(&self, target: &Target) -> ProgressBar {
@@ -268,6 +296,7 @@ impl Brought {
             }
             Given::Passed(whole, None) => target.write(whole, self.progress.bytes_total).await?,
             Given::Sent(draft) => target.finish(draft).await?,
+            Given::Ranges(_) => bail!("the file's ranges were not read"),
         }
         Ok(self.progress)
     }
@@ -278,6 +307,7 @@ async fn from_peer(
     peer: &Peer,
     target: &Target,
     bar: &ProgressBar,
+    mut slow_disk: SlowDisk,
 ) -> Result<Brought, Failed> {
     let may_change = first.file.as_ref().is_some_and(|file| file.digest.is_empty());
     let (mut ask, mut changes, mut stale) = (first.clone(), 0, false);
@@ -314,10 +344,24 @@ async fn from_peer(
                 bar.set_position(progress.bytes_done);
                 ask.file = progress.file.take();
                 if let (Some(from), None, true) = (&from, &begun, may_copy_ahead) {
-                    begun = target.begin().ok().and_then(|draft| {
-                        Ahead::begin(from, &progress, &draft.file).map(|ahead| (draft, ahead))
-                    });
+                    match target.begin() {
+                        // The file system shares blocks, so the output takes no time and no space.
+                        Ok(draft) if rustix::fs::ioctl_ficlone(&draft.file, from).is_ok() => {
+                            slow_disk = SlowDisk::Wait
+                        }
+                        Ok(draft) => {
+                            begun = Ahead::begin(from, &progress, &draft.file).map(|ahead| (draft, ahead))
+                        }
+                        Err(_) => {}
+                    }
                     may_copy_ahead = begun.is_some();
+                }
+                let copied = begun.as_ref().map_or(0, |(_, ahead)| ahead.copied_bytes());
+                if slow_disk == SlowDisk::ReadRanges && ranges::are_faster(&progress, copied) {
+                    let draft = begun.map_or_else(|| target.begin(), |(draft, _)| Ok(draft));
+                    let draft = draft.map_err(|error| Failed(PeerFailure::File, format!("{error:#}")))?;
+                    let given = Given::Ranges(Ranges::new(ask, draft).into());
+                    return Ok(Brought { progress: FileProgress { stale, ..progress }, given });
                 }
                 so_far = from.zip(Some(progress));
             }
@@ -377,9 +421,14 @@ fn say(target: &Target, progress: &FileProgress, took: Duration) {
     let given = of.into_iter().filter(|(bytes, _)| *bytes > 0);
     let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", amount(bytes))).collect();
     let given = if given.is_empty() { "already cached".to_owned() } else { given.join(", ") };
-    let (bytes, digest) = (amount(progress.bytes_total), hex(&progress.digest));
+    let bytes = amount(progress.bytes_total);
+    let digest = if progress.digest.is_empty() {
+        String::new()
+    } else {
+        format!(", sha256:{}", hex(&progress.digest))
+    };
     // Standard error has no buffer: each part of a format would be a write.
-    let line = format!("{name}: {bytes} in {}, {given}, sha256:{digest}\n", HumanDuration(took));
+    let line = format!("{name}: {bytes} in {}, {given}{digest}\n", HumanDuration(took));
     eprint!("{line}");
 }
 

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::checksum::Checksum;
 use super::copy::{STEP_BYTES, step};
 use super::draft::Draft;
 use crate::source::found::file_name_of;
@@ -26,12 +27,14 @@ pub enum Target {
         /// `name` for messages.
         shown: String,
     },
-    /// A file without a name, for bytes that are checked or unpacked next.
+    /// A file without a name, for bytes that are unpacked next.
     Aside {
         directory: PathBuf,
         shown: String,
         whole: OnceLock<File>,
     },
+    /// Another target, which gets the file only if it has this checksum.
+    Checked(Box<Target>, Checksum),
 }
 
 impl Target {
@@ -74,17 +77,16 @@ impl Target {
         Self::Aside { directory: directory.to_owned(), shown, whole: OnceLock::new() }
     }
 
-    /// For the file while it is checked, before it is written here.
-    pub fn aside(&self) -> Self {
-        let directory = match self {
-            Self::File { directory, .. }
-                if rustix::fs::access(directory, rustix::fs::Access::WRITE_OK).is_ok() =>
-            {
-                directory.clone()
-            }
-            _ => std::env::temp_dir(),
-        };
-        Self::aside_in(&directory, self.name().unwrap_or("-").to_owned())
+    pub fn checked(self, checksum: Option<Checksum>) -> Self {
+        match checksum {
+            Some(checksum) => Self::Checked(Box::new(self), checksum),
+            None => self,
+        }
+    }
+
+    /// True if the file ends up in standard output, a pipe or a device, even if it is checked first.
+    pub fn ends_in_stream(&self) -> bool {
+        if let Self::Checked(target, _) = self { target.is_stream() } else { self.is_stream() }
     }
 
     /// The finished file of [`Self::Aside`].
@@ -111,6 +113,7 @@ impl Target {
             Self::Standard => None,
             Self::Stream(path) => path.to_str(),
             Self::File { shown, .. } | Self::Aside { shown, .. } => Some(shown),
+            Self::Checked(target, _) => target.name(),
         }
     }
 
@@ -133,6 +136,7 @@ impl Target {
         let elsewhere = || Draft::unnamed(&std::env::temp_dir()).context("cannot create a temporary file");
         let (directory, made) = match self {
             Self::Standard | Self::Stream(_) => return elsewhere(),
+            Self::Checked(target, _) => return target.begin(),
             Self::Aside { directory, .. } => (directory, Draft::unnamed(directory)),
             Self::File { directory, name, .. } => {
                 let path = directory.join(name);
@@ -157,6 +161,10 @@ impl Target {
                 replace(&path, &draft).with_context(|| format!("cannot replace {}", path.display()))
             }
             Self::Aside { whole, .. } => whole.set(draft.file).ok().context("the file was written twice"),
+            Self::Checked(target, checksum) => {
+                checksum.check(&draft.file).await?;
+                Box::pin(target.finish(draft)).await
+            }
             Self::Standard | Self::Stream(_) => {
                 let bytes = draft.file.metadata()?.len();
                 self.pass_on(draft.file, bytes).await

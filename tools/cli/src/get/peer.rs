@@ -1,9 +1,10 @@
 //! Requests to this node's peer. They continue across a restart of the peer, and fail if it stays down.
 
+use std::fs::File;
 use std::time::Duration;
 
 use d7y_peer_client::{ClientError, FileReports, LinkState, LocalClient};
-use d7y_proto::local::{FileProgress, GetFile, Reason};
+use d7y_proto::local::{FileBytes, FileProgress, GetFile, ReadFile, Reason};
 use d7y_types::Mentions;
 use indicatif::ProgressBar;
 use tokio::time::timeout;
@@ -12,6 +13,8 @@ use crate::node_peer;
 
 /// The interval at which the peer reports the progress of a download.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
+/// The longest wait for the last report of a file that is already written. It only says where the bytes came from.
+const LAST_REPORT_WITHIN: Duration = Duration::from_secs(1);
 /// The longest time for one request, with all of the peer's retries and restarts.
 const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// The wait for a lost peer before the origin is read directly. systemd restarts the peer after 100 ms.
@@ -50,8 +53,30 @@ impl Peer {
         reports: &mut FileReports,
         request: GetFile,
         bar: &ProgressBar,
-    ) -> Result<(FileProgress, Option<std::fs::File>), ClientError> {
-        let call = reports.next(request, REPORT_EVERY, ANSWER_WITHIN);
+    ) -> Result<(FileProgress, Option<File>), ClientError> {
+        self.while_up(reports.next(request, REPORT_EVERY, ANSWER_WITHIN), bar).await
+    }
+
+    pub async fn read(
+        &self,
+        read: ReadFile,
+        bar: &ProgressBar,
+    ) -> Result<(FileBytes, Option<File>), ClientError> {
+        self.while_up(self.client.read_file(read, ANSWER_WITHIN), bar).await
+    }
+
+    /// One report, without a wait for the file.
+    pub async fn report_now(&self, request: GetFile) -> Option<FileProgress> {
+        let report =
+            self.client.get_file(GetFile { ahead: false, ..request }, Duration::ZERO, LAST_REPORT_WITHIN);
+        Some(report.await.ok()?.0)
+    }
+
+    async fn while_up<T>(
+        &self,
+        call: impl Future<Output = Result<T, ClientError>>,
+        bar: &ProgressBar,
+    ) -> Result<T, ClientError> {
         tokio::select! {
             biased;
             answer = node_peer::unless_forwarded(&self.client, call) => answer,

@@ -11,13 +11,12 @@ use d7y_peer_client::{ClientError, LocalClient};
 use d7y_peer_core::PeerFailure;
 use d7y_proto::local::{FileProgress, GetFile};
 use indicatif::ProgressBar;
-use sha2::{Digest, Sha256};
 
-use super::checksum::hex;
+use super::checksum::{Sha256, hex};
 use super::draft::Draft;
 use super::output::Target;
 use super::peer::Peer;
-use super::{Failed, bar, failed, from_peer, say};
+use super::{Failed, SlowDisk, bar, failed, from_peer, say};
 
 /// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
 pub async fn export(
@@ -30,7 +29,8 @@ pub async fn export(
     let exporting = async {
         let (bar, began, mut first_problem) = (bar(&target), Instant::now(), None);
         for wanted in wanted {
-            let brought = from_peer(GetFile { send_from: Some(0), ..wanted }, &peer, &target, &bar).await;
+            let wanted = GetFile { send_from: Some(0), ..wanted };
+            let brought = from_peer(wanted, &peer, &target, &bar, SlowDisk::Wait).await;
             bar.finish_and_clear();
             match brought {
                 Ok(brought) => {
@@ -81,7 +81,7 @@ pub(super) async fn receive(
         }
         part = next.sent;
     }
-    if hash.finalize()[..] != whole.digest[..] {
+    if hash.finish().0[..] != whole.digest[..] {
         let digest = hex(&whole.digest);
         return Err(Failed(
             PeerFailure::Peer,

@@ -13,7 +13,6 @@ use d7y_proto::file_to_wire;
 use d7y_proto::local::locate_task::Name;
 use d7y_proto::local::{GetFile, ImportFile, Task};
 use d7y_types::{FileRef, Sha256Digest};
-use sha2::{Digest, Sha256};
 
 use super::{ANSWER_WITHIN, lacks, means, whole_digest};
 use crate::source::args::digest;
@@ -99,12 +98,12 @@ fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
         "the path is not a regular file; pack a directory with tar, or use `d7y cache push`"
     );
     let (mut file, mut hash, mut buffer, mut bytes) =
-        (File::open(path)?, Sha256::new(), vec![0; HASHED_BYTES], 0);
+        (File::open(path)?, crate::get::Sha256::new(), vec![0; HASHED_BYTES], 0);
     while let read @ 1.. = file.read(&mut buffer)? {
         hash.update(&buffer[..read]);
         bytes += read as u64;
     }
-    Ok((file, Sha256Digest(hash.finalize().into()), bytes))
+    Ok((file, hash.finish(), bytes))
 }
 
 /// Those of the seeds that were asked that have all of the file, once all do, none of the others has been at it for a while, or the time is over.

@@ -1,5 +1,7 @@
 //! `d7y get` beside a peer, and without one.
 
+mod slow_disk;
+
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixListener;

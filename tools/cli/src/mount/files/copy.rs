@@ -11,7 +11,7 @@ use d7y_peer_client::{ClientError, LinkState};
 use d7y_peer_core::policy::{DELIVERY_FAULT_STANDS, MOUNTED_READ_DEADLINE};
 use d7y_proto::local::{GetFile, Priority, Reason};
 use d7y_types::ByteRange;
-use sha2::{Digest, Sha256};
+use ring::digest::SHA256;
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State, node_of};
@@ -181,7 +181,7 @@ impl Files {
         let bytes = timeout(LOCATE_TIMEOUT, admitted.direct.part(all)).await.ok()?.ok()?;
         let keep = move || {
             ensure!(
-                Sha256::digest(&bytes)[..] == digest.0,
+                ring::digest::digest(&SHA256, &bytes).as_ref() == digest.0,
                 "the data from the file's origin does not match its digest"
             );
             let mut copy = tempfile::tempfile()?;
