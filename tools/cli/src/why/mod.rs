@@ -1,5 +1,6 @@
 //! `d7y why`: finds the starts of containers on this node that the user asks about. `report` explains them.
 
+mod disk;
 mod report;
 
 use std::net::SocketAddr;
@@ -60,7 +61,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let mut names = Names::default();
     let is_complete = |start: &&StartView| !Known::lacks_tag(&start.image) && !is_id(own_key(start));
     if !select(&starts, args, &names).is_ok_and(|found| found.iter().all(is_complete)) {
-        names = runtime.block_on(Names::ask(args.containerd.clone().or_else(configured_socket).as_deref()));
+        names = runtime.block_on(Names::ask(
+            args.containerd.clone().or_else(|| configured().containerd.socket).as_deref(),
+        ));
     }
     let mut volumes = runtime.block_on(status::volumes::at(args.snapshotter));
     let last_pod = starts.first().map(|last| names.of_container(own_key(last))).unwrap_or_default();
@@ -88,17 +91,22 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         }
         Output::Text => {
             let texts = wanted.iter().map(text).chain(volumes.iter().map(status::volumes::explain));
-            print!("{}", texts.collect::<Vec<_>>().join("\n"));
+            // The peer's socket is that of this host.
+            let last = wanted.first().filter(|_| args.snapshotter.ip().is_loopback());
+            let disk = last.and_then(|last| {
+                runtime.block_on(disk::explain(args.snapshotter, &configured().peer.socket, &last.manifest))
+            });
+            print!("{}", texts.chain(disk).collect::<Vec<_>>().join("\n"));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn configured_socket() -> Option<PathBuf> {
+fn configured() -> d7y_snapshotter::Config {
     let file = Some(Path::new(SNAPSHOTTER_CONFIG)).filter(|file| file.exists()).map(PathBuf::from);
     let args = DaemonArgs { config: file, ..DaemonArgs::default() };
     let loaded = config::load::<d7y_snapshotter::Config>(d7y_snapshotter::DAEMON.name, &args);
-    loaded.map(|loaded| loaded.config).unwrap_or_default().containerd.socket
+    loaded.map(|loaded| loaded.config).unwrap_or_default()
 }
 
 /// The last start first. A container of that name wins over images whose name contains it.

@@ -123,7 +123,7 @@ async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     let address = answering_peer(Some("schedulerConnected")).await;
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("peer.sock");
-    let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    crate::daemons::peer_with_slow_disk(&socket);
     let text = format!(
         "role: seed\nstore:\n  directory: {at}/store\nlocal:\n  socket: {socket}\n\
          transfer:\n  listen: 127.0.0.1:4000\nobservability:\n  listen: [\"{address}\"]\norigin:\n  registries: [{{host: \"{address}\"}}]\n",
@@ -134,7 +134,8 @@ async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     let registry = address.to_string();
     let args = ["doctor", "--peer", &peer, "--containerd", "/no/such/containerd"];
     let ended = d7y(args.into_iter().chain(["--registry", &registry]));
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    ended
+        .check(0, &["warning  disk.speed", "downloads were faster than the disk for 40s", "store.directory"]);
     for part in ["containerd", "kernel", "snapshotter", "disk.snapshots"] {
         assert!(!ended.stdout.contains(part), "{part:?} is in\n{}", ended.stdout);
     }

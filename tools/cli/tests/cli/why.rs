@@ -4,8 +4,8 @@ use d7y_chassis::metrics::Views;
 use d7y_snapshotter::report::left::LeftView;
 use d7y_snapshotter::report::why::StartView;
 
-use crate::daemons::snapshotter_with;
-use crate::program::d7y;
+use crate::daemons::{peer_with_slow_disk, snapshotter_with};
+use crate::program::{d7y, d7y_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_that_was_left_to_containerd_says_why() {
@@ -27,6 +27,27 @@ async fn an_image_that_was_left_to_containerd_says_why() {
         let args = ["why", "--snapshotter", &address, "--containerd", "/nonexistent"];
         d7y(args.into_iter().chain(name)).check(code, &[part]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_waits_for_the_disk_says_so() {
+    let starts = serde_json::json!([{
+        "container": "default/9/web", "image": "app:1", "manifest": "sha256:00", "unixMs": 1_000, "steps": [],
+        "reads": {"missed": 0, "failed": 0, "waitedMs": 0.0, "bySource": [], "slowest": []},
+    }]);
+    let layer = serde_json::json!({"digest": format!("sha256:{}", "01".repeat(32)), "mounted": true});
+    let images = serde_json::json!([{"reference": "app:1", "manifest": "sha256:00", "containers": [], "layers": [layer]}]);
+    let views =
+        Views::default().with("/starts", move || starts.clone()).with("/images", move || images.clone());
+    let (address, directory) = (snapshotter_with(views).await, tempfile::tempdir().unwrap());
+    let socket = directory.path().join("peer.sock");
+    let why = || {
+        let variables = [("D7Y_SNAPSHOTTER__PEER__SOCKET", socket.to_str().unwrap())];
+        d7y_with(&variables, ["why", "--snapshotter", &address, "--containerd", "/nonexistent"])
+    };
+    why().check(0, &["No read had to wait."]);
+    peer_with_slow_disk(&socket);
+    why().check(0, &["about 3.0 GB, waits for this node's disk, which needs 24 s for it at 125.0 MB/s."]);
 }
 
 mod privileged {

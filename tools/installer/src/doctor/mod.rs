@@ -9,6 +9,7 @@ mod check;
 mod cluster;
 mod containerd;
 mod daemons;
+mod disk_speed;
 mod hosts;
 mod kata;
 mod kernel;

@@ -26,6 +26,9 @@ pub async fn check(settings: &Settings, identity: &Identity, machine: &impl Mach
     let config = &settings.peer;
     let running = running_peer(config).await;
     let mut checks = Vec::new();
+    if running.is_some() {
+        checks.extend(super::disk_speed::check(settings).await);
+    }
     let manager::Answer { check, schedulers, seeds } = manager::ask(settings, identity).await;
     checks.extend(check);
     let configured = Vec::from_iter(config.scheduler.addresses().map(str::to_owned));

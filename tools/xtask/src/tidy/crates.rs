@@ -80,6 +80,7 @@ const USES: &[(&str, &[&str])] = &[
             "manager-client",
             "origin",
             "peer",
+            "peer-client",
             "proto",
             "snapshotter",
             "store",
