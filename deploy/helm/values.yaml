@@ -45,7 +45,7 @@ registryCA: ""
 persistence:
   # `auto` gives the manager and the seeds volumes, unless `helm install` finds no default StorageClass.
   enabled: auto
-  # Default: the cluster's default StorageClass.
+  # Default: the cluster's default StorageClass. In a cloud, that often moves only 125 MB/s.
   storageClass: ""
 
 manager:
@@ -100,8 +100,12 @@ seed:
   # The cache uses 90 % of the volume, unless `config` sets store.limit.
   # Large layers take about three times their size in the registry.
   # Without persistence, the cache is on the node's disk and is limited to 10 GiB unless `config` sets store.limit.
+  # Data that has left the page cache is served at the volume's rate. For models, choose a `persistence.storageClass`
+  # that is as fast as the link, or put store.directory on a local NVMe with `extraVolumes`.
   volumeSize: 50Gi
   config: {}
+  # New data waits for a slow disk in a buffer of up to an eighth of the memory limit, or else of the node's memory.
+  # The request leaves that out. For models on a slow disk, request several GiB.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   extraEnv: []
@@ -119,7 +123,7 @@ node:
   # Also run on the nodes of Kubernetes' control plane. A cluster with one node needs this.
   controlPlane: false
   # The settings of each node's peer and snapshotter.
-  # In host mode, a new node keeps their data on the file system of containerd's root. To choose the directories:
+  # In host mode, a new node keeps their data on the file system of containerd's root. To use a local NVMe:
   #   peer: {store: {directory: /mnt/nvme/d7y/peer}}
   #   snapshotter: {rootDirectory: /mnt/nvme/d7y/snapshotter}
   # A change moves the peer's data in the upgrade, and the snapshotter's at the node's next boot (docs/how-to/install.md).
