@@ -1,16 +1,21 @@
 //! Whole blobs for programs that ask a registry.
 
-use d7y_chassis::HumanDuration;
+use std::os::unix::fs::FileExt;
+
+use d7y_chassis::{HumanDuration, Secret};
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use d7y_peer::{Config, Role};
-use d7y_types::LayerRef;
+use d7y_types::{FileRef, LayerRef};
 use futures_util::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
-use crate::blob_requests;
 use crate::doors::scripted::{self, Message};
 use crate::files::content;
-use crate::rig::{Cluster, FROM_ORIGIN, Peer, total};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, SEED_KEY, seed_with, total, until};
+use crate::{SOON, blob_requests};
 
 /// robot:hunter2
 pub const LOGIN: &str = "Authorization: Basic cm9ib3Q6aHVudGVyMg==";
@@ -228,5 +233,57 @@ async fn a_corrupt_blob_costs_two_copies_for_all_nodes() {
         }
         assert_eq!((answer.status(), node.metric(FROM_ORIGIN).await), (502, 0.0), "{name}");
         assert_eq!(seed.metric(FROM_ORIGIN).await, 2.0 * content.len() as f64, "{name}");
+    }
+}
+
+/// The client may have the beginning of the first reply when the seed finds the mismatch, and reads the blob again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_reply_of_the_registry_never_comes_whole() {
+    let (registry, content) = (FakeRegistry::start().await, content(6_000_001));
+    let blob = registry.add_blob("team/app", content.clone());
+    registry.add_image("team/app", "1", std::slice::from_ref(&blob));
+    let mut wrong = content.clone();
+    wrong[5000] ^= 1;
+    registry.change_blob(&blob, wrong.clone());
+    let cluster = Cluster::new();
+    let seed = cluster.start_with("seed", &[], seed_with(mirrored(&registry))).await;
+    seed.ask("GET", "/v2/team/app/manifests/1", &["Accept: application/json"]).await;
+    let hold = registry.withhold(content.len() - 1..content.len());
+    let mut client = TcpStream::connect(seed.running.mirror.unwrap()).await.unwrap();
+    let request = format!("GET {} HTTP/1.1\r\nHost: d7y\r\nConnection: close\r\n\r\n", path(&blob));
+    client.write_all(request.as_bytes()).await.unwrap();
+    let mut received = vec![0; 10_000];
+    timeout(SOON, client.read_exact(&mut received)).await.unwrap().unwrap();
+    assert!(received.windows(6000).any(|body| body == &wrong[..6000]));
+    registry.change_blob(&blob, content.clone());
+    drop(hold);
+    timeout(SOON, client.read_to_end(&mut received)).await.unwrap().unwrap();
+    assert!(received.len() < content.len(), "the response is complete");
+    let index = seed.store.join("layers").join(FileRef::of_blob(&blob).task().to_hex()).join("index");
+    until("the second reply is stored", async || index.exists()).await;
+    assert!(seed.ask("GET", &path(&blob), &[]).await.body == content);
+    seed.assert_metric(FROM_ORIGIN, 2.0 * content.len() as f64).await;
+}
+
+/// A node hashes the first copy itself, unless it trusts the seed's signature. Later clients rely on either.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blob_that_changes_on_disk_never_comes_whole() {
+    let (registry, content) = (FakeRegistry::start().await, content(3_000_001));
+    let blob = registry.add_blob("team/app", content.clone());
+    let cluster = Cluster::new();
+    for (name, key, offset) in [("trusting", SEED_KEY, 200), ("doubting", &"22".repeat(32), 3_000_000)] {
+        let signing = seed_with(|config| config.index_trust.signing_key = Secret::new(key));
+        let seed = cluster.start_with(&format!("{name}-seed"), &[], signing).await;
+        let node = cluster.start_with(name, &[&seed], mirrored(&registry)).await;
+        let copy = node.store.join("layers").join(FileRef::of_blob(&blob).task().to_hex());
+        for _ in 0..3 {
+            assert!(node.ask("GET", &path(&blob), &[]).await.body == content, "{name}");
+            until("the copy is stored", async || copy.join("index").exists()).await;
+        }
+        let device = std::fs::OpenOptions::new().write(true).open(copy.join("device")).unwrap();
+        device.write_all_at(&[!content[offset]], offset as u64).unwrap();
+        let damaged = node.ask("GET", &path(&blob), &[]).await;
+        assert!(damaged.body.len() < content.len(), "{name}: {}", damaged.head);
+        assert!(node.ask("GET", &path(&blob), &[]).await.body == content, "{name}: the copy is replaced");
     }
 }

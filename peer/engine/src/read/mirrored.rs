@@ -6,21 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d7y_origin::BlobStream;
 use d7y_store::Reservation;
-use d7y_types::{ByteRange, Content, FileRef, LayerRef, Sha256Digest};
-use futures_util::StreamExt;
-use futures_util::stream::{self, BoxStream};
-use sha2::{Digest, Sha256};
+use d7y_types::{ByteRange, Content, FileRef, LayerRef};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Files;
+use super::blobs::BlobParts;
+use super::sent::SentFile;
 use crate::metrics::Source;
+use crate::stored;
 
 impl Files {
-    /// The bytes of a blob in a range. The stream ends with an error when a whole blob has the wrong digest.
-    pub async fn mirrored(
-        self: &Arc<Self>,
-        blob: &LayerRef,
-        range: ByteRange,
-    ) -> io::Result<BoxStream<'static, io::Result<Bytes>>> {
+    /// The bytes of a blob in a range. A whole blob with the wrong digest ends with an error instead of its last part.
+    pub async fn mirrored(self: &Arc<Self>, blob: &LayerRef, range: ByteRange) -> io::Result<BlobParts> {
         let (content, store, size) = (Content::File(FileRef::of_blob(blob)), self.store.clone(), blob.size);
         let task = content.task();
         let reserved = match range.length == 0 || self.opener.is_here_or_coming(task) {
@@ -34,7 +31,7 @@ impl Files {
             let parts = self.sources.bytes(content, range).inspect(move |_| {
                 let _until_the_end = &reservation;
             });
-            return Ok(parts.boxed());
+            return Ok(self.checked(blob, range, parts.boxed(), true));
         }
         tracing::warn!(blob = %blob.digest, "free disk space is below store.keepFreePercent; reading a blob from its registry without caching it");
         let opening = Box::pin(self.origin.open_blob(blob, range.offset));
@@ -42,9 +39,32 @@ impl Files {
             files: self.clone(),
             blob: opening.await.map_err(io::Error::other)?,
             left: range.length,
-            check: (range.length == size).then(|| (Sha256::new(), blob.digest)),
         };
-        Ok(stream::try_unfold(Box::new(read), UncachedRead::next).boxed())
+        Ok(self.checked(blob, range, stream::try_unfold(Box::new(read), UncachedRead::next).boxed(), false))
+    }
+
+    /// Withholds the last part of a whole blob until all are verified. A cached copy that turns out wrong is removed.
+    fn checked(
+        self: &Arc<Self>,
+        blob: &LayerRef,
+        range: ByteRange,
+        parts: BlobParts,
+        is_cached: bool,
+    ) -> BlobParts {
+        if range.length != blob.size {
+            return parts;
+        }
+        let sent = SentFile::new(self, FileRef::of_blob(blob).task(), blob.digest, blob.size);
+        let next = move |(mut parts, mut sent, files): (BlobParts, SentFile, Arc<Self>)| async move {
+            let Some(part) = parts.try_next().await? else { return Ok(None) };
+            if sent.admits(&part).await? {
+                return Ok(Some((part, (parts, sent, files))));
+            }
+            drop(parts);
+            stored::discard(&files.store, sent.copy().filter(|_| is_cached)).await;
+            Err(io::Error::new(io::ErrorKind::InvalidData, "the blob does not match its digest"))
+        };
+        stream::try_unfold((parts, sent, self.clone()), next).boxed()
     }
 }
 
@@ -52,8 +72,6 @@ struct UncachedRead {
     files: Arc<Files>,
     blob: BlobStream,
     left: u64,
-    /// The hash so far and the expected digest, when all of the blob is read.
-    check: Option<(Sha256, Sha256Digest)>,
 }
 
 impl UncachedRead {
@@ -67,15 +85,6 @@ impl UncachedRead {
         self.files.rates.back_to_source.pay(part.len()).await;
         part.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
         self.left -= part.len() as u64;
-        if let Some((hash, _)) = &mut self.check {
-            hash.update(&part);
-        }
-        if self.left == 0
-            && let Some((hash, expected)) = self.check.take()
-            && Sha256Digest(hash.finalize().into()) != expected
-        {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the blob does not match its digest"));
-        }
         Ok(Some((part, self)))
     }
 }
