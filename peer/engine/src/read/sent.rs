@@ -80,7 +80,7 @@ impl SentFile {
             let Ok(chunks) = copy.chunks() else { return Hashes::new(None, false) };
             let is_proven =
                 files.checks.has_passed(copy.pack()) || files.trust.vouches_for(&copy).unwrap_or(false);
-            Hashes::new(Some(Pieces::new(copy.pack(), chunks)), is_proven)
+            Hashes::new(Some(TableMatch::new(copy.pack(), chunks)), is_proven)
         };
         Ok(tokio::task::spawn_blocking(read_table).await?)
     }
@@ -97,11 +97,11 @@ enum Verdict {
 struct Hashes {
     /// `None` if the table is proven.
     whole: Option<Context>,
-    pieces: Option<Pieces>,
+    pieces: Option<TableMatch>,
 }
 
 impl Hashes {
-    fn new(pieces: Option<Pieces>, is_proven: bool) -> Box<Self> {
+    fn new(pieces: Option<TableMatch>, is_proven: bool) -> Box<Self> {
         Box::new(Self { whole: (!is_proven).then(|| Context::new(&SHA256)), pieces })
     }
 
@@ -116,7 +116,7 @@ impl Hashes {
 
     fn finish(self, digest: Sha256Digest) -> Verdict {
         let has_digest = self.whole.map(|whole| whole.finish().as_ref() == digest.0);
-        match (has_digest, self.pieces.and_then(Pieces::finish)) {
+        match (has_digest, self.pieces.and_then(TableMatch::finish)) {
             (Some(true), Some(table)) => Verdict::Proves(table),
             (Some(true), None) | (None, Some(_)) => Verdict::Right,
             (Some(false), _) | (None, None) => Verdict::Wrong,
@@ -125,7 +125,7 @@ impl Hashes {
 }
 
 /// Compares a stream with a table of pieces.
-struct Pieces {
+struct TableMatch {
     table: PackId,
     chunks: Arc<[Chunk]>,
     /// The current piece, and the hash of its bytes so far.
@@ -135,7 +135,7 @@ struct Pieces {
     differs: bool,
 }
 
-impl Pieces {
+impl TableMatch {
     fn new(table: PackId, chunks: Arc<[Chunk]>) -> Self {
         Self { table, chunks, number: 0, hash: blake3::Hasher::new(), offset: 0, differs: false }
     }
@@ -177,7 +177,7 @@ mod tests {
     const PIECE_BYTES: usize = 2 * BLOCK_BYTES as usize;
     const TABLE: PackId = PackId { layer: Sha256Digest([1; 32]), table: TableHash([2; 32]) };
 
-    fn pieces_of(content: &[u8]) -> Pieces {
+    fn pieces_of(content: &[u8]) -> TableMatch {
         let chunk = |(number, data): (u32, &[u8])| {
             let mut data = data.to_vec();
             data.resize(data.len().next_multiple_of(BLOCK_BYTES as usize), 0);
@@ -188,7 +188,7 @@ mod tests {
             let blocks = (data.len() as u64 / BLOCK_BYTES) as u32;
             Chunk { device_block: 2 * number, blocks, pack_offset: 0, frame_bytes: 0, codec, hash }
         };
-        Pieces::new(TABLE, (0..).zip(content.chunks(PIECE_BYTES)).map(chunk).collect())
+        TableMatch::new(TABLE, (0..).zip(content.chunks(PIECE_BYTES)).map(chunk).collect())
     }
 
     #[test]
