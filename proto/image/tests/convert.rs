@@ -87,7 +87,8 @@ fn estargz_chunks_overwrite_used_buffers_and_refuse_other_content() {
             let data = decode_span_in(chunk, &frame, used).unwrap();
             assert!(decode_span(chunk, &frame).unwrap() == data, "{bytes}");
             assert!(decode_span(chunk, &frame[..frame.len() / 4]).is_none(), "{bytes}");
-            let other = index.spans.frame(number, 0, &other.0).unwrap();
+            // The tables of contents may differ in length.
+            let other = index.spans.frame(number, 0, &[&other.0[..], &[0; 100]].concat()).unwrap();
             refused += usize::from(decode_span(chunk, &other).is_none());
             device.extend(data);
         }
