@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use d7y_sim::{Incident, Labels, Reading, Settings, run, time_to_start};
+use d7y_sim::{Disk, Incident, Labels, Reading, Settings, run, time_to_start};
 
 const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --cloud           1 GiB on the network of `cargo xtask bench cloud`, with its limits per connection; give it first
@@ -18,6 +18,8 @@ const USAGE: &str = "usage: distribute [OPTION]... NODES...
   --mbit N          Rate of each seed's and node's link in Mbit/s (default 1000)
   --origin-mbit N   Rate of the origin in Mbit/s (default 1000)
   --flow-mbit N     Limit of each flow between peers in Mbit/s; only with one do peers try more connections
+  --seed-disk-mb N  Rate of each seed's disk in MB/s (default: no limit). It buffers a tenth of the task, and caches half
+  --node-disk-mb N  The same for each node
   --download        Fetch a file in order, instead of preheating a layer
   --reads N         Pieces that a container on each node reads first (default 0)
   --until-started   Print the time until the last container has had these reads, and stop there
@@ -71,6 +73,7 @@ fn main() -> ExitCode {
 fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<usize>)> {
     let (mut settings, mut sizes) = (Settings { streams_ahead: true, ..Settings::gigabit(0) }, Vec::new());
     let positive = |text: String| text.parse::<usize>().ok().filter(|number| *number > 0);
+    let mut disk_rates = [None; 2];
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
             "--cloud" => settings = Settings { streams_ahead: true, ..Settings::cloud(0) },
@@ -83,6 +86,8 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<u
             "--cold" => settings.is_seeded = false,
             "--origin-mbit" => settings.origin_rate = positive(arguments.next()?)? as f64 * 125e3,
             "--flow-mbit" => settings.flow_rate = positive(arguments.next()?)? as f64 * 125e3,
+            "--seed-disk-mb" => disk_rates[0] = Some(positive(arguments.next()?)?),
+            "--node-disk-mb" => disk_rates[1] = Some(positive(arguments.next()?)?),
             "--mbit" => {
                 [settings.node_rate, settings.seed_rate] = [positive(arguments.next()?)? as f64 * 125e3; 2]
             }
@@ -100,6 +105,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<(Settings, Vec<u
             _ => sizes.push(positive(argument)?),
         }
     }
+    let bytes = u64::from(settings.pieces) * u64::from(settings.piece_bytes);
+    let disk = |mb: usize| Disk { rate: mb as f64 * 1e6, buffer_bytes: bytes / 10, cache_bytes: bytes / 2 };
+    [settings.seed_disk, settings.node_disk] = disk_rates.map(|rate| rate.map(disk));
     settings.is_seeded &= settings.seeds > 0;
     if settings.reading == Reading::Download {
         settings.reads = settings.pieces;

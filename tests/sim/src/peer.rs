@@ -7,6 +7,7 @@ use d7y_scheduler_core::{HoldState, PeerInfo};
 use d7y_types::{Moment, OpenFailure, Role};
 use d7y_width::{Limits, Width};
 
+use crate::disk::Queues;
 use crate::incident::Condition;
 use crate::network::Pipe;
 use crate::task::{Asker, Task};
@@ -98,6 +99,7 @@ pub struct Process {
     pub wake_at: Option<Moment>,
     /// The core has had an event since its last tick.
     pub is_to_tick: bool,
+    pub disk: Box<Queues>,
 }
 
 /// A peer's way to the table.
@@ -156,6 +158,7 @@ impl Process {
             ended_reads: 0,
             wake_at: None,
             is_to_tick: false,
+            disk: Box::default(),
         }
     }
 }

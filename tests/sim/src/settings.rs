@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use d7y_types::Role;
 
+use crate::disk::Disk;
 use crate::incident::Incident;
 use crate::sites::Sites;
 
@@ -25,6 +26,9 @@ pub struct Settings {
     /// Bytes per second, in each direction.
     pub node_rate: f64,
     pub seed_rate: f64,
+    /// Without a disk, storage takes no time. A seed that has the task from the beginning has none of it in memory.
+    pub node_disk: Option<Disk>,
+    pub seed_disk: Option<Disk>,
     /// Bytes per second that one peer gets from the origin over all its connections.
     pub origin_rate: f64,
     /// Bytes per second of one connection to the origin, and of one between peers. They may be infinite.
@@ -68,6 +72,8 @@ impl Settings {
             piece_bytes: 128 << 10,
             node_rate: GIGABIT,
             seed_rate: GIGABIT,
+            node_disk: None,
+            seed_disk: None,
             origin_rate: GIGABIT,
             origin_connection_rate: f64::INFINITY,
             flow_rate: f64::INFINITY,

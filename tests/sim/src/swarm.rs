@@ -2,6 +2,7 @@
 
 mod actions;
 mod container;
+mod disks;
 mod exchange;
 mod following;
 mod incidents;
@@ -262,6 +263,8 @@ impl Swarm {
                 self.measure_parent(&delivery);
                 self.receive(&delivery.load);
             }
+            Task::Accept(load) => self.accept(&load),
+            Task::DiskRead => self.end_disk_read(peer),
             Task::Hear(id, pieces) => self.hear(peer, id, &pieces),
             Task::OpenFor(asker) => self.open_for(peer, asker),
             Task::Opened(number, headway) => self.opened(peer, number, headway.map(|headway| *headway)),

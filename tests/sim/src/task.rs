@@ -34,6 +34,10 @@ pub enum Task {
         wish: Wish,
     },
     Receive(Box<Delivery<Load>>),
+    /// The write buffer has space for a piece that was received earlier.
+    Accept(Box<Load>),
+    /// The disk has read a piece for uploads.
+    DiskRead,
     /// A parent has more.
     Hear(ParentId, Rc<[u32]>),
     /// Another peer opens the task here.

@@ -44,6 +44,7 @@ impl Swarm {
         let process = &mut self.peers[uplink.parent].process;
         process.children.retain(|known| *known != (child, id));
         process.followers.retain(|known| *known != (child, id));
+        process.disk.cancel_uploads(|load| (load.child, load.id) == (child, id));
     }
 
     pub(super) fn say(&mut self, child: usize, id: ParentId, wish: Wish) {
@@ -75,6 +76,9 @@ impl Swarm {
             }
             (Wish::Get(pieces), _) => return self.give(child, id, uplink, pieces),
             (Wish::Cancel(pieces), _) => {
+                let is_unwanted =
+                    |load: &Load| (load.child, load.id) == (child, id) && pieces.contains(&load.piece);
+                parent.process.disk.cancel_uploads(is_unwanted);
                 let left = self.network.take_back(uplink.pipe, |load| pieces.contains(&load.piece));
                 if left == 0 {
                     return;
@@ -93,11 +97,21 @@ impl Swarm {
         let bytes_if = |crosses: bool| if crosses { u64::from(self.settings.piece_bytes) } else { 0 };
         self.tally.cross_zone_bytes += bytes_if(sites.zone(parent) != sites.zone(child));
         self.tally.cross_rack_bytes += bytes_if(sites.rack(parent) != sites.rack(child));
+        if id != LINE {
+            self.feed(child, Event::Link(id, LinkEvent::Heard));
+        }
+        match if is_right { self.write(child, piece) } else { Duration::ZERO } {
+            Duration::ZERO => self.accept(load),
+            wait => self.to(child, wait, Task::Accept(Box::new(*load))),
+        }
+    }
+
+    pub(super) fn accept(&mut self, load: &Load) {
+        let Load { parent, child, id, piece, is_right } = *load;
         if id == LINE {
             self.stage(child, piece);
             return self.pass_on(parent);
         }
-        self.feed(child, Event::Link(id, LinkEvent::Heard));
         if self.peers[child].pieces.get(piece) {
             self.tally.twice_bytes += u64::from(self.settings.piece_bytes);
             return;
@@ -167,7 +181,10 @@ impl Swarm {
         let is_right = self.peers[parent].condition != Condition::Lying;
         for piece in pieces {
             assert!(self.peers[parent].pieces.get(piece), "it is asked for what it never had");
-            self.send(pipe, Load { parent, child, id, piece, is_right });
+            let load = Load { parent, child, id, piece, is_right };
+            if !self.waits_for_disk(load) {
+                self.send(pipe, load);
+            }
         }
         self.tally.most_queued = self.tally.most_queued.max(self.network.queued(pipe));
         self.expect_parts();

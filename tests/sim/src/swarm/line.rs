@@ -61,6 +61,9 @@ impl Swarm {
                 && self.network.queued(*pipe) < WINDOW * self.network.connections(*pipe)
             {
                 let load = Load { parent, child: *child, id: LINE, piece: *next, is_right: true };
+                if self.waits_for_disk(load) {
+                    break;
+                }
                 self.send(*pipe, load);
                 *next += 1;
             }

@@ -118,6 +118,7 @@ impl Swarm {
             (self.tally.origin_bytes + bytes, process.origin_bytes + bytes);
         self.tally.most_origin_bytes = self.tally.most_origin_bytes.max(process.origin_bytes);
         self.note_progress();
+        let wait = self.write(number, pieces.start);
         match &mut self.peers[number].process.opening {
             Some(opening) => {
                 (opening.signs, opening.word.supplied) = (opening.signs + 1, true);
@@ -128,7 +129,7 @@ impl Swarm {
             None => self.arrive(number, pieces.start, None, Arrival::Kept),
         }
         if pieces.len() > 1 && self.peers[number].complete_at.is_none() {
-            let time = self.time_of_origin_piece(number, self.origin_rate(number));
+            let time = self.time_of_origin_piece(number, self.origin_rate(number)).max(wait);
             return self.expect_piece(number, time, pieces.start + 1..pieces.end, 0);
         }
         if self.peers[number].has_table {
