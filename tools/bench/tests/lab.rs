@@ -20,6 +20,7 @@ mod privileged {
     use d7y_bench::rig::node::{Node, Snapshotter};
     use d7y_bench::rig::places::Places;
     use d7y_bench::rig::registry::Registry;
+    use d7y_bench::rig::slow_disk::{DiskLimits, SlowDisk};
     use d7y_bench::rig::{compare, flows};
 
     const FIRST_OUTPUT: Duration = Duration::from_secs(60);
@@ -59,14 +60,59 @@ mod privileged {
         let lab = Lab::open(Places::find()?)?;
         let (id, dir) = (lab.id().to_owned(), lab.dir().to_path_buf());
         let sleeper = lab.start("sleeper", lab.host("a", Link(None))?.command("sleep").arg("600"))?;
+        abandon_and_sweep(lab)?;
+        assert!(traces(&id, &dir).is_empty(), "{:?}", traces(&id, &dir));
+        assert!(sleeper.ended().is_some());
+        Ok(())
+    }
+
+    /// Leaves a lab as a killed process does, and opens the next one.
+    fn abandon_and_sweep(lab: Lab) -> Result<()> {
+        let owner = lab.dir().join("owner");
         std::mem::forget(lab);
         let mut gone = Command::new("true").spawn()?;
         let pid = gone.id();
         gone.wait()?;
-        fs::write(dir.join("owner"), format!("{pid} 1"))?;
-        drop(Lab::open(Places::find()?)?);
-        assert!(traces(&id, &dir).is_empty(), "{:?}", traces(&id, &dir));
-        assert!(sleeper.ended().is_some());
+        fs::write(owner, format!("{pid} 1"))?;
+        Lab::open(Places::find()?).map(drop)
+    }
+
+    /// The writer needs an hour for its megabyte, so only the limit explains why it has not finished.
+    #[test]
+    fn a_slow_disk_blocks_its_writer_and_is_removed_after_a_kill() -> Result<()> {
+        const RATE: u64 = 271;
+        let lab = Lab::open(Places::find()?)?;
+        let (id, dir, disk) = (lab.id().to_owned(), lab.dir().to_path_buf(), SlowDisk::mount(&lab, "a", "")?);
+        let host = lab.host("a", Link(None))?;
+        let dd = |name: &str| {
+            let mut dd = host.command("dd");
+            dd.args(["if=/dev/zero", "bs=1M", "count=1", "conv=fsync"]);
+            lab.start(name, dd.arg(format!("of={}", host.dir.join(name).display())))
+        };
+        let before = disk.written_bytes()?;
+        assert!(dd("fast")?.wait(FIRST_OUTPUT)?.success());
+        assert!(disk.written_bytes()? - before >= 1 << 20);
+        disk.limit(Some(DiskLimits {
+            bytes_per_second: RATE,
+            operations_per_second: 3000,
+            dirty_bytes: 8 << 20,
+        }))?;
+        let slow = dd("slow")?;
+        assert!(slow.wait(Duration::from_secs(1)).is_err());
+        let devices = || {
+            let files = names_with("/sys/block", "loop").into_iter().map(|it| it.join("loop/backing_file"));
+            files.filter(|file| fs::read_to_string(file).is_ok_and(|name| name.contains(&id))).count()
+        };
+        assert_eq!(devices(), 1);
+        abandon_and_sweep(lab)?;
+        // The kernel detaches the devices after the sweep has returned. Another test's lab may also have begun the sweep.
+        let deadline = Instant::now() + FIRST_OUTPUT;
+        while devices() > 0 || !traces(&id, &dir).is_empty() {
+            assert!(Instant::now() < deadline, "a loop device or one of {:?} is left", traces(&id, &dir));
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let throttles = fs::read_to_string("/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device");
+        assert!(!throttles.unwrap_or_default().contains(&format!(" {RATE}\n")));
         Ok(())
     }
 

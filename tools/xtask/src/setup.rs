@@ -126,8 +126,10 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         Some("soak" | "spread") => packages::ensure(&["iptables"])?,
         _ => {}
     }
-    if command == "cloud" || args.first().is_some_and(|bench| bench == "cloud" || bench == "report") {
-        packages::ensure(&["aria2", "isal", "nginx"])?;
+    if command == "cloud"
+        || args.first().is_some_and(|bench| ["cloud", "disks", "report"].contains(&bench.as_str()))
+    {
+        packages::ensure(&["aria2", "curl", "isal", "nginx", "python3"])?;
         containerd();
     }
     if ["histories", "inside", "matrix", "workloads"].contains(&command) {
