@@ -1,6 +1,7 @@
 //! Short commands whose output is the result.
 
 use std::ffi::OsStr;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -11,6 +12,12 @@ pub fn command<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, args: impl IntoItera
     let mut command = Command::new(program);
     command.args(args);
     command
+}
+
+/// Makes a shell join the group of this `cgroup.procs`, and then run the command's further arguments.
+pub(super) fn joining(mut shell: Command, procs: &Path) -> Command {
+    shell.args(["-c", "echo $$ >\"$0\" && exec \"$@\""]).arg(procs);
+    shell
 }
 
 /// Runs it to its end and returns what it printed.

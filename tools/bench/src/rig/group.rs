@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use super::command::joining;
 use super::daemon::Daemon;
 use super::host::Host;
 use super::lab::Lab;
@@ -27,7 +28,7 @@ pub enum Share {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Version {
+enum Version {
     One,
     Two,
 }
@@ -45,49 +46,6 @@ impl Version {
         let all = CONTROLLERS.into_iter().all(has);
         (all && give(Path::new(ROOT)).is_ok()).then_some(Self::Two)
     }
-
-    /// The version that has this machine's I/O controller.
-    pub(super) fn of_io() -> Option<Self> {
-        if Path::new(ROOT).join("blkio/blkio.throttle.write_bps_device").exists() {
-            return Some(Self::One);
-        }
-        let controllers = fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).ok()?;
-        controllers.split_whitespace().any(|controller| controller == "io").then_some(Self::Two)
-    }
-
-    /// The group that has the limits of a lab's disks. Version 1 charges writeback to the root, and its limits cover no group below.
-    /// Version 2 charges writeback to the writer's group, and has no limits at the root.
-    pub(super) fn io_limits(self, lab: &str) -> PathBuf {
-        Path::new(ROOT).join(match self {
-            Self::One => "blkio",
-            Self::Two => lab,
-        })
-    }
-
-    /// A group for processes that those limits cover. In version 2, they also cover each [`Group`] of the lab.
-    pub(super) fn io_members(self, lab: &str) -> PathBuf {
-        match self {
-            Self::One => self.io_limits(lab),
-            Self::Two => self.io_limits(lab).join("slow-disks"),
-        }
-    }
-}
-
-/// Creates the groups of [`Version::io_limits`] and [`Version::io_members`].
-pub(super) fn prepare_io(lab: &str) -> Result<()> {
-    let version = Version::of_io().context("a slow disk needs the I/O controller of cgroup v1 or v2")?;
-    if let Version::Two = version {
-        // The kernel finds the owner of a dirty page through the memory controller.
-        fs::write(Path::new(ROOT).join("cgroup.subtree_control"), "+io +memory")
-            .context("failed to enable the io and memory controllers below the root control group")?;
-    }
-    make_dir(version.io_members(lab))
-}
-
-/// A command that joins the group of this `cgroup.procs`, and then runs its arguments.
-pub(super) fn joining(mut shell: Command, procs: &Path) -> Command {
-    shell.args(["-c", "echo $$ >\"$0\" && exec \"$@\""]).arg(procs);
-    shell
 }
 
 /// A control group below the lab's, which ends with it.

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, setns};
 
-use super::command::{command, run};
+use super::command::{command, joining, run};
 
 /// Megabits per second, each way; `None` is as fast as the machine is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +141,7 @@ impl Host {
         nsenter.arg(format!("--net={}", self.namespace_path().display())).arg("--");
         if let Some(procs) = &self.io_group {
             nsenter.arg("sh");
-            nsenter = super::group::joining(nsenter, procs);
+            nsenter = joining(nsenter, procs);
         }
         nsenter.arg(program);
         nsenter

@@ -15,7 +15,7 @@ use super::daemon::Daemon;
 use super::host::{Host, Link, ip};
 use super::places::{Places, make_dir};
 use super::weather::{self, Weather};
-use super::{interrupt, leftovers, slow_disk};
+use super::{interrupt, leftovers, throttle};
 
 /// How long a daemon may take to end after SIGTERM.
 const GRACE: Duration = Duration::from_secs(10);
@@ -135,7 +135,7 @@ impl Lab {
             dir: self.dir().join(name),
             namespace: format!("{}-{name}", self.id()),
             port: format!("{}p{number}", self.id()),
-            io_group: slow_disk::group_of(self, name),
+            io_group: throttle::group_of(self.id(), self.dir(), name),
         };
         make_dir(&host.dir)?;
         host.plug(self.id())?;
@@ -215,7 +215,7 @@ impl Inner {
         if std::mem::replace(&mut state.closed, true) {
             return;
         }
-        slow_disk::lift(&self.id);
+        throttle::lift(&self.id);
         leftovers::end_containers(&self.id, &self.dir);
         for daemon in state.daemons.drain(..).rev() {
             if let Err(error) = daemon.stop(GRACE) {

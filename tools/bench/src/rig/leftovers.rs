@@ -14,7 +14,7 @@ use super::client::CRI_NAMESPACE;
 use super::command::{command, output, run};
 use super::daemon::LOOK_AGAIN;
 use super::lab::random_bytes;
-use super::slow_disk;
+use super::throttle;
 
 /// Interface names hold 15 bytes; ours are this, four hex digits, and a port's suffix.
 const PREFIX: &str = "d7y";
@@ -63,7 +63,7 @@ pub(super) fn sweep(labs: &Path) {
             continue;
         }
         eprintln!("removing what an earlier run left: {id}");
-        slow_disk::lift(id);
+        throttle::lift(id);
         end_containers(id, &dir);
         remove(id, &dir);
     }
@@ -118,7 +118,7 @@ pub(super) fn remove(id: &str, dir: &Path) {
     let namespaces = namespaces(id);
     end_processes(&namespaces, dir);
     unmount_below(dir);
-    warn(slow_disk::release(id));
+    warn(throttle::release(id));
     // Before the namespaces: the kernel takes those apart later, and their ports would stay until then.
     for link in children(Path::new("/sys/class/net")) {
         if let Some(name) =

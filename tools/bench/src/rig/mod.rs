@@ -35,6 +35,7 @@ pub mod registry;
 pub mod service;
 pub mod slow_disk;
 pub mod swarm;
+mod throttle;
 pub mod usage;
 pub mod weather;
 pub mod zones;

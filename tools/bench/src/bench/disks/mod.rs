@@ -46,7 +46,7 @@ pub struct Options {
     /// Number of nodes that read a mount at once
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=100))]
     nodes: u8,
-    /// Divisor of the rates of links and disks [default: 10 for get and fsync, and 60 for the other rows]
+    /// Divisor of the rates of links and disks [default: 10 for get and fsync, and 90 for the other rows]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     slowdown: Option<u32>,
     /// Size of the model, the file and the image's weights, in MiB
@@ -147,7 +147,7 @@ fn runs_of(rows: &[Row]) -> Vec<(Run, Row)> {
 impl Options {
     /// The disk bounds the time of `get` and `fsync`. The link bounds the others, which need more CPU for that reason.
     fn slowdown_of(&self, row: Row) -> u32 {
-        self.slowdown.unwrap_or(if matches!(row, Row::Get | Row::Fsync) { 10 } else { 60 })
+        self.slowdown.unwrap_or(if matches!(row, Row::Get | Row::Fsync) { 10 } else { 90 })
     }
 
     /// By default the content is ten times an eighth of the memory. A peer needs some memory whatever the content's size is.
