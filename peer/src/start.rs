@@ -14,13 +14,13 @@ use d7y_fuse::inherited;
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
 use d7y_origin::Origin;
-use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions};
+use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions, WriteBuffer};
 use d7y_transfer::ServerLimits;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
-use crate::care::{erofs_cache, load, reboot, written};
+use crate::care::{buffer, erofs_cache, load, reboot, written};
 use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::cluster::gossip::Gossip;
@@ -65,6 +65,7 @@ pub struct Running {
     pub gossip: Option<SocketAddr>,
     /// The key that this peer signs its indexes with, in hex: what others put under indexTrust.publicKeys.
     pub public_key: String,
+    pub write_buffer: Arc<WriteBuffer>,
     reloadable: Reloadable,
     discovered: Option<watch::Receiver<Discovered>>,
     known: watch::Receiver<Discovered>,
@@ -145,6 +146,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         s3: doors.bound(config.s3.listen),
         gossip: gossip.as_ref().map(Gossip::address),
         public_key,
+        write_buffer: store.buffer().clone(),
         reloadable,
         discovered: control.discovered(),
         known: control.known(),
@@ -190,6 +192,7 @@ fn start_maintenance(
     supervise(tasks, "dedup", crate::care::dedup::run(services.clone(), store.clone()));
     supervise(tasks, "verify images", reboot::verify_images(services.clone(), store.clone()));
     supervise(tasks, "scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
+    supervise(tasks, "write buffer", buffer::follow_memory(services.clone(), store.clone()));
     supervise(tasks, "load", load::watch(services.clone(), shedding));
     supervise(tasks, "written", written::watch(services.clone(), store.clone()));
     supervise(

@@ -13,7 +13,12 @@ use crate::rig::{Cluster, FROM_ORIGIN, Peer};
 
 const BYTES: usize = (40 << 20) + 7;
 
-async fn read(node: &Peer, mut wanted: d7y_proto::local::GetFile, offset: usize, length: usize) -> Vec<u8> {
+pub async fn read(
+    node: &Peer,
+    mut wanted: d7y_proto::local::GetFile,
+    offset: usize,
+    length: usize,
+) -> Vec<u8> {
     wanted.deadline_ms = SOON.as_millis() as u32;
     let (offset, mut read) = (offset as u64, vec![0; length]);
     let ask = ReadFile { wanted: Some(wanted), offset, length: length as u64, ..ReadFile::default() };

@@ -47,7 +47,7 @@ pub fn wanted(file: &LayerRef) -> GetFile {
 }
 
 /// The origin of these tests is on this machine: what other peers name there a peer reads only when its configuration does, too.
-fn with_origin(role: Role) -> impl FnOnce(&mut Config) {
+pub fn with_origin(role: Role) -> impl FnOnce(&mut Config) {
     move |config| {
         config.role = role;
         config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];

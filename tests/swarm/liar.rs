@@ -50,6 +50,7 @@ impl Liar {
             openings: AtomicUsize::new(0),
             looks: AtomicUsize::new(0),
             zeros: Region {
+                memory: None,
                 file: Arc::new(file),
                 offset: 0,
                 length: ZEROS.len() as u32,

@@ -36,6 +36,7 @@ mod scrub;
 mod seeds;
 mod seekable;
 mod sick;
+mod slow_disk;
 mod tickets;
 mod traced;
 mod uncompressed;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use d7y_types::{Lane, Moment, OpenFailure, Span, TaskId};
 
 use crate::bits::Bits;
+use crate::disk_waits::DiskBacklog;
 use crate::handover::Intake;
 use crate::kind::Kind;
 use crate::opening::{Refusal, Sign};
@@ -26,6 +27,8 @@ pub enum Event {
     Stock(Vec<(TaskId, Stock)>),
     /// Other processes need this host's CPU or disk. Repeated with each stock for as long as that is so.
     HostBusy,
+    /// This peer's disk has fallen behind. `None` once it keeps up again.
+    DiskBehind(Option<DiskBacklog>),
     /// These readers have given up.
     Left(Vec<ReaderId>),
     Link(ParentId, LinkEvent),
@@ -98,6 +101,8 @@ pub enum TaskEvent {
     Read { reader: ReaderId, lane: Lane, pieces: Vec<u32> },
     /// The same of a reader that will take all pieces behind them in their order. Those are [`Self::Wanted`] in the same lane.
     Download { reader: ReaderId, lane: Lane, pieces: Vec<u32> },
+    /// A reader will soon take it from its beginning, so its wanted pieces are fetched in their order. Repeated while that holds.
+    InOrder,
     /// A preheat begins, or an image has the layer in another place: earlier failures are no reason to wait.
     Renewed,
     /// A preheat has waited for all of it since then; said again and again.

@@ -139,6 +139,7 @@ impl Core {
             }
             Event::Stock(stocks) => self.take_stock(stocks),
             Event::HostBusy => self.planner.note_busy_host(now),
+            Event::DiskBehind(backlog) => self.planner.set_disk_behind(backlog),
             Event::Left(readers) => self.readers_left(readers),
             Event::Link(link, event) => self.link_event(link, event),
             Event::Task(id, event) => self.task_event(id, event),
@@ -231,6 +232,7 @@ impl Core {
             TaskEvent::Owed => self.owed(id),
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
             TaskEvent::Download { reader, lane, pieces } => self.download(id, reader, lane, pieces),
+            TaskEvent::InOrder => self.expect_download(id),
             TaskEvent::Renewed => self.cases.begin_anew(id, now),
             TaskEvent::Awaited(began) => {
                 let since = Since { began, lane: Lane::Preheat }.counts_from(self.tasks[&id].last_piece);

@@ -9,7 +9,7 @@ use crate::crowd::Crowd;
 use crate::import::Zone;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, GROUP_PIECE_BYTES, GROUP_PIECES, GROUPS_FROM_PIECES,
-    MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES,
+    MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES, SMALL_FILE_BYTES,
 };
 use crate::runs::SequentialRuns;
 use crate::spans::SpanState;
@@ -35,6 +35,8 @@ pub(crate) struct Pieces {
     pub frame_bytes: Vec<u32>,
     pub pieces: Vec<PieceState>,
     missing: u32,
+    /// The bytes of all pieces, and of the longest.
+    sizes: (u64, u32),
     pub holders: ByParent<Bits>,
     /// The number of parents that hold each piece, counting only nodes in this peer's zone: seeds hold all.
     copies: Vec<u16>,
@@ -126,6 +128,10 @@ impl Pieces {
         let order = Walk::new(rotation, pieces.len() as u32);
         Self {
             missing,
+            sizes: (
+                frame_bytes.iter().copied().map(u64::from).sum(),
+                frame_bytes.iter().copied().max().unwrap_or(0),
+            ),
             frame_bytes,
             holders: ByParent::new(),
             copies: vec![0; pieces.len()],
@@ -235,6 +241,14 @@ impl Pieces {
 
     pub fn is_disbelieved(&self, parent: ParentId, piece: u32) -> bool {
         self.broken.get(&(parent, piece)).is_some_and(|times| *times >= BROKEN_PROMISES)
+    }
+
+    pub fn is_small(&self) -> bool {
+        self.sizes.0 <= SMALL_FILE_BYTES
+    }
+
+    pub fn longest_piece_bytes(&self) -> u64 {
+        u64::from(self.sizes.1).max(MIN_WEIGHT_BYTES)
     }
 
     /// The bytes that a piece takes of a parent's window.
@@ -429,7 +443,8 @@ impl Pieces {
             }
             next = range.end;
         }
-        self.cursors.insert(parent, next);
+        // With no node to trade with, consecutive pieces suit both disks best.
+        self.cursors.insert(parent, rarest.filter(|_| self.nodes.is_empty()).map_or(next, |piece| piece + 1));
         rarest
     }
 

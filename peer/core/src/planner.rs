@@ -8,6 +8,7 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 use self::choice::{Choice, Terms, choose};
 use crate::background::Background;
 use crate::by_parent::ByParent;
+use crate::disk_waits::DiskBacklog;
 use crate::hedge::Hedge;
 use crate::link_speed::LinkSpeed;
 use crate::owed::Owed;
@@ -74,6 +75,9 @@ pub struct Planner {
     span_window: SpanWindow,
     hedge: Hedge,
     owed: Owed,
+    disk: Option<DiskBacklog>,
+    /// While the disk is behind: the next moment at which each lane may request one window.
+    trickle_at: [Moment; Lane::COUNT],
     /// This peer's name: peers fetch different pieces first, so that they have something to trade.
     me: NameHash,
 }
@@ -101,6 +105,8 @@ impl Planner {
             span_window: SpanWindow::default(),
             hedge: Hedge::default(),
             owed: Owed::default(),
+            disk: None,
+            trickle_at: Default::default(),
             me,
         }
     }
@@ -391,7 +397,7 @@ impl Planner {
 
     /// Assigns what waits in a lane; false when something that has holders is left for want of window.
     fn plan_lane(&mut self, lane: Lane, now: Moment, out: &mut Vec<Request>) -> bool {
-        if self.queues[lane as usize].is_empty() {
+        if self.queues[lane as usize].is_empty() || self.waits_for_buffer(lane) {
             return true;
         }
         if lane >= Lane::Preheat {
@@ -475,6 +481,7 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
 mod background;
 mod choice;
 mod crowd;
+mod disk;
 mod fairness;
 mod guess;
 mod stalled;

@@ -2,6 +2,7 @@
 //! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
 mod completion;
+mod disk;
 mod early;
 mod following;
 mod preheat;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use d7y_types::{FailureCode, Lane, OpenFailure};
 
 pub use self::completion::*;
+pub use self::disk::*;
 pub use self::early::*;
 pub use self::following::*;
 pub use self::preheat::*;

@@ -10,9 +10,23 @@ use d7y_types::Lane;
 
 use crate::policy::{MOST_STREAMS, ROUNDS_BEHIND, STREAM_WINDOW};
 
-/// The rests of the downloads of one task, each with the lowest lane that it waits for. The first has waited longest for its turn.
+/// The downloads of one task.
 #[derive(Debug, Default)]
-pub(crate) struct Streams(VecDeque<(Range<u32>, Lane)>);
+pub(crate) struct Streams {
+    /// The first has waited longest for its turn.
+    all: VecDeque<InOrder>,
+    /// While the disk is behind: the most pieces that are fetched ahead of a reader.
+    ahead: Option<u32>,
+}
+
+#[derive(Debug)]
+struct InOrder {
+    rest: Range<u32>,
+    /// The lowest lane that it waits for.
+    lane: Lane,
+    /// The last piece that its reader has waited for, if the reader has come.
+    reader: Option<u32>,
+}
 
 /// A peer's place among those that share the fetching from seeds. Pieces are dealt to them in rounds: shares by lot would be too uneven
 /// for a window.
@@ -44,29 +58,48 @@ impl Seat {
 
 impl Streams {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all.is_empty()
+    }
+
+    pub fn readers(&self) -> usize {
+        self.all.iter().filter(|stream| stream.reader.is_some()).count()
     }
 
     /// True when the pieces of this lane are fetched within the windows. A download holds up no lane before its own.
     pub fn orders(&self, lane: Lane) -> bool {
-        self.0.iter().any(|(_, own)| *own <= lane)
+        self.all.iter().any(|stream| stream.lane <= lane)
     }
 
     /// Notes the rest of a download: of one that is known, if that is at about the same place.
     pub fn note(&mut self, rest: Range<u32>, lane: Lane) {
-        let is_near = |(known, own): &&mut (Range<u32>, Lane)| {
-            (known.end, *own) == (rest.end, lane) && known.start.abs_diff(rest.start) < STREAM_WINDOW
+        let is_near = |known: &&mut InOrder| {
+            (known.rest.end, known.lane) == (rest.end, lane)
+                && known.rest.start.abs_diff(rest.start) < STREAM_WINDOW
         };
-        match self.0.iter_mut().find(is_near) {
-            Some((known, _)) => known.start = known.start.min(rest.start),
-            None => self.0.push_front((rest, lane)),
+        match self.all.iter_mut().find(is_near) {
+            Some(known) => {
+                known.rest.start = known.rest.start.min(rest.start);
+                known.reader = known.reader.max(Some(rest.start));
+            }
+            None => self.all.push_front(InOrder { reader: Some(rest.start), rest, lane }),
         }
-        self.0.truncate(MOST_STREAMS);
+        self.all.truncate(MOST_STREAMS);
+    }
+
+    /// Notes a download whose reader has not come yet, unless there is one already.
+    pub fn expect(&mut self, rest: Range<u32>) {
+        if self.is_empty() {
+            self.all.push_front(InOrder { rest, lane: Lane::Preheat, reader: None });
+        }
+    }
+
+    pub fn limit(&mut self, ahead: Option<u32>) {
+        self.ahead = ahead;
     }
 
     /// Moves each to its first piece that is still to come in its lane, and forgets those that have none.
     pub fn advance(&mut self, is_to_come: impl Fn(u32, Lane) -> bool) {
-        self.0.retain_mut(|(rest, lane)| {
+        self.all.retain_mut(|InOrder { rest, lane, .. }| {
             rest.start = rest.clone().find(|piece| is_to_come(*piece, *lane)).unwrap_or(rest.end);
             rest.start < rest.end
         });
@@ -74,7 +107,7 @@ impl Streams {
 
     /// The pieces that may be asked for now, the most urgent first.
     pub fn windows(&self) -> impl Iterator<Item = u32> {
-        self.0.iter().flat_map(|(rest, _)| window(rest))
+        self.all.iter().flat_map(|stream| self.window(stream))
     }
 
     /// The piece that this seat is to fetch from a seed, of those that are new. A window ends at the first piece that is not wanted
@@ -85,22 +118,24 @@ impl Streams {
         is_wanted: impl Fn(u32) -> bool,
         is_new: impl Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.0.iter().find_map(|(rest, _)| {
-            let end = window(rest).find(|piece| !is_wanted(*piece)).unwrap_or(window(rest).end);
-            seat.next(rest.start..end, &is_new)
+        self.all.iter().map(|stream| self.window(stream)).find_map(|window| {
+            let end = window.clone().find(|piece| !is_wanted(*piece)).unwrap_or(window.end);
+            seat.next(window.start..end, &is_new)
         })
     }
 
     /// A piece was asked for: its download has had its turn.
     pub fn asked(&mut self, piece: u32) {
-        let served = self.0.iter().position(|(rest, _)| window(rest).contains(&piece));
-        let served = served.and_then(|at| self.0.remove(at));
-        self.0.extend(served);
+        let served = self.all.iter().position(|stream| self.window(stream).contains(&piece));
+        let served = served.and_then(|at| self.all.remove(at));
+        self.all.extend(served);
     }
-}
 
-fn window(rest: &Range<u32>) -> Range<u32> {
-    rest.start..rest.end.min(rest.start.saturating_add(STREAM_WINDOW))
+    fn window(&self, InOrder { rest, reader, .. }: &InOrder) -> Range<u32> {
+        let limit =
+            self.ahead.map_or(rest.end, |ahead| reader.map_or(0, |reader| reader.saturating_add(ahead)));
+        rest.start..rest.end.min(rest.start.saturating_add(STREAM_WINDOW)).min(limit).max(rest.start)
+    }
 }
 
 #[cfg(test)]
@@ -140,6 +175,19 @@ mod tests {
         let (seat, is_others) = (Seat { place: 0, peers: 8, lead: 0 }, |piece| piece < 24 && piece % 8 != 0);
         assert_eq!(streams.dealt(seat, |piece| piece < 24, is_others), None);
         assert_eq!(streams.dealt(seat, |_| true, is_others), Some(1));
+    }
+
+    #[test]
+    fn a_limit_keeps_the_window_near_its_reader() {
+        let mut streams = Streams::default();
+        streams.expect(0..1000);
+        streams.limit(Some(10));
+        assert_eq!(streams.windows().count(), 0);
+        streams.note(2..1000, Lane::Preheat);
+        streams.advance(|piece, _| piece >= 9);
+        assert_eq!(Vec::from_iter(streams.windows()), [9, 10, 11]);
+        streams.limit(None);
+        assert_eq!(streams.windows().count(), STREAM_WINDOW as usize);
     }
 
     #[test]

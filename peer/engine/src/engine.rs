@@ -41,7 +41,7 @@ impl Engine {
         // Before anything is counted towards the store's limit, which the layers of images are not.
         let completer = Completer::new(store, parts, &opener);
         let files = Files::new(store, parts, &opener);
-        let uploads = Uploads::new(store, parts, spans, &opener);
+        let uploads = Uploads::new(&reads, parts, spans, &opener);
         (Self { access, downloader, opener, cache, completer, files, uploads }, fetch_loop)
     }
 }

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use d7y_chassis::metrics::{Labels, Registry};
 use d7y_origin::{HostStats, OriginStats};
-use d7y_store::Usage;
+use d7y_store::{DiskState, Usage};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -107,6 +107,11 @@ pub struct Metrics {
     pub store_full: Counter,
     pub evicted_layers: Counter,
     pub origin_refills: Counter,
+    pub cold_bytes: Counter,
+    buffered_bytes: Gauge<u64, AtomicU64>,
+    discarded_bytes: Counter,
+    disk_behind: Counter<f64, AtomicU64>,
+    upload_disk_wait: Counter<f64, AtomicU64>,
     pub bad_replies: Counter,
     pub lease_handovers: Counter,
     pub refused_tickets: Counter,
@@ -153,6 +158,7 @@ impl Metrics {
             m.hedged_chunks.clone(),
         );
         m.register_disk(registry);
+        m.register_slow_disk(registry);
         registry.register_family(
             "layers_opened",
             "Layers whose index was built from the origin (ingested), received from a peer, or failed. Of the ingested ones, \
@@ -297,6 +303,34 @@ impl Metrics {
         );
     }
 
+    fn register_slow_disk(&self, registry: &mut Registry) {
+        registry.register(
+            "buffered_bytes",
+            "Verified bytes that wait in memory for the disk",
+            self.buffered_bytes.clone(),
+        );
+        registry.register(
+            "discarded_bytes",
+            "Bytes that readers got from memory and that the disk could not take in time",
+            self.discarded_bytes.clone(),
+        );
+        registry.register(
+            "disk_behind_seconds",
+            "Time during which downloads were faster than the disk",
+            self.disk_behind.clone(),
+        );
+        registry.register(
+            "upload_disk_wait_seconds",
+            "Time during which a seed's uploads waited for its disk",
+            self.upload_disk_wait.clone(),
+        );
+        registry.register(
+            "cold_origin_bytes",
+            "Bytes that a seed read from an origin again because its disk held up a reader",
+            self.cold_bytes.clone(),
+        );
+    }
+
     fn register_disk(&self, registry: &mut Registry) {
         registry.register(
             "incomplete_image_layers",
@@ -341,6 +375,14 @@ impl Metrics {
         self.evicted_layers.inner().store(usage.evicted_layers, Ordering::Relaxed);
         self.reused_bytes.inner().store(usage.reused_bytes, Ordering::Relaxed);
         self.damaged_chunks.inner().store(usage.damaged_chunks, Ordering::Relaxed);
+    }
+
+    pub fn note_disk(&self, disk: &DiskState, upload_wait: Duration) {
+        self.buffered_bytes.set(disk.buffered_bytes);
+        self.discarded_bytes.inner().store(disk.discarded_bytes, Ordering::Relaxed);
+        for (counter, time) in [(&self.disk_behind, disk.behind_for), (&self.upload_disk_wait, upload_wait)] {
+            counter.inner().store(time.as_secs_f64().to_bits(), Ordering::Relaxed);
+        }
     }
 
     pub fn asked_of_origins(&self, stats: &OriginStats, budget_wait: Duration) {

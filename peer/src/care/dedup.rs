@@ -18,6 +18,9 @@ const TURN_BYTES: u64 = 4 << 20;
 /// The pause after a seed had no room for a borrowed chunk.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
+/// The longest wait for a slow disk after a turn. Downloads can keep it busy for hours.
+const DISK_WAIT: Duration = Duration::from_secs(1);
+
 /// A layer whose chunks are being copied.
 struct Copying {
     layer: Weak<Layer>,
@@ -80,6 +83,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             continue;
         }
         tokio::time::sleep(began.elapsed()).await;
+        let _ = tokio::time::timeout(DISK_WAIT, store.buffer().disk_room()).await;
         if is_paced && line.iter().all(|it| it.is_paced(began)) {
             // A layer that becomes urgent does not wait for the end of this pause.
             let _ = tokio::time::timeout(dedup.pause_after(TURN_BYTES), dedup.more_due()).await;

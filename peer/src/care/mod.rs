@@ -1,5 +1,6 @@
 //! Unprompted upkeep of the store: damage is found and mended.
 
+pub mod buffer;
 pub mod dedup;
 pub mod erofs_cache;
 pub mod load;

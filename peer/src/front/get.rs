@@ -111,6 +111,7 @@ impl Reports {
         let Arrived { bytes, pieces } = self.download.arrived(self.options.ahead);
         let mut progress = self.progress(true);
         progress.bytes_done = if progress.bytes_total > 0 { bytes.min(progress.bytes_total) } else { bytes };
+        progress.waits_for_disk = self.services.engine.files.waits_for_disk();
         let device = pieces.map(|pieces| {
             self.pace.note(progress.bytes_done, progress.bytes_total);
             (progress.device_version, progress.piece_bytes) = (pieces.device_version, pieces.piece_bytes);
@@ -216,7 +217,7 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
 
 pub async fn read(
     services: &Arc<Services>,
-    ReadFile { wanted, offset, length, waits_far_ahead, .. }: ReadFile,
+    ReadFile { wanted, offset, length, waits_far_ahead, is_saved }: ReadFile,
     requester: Requester,
 ) -> Answer {
     if length > SENT_BYTES {
@@ -245,7 +246,7 @@ pub async fn read(
         return Answer::failure(Reason::Invalid, "the range lies outside the file");
     }
     let far = if waits_far_ahead { Far::Wait } else { Far::Say };
-    let wanted = WantedRange { range: ByteRange::new(offset, length), far, within: deadline };
+    let wanted = WantedRange { range: ByteRange::new(offset, length), far, within: deadline, is_saved };
     let with = move |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
     match services.engine.files.find(file, access, wanted).await {
         // This descriptor is open for writing.

@@ -181,7 +181,8 @@ impl TaskDownload<'_> {
                 return Err(failure.into());
             }
             let is_refused = self.hold.refusal(task).is_some();
-            match stands.note(done, clock::now()) {
+            // Pieces that wait for the disk are progress too.
+            match stands.note(done + u64::from(layer.backlog().arrivals()), clock::now()) {
                 Duration::ZERO => {}
                 lasts if lasts >= patience || (is_refused && lasts >= ROOM_COMES) => {
                     return Err(self.stalled(full_before, failure));

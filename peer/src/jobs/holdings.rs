@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use d7y_store::{Layer, Store, StoreError};
+use d7y_store::{Layer, Place, Store, StoreError};
 use d7y_types::{Content, Role};
 
 #[derive(Clone)]
@@ -51,7 +51,10 @@ impl Holdings {
     /// Seeds pass frames on; nodes mount what is unpacked.
     fn has(&self, layer: &Layer, number: u32) -> bool {
         match self.role {
-            Role::Seed => layer.shareable().get(number) || layer.frame(number).is_some(),
+            Role::Seed => {
+                layer.shareable().get(number)
+                    || layer.frame(number).is_some_and(|frame| frame.place == Place::File)
+            }
             Role::Node => layer.readable().get(number),
         }
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
+use crate::buffer::WriteBuffer;
 use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::files::Unfinished;
@@ -18,6 +19,7 @@ use crate::holds::Holds;
 use crate::layer::Layer;
 use crate::room::{OfImages, Short};
 use crate::segments::Segments;
+use crate::staging::StagingArea;
 
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
@@ -46,6 +48,7 @@ pub(crate) struct Contents {
     pub layer_bytes: Arc<AtomicU64>,
     pub staged: AtomicU64,
     pub staged_bytes: Arc<AtomicU64>,
+    pub buffer: Arc<WriteBuffer>,
     /// Files of which a part is here.
     pub unfinished: Unfinished,
     pub short: Short,
@@ -62,8 +65,8 @@ impl Contents {
         let lock = Lock::take(directory)?;
         format::check(directory)?;
         let staging = directory.join("staging");
-        let staged_bytes = Arc::default();
-        let unfinished = Unfinished::open(&staging, &staged_bytes).map_err(StoreError::io(&staging))?;
+        let area = StagingArea::default();
+        let unfinished = Unfinished::open(&staging, &area).map_err(StoreError::io(&staging))?;
         disk::make_private_directories(directory)?;
         Ok(Self {
             segments: Arc::new(Segments::open(directory.join("segments"))?),
@@ -77,7 +80,8 @@ impl Contents {
             images: OfImages::default(),
             layer_bytes: Arc::default(),
             staged: AtomicU64::new(0),
-            staged_bytes,
+            staged_bytes: area.total_bytes,
+            buffer: area.buffer,
             unfinished,
             short: Short::default(),
             refused: Mutex::default(),
@@ -94,9 +98,14 @@ impl Contents {
 
     /// The layer is this store's own, and what it keeps is counted.
     pub fn take_in(&self, layer: Arc<Layer>) {
+        layer.backlog().write_to(Arc::<Layer>::downgrade(&layer));
         let mut layers = self.layers.lock();
         layer.kept.join(self.total_of(layer.digest()));
         layers.insert(layer.digest(), layer);
+    }
+
+    pub fn staging_area(&self) -> StagingArea {
+        StagingArea { total_bytes: self.staged_bytes.clone(), buffer: self.buffer.clone() }
     }
 
     pub fn total_of(&self, layer: Sha256Digest) -> &Arc<AtomicU64> {

@@ -128,12 +128,16 @@ impl Layer {
         if found.is_borrowed { found.unsettled } else { 0 }
     }
 
-    /// The bits of the chunks that can be uploaded, from this layer's files or from those of an earlier one.
+    /// The bits of the chunks that can be uploaded, from this layer's files, from those of an earlier one, or from memory.
     pub fn offered(&self) -> Vec<u8> {
         // In this order, because a copied chunk gets its bit before it is settled.
-        let borrowed = self.duplicates.offered();
+        let (borrowed, buffered) =
+            (self.duplicates.offered(), self.backlog().offered_in(0..self.chunk_count()));
         let mut bits = self.shareable().to_bytes();
-        borrowed.into_iter().for_each(|number| bits[number as usize / 8] |= 1 << (number % 8));
+        borrowed
+            .into_iter()
+            .chain(buffered)
+            .for_each(|number| bits[number as usize / 8] |= 1 << (number % 8));
         bits
     }
 

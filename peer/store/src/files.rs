@@ -5,14 +5,13 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use d7y_types::{Content, TaskId};
 use parking_lot::Mutex;
 
 use crate::error::StoreError;
-use crate::staging::Staging;
+use crate::staging::{Staging, StagingArea};
 
 /// A part that nobody has gone on with for this long is dropped; earlier when its room is needed.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
@@ -23,7 +22,7 @@ pub(crate) struct Unfinished(Mutex<HashMap<TaskId, Arc<Staging>>>);
 
 impl Unfinished {
     /// Takes over what an earlier process has left in the directory, and deletes all else there.
-    pub fn open(directory: &Path, total_bytes: &Arc<AtomicU64>) -> io::Result<Self> {
+    pub fn open(directory: &Path, area: &StagingArea) -> io::Result<Self> {
         let mut found = HashMap::new();
         let entries = match fs::read_dir(directory) {
             Err(missing) if missing.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
@@ -32,10 +31,10 @@ impl Unfinished {
         for entry in entries {
             let path = entry?.path();
             let is_file = path.to_string_lossy().ends_with(SUFFIX);
-            let staging = is_file.then(|| Staging::reopen(&path, total_bytes.clone()));
+            let staging = is_file.then(|| Staging::reopen(&path, area.clone()));
             match staging {
                 Some(Ok(Some(staging))) if path.ends_with(Self::name(staging.reference().task())) => {
-                    found.insert(staging.reference().task(), Arc::new(staging));
+                    found.insert(staging.reference().task(), staging.shared());
                 }
                 _ if path.is_dir() => fs::remove_dir_all(&path)?,
                 _ => fs::remove_file(&path)?,
@@ -61,7 +60,7 @@ impl Unfinished {
             return Ok(staging.clone());
         }
         files.remove(&task);
-        let staging = Arc::new(begin()?);
+        let staging = begin()?.shared();
         files.insert(task, staging.clone());
         Ok(staging)
     }

@@ -28,6 +28,21 @@ pub(crate) struct Form {
     end: AtomicU64,
 }
 
+/// The forms of a verified chunk that are to be kept.
+#[derive(Clone, Copy)]
+pub(crate) struct Forms<'a> {
+    pub frame: Option<&'a [u8]>,
+    pub data: Option<&'a [u8]>,
+    /// Another peer can send the chunk again.
+    pub may_discard: bool,
+}
+
+impl<'a> Forms<'a> {
+    pub fn both(frame: &'a [u8], data: &'a [u8]) -> Self {
+        Self { frame: Some(frame), data: Some(data), may_discard: false }
+    }
+}
+
 /// The uncompressed pieces, each where the index says: what the kernel and readers read.
 pub(crate) const DEVICE: &str = "device";
 /// Frames as they travel.

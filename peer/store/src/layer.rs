@@ -9,6 +9,7 @@ use d7y_types::{BLOCK_BYTES, Content, PackId, Sha256Digest, TableHash};
 use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
+use crate::buffer::{Backlog, Place};
 use crate::claims::Claims;
 use crate::dedup::Duplicates;
 use crate::error::StoreError;
@@ -17,7 +18,6 @@ use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
 use crate::table::{Table, table_key};
 use crate::version::Version;
-use crate::write_behind::WriteBehind;
 use crate::written::Written;
 
 mod padding;
@@ -61,13 +61,13 @@ pub struct Layer {
     /// True when the opening found its bits damaged; what the bits lost is among the claims.
     pub(crate) bits_damaged: bool,
     /// The bytes that the store's limit counts: chunks and frames that are here or claimed to be, and the layer's small files.
-    pub(crate) kept: Kept,
+    pub(crate) kept: Arc<Kept>,
     pub(crate) last_use: LastUse,
     /// Held by who writes a chunk: a clone that proves wrong must not end up over bytes that are right.
     writing: [Mutex<()>; WRITERS],
     pub(crate) duplicates: Duplicates,
     pub(crate) written: Written,
-    write_behind: WriteBehind,
+    backlog: Arc<Backlog>,
     pub(crate) version: Version,
     /// While it is being sent.
     shared_index: Mutex<Weak<Vec<u8>>>,
@@ -80,7 +80,7 @@ pub struct Layer {
 impl Layer {
     /// Opens a layer's directory. `boot` names this boot of the machine: when another one wrote the bits last, what
     /// they say must be confirmed chunk by chunk.
-    pub(crate) fn open(directory: &Path, boot: &str) -> Result<Self, StoreError> {
+    pub(crate) fn open(directory: &Path, boot: &str, backlog: Arc<Backlog>) -> Result<Self, StoreError> {
         let at = |name: &str| directory.join(name);
         let sealed = fs::read(at("index")).map_err(StoreError::io(at("index")))?;
         let index = open_unchanged(&sealed)?;
@@ -99,6 +99,7 @@ impl Layer {
         let layer = Self {
             bits_damaged,
             pack,
+            backlog,
             retained: at(RETAINED).exists().into(),
             public: at(PUBLIC).exists().into(),
             ..Self::new(reference, directory.to_owned(), index, &sealed, device)
@@ -134,12 +135,12 @@ impl Layer {
             table_key: table_key(&index.chunks),
             has_spans: LayerIndex::has_spans(sealed),
             table: Table::new(index.chunks),
-            kept: Kept::default(),
+            kept: Arc::default(),
             last_use: LastUse::default(),
             writing: Default::default(),
             duplicates: Duplicates::default(),
             written: Written::default(),
-            write_behind: WriteBehind::in_pauses(),
+            backlog: Backlog::none(),
             version: Version::default(),
             shared_index: Mutex::default(),
             last_frame: Mutex::default(),
@@ -200,6 +201,11 @@ impl Layer {
     /// Chunks whose frames can be uploaded.
     pub fn shareable(&self) -> &Bitmap {
         &self.frames().bits
+    }
+
+    /// The chunks that wait in memory for the disk.
+    pub fn backlog(&self) -> &Arc<Backlog> {
+        &self.backlog
     }
 
     /// The form that holds the frames.
@@ -277,19 +283,17 @@ impl Layer {
 
     /// The place of a frame, if it is here.
     pub fn frame(&self, number: u32) -> Option<FrameLocation> {
-        // In this order, because a copied chunk gets its bit before it is settled.
+        // In this order, because a copied or buffered chunk gets its bit before it leaves its earlier place.
         let (borrowed, frames) = (self.duplicates.borrowed_frame(number), self.frames());
-        if !frames.bits.get(number) {
-            return borrowed;
-        }
+        let place = match self.backlog.place(number) {
+            _ if frames.bits.get(number) => Place::File,
+            buffered @ Place::Memory(_) => buffered,
+            Place::File | Place::Nowhere => return borrowed,
+        };
         let (in_pack, length) = self.table.frame(number)?;
         let offset = if self.pack.is_some() { in_pack } else { in_pack + self.table.zeros_before(number) };
-        self.with_padding(FrameLocation {
-            file: frames.file.clone(),
-            offset,
-            length,
-            is_compressible: self.is_uncompressed(),
-        })
+        let (file, is_compressible) = (frames.file.clone(), self.is_uncompressed());
+        self.with_padding(FrameLocation { file, place, offset, length, is_compressible })
     }
 
     /// True for a layer that is stored without compression, and so without a pack.
@@ -331,12 +335,17 @@ impl Layer {
     /// True when a reader may find the chunk on this disk: the device may turn out to hold it, there is a frame, or another
     /// layer has it.
     pub fn may_be_here(&self, number: u32) -> bool {
-        self.may_give(number, false) || self.device.claims.get(number) || self.duplicates.has(number)
+        self.backlog.has_frame(number) || self.may_give(number, false) || self.counts_on(number)
     }
 
-    /// True when a chunk need not be fetched, as far as is known: it is readable, claimed, or in another layer.
+    /// True when a chunk need not be fetched, as far as is known: it is buffered, readable, claimed, or in another layer.
     pub fn counts_on(&self, number: u32) -> bool {
-        self.device.may_have(number) || self.duplicates.has(number)
+        self.backlog.has_data(number) || self.device.may_have(number) || self.duplicates.has(number)
+    }
+
+    /// True when a reader can have the chunk at once, from memory or from the device.
+    pub fn has_data(&self, number: u32) -> bool {
+        self.backlog.has_data(number) || self.device.bits.get(number)
     }
 
     /// True when this layer's own files may hold the chunk, as a frame or, where devices count, in any form.

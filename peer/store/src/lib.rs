@@ -23,6 +23,8 @@
 //! piece, and makes a [`Layer`] of it whose device is a sealed file in memory: no descriptor of a segment leaves this crate. Segments
 //! are evicted as a whole; what is pinned or was used is appended anew first.
 //!
+//! While the disk is behind, verified chunks wait in the [`WriteBuffer`]. They can be read and uploaded from there, and have no bit yet.
+//!
 //! Order of writes: data, then the bit. The page cache keeps both over a kill of the process. After a crash of the
 //! machine the bits may be ahead of the data, so the first open in a new boot sets them aside as claims; a chunk counts
 //! again once it is hashed ([`Layer::recheck`]), when a reader wants it or at its turn.
@@ -36,6 +38,7 @@ mod access;
 mod bitmap;
 mod borrow;
 mod budget;
+mod buffer;
 mod catalogue;
 mod chunks;
 mod claims;
@@ -63,7 +66,6 @@ mod uncached;
 mod verify;
 mod version;
 mod wall_clock;
-mod write_behind;
 mod written;
 
 pub use access::Visibility;
@@ -78,6 +80,7 @@ pub use budget::reservations::Reservation;
 pub use budget::running::PreheatHold;
 pub use budget::volumes::FileRoom;
 pub use budget::{Budget, Usage};
+pub use buffer::{Backlog, Cursor, DiskLag, DiskState, Place, WaitingReader, WriteBuffer};
 pub use contents::StoreOptions;
 pub use error::StoreError;
 pub use format::stored_format;

@@ -1,19 +1,56 @@
 //! A task's origin, and the places of its frames.
 
 use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use d7y_types::Content;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use serde::{Deserialize, Serialize};
+
+use crate::buffer::Place;
 
 /// The place of a frame in a pack, which an upload reads.
 #[derive(Debug, Clone)]
 pub struct FrameLocation {
+    /// It has the frame only if `place` says so.
     pub file: Arc<File>,
+    pub place: Place,
     pub offset: u64,
     pub length: u32,
     /// True for a chunk of a layer that is stored uncompressed, which a slow link should compress.
     pub is_compressible: bool,
+}
+
+impl FrameLocation {
+    pub fn in_file(file: Arc<File>, offset: u64, length: u32) -> Self {
+        Self { file, place: Place::File, offset, length, is_compressible: false }
+    }
+
+    /// False if the frame's last byte is in neither memory nor the page cache. The kernel may then begin to read it.
+    pub fn is_cached(&self) -> bool {
+        let (last, mut byte) = ((self.offset + u64::from(self.length)).saturating_sub(1), [0]);
+        self.place != Place::File
+            || preadv2(&*self.file, &mut [IoSliceMut::new(&mut byte)], last, ReadWriteFlags::NOWAIT)
+                != Err(Errno::AGAIN)
+    }
+
+    /// Reads a part of the frame, from memory or from the file. `offset` is that in the file.
+    pub fn read_exact_at(&self, out: &mut [u8], offset: u64) -> io::Result<()> {
+        match &self.place {
+            Place::File => self.file.read_exact_at(out, offset),
+            Place::Memory(frame) => {
+                let part = offset
+                    .checked_sub(self.offset)
+                    .and_then(|skip| frame.get(skip as usize..)?.get(..out.len()));
+                part.map(|part| out.copy_from_slice(part)).ok_or(io::ErrorKind::UnexpectedEof.into())
+            }
+            Place::Nowhere => {
+                Err(io::Error::other("a downloaded piece was discarded before the disk could take it"))
+            }
+        }
+    }
 }
 
 /// `reference.json`: nothing else says whether each letter of it is as it was.

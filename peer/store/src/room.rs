@@ -167,13 +167,14 @@ struct Seen {
 
 impl FreeSpace {
     /// True when the file system would have less than the reserve after `bytes` more. Where that cannot be known, it has room.
-    pub fn is_short(&self, directory: &Path, bytes: u64) -> bool {
+    /// `unwritten` gives the bytes that were accepted, and that the file system does not know of yet.
+    pub fn is_short(&self, directory: &Path, bytes: u64, unwritten: impl Fn() -> u64) -> bool {
         let mut seen = self.0.lock();
         let is_stale = |seen: &Seen| seen.written_bytes >= LOOK_BYTES || seen.at.elapsed() >= LOOK_EVERY;
         if seen.as_ref().is_none_or(is_stale) {
             let look = |Space { free_bytes, total_bytes }| Seen {
                 at: Instant::now(),
-                free_bytes,
+                free_bytes: free_bytes.saturating_sub(unwritten()),
                 total_bytes,
                 written_bytes: 0,
             };

@@ -3,7 +3,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -11,14 +11,16 @@ use d7y_image::{CHUNK_RECORD_BYTES, Chunk, Codec, LayerIndex, MAX_CHUNK_BYTES};
 use d7y_types::Content;
 use parking_lot::Mutex;
 
-use crate::bitmap::Bitmap;
+use crate::buffer::{Backlog, Place, WriteBuffer};
 use crate::error::StoreError;
-use crate::form::{DEVICE, PACK, bits_of, clone_range, memory_file, needs_no_pack};
+use crate::form::{DEVICE, PACK, memory_file};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::Shortage;
 use crate::segment::SMALL_FILE_BYTES;
 use crate::version::Version;
-use crate::write_behind::WriteBehind;
+
+mod settle;
+mod write;
 
 /// The records of the proven pieces of a file.
 const PROVEN: &str = "proven";
@@ -51,9 +53,20 @@ pub struct Staging {
     total_bytes: Arc<AtomicU64>,
     pub(crate) last_use: Mutex<Instant>,
     pub(crate) version: Version,
-    pub(crate) write_behind: WriteBehind,
+    backlog: Arc<Backlog>,
+    /// Whether the pieces that come from now on can be fetched again.
+    may_discard: AtomicBool,
+    /// Proven pieces were cut off, so the origin is already sending some for the second time.
+    has_lost_pieces: AtomicBool,
     /// The chunks that are not written, by number.
     pub(crate) unwritten: Mutex<BTreeMap<u32, Unwritten>>,
+}
+
+/// The parts of a store that all its staged tasks share.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StagingArea {
+    pub total_bytes: Arc<AtomicU64>,
+    pub buffer: Arc<WriteBuffer>,
 }
 
 #[derive(Debug, Clone)]
@@ -95,9 +108,9 @@ impl Staging {
         directory: PathBuf,
         reference: Content,
         keep: Keep,
-        total_bytes: Arc<AtomicU64>,
+        area: StagingArea,
     ) -> Result<Self, StoreError> {
-        let made = Self::create_in(directory.clone(), reference, keep, total_bytes);
+        let made = Self::create_in(directory.clone(), reference, keep, area);
         made.inspect_err(|_| drop(fs::remove_dir_all(&directory)))
     }
 
@@ -105,20 +118,15 @@ impl Staging {
     pub(crate) fn in_memory(
         directory: PathBuf,
         reference: Content,
-        total_bytes: Arc<AtomicU64>,
+        area: StagingArea,
     ) -> Result<Self, StoreError> {
         let device = Arc::new(memory_file().map_err(StoreError::io(&directory))?);
-        let mut staging = Self::without_files(directory, reference, Keep::Memory, total_bytes);
+        let mut staging = Self::without_files(directory, reference, Keep::Memory, area);
         staging.device = Some(device);
         Ok(staging)
     }
 
-    fn without_files(
-        directory: PathBuf,
-        reference: Content,
-        keep: Keep,
-        total_bytes: Arc<AtomicU64>,
-    ) -> Self {
+    fn without_files(directory: PathBuf, reference: Content, keep: Keep, area: StagingArea) -> Self {
         Self {
             reference,
             directory,
@@ -129,11 +137,13 @@ impl Staging {
             proven: None,
             is_sound: Mutex::new(true),
             bytes: AtomicU64::new(0),
-            total_bytes,
+            total_bytes: area.total_bytes,
             last_use: Mutex::new(Instant::now()),
             appending: Mutex::default(),
             version: Version::default(),
-            write_behind: WriteBehind::default(),
+            backlog: Backlog::new(&area.buffer),
+            may_discard: AtomicBool::new(false),
+            has_lost_pieces: AtomicBool::new(false),
             unwritten: Mutex::default(),
         }
     }
@@ -142,7 +152,7 @@ impl Staging {
         directory: PathBuf,
         reference: Content,
         keep: Keep,
-        total_bytes: Arc<AtomicU64>,
+        area: StagingArea,
     ) -> Result<Self, StoreError> {
         fs::create_dir_all(&directory).map_err(StoreError::io(&directory))?;
         let create = |name: &str| {
@@ -160,13 +170,13 @@ impl Staging {
             }
             Keep::Frames | Keep::FramesAndDevice | Keep::LargeLayer { .. } | Keep::Memory => None,
         };
-        let mut staging = Self::without_files(directory, reference, keep, total_bytes);
+        let mut staging = Self::without_files(directory, reference, keep, area);
         (staging.device, staging.pack, staging.proven) = (device, pack, proven);
         Ok(staging)
     }
 
     /// The part that an earlier process has left of a file; nothing where it is no file, or cannot be gone on with.
-    pub(crate) fn reopen(directory: &Path, total_bytes: Arc<AtomicU64>) -> io::Result<Option<Self>> {
+    pub(crate) fn reopen(directory: &Path, area: StagingArea) -> io::Result<Option<Self>> {
         let open = |name: &str| OpenOptions::new().read(true).write(true).open(directory.join(name));
         let records = match fs::read(directory.join(PROVEN)) {
             Err(missing) if missing.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -191,7 +201,7 @@ impl Staging {
         device.set_len(chunks.last().map_or(0, |last| last.device_range().end()))?;
         let bytes = chunks.iter().map(|chunk| u64::from(chunk.frame_bytes)).sum();
         let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks, ..Pieces::default() });
-        let mut staging = Self::without_files(directory.to_owned(), reference, Keep::Device, total_bytes);
+        let mut staging = Self::without_files(directory.to_owned(), reference, Keep::Device, area);
         (staging.device, staging.proven) = (Some(Arc::new(device)), Some(proven));
         (staging.pieces, staging.is_sound) = (pieces, Mutex::new(false));
         staging.count(bytes);
@@ -216,29 +226,13 @@ impl Staging {
     pub(crate) fn only_piece(&self, index: &LayerIndex) -> Option<Vec<u8>> {
         let (chunk, place) = self.chunk(0).filter(|(chunk, _)| index.chunks == [*chunk])?;
         let mut data = vec![0; chunk.bytes() as usize];
-        place.file.read_exact_at(&mut data, place.offset).ok()?;
+        place.read_exact_at(&mut data, place.offset).ok()?;
         (crate::verify::hash(&data) == chunk.hash).then_some(data)
     }
 
     /// Those that count towards the store's limit.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn push(&self, chunk: Chunk, frame: &[u8], data: &[u8]) -> Result<u32, StoreError> {
-        self.append(chunk, |number| {
-            if let Some(pack) = self.pack_for(&chunk) {
-                pack.write_all_at(frame, chunk.pack_offset)?;
-            }
-            let is_borrowed = self.unwritten.lock().contains_key(&number);
-            if let Some(device) = self.device_for(&chunk).filter(|_| !is_borrowed) {
-                device.write_all_at(data, chunk.device_range().offset)?;
-                if self.is_uncompressed(&chunk) || self.write_behind.uncaches() {
-                    self.write_behind.wrote(device, chunk.bytes());
-                }
-            }
-            Ok(())
-        })
     }
 
     pub(crate) fn skip(&self, chunk: Chunk) -> Result<u32, StoreError> {
@@ -297,8 +291,7 @@ impl Staging {
         let mut number = 0;
         while let Some((chunk, place)) = self.chunk(number) {
             let mut data = vec![0; chunk.bytes() as usize];
-            let is_read =
-                chunk.codec == Codec::Zero || place.file.read_exact_at(&mut data, place.offset).is_ok();
+            let is_read = chunk.codec == Codec::Zero || place.read_exact_at(&mut data, place.offset).is_ok();
             if !is_read || (chunk.codec != Codec::Zero && blake3::hash(&data).as_bytes() != &chunk.hash.0) {
                 self.truncate(number)?;
                 break;
@@ -311,10 +304,12 @@ impl Staging {
 
     /// Forgets all pieces from this one on.
     pub fn truncate(&self, count: u32) -> Result<(), StoreError> {
-        let (count, _appending) = (count as usize, self.appending.lock());
+        let (count, _paused, _appending) = (count as usize, self.backlog.pause(), self.appending.lock());
         let mut pieces = self.pieces.lock();
         let Some(gone) = pieces.chunks.get(count..).filter(|gone| !gone.is_empty()) else { return Ok(()) };
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
+        self.has_lost_pieces.fetch_or(pieces.proven > count + 1, Ordering::Relaxed);
+        self.backlog.cut(count as u32);
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
         self.unwritten.lock().split_off(&(count as u32));
@@ -393,7 +388,7 @@ impl Staging {
         self.len() == 0
     }
 
-    /// A staged piece and its frame, for peers that follow along. The frame of a skipped chunk is empty.
+    /// A staged piece and its frame, for peers that follow along. The frame of a skipped or discarded chunk is empty.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
         let unwritten = self.unwritten.lock().get(&number).cloned();
@@ -403,18 +398,22 @@ impl Staging {
             (_, None, Some(device)) => (device.clone(), chunk.device_range().offset),
             (_, None, None) => return None,
         };
-        let length = if matches!(unwritten, Some(Unwritten::Skipped)) { 0 } else { chunk.frame_bytes };
+        let place = self.backlog.place(number);
+        let is_absent = place == Place::Nowhere || matches!(unwritten, Some(Unwritten::Skipped));
+        let length = if is_absent { 0 } else { chunk.frame_bytes };
         let is_compressible = length > 0 && self.is_uncompressed(&chunk);
-        Some((chunk, FrameLocation { file, offset, length, is_compressible }))
+        Some((chunk, FrameLocation { file, place, offset, length, is_compressible }))
     }
 
-    /// The piece that holds this byte of a file, if it is proven.
-    pub fn proven_at(&self, byte: u64) -> Option<(Chunk, FrameLocation)> {
+    /// The piece that holds this byte of a file, and its number, if it is proven.
+    pub fn proven_at(&self, byte: u64) -> Option<(u32, Chunk, FrameLocation)> {
         let pieces = self.pieces.lock();
         let proven = pieces.chunks.get(..pieces.proven)?;
-        let chunk = *proven.get(proven.partition_point(|chunk| chunk.device_range().end() <= byte))?;
-        let (file, offset) = (self.device.clone()?, chunk.device_range().offset);
-        Some((chunk, FrameLocation { file, offset, length: chunk.frame_bytes, is_compressible: false }))
+        let number = proven.partition_point(|chunk| chunk.device_range().end() <= byte);
+        let (chunk, number) = (*proven.get(number)?, number as u32);
+        let in_file =
+            FrameLocation::in_file(self.device.clone()?, chunk.device_range().offset, chunk.frame_bytes);
+        Some((number, chunk, FrameLocation { place: self.backlog.place(number), ..in_file }))
     }
 
     /// The hash over the records of the first so many pieces. Goes on from the last one: a large file has thousands of seals.
@@ -428,56 +427,6 @@ impl Staging {
             hashed.update(&chunk.encode());
         }
         hashed.clone()
-    }
-
-    /// Writes the index and the bits of the staged chunks that it confirms. What lies behind the first that it does not
-    /// is cut off: offsets are running sums, and a byte left there could lie where the index says zeros.
-    pub(crate) fn settle(&self, index: &LayerIndex, sealed: &[u8], boot: &str) -> Result<(), StoreError> {
-        let path = || StoreError::io(&self.directory);
-        let same = {
-            let pieces = self.pieces.lock();
-            pieces.chunks.iter().zip(&index.chunks).take_while(|(staged, wanted)| staged == wanted).count()
-        };
-        // They leave the list too: the device is about to have holes in their place, which a reader would take for them.
-        self.truncate(same as u32)?;
-        let _pieces = self.pieces.lock();
-        let create = |name: &str| {
-            let path = self.directory.join(name);
-            OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)
-        };
-        let device = self.device.clone().map_or_else(|| create(DEVICE).map(Arc::new), Ok).map_err(path())?;
-        device.set_len(index.device_bytes()).map_err(path())?;
-        let confirmed = &index.chunks[..same];
-        let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
-            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| !self.unwritten.lock().contains_key(n));
-            let numbers =
-                numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
-            Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)
-        };
-        if matches!(self.keep, Keep::LargeLayer { .. }) && needs_no_pack(index, sealed) {
-            self.remove(PACK).map_err(path())?;
-        } else if let Some(pack) = &self.pack {
-            for chunk in confirmed.iter().filter(|chunk| self.is_uncompressed(chunk)) {
-                let (from, to) = ((&*device, chunk.device_range().offset), (&**pack, chunk.pack_offset));
-                clone_range(from, to, chunk.bytes()).map_err(path())?;
-            }
-            bits(PACK, &|_| true).map_err(path())?;
-        }
-        bits(DEVICE, &|chunk| self.device_for(chunk).is_some()).map_err(path())?;
-        if self.proven.is_some() {
-            self.remove(PROVEN).map_err(path())?;
-        }
-        fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
-        fs::write(self.directory.join("boot"), boot).map_err(path())?;
-        fs::write(self.directory.join("index"), sealed).map_err(path())
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        match fs::remove_file(self.directory.join(name)) {
-            // An earlier attempt to commit came this far.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
     }
 
     /// Deletes it: nobody goes on with it.

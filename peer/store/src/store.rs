@@ -8,9 +8,11 @@ use std::time::Duration;
 use d7y_types::Sha256Digest;
 
 use crate::budget::{Budget, Usage};
+use crate::buffer::{Backlog, WriteBuffer};
 use crate::contents::{Contents, StoreOptions};
 use crate::disk;
 use crate::error::StoreError;
+use crate::form::Forms;
 use crate::format;
 use crate::layer::Layer;
 
@@ -116,34 +118,48 @@ impl Store {
 
     /// Keeps a verified chunk, evicting layers that nobody uses when the limit is near.
     pub fn keep(&self, layer: &Layer, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
+        self.keep_forms(layer, number, Forms::both(frame, data))
+    }
+
+    /// As [`Self::keep`], for a chunk that another peer has. A node whose disk is behind may discard it once it was read.
+    pub fn keep_from_peer(
+        &self,
+        layer: &Layer,
+        number: u32,
+        frame: &[u8],
+        data: &[u8],
+    ) -> Result<(), StoreError> {
+        let may_discard = self.keeps_devices() && layer.reference().has_origin();
+        self.keep_forms(layer, number, Forms { may_discard, ..Forms::both(frame, data) })
+    }
+
+    /// Keeps only the uncompressed form of a verified chunk: its frame is not the one in the index.
+    pub fn keep_data(&self, layer: &Layer, number: u32, data: &[u8]) -> Result<(), StoreError> {
+        self.keep_forms(layer, number, Forms { frame: None, data: Some(data), may_discard: false })
+    }
+
+    fn keep_forms(&self, layer: &Layer, number: u32, forms: Forms<'_>) -> Result<(), StoreError> {
+        let (frame, data) = (forms.frame.unwrap_or_default(), forms.data.unwrap_or_default());
         if layer.is_small() {
             return self.keep_small(layer, data);
         }
         // All of such a layer comes this way, and a seed unpacks only what is mounted there.
         if layer.has_spans()
+            && forms.frame.is_some()
             && !self.contents.options.devices
             && !self.contents.pinned.lock().contains(&layer.digest())
         {
             self.budget.make_room(frame.len() as u64, layer.digest())?;
-            return self.contents.noted(layer.writer().keep_frame(number, frame));
+            return self.contents.noted(layer.writer().keep(number, Forms { data: None, ..forms }));
         }
         self.budget.make_room_for(layer.writer().cost(frame, data), layer.reference(), layer.digest())?;
-        self.contents.noted(layer.writer().keep(number, frame, data))
-    }
-
-    /// Keeps only the uncompressed form of a verified chunk: its frame is not the one in the index.
-    pub fn keep_data(&self, layer: &Layer, number: u32, data: &[u8]) -> Result<(), StoreError> {
-        if layer.is_small() {
-            return self.keep_small(layer, data);
-        }
-        self.budget.make_room_for(data.len() as u64, layer.reference(), layer.digest())?;
-        self.contents.noted(layer.writer().keep_data(number, data))
+        self.contents.noted(layer.writer().keep(number, forms))
     }
 
     /// Makes a chunk readable from what is here of it: what an earlier boot wrote, a frame, or another layer.
     pub fn recover(&self, layer: &Layer, number: u32) -> Result<Recovered, StoreError> {
         layer.recheck().data(number)?;
-        if layer.readable().get(number) {
+        if layer.has_data(number) {
             return Ok(Recovered::Here);
         }
         if self.recover_frame(layer, number)? {
@@ -190,7 +206,7 @@ impl Store {
     }
 
     /// True when layers are kept to be mounted, rather than only to be passed on.
-    pub(crate) fn keeps_devices(&self) -> bool {
+    pub fn keeps_devices(&self) -> bool {
         self.contents.options.devices
     }
 
@@ -240,6 +256,10 @@ impl Store {
             .map(|count| count.load(Ordering::Relaxed));
         let reused_bytes = self.reused_bytes.load(Ordering::Relaxed);
         Usage { reused_bytes, damaged_chunks: damaged.iter().sum(), ..self.budget.usage() }
+    }
+
+    pub fn buffer(&self) -> &Arc<WriteBuffer> {
+        &self.contents.buffer
     }
 
     /// The limits and the eviction.
@@ -296,7 +316,7 @@ impl Store {
     }
 
     fn open_layer(&self, path: &Path) -> Result<Layer, StoreError> {
-        let layer = Layer::open(path, &self.boot)?;
+        let layer = Layer::open(path, &self.boot, Backlog::new(self.buffer()))?;
         match path == self.contents.layer_path(layer.digest()) {
             true => Ok(layer),
             false => Err(StoreError::Damaged { path: path.to_owned(), problem: "it holds another layer" }),

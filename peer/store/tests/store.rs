@@ -1,6 +1,7 @@
 //! The store over restarts, damage and a full disk.
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
+mod buffered;
 mod fixture;
 mod model;
 mod padding;

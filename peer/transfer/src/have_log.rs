@@ -53,6 +53,14 @@ impl HaveLog {
         });
     }
 
+    /// Makes every reader lag, so that it sends the whole map again. No other message takes a piece back.
+    pub fn invalidate(&self) {
+        self.entries.send_modify(|entries| {
+            entries.latest.clear();
+            entries.written += 1;
+        });
+    }
+
     pub fn reader(&self) -> HaveReader {
         let entries = self.entries.subscribe();
         let position = entries.borrow().written;
@@ -107,6 +115,15 @@ mod tests {
         drop(log);
         assert_eq!(slow.next(3).await, Ok(vec![5]));
         assert_eq!(slow.next(3).await, Err(HaveGap::Closed));
+    }
+
+    #[tokio::test]
+    async fn readers_lag_after_an_invalidation_whatever_follows_it() {
+        let log = HaveLog::new(4);
+        let mut reader = log.reader();
+        log.invalidate();
+        log.write(1);
+        assert_eq!(reader.next(3).await, Err(HaveGap::Lagged));
     }
 
     #[test]

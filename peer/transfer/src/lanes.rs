@@ -378,7 +378,8 @@ impl Filled {
         if header.length > MAX_PAYLOAD_BYTES {
             return Err(std::io::ErrorKind::FileTooLarge.into());
         }
-        let is_as_stored = header.coding != Coding::Zstd;
+        let in_memory = region.memory.as_ref().map_or(Ok(None), |memory| memory.0())?;
+        let is_as_stored = header.coding != Coding::Zstd && in_memory.is_none();
         if self.takes_regions
             && is_as_stored
             && region.length >= zero_copy::MIN_BYTES
@@ -391,8 +392,8 @@ impl Filled {
             return Ok(());
         }
         let start = self.end + HEADER_BYTES + prefix.len();
-        let (coding, bytes) =
-            read_coded(region, header.coding, &mut self.buffer[start..][..region.length as usize])?;
+        let out = &mut self.buffer[start..][..region.length as usize];
+        let (coding, bytes) = read_coded(region, in_memory, header.coding, out)?;
         self.append(&Header { coding, length: (prefix.len() + bytes) as u32, ..header }.encode());
         self.append(prefix);
         self.end += bytes;
@@ -402,12 +403,21 @@ impl Filled {
 }
 
 /// Reads a region into `out`, which has its length. Returns the coding and the length of the result.
-fn read_coded(region: &Region, coding: Coding, out: &mut [u8]) -> std::io::Result<(Coding, usize)> {
+fn read_coded(
+    region: &Region,
+    in_memory: Option<Bytes>,
+    coding: Coding,
+    out: &mut [u8],
+) -> std::io::Result<(Coding, usize)> {
+    let read = |out: &mut [u8]| match &in_memory {
+        Some(bytes) => std::io::Read::read_exact(&mut &bytes[..], out),
+        None => region.file.read_exact_at(out, region.offset),
+    };
     if coding != Coding::Zstd {
-        return region.file.read_exact_at(out, region.offset).map(|()| (coding, out.len()));
+        return read(out).map(|()| (coding, out.len()));
     }
     let mut data = Buffer::new(out.len());
-    region.file.read_exact_at(&mut data, region.offset)?;
+    read(&mut data)?;
     if let Some(bytes) = (data.len() <= MAX_DECODED_BYTES).then(|| compress(&data, out)).flatten() {
         return Ok((Coding::Zstd, bytes));
     }

@@ -23,6 +23,18 @@ pub struct Region {
     pub length: u32,
     /// True for uncompressed data that is sent compressed to a client that asks for it.
     pub is_compressible: bool,
+    /// Asked before the file is read, which does not always have the bytes.
+    pub memory: Option<FromMemory>,
+}
+
+/// Returns the bytes of a [`Region`], or `None` if they are to be read from its file. It runs on a thread that may block.
+#[derive(Clone)]
+pub struct FromMemory(pub Arc<dyn Fn() -> std::io::Result<Option<Bytes>> + Send + Sync>);
+
+impl std::fmt::Debug for FromMemory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FromMemory")
+    }
 }
 
 /// A public key and its signature.

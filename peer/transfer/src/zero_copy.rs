@@ -109,7 +109,13 @@ mod tests {
     async fn regions_are_sent_between_the_buffers_bytes_until_the_key_is_used_up() {
         let file = Arc::new(tempfile::tempfile().unwrap());
         file.write_all_at(b"0123456789", 0).unwrap();
-        let region = |offset, length| Region { file: file.clone(), offset, length, is_compressible: false };
+        let region = |offset, length| Region {
+            file: file.clone(),
+            offset,
+            length,
+            is_compressible: false,
+            memory: None,
+        };
         assert!(load(&region(2, 8)) && !load(&region(2, 9)));
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

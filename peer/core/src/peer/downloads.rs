@@ -30,6 +30,11 @@ struct NextPart {
 }
 
 impl Core {
+    pub(super) fn expect_download(&mut self, id: TaskId) {
+        self.tasks.entry(id).and_modify(|task| task.downloads.waited_at = self.now);
+        self.planner.expect_stream(id);
+    }
+
     pub(super) fn download(&mut self, id: TaskId, reader: ReaderId, lane: Lane, pieces: Vec<u32>) {
         let (Some(task), Some(first)) = (self.tasks.get_mut(&id), pieces.iter().min()) else {
             return self.actions.push(Action::Release(reader));

@@ -23,6 +23,13 @@ impl Planner {
         }
     }
 
+    /// Has a task fetched in order before its reader has come.
+    pub fn expect_stream(&mut self, task: TaskId) {
+        if let Some((_, state)) = self.tasks.get_mut(task) {
+            state.streams.expect(0..state.len());
+        }
+    }
+
     pub fn end_streams(&mut self, task: TaskId) {
         self.tasks.get_mut(task).into_iter().for_each(|(_, state)| state.streams = Streams::default());
     }
@@ -63,6 +70,7 @@ impl Planner {
             return;
         }
         tasks.iter().for_each(|task| self.check_import(*task, now));
+        let tasks = self.allowed_by_disk(tasks, lane, now);
         let takes_turns = tasks.iter().any(|task| self.tasks.is_streamed(*task));
         let window = self.window(lane);
         let free = self.parents.iter().filter(|(_, parent)| parent.has_room(lane, 1, window));

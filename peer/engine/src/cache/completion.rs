@@ -229,7 +229,8 @@ impl Completer {
     async fn fetch_rest(&self, layer: &Arc<Layer>, state: &mut Watched, shortage: Option<Shortage>) {
         let (downloader, task, now) = (&self.downloader, layer.digest(), clock::now());
         // Unverified chunks do not count. If they turn out to be lost, their download must show as progress.
-        state.note_progress(u64::MAX - u64::from(layer.chunk_count() - layer.readable().count()), now);
+        let present = u64::MAX / 2 - u64::from(layer.chunk_count() - layer.readable().count());
+        state.note_progress(present + u64::from(layer.backlog().arrivals()), now);
         if !self.is_enabled() {
             return;
         }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
 use d7y_proto::scheduler::inventory::State;
-use d7y_store::{FileRoom, Hold, InUse, Layer, Page, Removed, Store, Tenure, Usage};
+use d7y_store::{DiskState, FileRoom, Hold, InUse, Layer, Page, Removed, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
 
 use crate::cluster::Cluster;
@@ -45,6 +45,10 @@ impl Cache {
     pub(crate) fn new(store: &Arc<Store>, parts: &EngineParts, opener: &Arc<Opener>) -> Arc<Self> {
         let (cluster, tasks, (_, downloader)) = (parts.cluster.clone(), parts.tasks.clone(), opener.parts());
         Arc::new(Self { store: store.clone(), cluster, tasks, opener: opener.clone(), downloader })
+    }
+
+    pub fn disk_state(&self) -> DiskState {
+        self.store.buffer().disk_state()
     }
 
     pub fn usage(&self) -> Usage {

@@ -57,6 +57,11 @@ impl SeedBook {
         self.known.borrow().of(task, clock::now())
     }
 
+    /// True when the seed of this id comes first for the task.
+    pub fn is_owner(&self, id: &Arc<str>, task: TaskId) -> bool {
+        self.known.borrow().before(id, task, clock::now()) == 0
+    }
+
     /// True when each has said its id.
     pub fn are_known(&self) -> bool {
         self.known.borrow().are_known()

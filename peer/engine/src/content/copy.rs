@@ -1,7 +1,6 @@
 //! Stores the blob that a layer's builder downloads as a file. The builder verifies the digest, so the copy does not compute it again.
 
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,6 +25,8 @@ impl OriginReads {
     ) -> Result<Arc<Layer>, OpenFailure> {
         let staging = stage(&self.store, &file.clone().into()).await?;
         self.store.stage_uncached(&staging);
+        // A wait for room in the write buffer would hold up the layer's builder.
+        staging.backlog().bypass();
         let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
         let store = move |body| {
             staging.truncate(0).map_err(kept_not)?;
@@ -54,7 +55,7 @@ fn digest_of(staging: &Arc<Staging>, bytes: u64) -> io::Result<FileDigest> {
     for (chunk, place) in (0..).map_while(|number| staging.chunk(number)) {
         let mut data = vec![0; chunk.bytes() as usize];
         // A piece of zeros has no bytes on disk.
-        place.file.read_exact_at(&mut data[..place.length as usize], place.offset)?;
+        place.read_exact_at(&mut data[..place.length as usize], place.offset)?;
         data.truncate(bytes.saturating_sub(chunk.device_range().offset).min(chunk.bytes()) as usize);
         hash.update(data.into());
     }

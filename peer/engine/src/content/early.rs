@@ -1,6 +1,5 @@
 //! The origin as the source of a file's early pieces.
 
-use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -71,8 +70,7 @@ async fn gives_ranges(parts: &FileParts, staging: Weak<Staging>) -> Option<()> {
     let sent = parts.read(range).await.ok()?;
     let compare = move || {
         let mut known = vec![0; sent.len()];
-        let is_read =
-            first.codec == Codec::Zero || place.file.read_exact_at(&mut known, range.offset).is_ok();
+        let is_read = first.codec == Codec::Zero || place.read_exact_at(&mut known, range.offset).is_ok();
         (is_read && known == sent).then_some(())
     };
     tokio::task::spawn_blocking(compare).await.ok()?

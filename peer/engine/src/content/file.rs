@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,12 +18,10 @@ use parking_lot::Mutex;
 use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
 use crate::content::names::Name;
-use crate::content::{Missing, OriginReads, is_guarded, stage};
+use crate::content::{OriginReads, is_guarded, stage};
 use crate::failure::{self, OpenFailure};
-use crate::fetch::Fetcher;
-use crate::pipeline::{FileDigest, FilePieces, keep_verified};
+use crate::pipeline::{FileDigest, FilePieces, wait_for_room};
 use crate::progress::Provenance;
-use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
@@ -104,6 +101,7 @@ impl OriginReads {
             let begun = staging.clone();
             let resumed = reporter.meter.spawn_blocking(move || FileRead::resume(begun)).await;
             let mut pieces = resumed.unwrap_or_else(|panic| Err(OpenFailure::internal(&panic)))?;
+            staging.allow_discards(self.may_read_twice(&content));
             reporter.staging(&staging);
             if pieces.bytes > 0 {
                 tracing::info!(
@@ -158,6 +156,7 @@ impl OriginReads {
         }
         let staging = self.store.stage(file.clone()).map_err(kept_not)?;
         staging.truncate(0).map_err(kept_not)?;
+        staging.backlog().bypass();
         let imported =
             FileRead::resume(staging.clone()).and_then(|pieces| self.take_in(pieces, file, from, reporter));
         imported.inspect_err(|_| drop(staging.truncate(0)))
@@ -210,7 +209,7 @@ impl OriginReads {
     }
 
     /// From this byte on; a blob of a registry as layers are read.
-    async fn open_file(
+    pub(super) async fn open_file(
         &self,
         file: &FileRef,
         access: &FileAccess,
@@ -281,6 +280,7 @@ impl OriginReads {
         let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
         let mut is_staged = pieces.count() < pieces.staging.len();
         loop {
+            wait_for_room(pieces.staging.backlog());
             let mut buffer = Buffer::new(length);
             let filled = fill(&mut body, &mut buffer).map_err(|error| match body.failure.take() {
                 Some(origin) => failure::of_origin(&origin),
@@ -321,58 +321,6 @@ impl OriginReads {
         let ready = self.store.commit(&staging, &index, &sealed);
         ready.map(Some).map_err(|error| OpenFailure::internal(&error))
     }
-
-    /// Reads what is missing here, and no more of the file than lies between: first what is wanted, then what comes before it.
-    pub(super) async fn read_file_again(
-        &self,
-        task: &Arc<Layer>,
-        file: &FileRef,
-        access: &FileAccess,
-        missing: Missing<'_>,
-    ) -> Result<(), OpenFailure> {
-        let Missing { fetcher, first: wanted } = missing;
-        let is_missing = |number: &u32| !task.readable().get(*number);
-        for Range { start: mut next, end } in [wanted.clone(), 0..wanted.start] {
-            while let Some(first) = (next..end).find(is_missing) {
-                let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-                let from = chunks[first as usize].device_range().offset;
-                let stream = self.open_file(file, access, from, RangeUse::default()).await?;
-                let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
-                let fill = move |body| this.fill_pieces(&to, first..end, body, &fetcher);
-                next = self.pump(task.digest(), stream, &Meter::default(), fill).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Keeps these missing pieces; returns the next that is here already.
-    fn fill_pieces(
-        &self,
-        task: &Arc<Layer>,
-        missing: Range<u32>,
-        mut body: Body,
-        fetcher: &Fetcher,
-    ) -> Result<u32, OpenFailure> {
-        let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-        for (number, chunk) in missing.clone().zip(&chunks[missing.start as usize..]) {
-            if task.readable().get(number) {
-                return Ok(number);
-            }
-            let mut data = vec![0; chunk.bytes() as usize];
-            fill(&mut body, &mut data).map_err(|error| match body.failure.take() {
-                Some(origin) => failure::of_origin(&origin),
-                None => OpenFailure::internal(&error),
-            })?;
-            if blake3::hash(&data).as_bytes() != &chunk.hash.0 {
-                let problem = "the origin sent data that does not match the file's index";
-                return Err(OpenFailure::new(FailureCode::Changed, problem));
-            }
-            let uncached = keep_verified(&self.store, task, number, Some(&data), &data);
-            let uncached = uncached.map_err(|error| OpenFailure::internal(&error))?;
-            fetcher.settled_from_origin(task, number, uncached);
-        }
-        Ok(missing.end)
-    }
 }
 
 /// A file that is being read, from its beginning on.
@@ -398,8 +346,7 @@ impl FileRead {
         let mut this = Self { hash, bytes: 0, piece_bytes: None, overlap: None, staging };
         while let Some((chunk, place)) = this.staging.chunk(this.count()) {
             let mut data = vec![0; chunk.bytes() as usize];
-            let is_read =
-                chunk.codec == Codec::Zero || place.file.read_exact_at(&mut data, place.offset).is_ok();
+            let is_read = chunk.codec == Codec::Zero || place.read_exact_at(&mut data, place.offset).is_ok();
             let is_right = chunk.codec == Codec::Zero || blake3::hash(&data).as_bytes() == &chunk.hash.0;
             if !is_read || !is_right {
                 this.staging.truncate(this.count()).map_err(failed)?;
@@ -455,7 +402,7 @@ fn last_piece(staging: &Staging) -> Option<Chunk> {
 }
 
 /// As many bytes as there are, up to the buffer's length.
-fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<usize> {
+pub(super) fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match body.read(&mut buffer[filled..])? {

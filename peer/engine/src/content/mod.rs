@@ -6,6 +6,7 @@
 
 pub mod answers;
 pub mod body;
+pub(crate) mod cold;
 mod copy;
 mod early;
 mod file;
@@ -16,6 +17,8 @@ pub mod names;
 mod published;
 pub mod ranges;
 mod recent;
+mod refill;
+mod second;
 mod seekable;
 pub mod slots;
 mod supplied;
@@ -63,6 +66,7 @@ pub struct OriginReads {
     pub names: Arc<Names>,
     pub slots: Arc<ReadSlots>,
     pub suppliers: Arc<Suppliers>,
+    second_reads: Arc<second::SecondReads>,
     /// True when the peers of other machines reach this one.
     is_reachable: bool,
     pub zstd_level: i32,
@@ -109,6 +113,7 @@ impl OriginReads {
             names,
             slots: Arc::default(),
             suppliers: Arc::default(),
+            second_reads: Arc::default(),
             is_reachable: config.reachable,
             zstd_level: config.zstd_level,
             layer_connections: config.layer_connections,

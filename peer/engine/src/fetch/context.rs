@@ -29,6 +29,8 @@ pub struct FetchContext {
     pub policy: Policy,
     pub engaged: Arc<Engaged>,
     pub role: Role,
+    /// True when all of a task is fetched, not only the parts that are read.
+    pub background: bool,
 }
 
 /// Tasks that the loop has been told to be about to be read, until it lets go of them. It alone writes this.
@@ -75,7 +77,7 @@ impl FetchContext {
 pub fn stock(layer: &Layer, role: Role) -> Stock {
     let has_all_frames = layer.shareable().is_full();
     Stock {
-        count: layer.readable().count() + layer.shareable().count(),
+        count: layer.readable().count() + layer.shareable().count() + layer.backlog().arrivals(),
         is_whole: if role == Role::Seed { has_all_frames } else { layer.readable().is_full() },
         has_all_frames,
         has_unchecked: !layer.recheck().claimed().is_empty() || !layer.with_duplicates().is_empty(),

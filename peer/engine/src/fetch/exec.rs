@@ -32,7 +32,9 @@ impl FetchLoop {
                 client.unbind(pack);
                 this.bind(client, pack)
             }),
-            Action::Get(Request { parent, task, lane, pieces }) => {
+            Action::Get(request) => {
+                self.tell_of_reader(&request);
+                let Request { parent, task, lane, pieces } = request;
                 self.send(parent, task, |this, client, pack| match lane {
                     Lane::Demand => this.get_for_readers(client, pack, &pieces),
                     _ => client.get(pack, lane, &pieces),
@@ -127,6 +129,7 @@ impl FetchLoop {
         let left =
             self.waiters.extract_if(|_, waiter| waiter.reply.is_closed()).map(|(reader, _)| reader).collect();
         self.feed(Event::Left(left));
+        self.poll_buffer();
         if self.pressure.is_high() {
             self.feed(Event::HostBusy);
         }

@@ -30,6 +30,11 @@ impl Haves {
         here.for_each(|number| self.announce(layer.pack(), number));
     }
 
+    /// Sends the followers of a task its whole map again, because pieces have gone.
+    pub fn withdraw(&self, pack: PackId) {
+        self.0.lock().get(&pack).into_iter().for_each(HaveLog::invalidate);
+    }
+
     /// The tasks that another peer follows. A peer follows a task from its first request until it closes the connection, which it does
     /// when it lacks nothing more.
     pub fn followed(&self) -> Vec<TaskId> {

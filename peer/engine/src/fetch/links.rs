@@ -8,7 +8,7 @@ use d7y_identity::Identity;
 use d7y_peer_core::policy::REDIALS;
 use d7y_peer_core::{Event, LinkEvent, Parent, ParentId};
 use d7y_transfer::{Client, Connection, ParentWidth, Throttle};
-use d7y_types::PackId;
+use d7y_types::{Moment, PackId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -34,6 +34,8 @@ pub(super) struct Links {
 pub(super) struct Link {
     pub parent: Parent,
     pub client: Client,
+    /// When the parent was last told that a program waits for a file.
+    pub told_of_reader: Option<Moment>,
 }
 
 /// What all of this peer's links share.
@@ -54,6 +56,10 @@ impl Links {
         self.connected.get(&link)
     }
 
+    pub fn get_mut(&mut self, link: ParentId) -> Option<&mut Link> {
+        self.connected.get_mut(&link)
+    }
+
     pub fn unbind(&self, pack: PackId) {
         self.connected.values().for_each(|link| link.client.unbind(pack));
     }
@@ -69,7 +75,7 @@ impl Links {
     pub fn dialled(&mut self, link: ParentId, client: Option<Client>) -> Option<Arc<str>> {
         let (parent, client) = self.dialling.remove(&link).zip(client)?;
         let peer = client.peer_id().into();
-        self.connected.insert(link, Link { parent, client });
+        self.connected.insert(link, Link { parent, client, told_of_reader: None });
         self.count();
         Some(peer)
     }

@@ -51,6 +51,7 @@ struct FetchLoop {
     span_reads: JoinSet<()>,
     begin: Box<dyn Fn(Job) + Send>,
     pressure: Pressure,
+    file_readers: FileReaders,
 }
 
 struct Entry {
@@ -59,7 +60,16 @@ struct Entry {
     seekable: Seekable,
 }
 
+/// When programs on this node last waited for the pieces of a file.
+#[derive(Default)]
+struct FileReaders {
+    any: Option<Moment>,
+    /// A program that reads sequentially, and does not wait for the whole file.
+    sequential: Option<Moment>,
+}
+
 struct Waiter {
+    task: TaskId,
     kind: ReadKind,
     brought: Brought,
     reply: oneshot::Sender<Result<Brought, FetchError>>,
@@ -84,17 +94,23 @@ impl FetchLoop {
             span_reads: JoinSet::new(),
             begin: Box::new(begin),
             pressure: Pressure::default(),
+            file_readers: FileReaders::default(),
         }
     }
 
     async fn run(mut self, mut commands: mpsc::Receiver<Command>, mut seeds: watch::Receiver<Seeds>) {
         seeds.mark_changed();
-        let mut batch = Vec::new();
+        let (mut batch, mut lag) = (Vec::new(), self.context.store.buffer().watch_lag());
         loop {
             let wake = if self.is_to_tick { Duration::ZERO } else { self.core.wake(clock::now()) };
             let have_seeds_changed = tokio::select! {
                 biased;
                 Ok(()) = seeds.changed() => true,
+                Ok(()) = lag.changed() => {
+                    let lag = *lag.borrow_and_update();
+                    self.disk_changed(lag);
+                    false
+                }
                 _ = tokio::time::timeout(wake, commands.recv_many(&mut batch, MAX_BATCH)) => false,
             };
             if have_seeds_changed {
@@ -268,19 +284,30 @@ impl FetchLoop {
             return drop(reply.send(Err(error)));
         }
         let Wanted { mut pieces, kind, caller } = wanted;
-        pieces.retain(|number| !layer.readable().get(*number));
+        pieces.retain(|number| !layer.has_data(*number));
         if pieces.is_empty() {
             return drop(reply.send(Ok(Brought::default())));
         }
         self.last_reader += 1;
         let reader = ReaderId(self.last_reader);
-        self.waiters
-            .insert(reader, Waiter { kind, brought: Brought::default(), reply, since: clock::now(), caller });
+        self.waiters.insert(
+            reader,
+            Waiter {
+                task: layer.digest(),
+                kind,
+                brought: Brought::default(),
+                reply,
+                since: clock::now(),
+                caller,
+            },
+        );
         let read = match kind {
             ReadKind::Pieces => TaskEvent::Read { reader, lane: Lane::Demand, pieces },
             ReadKind::Stored(lane) => TaskEvent::Read { reader, lane, pieces },
             ReadKind::Download(lane) => TaskEvent::Download { reader, lane, pieces },
         };
+        self.note_reader(layer, kind);
+        self.order_if_ahead(layer, kind);
         self.tell(layer.digest(), read);
     }
 
@@ -320,6 +347,7 @@ impl FetchLoop {
 
 mod context;
 pub mod dedup;
+mod disk;
 pub mod downloader;
 mod exec;
 mod handle;

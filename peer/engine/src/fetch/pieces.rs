@@ -60,10 +60,11 @@ impl FetchLoop {
             Settled::Rejected => (Arrival::Rejected, None),
             Settled::Uncached(data) => (Arrival::Uncached, Some(data)),
             // A seed may have kept its frame alone.
-            Settled::Kept if layer.has_spans() && !layer.readable().get(piece) => (Arrival::Frame, None),
+            Settled::Kept if layer.has_spans() && !layer.has_data(piece) => (Arrival::Frame, None),
             Settled::Kept => (Arrival::Kept, None),
         };
         match arrival {
+            Arrival::Kept | Arrival::Frame if !layer.backlog().may_announce(piece) => {}
             Arrival::Kept | Arrival::Frame => self.context.haves.announce(layer.pack(), piece),
             Arrival::Uncached => drop(self.context.metrics.store_full.inc()),
             Arrival::Rejected => {}
@@ -106,7 +107,7 @@ impl FetchLoop {
             (Arc::clone(&entry.layer), self.context.store.clone(), self.context.metrics.clone());
         let (commands, is_far) = (self.commands.clone(), self.core.is_far(pack.layer, link));
         self.context.workers.take(!self.core.readers_of(pack.layer, number).is_empty(), move || {
-            let outcome = pipeline::keep(&store, &layer, number, &chunk, &frame);
+            let outcome = pipeline::keep_from_peer(&store, &layer, number, &chunk, &frame);
             drop((frame, reservation));
             match outcome {
                 Settled::Rejected => metrics.rejected(source),

@@ -20,6 +20,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         with_metadata: Arc::default(),
     };
     let context = FetchContext {
+        background: true,
         workers: Default::default(),
         policy: d7y_peer_core::Policy { patience: Duration::from_secs(10) },
         ranges,

@@ -264,6 +264,7 @@ impl Opener {
                 self.count_plain_pull(&content);
                 self.downloader.announce(&ready);
                 self.downloader.engage(&ready).await;
+                self.downloader.refill_after_discards(&ready);
                 self.access.note_arrival(&ready, &content).await;
                 self.access.classify_new(&ready, &content);
                 if self.config.seed && !content.has_origin() {
@@ -396,7 +397,8 @@ impl Opener {
         let (this, mut seen) = (self.clone(), (0, 0));
         Box::new(move || {
             let running = this.openings.running(task);
-            let fetched = this.store.layer(task).map_or(0, |task| task.readable().count());
+            let fetched =
+                this.store.layer(task).map_or(0, |task| task.readable().count() + task.backlog().arrivals());
             let now = running.map_or((0, fetched), |progress| {
                 let progress = progress.borrow();
                 (progress.signs, progress.staged_chunks)

@@ -4,7 +4,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
@@ -12,7 +11,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::Codec;
-use d7y_store::Staging;
+use d7y_store::{Cursor, Staging};
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
@@ -63,7 +62,7 @@ impl FileDigest {
         let number = self.next_number;
         self.next_number += 1;
         if self.thread.is_none() && self.inline_bytes >= INLINE_BYTES {
-            self.thread = self.spawn();
+            self.thread = self.spawn(number);
         }
         let Some(thread) = &self.thread else {
             self.inline_bytes = self.inline_bytes.saturating_add(bytes.len());
@@ -92,11 +91,12 @@ impl FileDigest {
     }
 
     /// `None` if the process can have no more threads.
-    fn spawn(&self) -> Option<Thread> {
+    fn spawn(&self, first: u32) -> Option<Thread> {
+        let cursor = self.staged.0.backlog().cursor(first);
         let (queue, pieces) = sync_channel(TRAILING_PIECES);
         let (hash, staged) = (self.hash.clone(), Arc::downgrade(&self.staged));
         let thread = std::thread::Builder::new().name("file digest".into());
-        Some(Thread { queue, handle: thread.spawn(move || hash_all(hash, &pieces, &staged)).ok()? })
+        Some(Thread { queue, handle: thread.spawn(move || hash_all(hash, &pieces, &staged, &cursor)).ok()? })
     }
 }
 
@@ -104,11 +104,13 @@ fn hash_all(
     mut hash: Context,
     pieces: &Receiver<Arc<Piece>>,
     staged: &Weak<StagedPieces>,
+    cursor: &Cursor,
 ) -> io::Result<Context> {
     for piece in pieces {
         let held = piece.bytes.lock().take();
         let read_back = || staged.upgrade().ok_or(io::ErrorKind::Interrupted)?.read(&piece);
         hash.update(&held.map_or_else(read_back, Ok)?);
+        cursor.move_to(piece.number + 1);
     }
     Ok(hash)
 }
@@ -123,7 +125,7 @@ impl StagedPieces {
         if chunk.codec == Codec::Zero {
             buffer.fill(0);
         } else {
-            place.file.read_exact_at(&mut buffer, place.offset)?;
+            place.read_exact_at(&mut buffer, place.offset)?;
             if blake3::hash(&buffer).as_bytes() != &chunk.hash.0 {
                 return Err(changed());
             }
@@ -134,6 +136,8 @@ impl StagedPieces {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt;
+
     use d7y_store::{Store, StoreOptions};
     use d7y_types::{BLOCK_BYTES, FileRef, FileVersion};
 

@@ -3,6 +3,7 @@
 //! The stages overlap with receiving, and run on as many cores as the process may use. [`Workers`] are the threads, which all tasks
 //! share. A piece that was requested by its index goes through [`keep`], in any order. Pieces without an index are hashed in any order
 //! too, and [`ordered`] commits them in sequence: [`staged`] takes those of a peer, and [`FilePieces`] those of an origin.
+//! While the disk is behind, the store keeps a piece in its write buffer, and the stages go on.
 //! [`FileDigest`] hashes a whole file beside these stages. The layer builder has its own workers, and ends in one of the [`sinks`].
 
 mod digest;
@@ -14,7 +15,7 @@ mod workers;
 
 use bytes::Bytes;
 use d7y_image::Chunk;
-use d7y_store::{Layer, Store, StoreError};
+use d7y_store::{Backlog, Layer, Store, StoreError};
 
 pub use self::digest::FileDigest;
 pub use self::file::FilePieces;
@@ -30,9 +31,32 @@ pub(crate) enum Settled {
 
 /// Decodes, verifies and stores a frame.
 pub(crate) fn keep(store: &Store, layer: &Layer, number: u32, chunk: &Chunk, frame: &[u8]) -> Settled {
+    verify_and(chunk, frame, |data| store.keep(layer, number, frame, data))
+}
+
+/// The same for a frame that another peer has sent, and can send again.
+pub(crate) fn keep_from_peer(
+    store: &Store,
+    layer: &Layer,
+    number: u32,
+    chunk: &Chunk,
+    frame: &[u8],
+) -> Settled {
+    verify_and(chunk, frame, |data| store.keep_from_peer(layer, number, frame, data))
+}
+
+/// Blocks a thread of the runtime's blocking pool until the write buffer may take the task's next piece.
+pub(crate) fn wait_for_room(backlog: &Backlog) {
+    if !backlog.has_room() {
+        tokio::runtime::Handle::current().block_on(backlog.room());
+    }
+}
+
+fn verify_and(chunk: &Chunk, frame: &[u8], keep: impl FnOnce(&[u8]) -> Result<(), StoreError>) -> Settled {
     let Ok(data) = d7y_store::verified(chunk, frame) else { return Settled::Rejected };
-    match keep_verified(store, layer, number, Some(frame), &data) {
-        Ok(uncached) => uncached.map_or(Settled::Kept, Settled::Uncached),
+    match keep(&data) {
+        Ok(()) => Settled::Kept,
+        Err(StoreError::Full(_)) => Settled::Uncached(data.into_owned().into()),
         Err(error) => {
             tracing::error!(
                 error = chain(&error),

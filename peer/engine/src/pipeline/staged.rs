@@ -59,6 +59,8 @@ impl Staged {
         staging.keep_proven().map_err(|error| OpenFailure::internal(&error))?;
         let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
         let previous = last.map(|(chunk, _)| chunk);
+        // A seed's children count on its copy.
+        staging.allow_discards(to.store.keeps_devices());
         reporter.staging(&staging);
         let (reporter, metrics) = (reporter.clone(), to.metrics.clone());
         let (store, next, is_full) = (to.store.clone(), staging.len(), AtomicBool::new(false));
@@ -91,9 +93,16 @@ impl Staged {
         self.writer.is_full.load(Ordering::Relaxed)
     }
 
-    /// Waits for `receive`, or for an earlier piece to be written. `receive` is not polled while the byte budget is used up.
+    /// Waits for `receive`, or for an earlier piece to be written. `receive` is not polled while the byte budget is used up, or
+    /// the write buffer has no room for a file.
     pub async fn beside<T>(&mut self, receive: impl Future<Output = T>) -> Result<Step<T>, Refusal> {
-        let has_room = self.steps.has_room();
+        let (has_room, staging) = (self.steps.has_room(), &self.staging);
+        let receive = async {
+            if staging.reference().is_verbatim() {
+                staging.backlog().room().await;
+            }
+            receive.await
+        };
         tokio::select! {
             biased;
             Some(written) = self.steps.next() => written.map(Step::Written),
@@ -206,7 +215,14 @@ impl Writer {
             self.metrics.rejected(self.source);
             return Err(lie("a parent peer sent a chunk that does not match its digest"));
         };
-        self.append(|store| store.push(&self.staging, chunk, frame, data))?;
+        // Containers wait for a layer's index, which must not wait for the disk. The chunk is fetched again later.
+        let is_skipped = chunk.frame_bytes > 0
+            && !self.staging.reference().is_verbatim()
+            && !self.staging.backlog().has_room();
+        self.append(|store| match is_skipped {
+            true => store.skip(&self.staging, chunk),
+            false => store.push(&self.staging, chunk, frame, data),
+        })?;
         self.metrics.received_chunk(self.source, wire_bytes);
         self.metrics.tally.received(self.staging.reference().task(), self.source, wire_bytes);
         Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })

@@ -137,7 +137,7 @@ impl EarlyPieces {
         let signed = self.shared.wait_for(number, was_requested).await?;
         let file = self.shared.scratch.get()?.as_ref()?.file().clone();
         let (offset, length) = (self.layout().range(number).offset, signed.chunk.frame_bytes);
-        Some((signed, FrameLocation { file, offset, length, is_compressible: false }))
+        Some((signed, FrameLocation::in_file(file, offset, length)))
     }
 
     /// Reads from the beginning of a range up to the end of its piece. `None` unless that piece is here.

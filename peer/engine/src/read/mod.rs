@@ -71,6 +71,8 @@ pub struct WantedRange {
     pub far: Far,
     /// The time after which the swarm counts as stalled.
     pub within: Duration,
+    /// The caller writes the range to a file of its own.
+    pub is_saved: bool,
 }
 
 impl Files {
@@ -103,7 +105,10 @@ impl Files {
         access: FileAccess,
         wanted: WantedRange,
     ) -> Result<Found, OpenFailure> {
-        let WantedRange { range, far, within } = wanted;
+        let WantedRange { range, far, within, is_saved } = wanted;
+        if is_saved {
+            self.note_saved(file.task());
+        }
         let mut is_alive = self.opener.signs_of(file.task());
         is_alive();
         let finding = async {
@@ -116,6 +121,17 @@ impl Files {
             self.metrics.hedged_downloads.inc();
         }
         found
+    }
+
+    /// True while this peer's disk is slower than its downloads.
+    pub fn waits_for_disk(&self) -> bool {
+        self.store.buffer().is_in_use()
+    }
+
+    fn note_saved(&self, task: TaskId) {
+        let staged = || Some(self.opener.running(task)?.borrow().staging.as_ref()?.backlog().clone());
+        let backlog = self.store.peek(task).map(|file| file.backlog().clone()).or_else(staged);
+        backlog.iter().for_each(|backlog| backlog.note_saved());
     }
 
     /// True when all of the file is on this node.

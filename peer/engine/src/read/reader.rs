@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use d7y_image::Chunk;
 use d7y_origin::FileAccess;
 use d7y_peer_core::Stall;
 use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
-use d7y_store::{Layer, Staging, Store};
+use d7y_store::{Layer, Place, Staging, Store};
 use d7y_types::{ByteRange, Content, FailureCode, Priority};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -148,16 +147,12 @@ impl Sources {
                     // Pieces are proven in their order.
                     reader.rest.start = range.end() - 1;
                     let last = reader.follow(progress.clone()).await?;
-                    let staged = progress
-                        .borrow()
-                        .staging
-                        .as_ref()
-                        .and_then(|staging| staging.proven_at(range.end() - 1));
+                    let staged =
+                        progress.borrow().staging.as_ref().and_then(|staging| written_in(staging, range));
                     match (last, staged) {
                         (Some(Part::FarAhead), _) => return Ok(Found::Stalled(Stall::AtWork)),
                         (Some(Part::NoRoom), _) => return Err(no_room()),
-                        (Some(_), Some((_, place))) if place.length > 0 => return Ok(Found::In(place.file)),
-                        // Of zeros nothing is written, so the file may end before them. Early pieces are in another file.
+                        (Some(_), Some(file)) => return Ok(Found::In(file)),
                         (Some(_), _) => return reader.gather(range).await.map(Found::Bytes),
                         _ => {}
                     }
@@ -165,6 +160,13 @@ impl Sources {
             }
         }
     }
+}
+
+/// The staging file, if it has all of a range. It may end before a piece of zeros, and lacks early, buffered and discarded pieces.
+fn written_in(staging: &Staging, range: ByteRange) -> Option<Arc<File>> {
+    let ((first, ..), (last, _, frame)) =
+        (staging.proven_at(range.offset)?, staging.proven_at(range.end() - 1)?);
+    (frame.length > 0 && (first..=last).all(|number| staging.is_written(number))).then_some(frame.file)
 }
 
 /// A short range of a file.
@@ -277,7 +279,7 @@ impl Reader {
     /// Has what is missing of a range fetched, without waiting for it.
     async fn fetch_ahead(&self, task: &Arc<Layer>, range: ByteRange) -> Result<(), OpenFailure> {
         let wanted = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
-        let missing: Vec<u32> = wanted.filter(|number| !task.readable().get(*number)).collect();
+        let missing: Vec<u32> = wanted.filter(|number| !task.has_data(*number)).collect();
         // What is asked for in a low lane stays there, behind all that is read ahead of this very reader.
         if !missing.is_empty() && self.sources.rates.of_application(task.digest()).is_none() {
             self.sources.downloader.engage(task).await;
@@ -298,14 +300,15 @@ impl Reader {
                 break outcome;
             }
             let early = now.early.filter(|early| !early.has_failed());
-            if let Some(staging) = now.staging
-                && let Some(part) = self.read_staged(&staging, early.is_some()).await?
+            if let Some(staging) = &now.staging
+                && let Some(part) = self.read_staged(staging, early.is_some()).await?
             {
                 return Ok(Some(part));
             }
             if now.is_full && std::mem::take(&mut self.has_room) {
                 return Ok(Some(Part::NoRoom));
             }
+            let _waiting = now.staging.map(|staging| staging.backlog().reader_waits());
             let fetched = async { Some(early.as_ref()?.piece_at(self.rest.start).await) };
             let changed = tokio::select! {
                 biased;
@@ -335,20 +338,30 @@ impl Reader {
     }
 
     async fn read_staged(&mut self, staging: &Staging, has_early: bool) -> Result<Option<Part>, OpenFailure> {
-        let Some((piece, place)) = staging.proven_at(self.rest.start) else {
+        let Some((number, piece, frame)) = staging.proven_at(self.rest.start) else {
             let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
             let is_far =
                 last.is_some_and(|(last, _)| self.rest.start > last.device_range().end() + FAR_AHEAD_BYTES);
             return Ok((is_far && self.may_be_far && !has_early).then_some(Part::FarAhead));
         };
+        if frame.place == Place::Nowhere {
+            // It can be fetched again once the index is here.
+            return Ok(None);
+        }
+        staging.backlog().note_read(number..number + 1);
+        if let Place::Memory(bytes) = &frame.place {
+            let part = self.up_to(piece.device_range().end() - self.rest.start);
+            let start = (part.offset - frame.offset) as usize;
+            return Ok(Some(Part::Bytes(part.offset, bytes.slice(start..start + part.length as usize))));
+        }
         let part = self.up_to(PART_BYTES.min(piece.device_range().end() - self.rest.start));
         let bytes = Self::fill(part, move |buffer| {
             // Of zeros nothing is written.
-            if place.length == 0 {
+            if frame.length == 0 {
                 buffer.fill(0);
                 return Ok(());
             }
-            place.file.read_exact_at(buffer, part.offset)
+            frame.read_exact_at(buffer, part.offset)
         });
         Ok(Some(Part::Bytes(part.offset, bytes.await?)))
     }
@@ -371,7 +384,7 @@ impl Reader {
         if self.sources.rates.of_application(task.digest()).is_some() {
             let table = self.sources.downloader.wake(task).await.map_err(unavailable)?;
             let numbers = task.chunks_in(range).map_err(|error| OpenFailure::internal(&error))?;
-            let mut unpaid: Vec<u32> = numbers.filter(|number| !task.readable().get(*number)).collect();
+            let mut unpaid: Vec<u32> = numbers.filter(|number| !task.has_data(*number)).collect();
             while !unpaid.is_empty() {
                 let count = self.sources.rates.pay_ahead(task.digest(), &unpaid, &table).await;
                 unpaid.drain(..count);
@@ -422,8 +435,8 @@ fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]
         let start = chunk.offset.max(range.offset);
         let end = chunk.end().min(range.end());
         let into = &mut out[(start - range.offset) as usize..(end - range.offset) as usize];
-        let held: Option<&Bytes> = uncached.iter().find(|(n, _)| *n == number).map(|(_, data)| data);
-        match held {
+        let held = uncached.iter().find(|(n, _)| *n == number).map(|(_, data)| data.clone());
+        match held.or_else(|| layer.backlog().read(number)) {
             Some(data) => {
                 into.copy_from_slice(&data[(start - chunk.offset) as usize..(end - chunk.offset) as usize]);
             }

@@ -186,7 +186,7 @@ impl WholeFile {
         let (task, with_pieces) = (self.file.task(), with_pieces && self.shows_pieces());
         if let Some(task) = self.files.store.layer(task) {
             let chunks = task.chunks().unwrap_or_default();
-            let here = (0..).zip(&*chunks).filter(|(number, _)| task.readable().get(*number));
+            let here = (0..).zip(&*chunks).filter(|(number, _)| task.has_data(*number));
             let pieces = || {
                 // The version comes first: it must not be newer than the bits.
                 let (device_version, bits) = (task.device_version(), task.readable().to_bytes());
@@ -202,8 +202,9 @@ impl WholeFile {
         let Some(staging) = staging else { return Arrived::default() };
         let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
         let pieces = || {
-            let (device_version, bits) =
-                (staging.device_version(), vec![u8::MAX; staging.len() as usize / 8]);
+            let device_version = staging.device_version();
+            let written = (0..staging.len()).take_while(|number| staging.is_written(*number)).count();
+            let bits = vec![u8::MAX; written / 8];
             let (piece_bytes, device) =
                 (staging.chunk(0)?.0.bytes(), File::open(staging.device_path()).ok()?);
             Some(ArrivedPieces { device, device_version, piece_bytes, bits })

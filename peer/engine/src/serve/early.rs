@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_peer_core::policy::EARLY_GROUP_PIECES;
-use d7y_store::FrameLocation;
+use d7y_store::{FrameLocation, Place};
 use d7y_transfer::{Feeder, Open, Opening};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -85,12 +85,13 @@ impl EarlyRequest<'_> {
     /// `None` until the piece is staged and proven. The inner value is `None` if this peer may not sign it.
     fn staged(&self, now: &Progress, layout: Layout, number: u32) -> Option<Option<(Signed, FrameLocation)>> {
         let (staging, offset) = (now.staging.as_ref()?, layout.range(number).offset);
-        let (chunk, location) = staging.proven_at(offset)?;
+        let (_, chunk, location) = staging.proven_at(offset)?;
         // A key that others trust must not vouch for what this peer has accepted from any member.
         let may_sign = (now.reads_origin()
             || !self.trust.accepts_files_of_anybody()
             || (!self.is_seed && self.trust.has_own_key()))
-            && chunk.device_range().offset == offset;
+            && chunk.device_range().offset == offset
+            && location.place != Place::Nowhere;
         let sign = || self.trust.seal_pieces(staging.reference().task(), &layout.statement(number, &chunk));
         Some(may_sign.then(|| (Signed { chunk, seal: sign() }, location)))
     }

@@ -1,13 +1,14 @@
 //! Sends another peer the chunks of a running opening as they are staged, and then the index.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_peer_core::policy::PREDICT_AFTER;
-use d7y_store::{FrameLocation, Layer, Staging};
-use d7y_transfer::{Feeder, Open, Opening, Region};
+use d7y_store::{Cursor, FrameLocation, Layer, Place, Staging};
+use d7y_transfer::{Feeder, FromMemory, Open, Opening, Region};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::line::LinePlace;
@@ -16,6 +17,9 @@ use crate::failure::{OpenFailure, failed, stopping, unavailable};
 use crate::pipeline::staged::may_be_staged;
 use crate::progress::{Outcome, Progress, Taken, WORKING_EVERY};
 use crate::traces::Predictor;
+
+/// A follower that takes none of a file's last pieces for this long gets the index instead. It is shorter than a parent may be silent.
+const REST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A peer that follows an opening here.
 pub struct Follower<'a> {
@@ -28,6 +32,12 @@ pub struct Follower<'a> {
     sealed: u32,
     /// The source of those. Another source's chunks need not be the same: after a change it gets no more of them.
     staging: Option<Arc<Staging>>,
+    /// Keeps the pieces of a file that it still lacks from being discarded.
+    cursor: Option<Arc<Cursor>>,
+    /// Each piece in the queue holds a receiver.
+    queued: watch::Sender<()>,
+    /// On a seed, a piece that was sent counts as read. A node keeps it for its own programs.
+    sending_is_reading: bool,
     /// Its place as the one that gets chunks of a layer before the index from here.
     ahead: Option<Taken>,
     /// The address at which it passes them on, if it does.
@@ -65,6 +75,9 @@ impl<'a> Follower<'a> {
             sent: open.from,
             sealed: 0,
             staging: None,
+            cursor: None,
+            queued: watch::Sender::new(()),
+            sending_is_reading: false,
             ahead: None,
             relay: open.relay.clone(),
             place: LinePlace::Open,
@@ -85,6 +98,10 @@ impl<'a> Follower<'a> {
         Self { predictor: Some(predictor), ..self }
     }
 
+    pub fn on_seed(self, is_seed: bool) -> Self {
+        Self { sending_is_reading: is_seed, ..self }
+    }
+
     /// Passes staged chunks and signs of life on as they are made, until the index is known.
     pub async fn follow(mut self, place: LinePlace, mut progress: watch::Receiver<Progress>) -> Opening {
         self.place = place;
@@ -92,9 +109,12 @@ impl<'a> Follower<'a> {
         let mut every = tokio::time::interval(WORKING_EVERY / 2);
         loop {
             let now = progress.borrow_and_update().clone();
-            if let Some(outcome) = now.outcome {
+            if let Some(outcome) = now.outcome.clone() {
                 return match outcome {
-                    Outcome::Ready(layer) => self.give(layer, None).await,
+                    Outcome::Ready(layer) => {
+                        self.send_rest(&now).await;
+                        self.give(layer, None).await
+                    }
                     Outcome::Failed(failure) => failed(failure),
                 };
             }
@@ -124,6 +144,11 @@ impl<'a> Follower<'a> {
                 Err(refusal) => return refusal,
             };
             self.predict(&now).await;
+            if let Some(file) =
+                now.staging.as_ref().filter(|it| it.reference().is_verbatim() && !self.is_provided)
+            {
+                self.cursor.get_or_insert_with(|| file.backlog().cursor(self.sent).into());
+            }
             // A piece that waited for credit here would keep signs of life and the index waiting, too.
             let has_room = self.send.has_room();
             let passed_on = match (has_room && may_have).then(|| self.next_staged(&now)).flatten() {
@@ -152,6 +177,33 @@ impl<'a> Follower<'a> {
         }
         send_small(&layer, self.send, self.sent, self.relay.as_deref()).await;
         index_of(layer).await
+    }
+
+    /// The index overtakes queued pieces, and a follower that has it holds no piece back from being discarded. So a file that went through
+    /// the write buffer is sent to its end first.
+    async fn send_rest(&mut self, now: &Progress) {
+        let Some(staging) =
+            self.staging.clone().filter(|it| self.cursor.is_some() && it.backlog().arrivals() > 0)
+        else {
+            return;
+        };
+        let now = Progress { staged_chunks: staging.len(), staging: Some(staging), ..now.clone() };
+        let closing = self.closing.clone();
+        let sending = async {
+            while let Some(next) = self.next_staged(&now) {
+                timeout(REST_TIMEOUT, self.send.send(next)).await.ok()?.ok()?;
+            }
+            let queued = self.queued.clone();
+            while queued.receiver_count() > 0 {
+                let before = queued.receiver_count();
+                if timeout(REST_TIMEOUT, queued.closed()).await.is_err() && queued.receiver_count() == before
+                {
+                    return None;
+                }
+            }
+            Some(())
+        };
+        closing.run_until_cancelled(sending).await;
     }
 
     async fn predict(&mut self, now: &Progress) {
@@ -199,11 +251,34 @@ impl<'a> Follower<'a> {
             frame.length = if predicted.contains(&chunk.hash) { frame.length } else { 0 };
         }
         // A relay may have gaps itself.
-        if frame.length < chunk.frame_bytes && !self.takes_gaps {
+        if frame.length < chunk.frame_bytes && (!self.takes_gaps || staging.reference().is_verbatim()) {
             return None;
         }
         self.sent += 1;
+        if frame.length > 0 {
+            frame.memory = Some(self.find_later(staging, number));
+        }
         Some(Opening::Staged { number, record: chunk.encode(), frame })
+    }
+
+    /// A piece counts as sent only when it leaves the queue, which can hold thousands. The queue itself keeps no piece in memory.
+    fn find_later(&self, staging: &Arc<Staging>, number: u32) -> FromMemory {
+        let (backlog, cursor, is_reading) =
+            (staging.backlog().clone(), self.cursor.clone(), self.sending_is_reading);
+        let queued = self.queued.subscribe();
+        FromMemory(Arc::new(move || {
+            let _until_sent = &queued;
+            let place = backlog.place(number);
+            if is_reading {
+                backlog.note_read(number..number + 1);
+            }
+            cursor.iter().for_each(|cursor| cursor.move_to(number + 1));
+            match place {
+                Place::File => Ok(None),
+                Place::Memory(frame) => Ok(Some(frame)),
+                Place::Nowhere => Err(std::io::ErrorKind::NotFound.into()),
+            }
+        }))
     }
 
     /// False when the asker is gone.
@@ -246,8 +321,12 @@ async fn index_of(layer: Arc<Layer>) -> Opening {
 }
 
 pub fn region(location: FrameLocation) -> Region {
-    let FrameLocation { file, offset, length, is_compressible } = location;
-    Region { file, offset, length, is_compressible }
+    let FrameLocation { file, place, offset, length, is_compressible } = location;
+    let memory = match place {
+        Place::Memory(frame) => Some(FromMemory(Arc::new(move || Ok(Some(frame.clone()))))),
+        Place::File | Place::Nowhere => None,
+    };
+    Region { file, offset, length, is_compressible, memory }
 }
 
 #[cfg(test)]

@@ -9,16 +9,19 @@ mod line;
 mod origin_request;
 
 use std::collections::HashSet;
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::Tasks;
-use d7y_store::{Layer, Store};
+use d7y_store::{Layer, Place, Store};
 use d7y_transfer::{
-    AccessKey, Asker as Client, Channel, Feed, Feeder, Holding, Open, Opening, Provider, Purpose, Region,
-    Served, Throttles, Ticket,
+    AccessKey, Asker as Client, Channel, Feed, Feeder, FromMemory, Holding, Open, Opening, Provider, Purpose,
+    Region, Served, Throttles, Ticket,
 };
 use d7y_types::{Lane, PackId, TaskId};
 use parking_lot::Mutex;
@@ -32,8 +35,9 @@ use crate::access::Access;
 use crate::access::pass::Pass;
 use crate::background;
 use crate::config::{EngineConfig, EngineParts};
-use crate::content::is_local;
+use crate::content::cold::ColdReads;
 use crate::content::suppliers::Node;
+use crate::content::{OriginReads, is_local};
 use crate::failure::{OpenFailure, failed, stopping, unavailable};
 use crate::fetch::downloader::Downloader;
 use crate::metrics::Metrics;
@@ -60,13 +64,14 @@ pub struct Uploads {
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
     predictor: Predictor,
+    cold: Arc<ColdReads>,
     /// Tasks for which a background task is already doing what another peer has requested: an origin read, or engaging the layer.
     promised: Arc<Mutex<HashSet<TaskId>>>,
 }
 
 impl Uploads {
     pub(crate) fn new(
-        store: &Arc<Store>,
+        reads: &OriginReads,
         parts: &EngineParts,
         spans: Spans,
         opener: &Arc<Opener>,
@@ -74,9 +79,10 @@ impl Uploads {
         let EngineParts { config, identity, trust, metrics, rates, tasks, cluster, .. } = parts.clone();
         let (access, downloader) = opener.parts();
         let (peer_id, store, opener, promised) =
-            (identity.name().clone(), store.clone(), opener.clone(), Arc::default());
+            (identity.name().clone(), reads.store.clone(), opener.clone(), Arc::default());
         Arc::new(Self {
             predictor: Predictor::new(store.clone(), cluster),
+            cold: ColdReads::new(reads, &tasks, &parts.seeds, &peer_id),
             config,
             peer_id,
             store,
@@ -90,6 +96,39 @@ impl Uploads {
             downloader,
             promised,
         })
+    }
+
+    /// The time during which this seed's uploads waited for its disk.
+    pub fn disk_wait(&self) -> Duration {
+        self.cold.waited()
+    }
+
+    /// Frees the data that was read from origins for uploads that have ended.
+    pub fn free_cold_ranges(&self) {
+        self.cold.expire();
+    }
+
+    /// Finds a frame again just before it is sent, so that a queue of uploads keeps no discarded piece in memory.
+    fn find_later(&self, layer: Arc<Layer>, number: u32, was_buffered: bool) -> FromMemory {
+        let (cold, is_seed) = (self.cold.clone(), self.config.seed);
+        FromMemory(Arc::new(move || {
+            let frame = layer.frame(number).ok_or(io::ErrorKind::NotFound)?;
+            match frame.place {
+                Place::Memory(bytes) => {
+                    if is_seed {
+                        layer.backlog().note_read(number..number + 1);
+                    }
+                    Ok(Some(bytes))
+                }
+                // The queued region may name another place.
+                _ if was_buffered => {
+                    let mut bytes = Buffer::new(frame.length as usize);
+                    frame.read_exact_at(&mut bytes, frame.offset).map(|()| Some(bytes.freeze()))
+                }
+                _ if is_seed => cold.read(&layer, number, &frame),
+                _ => Ok(None),
+            }
+        }))
     }
 
     /// The layer, when its chunks here are those that the other side means.
@@ -121,7 +160,8 @@ impl Uploads {
             };
             return self.serve_early(request, &open, &asker.party).await;
         }
-        let follower = Follower::new(&open, asker.peer_id, pass, send, closing.clone());
+        let follower =
+            Follower::new(&open, asker.peer_id, pass, send, closing.clone()).on_seed(self.config.seed);
         match (self.opener.open_for_peer(&open.content, &asker.party).await, open.purpose) {
             (Err(failure), _) => failed(failure),
             (Ok(progress::Open::Ready(ready)), Purpose::Index) => {
@@ -219,7 +259,12 @@ impl Provider for Uploads {
             // Copying the borrowed chunks now would compete with this upload for the disk.
             self.downloader.dedup().expect_start(1);
         }
-        known.frame(number).map(region)
+        let frame = known.frame(number)?;
+        let may_be_cold =
+            self.config.seed && frame.length > 0 && !known.is_small() && known.borrowed_chunks() == 0;
+        let memory = (may_be_cold || frame.place != Place::File)
+            .then(|| self.find_later(known, number, frame.place != Place::File));
+        Some(Region { memory, ..region(frame) })
     }
 
     fn holding(&self, pack: PackId) -> Option<Holding> {
@@ -231,6 +276,9 @@ impl Provider for Uploads {
     }
 
     fn wanted(&self, pack: PackId, lane: Lane, chunks: Vec<u32>) {
+        if lane == Lane::Demand && self.is_file(pack) {
+            return self.cold.reader_waits();
+        }
         let Some(known) = self.known(pack).filter(|known| known.has_spans() && !self.config.is_whole(known))
         else {
             return;

@@ -117,7 +117,7 @@ impl Budget {
 
     /// True when the disk has no room for so many more bytes.
     pub(crate) fn is_disk_short(&self, bytes: u64) -> bool {
-        self.free.is_short(&self.contents.options.directory, bytes)
+        self.free.is_short(&self.contents.options.directory, bytes, || self.contents.buffer.buffered_bytes())
     }
 
     /// Evicts segments until one more small file may be kept.

@@ -3,8 +3,9 @@
 use std::io;
 
 use super::{Layer, WRITERS};
+use crate::buffer::{Piece, PieceFiles, TaskPhase, is_worth_buffering};
 use crate::error::StoreError;
-use crate::form::{Form, clone_range};
+use crate::form::{Form, Forms, clone_range};
 
 pub(crate) struct ChunkWriter<'a> {
     layer: &'a Layer,
@@ -16,11 +17,37 @@ impl Layer {
     }
 }
 
+impl PieceFiles for Layer {
+    fn write_buffered(&self, number: u32, piece: &Piece) -> Result<(), StoreError> {
+        self.writer().write_forms(number, piece.frame.as_deref(), piece.data.as_deref())
+    }
+}
+
 impl ChunkWriter<'_> {
-    /// Keeps a chunk that the caller has verified. The device first: readers wait for it, other peers do not.
-    pub fn keep(&self, number: u32, frame: &[u8], data: &[u8]) -> Result<(), StoreError> {
-        self.keep_data(number, data)?;
-        self.keep_frame(number, frame)
+    /// Keeps a chunk that the caller has verified: in the write buffer if the disk is behind, and otherwise in the files.
+    pub fn keep(&self, number: u32, Forms { frame, data, may_discard }: Forms<'_>) -> Result<(), StoreError> {
+        let layer = self.layer;
+        let is_written = (data.is_none() || layer.readable().get(number))
+            && (frame.is_none() || layer.shareable().get(number));
+        let is_buffered = !is_written
+            && is_worth_buffering(&layer.reference, layer.content_bytes)
+            && layer.backlog.offer(
+                number,
+                || Piece::copy_of(frame, data),
+                may_discard,
+                TaskPhase::Committed(&layer.kept),
+            );
+        if !is_buffered {
+            self.write_forms(number, frame, data)?;
+            frame.iter().for_each(|_| layer.backlog.note_replaced(number));
+        }
+        Ok(())
+    }
+
+    /// The device first: readers wait for it, other peers do not.
+    fn write_forms(&self, number: u32, frame: Option<&[u8]>, data: Option<&[u8]>) -> Result<(), StoreError> {
+        data.map_or(Ok(()), |data| self.keep_data(number, data))?;
+        frame.map_or(Ok(()), |frame| self.keep_frame(number, frame))
     }
 
     /// The bytes that a chunk takes on disk.
@@ -48,8 +75,8 @@ impl ChunkWriter<'_> {
             return Ok(());
         }
         form.write(bytes, offset).map_err(StoreError::io(form.path(&self.layer.directory)))?;
-        if self.layer.is_uncompressed() {
-            self.layer.write_behind.wrote(&form.file, bytes.len() as u64);
+        if !self.layer.is_small() {
+            self.layer.backlog.wrote(&form.file, offset, bytes.len());
         }
         self.vouch(form, number, bytes.len() as u64)
     }
@@ -74,6 +101,7 @@ impl ChunkWriter<'_> {
         if !self.layer.device_matches(&chunk) {
             return Ok(false);
         }
+        self.layer.backlog.wrote(&self.layer.device.file, to.1, chunk.bytes() as usize);
         self.vouch(&self.layer.device, number, chunk.bytes())?;
         Ok(true)
     }

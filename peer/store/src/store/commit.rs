@@ -46,9 +46,8 @@ impl Store {
                 if Record::may_hold(&small)
                     && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) =>
             {
-                let (directory, total) =
-                    (self.contents.staging_path("small"), self.contents.staged_bytes.clone());
-                Staging::in_memory(directory, small, total).map(Arc::new)
+                let directory = self.contents.staging_path("small");
+                Staging::in_memory(directory, small, self.contents.staging_area()).map(Staging::shared)
             }
             content => self.stage_on_disk(content),
         }
@@ -57,7 +56,7 @@ impl Store {
     /// Keeps a large file out of the page cache while it is staged, because nobody will read it soon.
     pub fn stage_uncached(&self, staging: &Staging) {
         if staging.reference().bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) {
-            staging.write_behind.uncache();
+            staging.backlog().uncache();
         }
     }
 
@@ -68,7 +67,7 @@ impl Store {
             self.contents.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
             return self.contents.noted(self.contents.unfinished.stage(task, || {
                 let directory = self.contents.options.directory.join("staging").join(Unfinished::name(task));
-                Staging::create(directory, content, Keep::Device, self.contents.staged_bytes.clone())
+                Staging::create(directory, content, Keep::Device, self.contents.staging_area())
             }));
         }
         let keep = match self.contents.options.devices {
@@ -82,9 +81,9 @@ impl Store {
             self.contents.staging_path(&task.to_hex()),
             content,
             keep,
-            self.contents.staged_bytes.clone(),
+            self.contents.staging_area(),
         );
-        self.contents.noted(staging.map(Arc::new))
+        self.contents.noted(staging.map(Staging::shared))
     }
 
     /// Adds the next chunk of a layer being staged and returns its number. The hash is the sender's claim; `data` must
@@ -170,9 +169,12 @@ impl Store {
             other => other?,
         }
         staging.count(overhead);
-        staging.settle(index, sealed, &self.boot)?;
+        // A piece that was written between the bits and the layer's taking over would get no bit.
+        let (backlog, paused) = (staging.backlog(), staging.backlog().pause());
+        let confirmed = staging.settle(index, sealed, &self.boot)?;
         let target = self.contents.layer_path(index.layer);
-        let layer = Arc::new(Layer::open(&staging.directory, &self.boot)?.moved_to(target.clone()));
+        let layer =
+            Arc::new(Layer::open(&staging.directory, &self.boot, backlog.clone())?.moved_to(target.clone()));
         layer.version.inherit(&staging.version);
         layer.note_all_written();
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
@@ -186,7 +188,9 @@ impl Store {
         // What could not be opened at the start is no use to anybody.
         let leftover = self.contents.set_aside(&target)?;
         fs::rename(&staging.directory, &target).map_err(StoreError::io(&target))?;
+        backlog.commit(confirmed, &layer.kept);
         self.contents.take_in(layer.clone());
+        drop(paused);
         staging.hand_over();
         self.contents.unfinished.forget(index.layer);
         leftover.iter().for_each(|path| disk::delete(path));

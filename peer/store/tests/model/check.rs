@@ -105,7 +105,10 @@ fn check_staging(staging: &Staging, begun: &Begun) {
         let (chunk, frame) = staging.chunk(n as u32).unwrap();
         assert!(chunk == piece.chunk && read(&frame) == piece.frame, "staged piece {n}");
         for byte in [chunk.device_range().offset, chunk.device_range().end() - 1] {
-            assert_eq!(staging.proven_at(byte).map(|(found, _)| found), (n < begun.proven).then_some(chunk));
+            assert_eq!(
+                staging.proven_at(byte).map(|(_, found, _)| found),
+                (n < begun.proven).then_some(chunk)
+            );
         }
         records.update(&chunk.encode());
     }

@@ -76,7 +76,7 @@ impl Fake {
     pub fn region(&self, number: u32) -> Region {
         let offset = u64::from(number) * u64::from(FRAME_BYTES);
         let is_compressible = self.is_compressible.load(Ordering::Relaxed);
-        Region { file: self.file.clone(), offset, length: FRAME_BYTES, is_compressible }
+        Region { file: self.file.clone(), offset, length: FRAME_BYTES, is_compressible, memory: None }
     }
 
     /// The provider's end of the next opening.

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use d7y_origin::Contact;
-use d7y_peer_core::{Consent, Errand, Parent, TaskEvent};
+use d7y_peer_core::{Consent, Errand, Parent, Stock, TaskEvent};
 use d7y_store::{Layer, Scrub, StoreError};
 
 use super::Downloader;
@@ -54,7 +54,18 @@ impl Downloader {
                 let contact = Contact::default();
                 match self.read_again(&layer, pieces, &contact).await {
                     Err(failure) if contact.is_unreachable() => TaskEvent::OriginUnreachable(failure),
-                    outcome => TaskEvent::OriginRead(outcome, stock(&layer, role)),
+                    outcome => {
+                        // The core backs off after a read that leaves pieces missing. Buffered ones are not.
+                        let (stock, backlog) = (stock(&layer, role), layer.backlog());
+                        let is_here = |number| {
+                            backlog.has_frame(number)
+                                || layer.has_data(number)
+                                || (self.config.seed && layer.shareable().get(number))
+                        };
+                        let is_whole = stock.is_whole
+                            || (backlog.arrivals() > 0 && (0..layer.chunk_count()).all(is_here));
+                        TaskEvent::OriginRead(outcome, Stock { is_whole, ..stock })
+                    }
                 }
             }
         };

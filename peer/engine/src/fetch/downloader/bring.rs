@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_image::Chunk;
+use d7y_peer_core::policy::{REFILL_AFTER, REFILL_LASTS, REFILL_ROUNDS};
 use d7y_store::{Layer, Recovered, Scrubbed, StoreError};
 use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
@@ -47,7 +48,8 @@ impl Downloader {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(range).map_err(unreadable)?;
         self.dedup.note_read();
-        self.bring(layer, chunks, async |wanted| self.fetcher.ensure(layer, wanted, caller).await).await
+        self.bring_to_reader(layer, chunks.collect(), |wanted| self.fetcher.ensure(layer, wanted, caller))
+            .await
     }
 
     /// The same for the next part of a download that goes on to the end: it is traded with other nodes.
@@ -59,7 +61,36 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(part).map_err(unreadable)?;
-        self.bring(layer, chunks, async |wanted| self.fetcher.ensure_next(layer, wanted, lane).await).await
+        self.bring_to_reader(layer, chunks.collect(), |wanted| self.fetcher.ensure_next(layer, wanted, lane))
+            .await
+    }
+
+    /// Each of the chunks is on the device afterwards, or in the result's `uncached`.
+    pub(super) async fn bring_to_reader<F: Future<Output = Result<Brought, FetchError>>>(
+        &self,
+        layer: &Arc<Layer>,
+        mut missing: Vec<u32>,
+        fetch: impl Fn(Vec<u32>) -> F,
+    ) -> Result<Brought, FetchError> {
+        let mut brought = Brought::default();
+        loop {
+            let more =
+                self.bring(layer, missing.clone().into_iter(), async |wanted| fetch(wanted).await).await?;
+            brought.last_from = more.last_from.or(brought.last_from);
+            missing.retain(|number| more.uncached.iter().all(|(uncached, _)| uncached != number));
+            brought.uncached.extend(more.uncached);
+            missing.retain(|number| match layer.backlog().read(*number) {
+                Some(data) => {
+                    brought.uncached.push((*number, data));
+                    false
+                }
+                None => !layer.readable().get(*number),
+            });
+            // Another reader may have had a chunk first, so that it was discarded before this one looked.
+            if missing.is_empty() || !layer.backlog().has_discarded() {
+                return Ok(brought);
+            }
+        }
     }
 
     /// The chunk table of a layer, which stays in memory for as long as somebody has it. It may have to come from the disk.
@@ -72,8 +103,45 @@ impl Downloader {
         read.map_err(|_| FetchError::Stopping)?.map_err(unreadable)
     }
 
-    /// The same for all of a task, none of it before the rest, and no faster than its limit says. Ends when the store refuses a piece.
+    /// Makes all of a task readable, none of it before the rest, and no faster than its limit says. Ends when the store refuses a piece,
+    /// or when all are written.
     pub async fn make_whole(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
+        let backlog = layer.backlog();
+        for _ in 0..REFILL_ROUNDS {
+            if backlog.has_discarded() && !layer.readable().is_full() {
+                // The readers that have outrun the disk need the link first.
+                let _ = tokio::time::timeout(REFILL_AFTER, self.store.buffer().drained()).await;
+            }
+            let brought = self.fetch_missing(layer, lane).await?;
+            if brought.uncached.is_empty() {
+                backlog.drained().await;
+            }
+            if !brought.uncached.is_empty() || layer.readable().is_full() || !backlog.has_discarded() {
+                return Ok(brought);
+            }
+        }
+        Err(FetchError::Deadline)
+    }
+
+    /// Has a seed fetch again what it has discarded of a new file: from nodes if they have it, and otherwise from the origin.
+    pub(crate) fn refill_after_discards(self: &Arc<Self>, file: &Arc<Layer>) {
+        if !self.config.seed
+            || !file.reference().is_verbatim()
+            || file.readable().is_full()
+            || file.backlog().arrivals() == 0
+        {
+            return;
+        }
+        let (this, file) = (self.clone(), file.clone());
+        background::spawn(&self.tasks, "refill a file", async move {
+            file.backlog().drained().await;
+            if file.backlog().has_discarded() {
+                let _ = tokio::time::timeout(REFILL_LASTS, this.make_whole(&file, Lane::Preheat)).await;
+            }
+        });
+    }
+
+    async fn fetch_missing(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
         let (all, chunks) = (0..layer.chunk_count(), self.wake(layer).await?);
         let fetch = async |mut wanted: Vec<u32>| {
             let (task, mut brought) = (layer.digest(), Brought::default());
@@ -95,7 +163,7 @@ impl Downloader {
         chunks: impl Iterator<Item = u32>,
         fetch: impl AsyncFnOnce(Vec<u32>) -> Result<Brought, FetchError>,
     ) -> Result<Brought, FetchError> {
-        let missing: Vec<u32> = chunks.filter(|number| !layer.readable().get(*number)).collect();
+        let missing: Vec<u32> = chunks.filter(|number| !layer.has_data(*number)).collect();
         if missing.is_empty() {
             return Ok(Brought::default());
         }
@@ -131,7 +199,7 @@ impl Downloader {
             this.fetcher.prefetch(chunks.clone()).await;
             // The loop leaves out the chunks that another layer has.
             chunks.retain(|(task, number)| {
-                !layers[task].readable().get(*number) && layers[task].may_be_here(*number)
+                !layers[task].has_data(*number) && layers[task].may_be_here(*number)
             });
             for batch in
                 chunks.chunk_by(|one, next| one.0 == next.0).flat_map(|run| run.chunks(COPIED_AT_ONCE))
@@ -150,6 +218,7 @@ impl Downloader {
         if lost.data.is_empty() {
             return Ok(());
         }
+        layer.backlog().bypass();
         self.engage(layer).await;
         let deadline = self.config.policy().refetch_within();
         let fetched = tokio::time::timeout(deadline, self.fetcher.ensure(layer, lost.data, None)).await;

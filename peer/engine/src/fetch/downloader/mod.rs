@@ -74,6 +74,7 @@ impl Downloader {
             cluster: cluster.clone(),
             engaged: engaged.clone(),
             role: config.role(),
+            background: config.background,
         };
         let rechecker = Rechecker {
             store: store.clone(),

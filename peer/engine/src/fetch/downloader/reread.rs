@@ -25,8 +25,8 @@ impl Downloader {
         if lost.is_empty() {
             return Ok(Brought { uncached: from_frames, ..Brought::default() });
         }
-        self.engage(layer).await;
-        let mut brought = self.fetcher.ensure(layer, lost, caller).await?;
+        let mut brought =
+            self.bring_to_reader(layer, lost, |wanted| self.fetcher.ensure(layer, wanted, caller)).await?;
         brought.uncached.extend(from_frames);
         Ok(brought)
     }

@@ -1,0 +1,35 @@
+//! The waits and limits for disks that are slower than the network (`docs/adr/0063`).
+
+use std::time::Duration;
+
+/// While the disk is behind, one window of pieces that no reader waits for is requested this often, so that a steady reader starves nothing.
+pub(crate) const TRICKLE: Duration = Duration::from_secs(1);
+/// The longest that discarded pieces wait for the write buffer to drain before they are requested again.
+pub const REFILL_AFTER: Duration = Duration::from_secs(60);
+/// The most times that one wait for a whole task requests its discarded pieces again. A program that keeps reading a file causes new rounds.
+pub const REFILL_ROUNDS: u32 = 64;
+/// The longest that a seed keeps requesting the pieces of a new file that it has discarded. Readers can still ask for them afterwards.
+pub const REFILL_LASTS: Duration = Duration::from_secs(6 * 3600);
+
+/// A node tells a seed this often that a program waits for the pieces of a file.
+pub const READER_NOTICE: Duration = Duration::from_secs(1);
+/// The seed assumes a waiting program for this long afterwards, and the node fetches its other files in order for as long.
+pub const READER_LASTS: Duration = Duration::from_secs(3);
+/// A seed rates its disk once uploads have waited this long for it.
+pub(crate) const DISK_SAMPLE: Duration = Duration::from_millis(200);
+/// A disk is slow below this rate. The default disks of the large clouds deliver 130 to 180 MB/s.
+pub(crate) const SLOW_DISK_BYTES_PER_SECOND: f64 = 200e6;
+/// A disk counts as slow for this long after the last upload that needed it.
+pub(crate) const SLOW_DISK_LASTS: Duration = Duration::from_secs(10);
+
+/// The most bytes of one request to the origin for a file that the seed has on a slow disk.
+pub const COLD_RANGE_BYTES: u64 = 16 << 20;
+/// The ranges that are requested ahead of an upload, and the requests of all files at once. Origins limit each connection.
+pub const COLD_RANGES_AHEAD: u32 = 8;
+pub const COLD_REQUESTS: usize = 16;
+/// The time for the origin's first byte. A range is late when it takes longer than this and the disk's time together.
+pub const COLD_RANGE_LATENCY: Duration = Duration::from_millis(500);
+/// A range that no upload has used for this long is freed.
+pub const COLD_RANGE_LASTS: Duration = Duration::from_secs(10);
+/// After a range has failed, come late or gone unused, its file is read only from the disk for this long.
+pub const COLD_FAILURE_STANDS: Duration = Duration::from_secs(60);

@@ -1,0 +1,139 @@
+//! Sizes the store's write buffer by the memory of the host and of this process's cgroups (`docs/adr/0063`).
+
+use std::fs::read_to_string;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_store::Store;
+
+use crate::services::Services;
+
+/// The buffer has at most this part of the memory, and this part of what other programs leave.
+const PART_OF_ALL: u64 = 8;
+const PART_OF_SPARE: u64 = 4;
+/// The host's memory that counts as taken. It is more than the kubelet's eviction thresholds, of which AKS has the highest with 750 MiB.
+const HOST_RESERVE_BYTES: u64 = 1 << 30;
+/// The interval between readings while the buffer holds pieces: a model's loader can allocate a gigabyte in a second.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The memory of the host, or of a cgroup with a limit.
+#[derive(Debug, PartialEq, Eq)]
+struct Memory {
+    total_bytes: u64,
+    spare_bytes: u64,
+}
+
+/// Never ends.
+pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
+    let mut lag = store.buffer().watch_lag();
+    loop {
+        let buffered = store.buffer().disk_state().buffered_bytes;
+        let limit = tokio::task::spawn_blocking(move || limit_bytes(Path::new("/"), buffered)).await;
+        store.buffer().set_limit(limit.unwrap_or(0));
+        services.engine.uploads.free_cold_ranges();
+        services.metrics.note_disk(&store.buffer().disk_state(), services.engine.uploads.disk_wait());
+        if buffered > 0 {
+            tokio::time::sleep(BUSY_INTERVAL).await;
+        } else {
+            let _ = tokio::time::timeout(IDLE_INTERVAL, lag.changed()).await;
+        }
+    }
+}
+
+/// 0 if the host's memory is unknown.
+fn limit_bytes(root: &Path, buffered_bytes: u64) -> u64 {
+    let Some(host) = host_memory(root) else { return 0 };
+    let limit = |memory: Memory| {
+        (memory.total_bytes / PART_OF_ALL).min((memory.spare_bytes + buffered_bytes) / PART_OF_SPARE)
+    };
+    cgroup_memories(root).into_iter().map(limit).fold(limit(host), u64::min)
+}
+
+/// The kubelet counts active file pages as used, so they are not spare here either.
+fn host_memory(root: &Path) -> Option<Memory> {
+    let text = read_to_string(root.join("proc/meminfo")).ok()?;
+    let bytes = |name| Some(field(&text, name)? << 10);
+    let spare_bytes = bytes("MemAvailable:")?.min(bytes("MemFree:")? + bytes("Inactive(file):")?);
+    Some(Memory {
+        total_bytes: bytes("MemTotal:")?,
+        spare_bytes: spare_bytes.saturating_sub(HOST_RESERVE_BYTES),
+    })
+}
+
+/// This process's cgroup and its ancestors, in version 1 or 2. In a container, only the mount's root may exist.
+fn cgroup_memories(root: &Path) -> Vec<Memory> {
+    let (own, mut found) = (read_to_string(root.join("proc/self/cgroup")).unwrap_or_default(), Vec::new());
+    for (controllers, path) in own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
+        let (mount, limits, used) = match controllers {
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"][..], ["anon", "shmem"]),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], ["total_rss", "total_shmem"])
+            }
+            _ => continue,
+        };
+        found.extend(Path::new(path.trim_start_matches('/')).ancestors().filter_map(|group| {
+            let read = |name: &str| read_to_string(root.join(mount).join(group).join(name)).ok();
+            // Version 1 has a huge number where version 2 has "max".
+            let limits = limits.iter().filter_map(|name| read(name)?.trim().parse::<u64>().ok());
+            let (total_bytes, stat) = (limits.filter(|bytes| *bytes < 1 << 60).min()?, read("memory.stat")?);
+            let used_bytes: u64 = used.iter().filter_map(|name| field(&stat, name)).sum();
+            Some(Memory { total_bytes, spare_bytes: total_bytes.saturating_sub(used_bytes) })
+        }));
+    }
+    found
+}
+
+fn field(text: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines().map(str::split_whitespace);
+    lines.find_map(|mut words| (words.next()? == name).then(|| words.next()?.parse().ok())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// The limit in MiB on a host of 64 GiB.
+    fn limit(free_mib: u64, buffered_mib: u64, files: &[(&str, &str)]) -> u64 {
+        let (root, free) = (tempfile::tempdir().unwrap(), free_mib << 10);
+        let host = format!(
+            "MemTotal: 67108864 kB\nMemFree: {free} kB\nMemAvailable: 60000000 kB\nInactive(file): 0 kB\n"
+        );
+        for (path, text) in files.iter().chain(&[("proc/meminfo", &*host)]) {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        limit_bytes(root.path(), buffered_mib * MIB) / MIB
+    }
+
+    #[test]
+    fn buffer_shrinks_with_the_hosts_spare_memory() {
+        for (free, buffered, expected) in
+            [(50_000, 0, 8192), (5024, 0, 1000), (4024, 1000, 1000), (900, 0, 0)]
+        {
+            assert_eq!(limit(free, buffered, &[]), expected, "{free} MiB free");
+        }
+        assert_eq!(limit_bytes(Path::new("/nonexistent"), 0), 0);
+    }
+
+    #[test]
+    fn buffer_follows_the_tightest_cgroup() {
+        let v2 = [
+            ("proc/self/cgroup", "0::/pod/peer\n"),
+            ("sys/fs/cgroup/pod/peer/memory.max", "max\n"),
+            ("sys/fs/cgroup/pod/memory.max", "1073741824\n"),
+            ("sys/fs/cgroup/pod/memory.stat", "anon 104857600\nanon_thp 0\nshmem 0\n"),
+        ];
+        assert_eq!(limit(50_000, 0, &v2), 128);
+        let v1_in_a_container = [
+            ("proc/self/cgroup", "5:cpu,cpuacct:/other\n4:memory:/kubepods/peer\n0::/\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1073741824\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 968884224\ntotal_shmem 0\n"),
+        ];
+        assert_eq!(limit(50_000, 0, &v1_in_a_container), 25);
+    }
+}

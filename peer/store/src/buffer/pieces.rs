@@ -1,0 +1,378 @@
+//! [`BufferedPieces`]: the verified pieces that wait in memory, and the choice of the next one to write or to discard.
+//!
+//! A piece is *held* until its readers have had it. After that it is *expendable*, if it can be fetched again. Held pieces make downloads
+//! wait. Expendable ones are discarded when the buffer is full, the oldest first.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
+use parking_lot::{Mutex, ReentrantMutex};
+
+use crate::error::StoreError;
+use crate::room::Kept;
+
+/// A task counts as being read for this long after a read of a buffered piece.
+const READ_LASTS: Duration = Duration::from_secs(5);
+const OVERFLOW_LASTS: Duration = Duration::from_secs(2);
+const POOLED_FROM_BYTES: usize = 256 << 10;
+
+/// The forms of a chunk that are to be written.
+#[derive(Debug, Clone)]
+pub(crate) struct Piece {
+    pub frame: Option<Bytes>,
+    pub data: Option<Bytes>,
+}
+
+/// The place of a frame's bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Place {
+    File,
+    Memory(Bytes),
+    /// It was discarded before it was written.
+    Nowhere,
+}
+
+/// The files of a layer, or of its staging area.
+pub(crate) trait PieceFiles: Send + Sync {
+    fn write_buffered(&self, number: u32, piece: &Piece) -> Result<(), StoreError>;
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WriteTarget {
+    /// Held during the write of a buffered piece, and while the files are cut or committed.
+    pub writing: ReentrantMutex<()>,
+    pub destination: Mutex<Option<Weak<dyn PieceFiles>>>,
+    /// No further piece of the task is buffered.
+    pub bypasses: AtomicBool,
+}
+
+pub(super) type Key = u64;
+
+#[derive(Debug, Default)]
+pub(super) struct BufferedPieces {
+    tasks: HashMap<Key, Task>,
+    /// The tasks that have pieces here. They take turns at the disk.
+    waiting: BTreeSet<Key>,
+    last_written: Key,
+    /// By the order in which they became expendable.
+    expendable: BTreeMap<u64, (Key, u32)>,
+    last_rank: u64,
+    bytes: u64,
+    held_bytes: u64,
+    discarded_bytes: u64,
+    discarded_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Task {
+    entries: BTreeMap<u32, BufferedPiece>,
+    held: BTreeSet<u32>,
+    held_bytes: u64,
+    discarded: BTreeSet<u32>,
+    /// The next piece of each reader that takes the staged pieces in order.
+    cursors: HashMap<u64, u32>,
+    read_at: Option<Instant>,
+    /// The layer's share of the store's limit. A staging area counts its pieces itself.
+    kept: Option<Arc<Kept>>,
+    target: Arc<WriteTarget>,
+    /// Present when the layer's offered pieces have changed without an announcement, with those that were discarded.
+    pub changes: Option<Vec<u32>>,
+    /// When a command last read the task for a copy of its own.
+    pub saved_at: Option<Instant>,
+    /// The programs that wait for a piece that is not staged or not signed yet.
+    pub waiting_readers: u32,
+}
+
+#[derive(Debug)]
+struct BufferedPiece {
+    piece: Piece,
+    may_discard: bool,
+    is_read: bool,
+    /// Its key in [`BufferedPieces::expendable`].
+    rank: Option<u64>,
+}
+
+impl Piece {
+    /// Copies the forms. An uncompressed frame shares the memory of its data.
+    pub fn copy_of(frame: Option<&[u8]>, data: Option<&[u8]>) -> Self {
+        let copy = data.map(copy_of);
+        let is_same = frame.zip(data).is_some_and(|(frame, data)| std::ptr::eq(frame, data) || frame == data);
+        Self { frame: if is_same { copy.clone() } else { frame.map(copy_of) }, data: copy }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        let [frame, data] = [&self.frame, &self.data].map(|form| form.as_deref().unwrap_or_default());
+        (data.len() + if std::ptr::eq(frame, data) { 0 } else { frame.len() }) as u64
+    }
+}
+
+/// A full buffer discards one piece for each that it takes, so the pool spares the long pieces of files their page faults. Short ones would
+/// waste too much of a pooled buffer.
+fn copy_of(bytes: &[u8]) -> Bytes {
+    if bytes.len() < POOLED_FROM_BYTES {
+        return Bytes::copy_from_slice(bytes);
+    }
+    let mut copy = Buffer::new(bytes.len());
+    copy.copy_from_slice(bytes);
+    copy.freeze()
+}
+
+impl Task {
+    pub fn piece(&self, number: u32) -> Option<&Piece> {
+        Some(&self.entries.get(&number)?.piece)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    fn pieces(&self) -> impl Iterator<Item = (u32, &Piece)> {
+        self.entries.iter().map(|(number, entry)| (*number, &entry.piece))
+    }
+
+    pub fn place(&self, number: u32) -> Place {
+        match self.piece(number).and_then(|piece| piece.frame.clone()) {
+            Some(frame) => Place::Memory(frame),
+            None if self.discarded.contains(&number) => Place::Nowhere,
+            None => Place::File,
+        }
+    }
+
+    pub fn has_discarded(&self) -> bool {
+        !self.discarded.is_empty()
+    }
+
+    pub fn is_committed(&self) -> bool {
+        self.kept.is_some()
+    }
+
+    /// No piece from this one on is expendable.
+    fn floor(&self) -> u32 {
+        self.cursors.values().copied().min().unwrap_or(u32::MAX)
+    }
+}
+
+impl BufferedPieces {
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
+    pub fn discarded_bytes(&self) -> u64 {
+        self.discarded_bytes
+    }
+
+    /// True while readers outrun the disk by more than the buffer.
+    pub fn is_overflowing(&self) -> bool {
+        self.bytes > 0 && self.discarded_at.is_some_and(|at| at.elapsed() < OVERFLOW_LASTS)
+    }
+
+    pub fn add_task(&mut self, key: Key, target: &Arc<WriteTarget>) -> &mut Task {
+        self.tasks.entry(key).or_insert_with(|| Task { target: target.clone(), ..Task::default() })
+    }
+
+    pub fn task(&self, key: Key) -> Option<&Task> {
+        self.tasks.get(&key)
+    }
+
+    /// The frames that children are told of. A child reports a parent that lacks an announced piece, and accuses it the second time. So the
+    /// pieces that will be discarded next are left out, and so is one that was discarded before and may be again.
+    pub fn offered(&self, key: Key, numbers: Range<u32>) -> Vec<u32> {
+        let Some(task) = self.tasks.get(&key) else { return Vec::new() };
+        let oldest = self.expendable.keys().next().copied().unwrap_or(0);
+        let safe_from = if task.has_discarded() { oldest.midpoint(self.last_rank) } else { 0 };
+        let is_offered = |(number, entry): &(&u32, &BufferedPiece)| {
+            entry.piece.frame.is_some()
+                && entry.rank.is_none_or(|rank| rank > safe_from)
+                && !(entry.may_discard && task.discarded.contains(number))
+        };
+        task.entries.range(numbers).filter(is_offered).map(|(number, _)| *number).collect()
+    }
+
+    pub fn remove_task(&mut self, key: Key) {
+        let numbers =
+            Vec::from_iter(self.tasks.get(&key).into_iter().flat_map(|task| task.entries.keys().copied()));
+        numbers.into_iter().for_each(|number| drop(self.remove(key, number)));
+        self.tasks.remove(&key);
+    }
+
+    /// Whether a download in order may take another piece. Downloads that no program reads yet share half of the buffer, and so leave
+    /// room for those that one waits for.
+    pub fn has_room(&self, key: Key, limit: u64, now: Instant) -> bool {
+        let Some(task) = self.tasks.get(&key).filter(|task| task.held_bytes > 0) else { return true };
+        let is_read = task.read_at.is_some_and(|at| now - at < READ_LASTS);
+        let own_bytes = match task.waiting_readers {
+            0 if is_read => limit / 8,
+            0 => 0,
+            _ => limit / 2,
+        };
+        self.held_bytes < limit / 2 || task.held_bytes < own_bytes
+    }
+
+    /// Discards expendable pieces until `bytes` more fit. False if they do not.
+    pub fn make_room(&mut self, bytes: u64, limit: u64) -> bool {
+        while self.bytes + bytes > limit {
+            let Some((_, &(key, number))) = self.expendable.first_key_value() else { return false };
+            self.discard(key, number);
+        }
+        true
+    }
+
+    /// The caller has made room. False if the task is unknown.
+    pub fn insert(&mut self, key: Key, number: u32, piece: Piece, may_discard: bool) -> bool {
+        let earlier = self.remove(key, number);
+        let known = earlier.as_ref().map_or(&piece, |earlier| &earlier.piece);
+        let piece = Piece {
+            frame: piece.frame.clone().or(known.frame.clone()),
+            data: piece.data.clone().or(known.data.clone()),
+        };
+        let bytes = piece.bytes();
+        let Some(task) = self.tasks.get_mut(&key) else { return false };
+        let may_discard = may_discard && earlier.as_ref().is_none_or(|earlier| earlier.may_discard);
+        task.kept.iter().for_each(|kept| kept.add(bytes));
+        task.entries.insert(number, BufferedPiece { piece, may_discard, is_read: false, rank: None });
+        task.held.insert(number);
+        task.held_bytes += bytes;
+        self.held_bytes += bytes;
+        self.bytes += bytes;
+        self.waiting.insert(key);
+        true
+    }
+
+    pub fn note_read(&mut self, key: Key, numbers: Range<u32>, now: Instant) {
+        let Some(task) = self.tasks.get_mut(&key) else { return };
+        task.read_at = Some(now);
+        task.entries.range_mut(numbers.clone()).for_each(|(_, entry)| entry.is_read = true);
+        self.classify(key, numbers);
+    }
+
+    /// Moves a cursor to its next piece, or removes it.
+    pub fn set_cursor(&mut self, key: Key, cursor: u64, next: Option<u32>) {
+        let Some(task) = self.tasks.get_mut(&key) else { return };
+        let before = task.floor();
+        // A reader that will meet a discarded piece cannot use the later ones.
+        match next.filter(|next| task.discarded.range(next..).next().is_none()) {
+            Some(next) => task.cursors.insert(cursor, next),
+            None => task.cursors.remove(&cursor),
+        };
+        let after = task.floor();
+        self.classify(key, before.min(after)..before.max(after));
+    }
+
+    /// The next piece to write. Held pieces come first, because downloads wait for their room.
+    ///
+    /// Of the tasks that were saved since `saving_since`, only pieces are written that were read and cannot be discarded.
+    pub fn next_to_write(&mut self, saving_since: Option<Instant>) -> Option<(Key, u32, Arc<WriteTarget>)> {
+        let mut turns =
+            self.waiting.range(self.last_written + 1..).chain(self.waiting.range(..=self.last_written));
+        let next = turns.find_map(|key| {
+            let task = &self.tasks[key];
+            let number = *task.held.first().or(task.entries.keys().next())?;
+            let is_saved = saving_since.is_some() && task.saved_at >= saving_since;
+            let is_stuck =
+                task.entries.get(&number).is_some_and(|entry| entry.is_read && entry.rank.is_none());
+            (!is_saved || is_stuck).then(|| (*key, number, task.target.clone()))
+        })?;
+        self.last_written = next.0;
+        Some(next)
+    }
+
+    /// A piece that has gained another form meanwhile stays.
+    pub fn note_written(&mut self, key: Key, number: u32, written: &Piece) {
+        let forms = |piece: &Piece| (piece.frame.is_some(), piece.data.is_some());
+        let Some(task) = self.tasks.get_mut(&key) else { return };
+        if task.entries.get(&number).is_none_or(|entry| forms(&entry.piece) == forms(written)) {
+            if task.is_committed() && task.has_discarded() {
+                task.changes.get_or_insert_default();
+            }
+            task.discarded.remove(&number);
+            self.remove(key, number);
+        }
+    }
+
+    /// A discarded piece was fetched again and written past the buffer.
+    pub fn note_replaced(&mut self, key: Key, number: u32) {
+        self.tasks.entry(key).and_modify(|task| _ = task.discarded.remove(&number));
+    }
+
+    pub fn discard(&mut self, key: Key, number: u32) {
+        let Some((entry, task)) = self.remove(key, number).zip(self.tasks.get_mut(&key)) else { return };
+        task.discarded.insert(number);
+        task.changes.get_or_insert_default().push(number);
+        self.discarded_bytes += entry.piece.bytes();
+        self.discarded_at = Some(Instant::now());
+    }
+
+    /// Forgets all pieces from this one on.
+    pub fn cut(&mut self, key: Key, first: u32) {
+        let Some(task) = self.tasks.get_mut(&key) else { return };
+        let numbers: Vec<u32> = task.entries.range(first..).map(|(number, _)| *number).collect();
+        if task.is_committed() {
+            return numbers.into_iter().for_each(|number| self.discard(key, number));
+        }
+        task.discarded.split_off(&first);
+        numbers.into_iter().for_each(|number| drop(self.remove(key, number)));
+    }
+
+    /// The task's pieces count as the layer's from now on.
+    pub fn commit(&mut self, key: Key, kept: &Arc<Kept>) {
+        if let Some(task) = self.tasks.get_mut(&key).filter(|task| !task.is_committed()) {
+            kept.add(task.pieces().map(|(_, piece)| piece.bytes()).sum());
+            (task.kept, task.changes) = (Some(kept.clone()), None);
+        }
+    }
+
+    fn remove(&mut self, key: Key, number: u32) -> Option<BufferedPiece> {
+        let task = self.tasks.get_mut(&key)?;
+        let entry = task.entries.remove(&number)?;
+        let bytes = entry.piece.bytes();
+        if let Some(rank) = entry.rank {
+            self.expendable.remove(&rank);
+        } else {
+            task.held.remove(&number);
+            task.held_bytes -= bytes;
+            self.held_bytes -= bytes;
+        }
+        task.kept.iter().for_each(|kept| kept.subtract(bytes));
+        self.bytes -= bytes;
+        if task.entries.is_empty() {
+            self.waiting.remove(&key);
+        }
+        Some(entry)
+    }
+
+    /// Decides again which of these pieces are expendable.
+    fn classify(&mut self, key: Key, numbers: Range<u32>) {
+        let Some(task) = self.tasks.get_mut(&key) else { return };
+        let floor = task.floor();
+        for (&number, entry) in task.entries.range_mut(numbers) {
+            let bytes = entry.piece.bytes();
+            match (entry.may_discard && entry.is_read && number < floor, entry.rank) {
+                (true, None) => {
+                    self.last_rank += 1;
+                    entry.rank = Some(self.last_rank);
+                    self.expendable.insert(self.last_rank, (key, number));
+                    task.held.remove(&number);
+                    task.held_bytes -= bytes;
+                    self.held_bytes -= bytes;
+                }
+                (false, Some(rank)) => {
+                    entry.rank = None;
+                    self.expendable.remove(&rank);
+                    task.held.insert(number);
+                    task.held_bytes += bytes;
+                    self.held_bytes += bytes;
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! [`WriteBuffer`]: the state that all tasks of a store share, and the thread that drains it.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::{Notify, watch};
+
+use super::pieces::{BufferedPieces, Key, WriteTarget};
+use super::writeback::{DirtyRange, Writeback};
+
+/// Downloads that no reader waits for pause while this many bytes are held, or a quarter of the buffer. That keeps the disk busy.
+const BEHIND_BYTES: u64 = 32 << 20;
+/// The store's copies of saved files are not written until no command has read one for this long.
+const SAVING_LASTS: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub struct WriteBuffer {
+    state: Mutex<BufferState>,
+    last_key: AtomicU64,
+    /// Wakes the thread while it waits for the end of a command.
+    work: Condvar,
+    /// Notified after every change of the pieces.
+    changed: Notify,
+    lag: watch::Sender<DiskLag>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct BufferState {
+    pub pieces: BufferedPieces,
+    pub limit_bytes: u64,
+    /// The first and the last read of the commands that are saving files.
+    saving: Option<Range<Instant>>,
+    writeback: Writeback,
+    has_thread: bool,
+    /// Set by tests, in which the disk then takes nothing.
+    is_frozen: bool,
+    behind_since: Option<Instant>,
+    behind_for: Duration,
+}
+
+/// How far the disk is behind the downloads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DiskLag {
+    #[default]
+    None,
+    /// Downloads that no reader waits for should pause.
+    Behind,
+    /// Half of the buffer is held, so prefetches should pause too.
+    Full,
+}
+
+/// The figures of a store's disk since the start of the process.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DiskState {
+    pub write_bytes_per_second: Option<u64>,
+    pub buffered_bytes: u64,
+    pub limit_bytes: u64,
+    pub discarded_bytes: u64,
+    /// The time for which downloads were faster than the disk.
+    pub behind_for: Duration,
+}
+
+impl WriteBuffer {
+    /// Sets the most bytes that may wait in memory. With 0, as at first, every piece goes to the page cache at once.
+    pub fn set_limit(self: &Arc<Self>, bytes: u64) {
+        self.change(|state| {
+            if !state.is_frozen {
+                state.limit_bytes = bytes;
+                state.pieces.make_room(0, bytes);
+            }
+        });
+    }
+
+    /// For tests: while `limit_bytes` is set, the disk seems to take nothing, and the buffer has this size.
+    pub fn freeze(self: &Arc<Self>, limit_bytes: Option<u64>) {
+        self.change(|state| {
+            state.is_frozen = limit_bytes.is_some();
+            state.limit_bytes = limit_bytes.unwrap_or(state.limit_bytes);
+        });
+    }
+
+    pub fn disk_state(&self) -> DiskState {
+        let state = self.state.lock();
+        DiskState {
+            write_bytes_per_second: state.writeback.bytes_per_second(),
+            buffered_bytes: state.pieces.bytes(),
+            limit_bytes: state.limit_bytes,
+            discarded_bytes: state.pieces.discarded_bytes(),
+            behind_for: state.behind_for + state.behind_since.map_or(Duration::ZERO, |since| since.elapsed()),
+        }
+    }
+
+    pub fn watch_lag(&self) -> watch::Receiver<DiskLag> {
+        self.lag.subscribe()
+    }
+
+    /// True while more than a short burst waits in memory, whether or not it was read.
+    pub fn is_in_use(&self) -> bool {
+        self.state.lock().is_in_use()
+    }
+
+    /// Waits until [`Self::is_in_use`] is false.
+    pub async fn drained(&self) {
+        self.wait_until(|state| !state.is_in_use()).await;
+    }
+
+    /// Waits until the disk has taken enough of what was written. For work that writes past the buffer.
+    pub async fn disk_room(&self) {
+        self.wait_until(|state| state.writeback.has_room(state.most_dirty_bytes(), Instant::now())).await;
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> u64 {
+        self.state.lock().pieces.bytes()
+    }
+
+    pub(super) fn new_key(&self) -> Key {
+        self.last_key.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn note_dirty(self: &Arc<Self>, written: DirtyRange) {
+        let mut state = self.state.lock();
+        state.writeback.note(written);
+        self.start_thread(&mut state);
+    }
+
+    pub(super) fn read<T>(&self, look: impl FnOnce(&BufferState) -> T) -> T {
+        look(&self.state.lock())
+    }
+
+    pub(super) fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut BufferState) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        match (state.is_in_use(), state.behind_since) {
+            (true, None) => state.behind_since = Some(Instant::now()),
+            (false, Some(since)) => {
+                (state.behind_since, state.behind_for) = (None, state.behind_for + since.elapsed())
+            }
+            _ => {}
+        }
+        let lag = match state.pieces.held_bytes() {
+            held if held > state.limit_bytes / 2 => DiskLag::Full,
+            held if held > state.behind_bytes() || state.pieces.is_overflowing() => DiskLag::Behind,
+            _ => DiskLag::None,
+        };
+        self.lag.send_if_modified(|before| std::mem::replace(before, lag) != lag);
+        self.start_thread(&mut state);
+        drop(state);
+        self.changed.notify_waiters();
+        result
+    }
+
+    pub(super) async fn wait_until(&self, is_over: impl Fn(&BufferState) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if self.read(&is_over) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn start_thread(self: &Arc<Self>, state: &mut BufferState) {
+        if state.has_thread {
+            self.work.notify_one();
+        } else if state.has_work() {
+            let this = self.clone();
+            // If that fails, the next change tries again.
+            let thread = std::thread::Builder::new().name("write buffer".into()).spawn(move || this.drain());
+            state.has_thread = thread.is_ok();
+        }
+    }
+
+    fn drain(self: Arc<Self>) {
+        loop {
+            let has_flushed = self.flush_step();
+            // One piece in each round, so that writes past the buffer cannot starve it.
+            let has_written = self.write_next(true);
+            while self.write_next(false) {}
+            let mut state = self.state.lock();
+            if !state.has_work() {
+                state.has_thread = false;
+                return;
+            }
+            if !has_flushed && !has_written && !state.is_flush_due() {
+                self.work.wait_for(&mut state, SAVING_LASTS / 4);
+            }
+        }
+    }
+
+    fn flush_step(&self) -> bool {
+        let mut state = self.state.lock();
+        if !state.is_flush_due() {
+            return false;
+        }
+        let mut step = state.writeback.begin_step(Instant::now());
+        drop(state);
+        step.write();
+        self.state.lock().writeback.end_step(&step, Instant::now());
+        self.changed.notify_waiters();
+        true
+    }
+
+    /// Moves one piece to the page cache. False if there is none, or no room for it.
+    fn write_next(self: &Arc<Self>, is_first: bool) -> bool {
+        let Some((key, number, target)) = self.state.lock().next_to_write(is_first) else { return false };
+        let _writing = target.writing.lock();
+        // It may have been cut off or discarded meanwhile.
+        let Some(piece) = self.read(|state| state.pieces.task(key)?.piece(number).cloned()) else {
+            return true;
+        };
+        let destination = target.destination.lock().as_ref().and_then(|destination| destination.upgrade());
+        let written = destination.map(|destination| destination.write_buffered(number, &piece));
+        // Later pieces are written at once, so that their callers see the error and the store reports it.
+        if let Some(Err(error)) = &written
+            && !target.bypasses.swap(true, Ordering::Relaxed)
+        {
+            let error = error as &dyn std::error::Error;
+            tracing::warn!(error, "failed to write a buffered chunk to disk; it will be downloaded again");
+        }
+        self.change(|state| match written {
+            Some(Ok(())) => state.pieces.note_written(key, number, &piece),
+            _ => state.pieces.discard(key, number),
+        });
+        true
+    }
+}
+
+impl BufferState {
+    /// True when a new piece should wait in memory.
+    pub fn wants_pieces(&self) -> bool {
+        let is_busy = !self.writeback.has_room(self.most_dirty_bytes(), Instant::now());
+        self.limit_bytes > 0 && (self.is_frozen || is_busy || self.pieces.bytes() > 0)
+    }
+
+    pub fn note_saving(&mut self, now: Instant) {
+        self.saving = Some(self.saving_since().unwrap_or(now)..now);
+    }
+
+    fn saving_since(&self) -> Option<Instant> {
+        self.saving.as_ref().filter(|saving| saving.end.elapsed() < SAVING_LASTS).map(|saving| saving.start)
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.pieces.bytes() > self.behind_bytes() / 2
+    }
+
+    fn behind_bytes(&self) -> u64 {
+        BEHIND_BYTES.min(self.limit_bytes / 4)
+    }
+
+    /// The kernel throttles a writer whose cgroup has about a seventh of its memory dirty.
+    fn most_dirty_bytes(&self) -> u64 {
+        if self.limit_bytes == 0 { u64::MAX } else { self.limit_bytes / 2 }
+    }
+
+    fn is_flush_due(&self) -> bool {
+        self.writeback.is_due(self.most_dirty_bytes())
+    }
+
+    fn has_work(&self) -> bool {
+        self.is_flush_due() || (self.pieces.bytes() > 0 && !self.is_frozen)
+    }
+
+    fn next_to_write(&mut self, is_first: bool) -> Option<(Key, u32, Arc<WriteTarget>)> {
+        // When memory has become short, the page cache is the better place: the kernel can free it.
+        if self.pieces.bytes() > self.limit_bytes {
+            return self.pieces.next_to_write(None);
+        }
+        let has_room = self.writeback.has_room(self.most_dirty_bytes(), Instant::now());
+        let saving_since = self.saving_since();
+        (!self.is_frozen && (has_room || is_first)).then(|| self.pieces.next_to_write(saving_since))?
+    }
+}

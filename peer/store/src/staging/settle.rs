@@ -1,0 +1,67 @@
+//! Turns the files of a staging area into those of a layer.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::sync::Arc;
+
+use d7y_image::{Chunk, Codec, LayerIndex};
+
+use super::{Keep, PROVEN, REFERENCE, Staging};
+use crate::bitmap::Bitmap;
+use crate::error::StoreError;
+use crate::form::{DEVICE, PACK, bits_of, clone_range, needs_no_pack};
+use crate::reference::KeptReference;
+
+impl Staging {
+    /// Writes the index and the bits of the staged chunks that it confirms. What lies behind the first that it does not
+    /// is cut off: offsets are running sums, and a byte left there could lie where the index says zeros.
+    /// Returns the number of confirmed chunks.
+    pub(crate) fn settle(&self, index: &LayerIndex, sealed: &[u8], boot: &str) -> Result<u32, StoreError> {
+        let path = || StoreError::io(&self.directory);
+        let same = {
+            let pieces = self.pieces.lock();
+            pieces.chunks.iter().zip(&index.chunks).take_while(|(staged, wanted)| staged == wanted).count()
+        };
+        // They leave the list too: the device is about to have holes in their place, which a reader would take for them.
+        self.truncate(same as u32)?;
+        let _pieces = self.pieces.lock();
+        let create = |name: &str| {
+            let path = self.directory.join(name);
+            OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)
+        };
+        let device = self.device.clone().map_or_else(|| create(DEVICE).map(Arc::new), Ok).map_err(path())?;
+        device.set_len(index.device_bytes()).map_err(path())?;
+        let confirmed = &index.chunks[..same];
+        let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
+            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| self.is_written(*n));
+            let numbers =
+                numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
+            Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)
+        };
+        if matches!(self.keep, Keep::LargeLayer { .. }) && needs_no_pack(index, sealed) {
+            self.remove(PACK).map_err(path())?;
+        } else if let Some(pack) = &self.pack {
+            for chunk in confirmed.iter().filter(|chunk| self.is_uncompressed(chunk)) {
+                let (from, to) = ((&*device, chunk.device_range().offset), (&**pack, chunk.pack_offset));
+                clone_range(from, to, chunk.bytes()).map_err(path())?;
+            }
+            bits(PACK, &|_| true).map_err(path())?;
+        }
+        bits(DEVICE, &|chunk| self.device_for(chunk).is_some()).map_err(path())?;
+        if self.proven.is_some() {
+            self.remove(PROVEN).map_err(path())?;
+        }
+        fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
+        fs::write(self.directory.join("boot"), boot).map_err(path())?;
+        fs::write(self.directory.join("index"), sealed).map_err(path())?;
+        Ok(same as u32)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.directory.join(name)) {
+            // An earlier attempt to commit came this far.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}

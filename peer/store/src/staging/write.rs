@@ -1,0 +1,87 @@
+//! Writes a staged piece to its files, at once or through the write buffer.
+
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use d7y_image::{Chunk, Codec};
+
+use super::{Keep, Staging};
+use crate::buffer::{Backlog, Piece, PieceFiles, Place, TaskPhase, is_worth_buffering};
+use crate::error::StoreError;
+
+impl Staging {
+    /// The pieces that wait in memory for the disk.
+    pub fn backlog(&self) -> &Arc<Backlog> {
+        &self.backlog
+    }
+
+    /// Sets whether the pieces that come from now on may be discarded once they were read, because they can be fetched again.
+    pub fn allow_discards(&self, are_allowed: bool) {
+        let is_first_attempt = !self.has_lost_pieces.load(Ordering::Relaxed);
+        self.may_discard
+            .store(are_allowed && is_first_attempt && self.reference.has_origin(), Ordering::Relaxed);
+    }
+
+    /// True unless a staged piece is borrowed, skipped, buffered or discarded.
+    pub fn is_written(&self, number: u32) -> bool {
+        !self.unwritten.lock().contains_key(&number) && self.backlog.place(number) == Place::File
+    }
+
+    pub(crate) fn shared(self) -> Arc<Self> {
+        let shared = Arc::new(self);
+        shared.backlog.write_to(Arc::<Self>::downgrade(&shared));
+        shared
+    }
+
+    pub(crate) fn push(&self, chunk: Chunk, frame: &[u8], data: &[u8]) -> Result<u32, StoreError> {
+        self.append(chunk, |number| {
+            let is_borrowed = self.unwritten.lock().contains_key(&number);
+            let data = self.device_for(&chunk).filter(|_| !is_borrowed).map(|_| data);
+            let (piece, may_discard) =
+                (|| Piece::copy_of(Some(frame), data), self.may_discard.load(Ordering::Relaxed));
+            if !is_borrowed
+                && self.may_buffer(&chunk)
+                && self.backlog.offer(number, piece, may_discard, TaskPhase::Staged)
+            {
+                return Ok(());
+            }
+            self.write(&chunk, frame, data)
+        })
+    }
+
+    /// The download of a file waits for room in the buffer. A layer's builder does not, because containers wait for its index.
+    fn may_buffer(&self, chunk: &Chunk) -> bool {
+        let bytes = self.reference.bytes().unwrap_or(chunk.device_range().end());
+        chunk.codec != Codec::Zero
+            && self.keep != Keep::Memory
+            && is_worth_buffering(&self.reference, bytes)
+            && (self.reference.is_verbatim() || self.backlog.has_room())
+    }
+
+    fn write(&self, chunk: &Chunk, frame: &[u8], data: Option<&[u8]>) -> io::Result<()> {
+        let in_pack = self.pack_for(chunk).map(|pack| (pack, frame, chunk.pack_offset));
+        let on_device =
+            self.device.as_ref().zip(data).map(|(device, data)| (device, data, chunk.device_range().offset));
+        for (file, bytes, offset) in
+            in_pack.into_iter().chain(on_device).filter(|(_, bytes, _)| !bytes.is_empty())
+        {
+            file.write_all_at(bytes, offset)?;
+            if self.keep != Keep::Memory {
+                self.backlog.wrote(file, offset, bytes.len());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl PieceFiles for Staging {
+    fn write_buffered(&self, number: u32, piece: &Piece) -> Result<(), StoreError> {
+        // The piece was offered just before its record was added.
+        drop(self.appending.lock());
+        let Some(chunk) = self.pieces.lock().chunks.get(number as usize).copied() else { return Ok(()) };
+        let frame = piece.frame.as_deref().unwrap_or_default();
+        self.write(&chunk, frame, piece.data.as_deref()).map_err(StoreError::io(&self.directory))
+    }
+}

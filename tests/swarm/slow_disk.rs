@@ -1,0 +1,92 @@
+//! Readers and children do not wait for a disk. These disks take nothing at all until the reader has finished.
+
+use std::time::Duration;
+
+use d7y_peer::Role;
+use d7y_proto::local::GetFile;
+
+use crate::SOON;
+use crate::early::read;
+use crate::files::{wanted, with_origin};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, until};
+
+const BUFFER: u64 = 4 << 20;
+const BYTES: usize = 10 * BUFFER as usize + 7;
+const DISCARDED: &str = "d7y_peer_discarded_bytes_total";
+
+fn freeze(peer: &Peer) {
+    peer.running.write_buffer.freeze(Some(BUFFER));
+}
+
+fn thaw(peer: &Peer) {
+    peer.running.write_buffer.freeze(None);
+}
+
+/// Reads as a mount does: in order, while another request waits for the whole file.
+async fn assert_loads(node: &Peer, wanted: &GetFile, content: &[u8]) {
+    let mut reports = node.client.file_reports();
+    let (progress, _) = reports.next(wanted.clone(), Duration::ZERO, SOON).await.unwrap();
+    let wanted = GetFile { file: progress.file, ..wanted.clone() };
+    let whole = async {
+        loop {
+            let (_, whole) = reports.next(wanted.clone(), Duration::from_millis(200), SOON).await.unwrap();
+            assert!(whole.is_none(), "the file counts as whole although it is not written");
+        }
+    };
+    let load = async {
+        for (offset, part) in (0..).step_by(512 << 10).zip(content.chunks(512 << 10)) {
+            assert!(read(node, wanted.clone(), offset, part.len()).await == part, "at {offset}");
+            assert!(node.running.write_buffer.disk_state().buffered_bytes <= BUFFER);
+        }
+    };
+    tokio::select! {
+        () = load => {}
+        () = whole => {}
+    }
+    node.wait_for_metric(DISCARDED, (BYTES / 2) as f64).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_ten_times_its_buffer_and_refills_from_the_seed() {
+    let (cluster, _origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let (seed, wanted) = (cluster.start_with("seed", &[], with_origin(Role::Seed)).await, wanted(&file));
+    seed.file(&wanted).await.unwrap();
+    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    freeze(&node);
+    assert_loads(&node, &wanted, &content).await;
+    thaw(&node);
+    assert!(node.file(&wanted).await.unwrap() == content);
+    seed.assert_metric(FROM_ORIGIN, BYTES as f64).await;
+    node.assert_metric(FROM_ORIGIN, 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_file_passes_a_seed_and_a_node_for_one_more_copy() {
+    let (cluster, _origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let (seed, wanted) = (cluster.start_with("seed", &[], with_origin(Role::Seed)).await, wanted(&file));
+    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    [&seed, &node].into_iter().for_each(freeze);
+    assert_loads(&node, &wanted, &content).await;
+    seed.wait_for_metric(DISCARDED, (BYTES / 2) as f64).await;
+    [&seed, &node].into_iter().for_each(thaw);
+    assert!(node.file(&wanted).await.unwrap() == content);
+    assert!(seed.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
+    node.assert_metric(FROM_ORIGIN, 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_reads_a_layer_that_is_complete_only_once_it_is_written() {
+    let (cluster, _registry, layer, reference) = Cluster::new().with_layer(6, 4 << 20).await;
+    let seed = cluster.seed_of(&reference).await;
+    let node = cluster.start("node", Role::Node, &[&seed]).await;
+    node.running.write_buffer.freeze(Some(3 * BUFFER));
+    node.assert_reads(&reference, &layer).await;
+    let is_complete = async || {
+        let layers = node.client.status(SOON).await.unwrap().layers;
+        layers[0].chunks_present == layers[0].chunks
+    };
+    assert!(!is_complete().await);
+    thaw(&node);
+    until("the layer is complete", is_complete).await;
+    node.assert_reads(&reference, &layer).await;
+}
