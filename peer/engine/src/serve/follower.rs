@@ -148,6 +148,11 @@ impl<'a> Follower<'a> {
                 now.staging.as_ref().filter(|it| it.reference().is_verbatim() && !self.is_provided)
             {
                 self.cursor.get_or_insert_with(|| file.backlog().cursor(self.sent).into());
+                // With several nodes, one that falls behind would lack pieces that no peer has, and each would then turn to the origin.
+                let nodes = now.first_followers.lock().len() + usize::from(!self.sending_is_reading);
+                if now.reads_origin() && nodes > 1 {
+                    file.allow_discards(false);
+                }
             }
             // A piece that waited for credit here would keep signs of life and the index waiting, too.
             let has_room = self.send.has_room();
