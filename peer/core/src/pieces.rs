@@ -443,8 +443,7 @@ impl Pieces {
             }
             next = range.end;
         }
-        // With no node to trade with, consecutive pieces suit both disks best.
-        self.cursors.insert(parent, rarest.filter(|_| self.nodes.is_empty()).map_or(next, |piece| piece + 1));
+        self.cursors.insert(parent, next);
         rarest
     }
 
