@@ -25,10 +25,10 @@ pub async fn check(settings: &Settings) -> Option<Check> {
         &settings.peer_file,
         "d7y setup  # or raise the volume's throughput; for the chart, see docs/how-to/sizing.md",
     );
-    Some(judge(&status.disk?, faster_disk))
+    Some(to_check(&status.disk?, faster_disk))
 }
 
-fn judge(disk: &DiskStatus, mend: Mend) -> Check {
+fn to_check(disk: &DiskStatus, mend: Mend) -> Check {
     let time = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
     let mut effects = Vec::new();
     if disk.behind_ms >= NOTICEABLE_MS {
@@ -77,7 +77,7 @@ mod tests {
                 upload_wait_ms,
                 ..Default::default()
             };
-            let check = judge(&disk, Mend::sudo());
+            let check = to_check(&disk, Mend::sudo());
             assert!(check.state == state && check.detail.ends_with(expected), "{disk:?}: {check:?}");
         }
     }
