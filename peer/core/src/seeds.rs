@@ -40,6 +40,11 @@ impl Seeds {
         self.ranked(task, all, now).iter().take_while(|seed| **seed != me).count()
     }
 
+    /// True when this peer id belongs to one of the other seeds.
+    pub(crate) fn has(&self, id: &str) -> bool {
+        self.others.iter().any(|seed| seed.id.as_deref() == Some(id))
+    }
+
     /// True when each has said its id.
     pub fn are_known(&self) -> bool {
         self.others.iter().all(|seed| seed.id.is_some())

@@ -147,7 +147,9 @@ impl Core {
         if self.role == Role::Node && self.directory.is_held_by_somebody(id) {
             return refuse("the requested node has only a part of the layer or file");
         }
-        if self.cases.is_waiting(id, self.now) {
+        // A seed never leaves the origin to a node, because every node that it refuses would read a copy.
+        let is_equal = self.role == Role::Node || self.directory.seeds.has(asker);
+        if is_equal && self.cases.is_waiting(id, self.now) {
             // Both want it: one of the two goes.
             return if self.directory.yields_to(asker, id) {
                 refuse("the requested peer is waiting for the same missing data")

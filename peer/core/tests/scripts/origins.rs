@@ -100,6 +100,20 @@ fn a_seed_that_is_asked_and_knows_nobody_reads_at_once() {
     );
 }
 
+/// The names cover both results of the rendezvous between the seed and the node.
+#[test]
+fn a_seed_that_waits_for_the_same_pieces_reads_for_a_node_at_once() {
+    for node in 1..9 {
+        play(&format!(
+            "seed
+            0 ms me reads 5
+            1500 ms node-{node} asks for 3
+            by 1500 ms agrees
+            by 1510 ms reads the origin from 3 to 16"
+        ));
+    }
+}
+
 #[test]
 fn a_seed_that_is_asked_takes_from_parents_what_they_have_and_reads_the_rest() {
     play(
