@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(crate) const TRICKLE: Duration = Duration::from_secs(1);
 /// The longest that discarded pieces wait for the write buffer to drain before they are requested again.
 pub const REFILL_AFTER: Duration = Duration::from_secs(60);
+/// The files whose discarded pieces a peer requests at once. It is well below the reads that a seed allows for one origin.
+pub const REFILLS_AT_ONCE: usize = 2;
 /// The most times that one wait for a whole task requests its discarded pieces again. A program that keeps reading a file causes new rounds.
 pub const REFILL_ROUNDS: u32 = 64;
 /// The longest that a seed keeps requesting the pieces of a new file that it has discarded. Readers can still ask for them afterwards.

@@ -55,11 +55,13 @@ impl Downloader {
                 match self.read_again(&layer, pieces, &contact).await {
                     Err(failure) if contact.is_unreachable() => TaskEvent::OriginUnreachable(failure),
                     outcome => {
-                        // The core backs off after a read that leaves pieces missing. Buffered ones are not.
+                        // The core backs off after a read that leaves pieces missing. Buffered ones are not, and a piece that was
+                        // discarded during the read is no sign that another read would fail.
                         let (stock, backlog) = (stock(&layer, role), layer.backlog());
                         let is_here = |number| {
                             backlog.has_frame(number)
                                 || layer.has_data(number)
+                                || self.origin_reads.awaits_refill(&layer, number)
                                 || (self.config.seed && layer.shareable().get(number))
                         };
                         let is_whole = stock.is_whole

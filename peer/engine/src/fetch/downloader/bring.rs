@@ -108,11 +108,16 @@ impl Downloader {
     pub async fn make_whole(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
         let backlog = layer.backlog();
         for _ in 0..REFILL_ROUNDS {
-            if backlog.has_discarded() && !layer.readable().is_full() {
+            let is_refill = backlog.has_discarded() && !layer.readable().is_full();
+            if is_refill {
                 // The readers that have outrun the disk need the link first.
                 let _ = tokio::time::timeout(REFILL_AFTER, self.store.buffer().drained()).await;
             }
-            let brought = self.fetch_missing(layer, lane).await?;
+            let fetch = Box::pin(self.fetch_missing(layer, lane));
+            let brought = match is_refill && layer.reference().is_verbatim() {
+                true => self.refills.run(fetch, || layer.readable().count()).await?,
+                false => fetch.await?,
+            };
             if brought.uncached.is_empty() {
                 backlog.drained().await;
             }

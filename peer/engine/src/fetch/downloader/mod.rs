@@ -1,12 +1,13 @@
 //! [`Downloader`], the owner of the fetch loop and of the searches for chunks on this disk.
 //!
-//! `bring` and `reread` serve readers, and `missing` pods that wait for an image.
+//! `bring` and `reread` serve readers, and `missing` pods that wait for an image. `refills` queues the files with discarded pieces.
 //! `back_to_source` runs the core's errands for chunks that no peer has, and `requests` has the
 //! single requests to other peers that these need.
 
 mod back_to_source;
 pub mod bring;
 pub mod missing;
+mod refills;
 mod requests;
 mod reread;
 
@@ -49,6 +50,7 @@ pub struct Downloader {
     haves: Arc<Haves>,
     rechecker: Rechecker,
     dedup: Dedup,
+    refills: refills::RefillTurns,
 }
 
 impl Downloader {
@@ -92,6 +94,7 @@ impl Downloader {
             width: context.width.clone(),
             origin_reads: reads.clone(),
             decoding: Decoding::default(),
+            refills: refills::RefillTurns::default(),
             fetcher: fetcher.clone(),
             config,
             identity,
