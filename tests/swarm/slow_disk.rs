@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use d7y_peer::Role;
+use d7y_proto::file_from_wire;
 use d7y_proto::local::GetFile;
+use d7y_transfer::{Open, Opened};
+use futures_util::future::join_all;
 
 use crate::SOON;
 use crate::early::read;
@@ -72,6 +75,49 @@ async fn a_new_file_passes_a_seed_and_a_node_for_one_more_copy() {
     assert!(node.file(&wanted).await.unwrap() == content);
     assert!(seed.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
     node.assert_metric(FROM_ORIGIN, 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_file_passes_a_line_of_nodes_for_one_more_copy() {
+    let (cluster, _origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let (seed, wanted) = (cluster.start_with("seed", &[], with_origin(Role::Seed)).await, wanted(&file));
+    let seeds = [&seed];
+    let nodes = join_all(["one", "two", "three"].map(|name| cluster.start(name, Role::Node, &seeds))).await;
+    nodes.iter().chain(seeds).for_each(freeze);
+    // All are in the line before the first piece is discarded.
+    join_all(nodes.iter().map(|node| read(node, wanted.clone(), 0, 1))).await;
+    join_all(nodes.iter().map(|node| assert_loads(node, &wanted, &content))).await;
+    seed.wait_for_metric(DISCARDED, (BYTES / 2) as f64).await;
+    nodes.iter().chain(seeds).for_each(thaw);
+    for node in &nodes {
+        assert!(node.file(&wanted).await.unwrap() == content);
+        node.assert_metric(FROM_ORIGIN, 0.0).await;
+    }
+    assert!(seed.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_refuses_a_late_follower_whose_pieces_it_has_discarded() {
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let _hold = origin.withhold(30 << 20..(30 << 20) + 1);
+    let (seed, wanted) = (cluster.start_with("seed", &[], with_origin(Role::Seed)).await, wanted(&file));
+    let relay = cluster.start("relay", Role::Node, &[&seed]).await;
+    freeze(&relay);
+    for (offset, part) in (0..).step_by(512 << 10).zip(content[..16 << 20].chunks(512 << 10)) {
+        assert!(read(&relay, wanted.clone(), offset, part.len()).await == part, "at {offset}");
+    }
+    let (progress, _) = relay.client.get_file(wanted.clone(), Duration::ZERO, SOON).await.unwrap();
+    let file = file_from_wire(progress.file.unwrap()).unwrap();
+    let mut late = relay.opening("late", &Open::new(file)).await;
+    let refusal = async {
+        loop {
+            if let Opened::Failed { message, .. } = late.next(SOON).await.unwrap() {
+                return message;
+            }
+        }
+    };
+    let refusal = tokio::time::timeout(SOON, refusal).await.unwrap();
+    assert!(refusal.contains("discarded"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,8 +56,6 @@ pub struct Progress {
     pub head: Ahead,
     /// The line of followers that pass the task on to each other.
     pub relay: Arc<Mutex<Relay>>,
-    /// The addresses of the first two peers that have asked to follow a file.
-    pub first_followers: Arc<Mutex<HashSet<String>>>,
     /// Of a file: by whose word its first so many pieces are proven. All of them, for who follows far behind.
     pub seals: Arc<Mutex<BTreeMap<u32, Seal>>>,
     /// Nothing more is staged: the store has no room.

@@ -148,10 +148,9 @@ impl<'a> Follower<'a> {
                 now.staging.as_ref().filter(|it| it.reference().is_verbatim() && !self.is_provided)
             {
                 self.cursor.get_or_insert_with(|| file.backlog().cursor(self.sent).into());
-                // With several nodes, one that falls behind would lack pieces that no peer has, and each would then turn to the origin.
-                let nodes = now.first_followers.lock().len() + usize::from(!self.sending_is_reading);
-                if now.reads_origin() && nodes > 1 {
-                    file.allow_discards(false);
+                // The peer that reads the origin may still have the piece. If it has not, the follower waits there for the index.
+                if !now.reads_origin() && file.backlog().place(self.sent) == Place::Nowhere {
+                    return unavailable("this peer has discarded the next piece, because its disk is slow");
                 }
             }
             // A piece that waited for credit here would keep signs of life and the index waiting, too.

@@ -50,12 +50,7 @@ pub(super) async fn join(
     progress: &watch::Receiver<Progress>,
     send: &Feeder,
 ) -> LinePlace {
-    let Progress { relay, first_followers, .. } = progress.borrow().clone();
-    if let (Some(address), mut followers) = (&open.relay, first_followers.lock())
-        && followers.len() < 2
-    {
-        followers.insert(address.clone());
-    }
+    let relay = progress.borrow().relay.clone();
     if let Some(zone) = &open.zone {
         let mut progress = progress.clone();
         // This request may have begun the opening. Until it has a source, this peer knows neither its zone nor whether it reads the origin.

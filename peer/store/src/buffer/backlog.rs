@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::ReentrantMutexGuard;
+use tokio::time::timeout;
 
-use super::pieces::{Key, Piece, PieceFiles, Place, Task, WriteTarget};
+use super::pieces::{Key, Piece, PieceFiles, Place, TRICKLE, Task, WriteTarget};
 use super::state::{BufferState, WriteBuffer};
 use super::writeback::DirtyRange;
 use crate::room::Kept;
@@ -120,7 +121,9 @@ impl Backlog {
 
     /// Waits until [`Self::has_room`].
     pub async fn room(&self) {
-        self.buffer.wait_until(|state| self.has_room_in(state)).await;
+        while !self.has_room() {
+            let _ = timeout(TRICKLE / 4, self.buffer.wait_until(|state| self.has_room_in(state))).await;
+        }
     }
 
     /// Waits until each buffered piece of the task is written or discarded.
@@ -153,7 +156,9 @@ impl Backlog {
         let piece = piece();
         self.offered.fetch_add(1, Ordering::AcqRel);
         self.change(|state, key| {
-            let is_committed = state.pieces.add_task(key, &self.target).is_committed();
+            let task = state.pieces.add_task(key, &self.target);
+            task.offered_at = Some(Instant::now());
+            let is_committed = task.is_committed();
             match phase {
                 // A piece that is staged after the commit was not compared with the index.
                 TaskPhase::Staged if is_committed => return false,

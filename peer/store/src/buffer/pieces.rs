@@ -18,6 +18,11 @@ use crate::room::Kept;
 
 /// A task counts as being read for this long after a read of a buffered piece.
 const READ_LASTS: Duration = Duration::from_secs(5);
+/// A download without room still takes a piece this often. Its origin, its parent and its followers would otherwise time out.
+pub(super) const TRICKLE: Duration = Duration::from_secs(1);
+/// This part of the buffer keeps the pieces that were read last. A piece counts as read from its first byte on, and the kernel reads the
+/// rest in further requests.
+const PART_OF_LAST_READ: u64 = 8;
 const OVERFLOW_LASTS: Duration = Duration::from_secs(2);
 const POOLED_FROM_BYTES: usize = 256 << 10;
 
@@ -77,6 +82,8 @@ pub(super) struct Task {
     /// The next piece of each reader that takes the staged pieces in order.
     cursors: HashMap<u64, u32>,
     read_at: Option<Instant>,
+    /// When the last piece arrived, whether or not the buffer had room for it.
+    pub offered_at: Option<Instant>,
     /// The layer's share of the store's limit. A staging area counts its pieces itself.
     kept: Option<Arc<Kept>>,
     target: Arc<WriteTarget>,
@@ -212,15 +219,19 @@ impl BufferedPieces {
         let own_bytes = match task.waiting_readers {
             0 if is_read => limit / 8,
             0 => 0,
-            _ => limit / 2,
+            _ => limit / 4,
         };
-        self.held_bytes < limit / 2 || task.held_bytes < own_bytes
+        self.held_bytes < limit / 2
+            || task.held_bytes < own_bytes
+            || task.offered_at.is_none_or(|at| now - at >= TRICKLE)
     }
 
     /// Discards expendable pieces until `bytes` more fit. False if they do not.
     pub fn make_room(&mut self, bytes: u64, limit: u64) -> bool {
         while self.bytes + bytes > limit {
-            let Some((_, &(key, number))) = self.expendable.first_key_value() else { return false };
+            let has_spare = self.bytes - self.held_bytes > limit / PART_OF_LAST_READ;
+            let oldest = self.expendable.first_key_value().filter(|_| has_spare);
+            let Some((_, &(key, number))) = oldest else { return false };
             self.discard(key, number);
         }
         true
@@ -373,6 +384,38 @@ impl BufferedPieces {
                 }
                 _ => {}
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u64 = 16;
+
+    /// A buffer that is full of one task's unread pieces, of one byte each.
+    fn full(now: Instant) -> BufferedPieces {
+        let mut pieces = BufferedPieces::default();
+        pieces.add_task(1, &Arc::default()).offered_at = Some(now);
+        for number in 0..LIMIT as u32 {
+            pieces.insert(1, number, Piece::copy_of(None, Some(&[7])), true);
+        }
+        pieces
+    }
+
+    #[test]
+    fn a_download_without_room_trickles() {
+        let now = Instant::now();
+        assert_eq!([now, now + TRICKLE].map(|at| full(now).has_room(1, LIMIT, at)), [false, true]);
+    }
+
+    #[test]
+    fn the_pieces_that_were_read_last_are_not_discarded() {
+        for (read, expected) in [(1, false), (2, false), (3, true)] {
+            let mut pieces = full(Instant::now());
+            pieces.note_read(1, 0..read, Instant::now());
+            assert_eq!(pieces.make_room(1, LIMIT), expected, "{read} pieces were read");
         }
     }
 }

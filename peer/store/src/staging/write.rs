@@ -39,8 +39,9 @@ impl Staging {
         self.append(chunk, |number| {
             let is_borrowed = self.unwritten.lock().contains_key(&number);
             let data = self.device_for(&chunk).filter(|_| !is_borrowed).map(|_| data);
-            let (piece, may_discard) =
-                (|| Piece::copy_of(Some(frame), data), self.may_discard.load(Ordering::Relaxed));
+            // Loaders read a file's header again, and ranges of the origin are compared with it.
+            let may_discard = number > 0 && self.may_discard.load(Ordering::Relaxed);
+            let piece = || Piece::copy_of(Some(frame), data);
             if !is_borrowed
                 && self.may_buffer(&chunk)
                 && self.backlog.offer(number, piece, may_discard, TaskPhase::Staged)

@@ -71,6 +71,7 @@ fn only_chunks_that_were_read_and_that_a_peer_has_are_discarded() {
 }
 
 /// Any order of appends, reads, cuts and a follower's steps leaves each piece right or absent, and never takes one from the follower.
+/// The first piece always stays.
 #[test]
 fn staged_pieces_are_right_or_absent_in_any_history() {
     for seed in 1..200u64 {
@@ -98,7 +99,9 @@ fn staged_pieces_are_right_or_absent_in_any_history() {
             cursor.move_to(next);
             for (number, (_, location)) in (0..).map_while(|number| Some((number, staging.chunk(number)?))) {
                 match location.place {
-                    Place::Nowhere => assert!(number < next && read.contains(&number), "seed {seed}"),
+                    Place::Nowhere => {
+                        assert!((1..next).contains(&number) && read.contains(&number), "seed {seed}")
+                    }
                     _ => assert_eq!(frame_of(&location), task.pieces[number as usize].frame, "seed {seed}"),
                 }
             }
