@@ -54,7 +54,7 @@ impl Form {
         let open = |name: &str| {
             let path = directory.join(name);
             let file = OpenOptions::new().read(true).write(true).open(&path);
-            file.map_err(StoreError::io(path))
+            file.map(without_atime).map_err(StoreError::io(path))
         };
         let bits_name = bits_of(name);
         let bits = Bitmap::load(open(&bits_name)?, chunks.len() as u32);
@@ -154,4 +154,10 @@ pub(crate) fn clone_range(from: (&File, u64), to: (&File, u64), bytes: u64) -> i
         }
     }
     Ok(())
+}
+
+/// Each read after a write would update the access time, which waits for the journal of a busy disk. Only the file's owner may turn that off.
+pub(crate) fn without_atime(file: File) -> File {
+    let _ = rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NOATIME);
+    file
 }

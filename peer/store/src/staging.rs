@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::buffer::{Backlog, Place, WriteBuffer};
 use crate::error::StoreError;
-use crate::form::{DEVICE, PACK, memory_file};
+use crate::form::{DEVICE, PACK, memory_file, without_atime};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::Shortage;
 use crate::segment::SMALL_FILE_BYTES;
@@ -46,6 +46,8 @@ pub struct Staging {
     appending: Mutex<()>,
     /// Of a file.
     proven: Option<File>,
+    /// The number of records in that file. It is locked before `pieces`, and held during a write.
+    recorded: Mutex<usize>,
     /// False of what an earlier process has left, until it has been looked at.
     is_sound: Mutex<bool>,
     bytes: AtomicU64,
@@ -135,6 +137,7 @@ impl Staging {
             pack: None,
             pieces: Mutex::default(),
             proven: None,
+            recorded: Mutex::default(),
             is_sound: Mutex::new(true),
             bytes: AtomicU64::new(0),
             total_bytes: area.total_bytes,
@@ -158,7 +161,7 @@ impl Staging {
         let create = |name: &str| {
             let path = directory.join(name);
             let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
-            file.map_err(StoreError::io(path))
+            file.map(without_atime).map_err(StoreError::io(path))
         };
         let device = if keep == Keep::Frames { None } else { Some(Arc::new(create(DEVICE)?)) };
         let pack = if keep == Keep::Device { None } else { Some(Arc::new(create(PACK)?)) };
@@ -192,7 +195,7 @@ impl Staging {
             let Some(chunk) = chunk else { break };
             chunks.push(chunk);
         }
-        let device = open(DEVICE)?;
+        let device = without_atime(open(DEVICE)?);
         let there = device.metadata()?.len();
         chunks.truncate(chunks.partition_point(|chunk| chunk.device_range().end() <= there));
         // Nothing is written for a piece of zeros: bytes left behind these could lie where one belongs, and records could vouch for them.
@@ -203,6 +206,7 @@ impl Staging {
         let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks, ..Pieces::default() });
         let mut staging = Self::without_files(directory.to_owned(), reference, Keep::Device, area);
         (staging.device, staging.proven) = (Some(Arc::new(device)), Some(proven));
+        staging.recorded = Mutex::new(pieces.lock().proven);
         (staging.pieces, staging.is_sound) = (pieces, Mutex::new(false));
         staging.count(bytes);
         Ok(Some(staging))
@@ -262,15 +266,25 @@ impl Staging {
 
     /// The first so many pieces are what the origin has.
     pub fn prove(&self, count: u32) -> Result<(), StoreError> {
-        let Some(proven) = &self.proven else { return Ok(()) };
-        let mut pieces = self.pieces.lock();
-        let (from, to) = (pieces.proven, pieces.chunks.len().min(count as usize));
-        if from < to {
-            let records: Vec<u8> = pieces.chunks[from..to].iter().flat_map(Chunk::encode).collect();
-            let written = proven.write_all_at(&records, (from * CHUNK_RECORD_BYTES) as u64);
-            written.map_err(StoreError::io(self.directory.join(PROVEN)))?;
-            pieces.proven = to;
+        if self.proven.is_some() {
+            let mut pieces = self.pieces.lock();
+            pieces.proven = pieces.proven.max(pieces.chunks.len().min(count as usize));
         }
+        // Even a short write can wait for a busy disk's journal. The write buffer records these pieces when it writes the next one.
+        if self.backlog.is_empty() { self.record_proven() } else { Ok(()) }
+    }
+
+    /// Writes the records of the proven pieces, from which a restarted peer resumes.
+    fn record_proven(&self) -> Result<(), StoreError> {
+        let Some(proven) = &self.proven else { return Ok(()) };
+        let mut recorded = self.recorded.lock();
+        let records: Vec<u8> = {
+            let pieces = self.pieces.lock();
+            pieces.chunks.iter().take(pieces.proven).skip(*recorded).flat_map(Chunk::encode).collect()
+        };
+        let written = proven.write_all_at(&records, (*recorded * CHUNK_RECORD_BYTES) as u64);
+        written.map_err(StoreError::io(self.directory.join(PROVEN)))?;
+        *recorded += records.len() / CHUNK_RECORD_BYTES;
         Ok(())
     }
 
@@ -305,7 +319,7 @@ impl Staging {
     /// Forgets all pieces from this one on.
     pub fn truncate(&self, count: u32) -> Result<(), StoreError> {
         let (count, _paused, _appending) = (count as usize, self.backlog.pause(), self.appending.lock());
-        let mut pieces = self.pieces.lock();
+        let (mut recorded, mut pieces) = (self.recorded.lock(), self.pieces.lock());
         let Some(gone) = pieces.chunks.get(count..).filter(|gone| !gone.is_empty()) else { return Ok(()) };
         self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
         self.has_lost_pieces.fetch_or(pieces.proven > count + 1, Ordering::Relaxed);
@@ -314,10 +328,11 @@ impl Staging {
         pieces.chunks.truncate(count);
         self.unwritten.lock().split_off(&(count as u32));
         pieces.hashed.reset();
-        if let Some(proven) = self.proven.as_ref().filter(|_| pieces.proven > count) {
+        pieces.proven = pieces.proven.min(count);
+        if let Some(proven) = self.proven.as_ref().filter(|_| *recorded > count) {
             let kept = proven.set_len((count * CHUNK_RECORD_BYTES) as u64);
             kept.map_err(StoreError::io(self.directory.join(PROVEN)))?;
-            pieces.proven = count;
+            *recorded = count;
         }
         Ok(())
     }

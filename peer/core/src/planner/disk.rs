@@ -26,9 +26,10 @@ impl Planner {
         lane: Lane,
         now: Moment,
     ) -> Vec<TaskNumber> {
-        let Some(DiskBacklog { ahead_bytes, .. }) = self.disk else { return tasks.to_vec() };
+        let Some(DiskBacklog { ahead_bytes, is_full }) = self.disk else { return tasks.to_vec() };
         let readers: usize = self.tasks.iter().map(|task| task.streams.readers()).sum();
-        let trickles = now >= self.trickle_at[lane as usize];
+        // A window at each of many parents can be more than the disk takes.
+        let trickles = !is_full && now >= self.trickle_at[lane as usize];
         if trickles {
             self.trickle_at[lane as usize] = now + TRICKLE;
         }

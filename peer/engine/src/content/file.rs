@@ -33,6 +33,8 @@ const USUAL_BYTES: u64 = 256 << 10;
 /// This part of the pieces that are there comes between two seals. Programs on other nodes are so far behind, and who follows loses no more
 /// when this peer ends.
 const SEAL_PART: u32 = 64;
+/// The most pieces between two signatures. A follower holds them in its write buffer before a program may read them.
+const MOST_UNSIGNED: u32 = 8;
 /// The further URLs that one read tries. After them the callers hear of the refusal, and start another read.
 const MAX_RENEWALS: usize = 64;
 
@@ -248,8 +250,9 @@ impl OriginReads {
             reports.staged(count);
             // Signs now and then what is there, for followers.
             let mut sealed = sealed.lock();
-            if sealed.is_none_or(|(last, at)| at.elapsed() >= SEAL_AFTER || count >= last + count / SEAL_PART)
-            {
+            if sealed.is_none_or(|(last, at)| {
+                at.elapsed() >= SEAL_AFTER || count >= last + MOST_UNSIGNED.min(count / SEAL_PART)
+            }) {
                 let task = staging.reference().task();
                 reports.sealed(count, trust.seal_pieces(task, &staging.hash_of_records(count)));
                 *sealed = Some((count, Instant::now()));
@@ -280,6 +283,9 @@ impl OriginReads {
         let length = pieces.piece_bytes.unwrap_or_else(|| piece_bytes(&file.version)) as usize;
         let mut is_staged = pieces.count() < pieces.staging.len();
         loop {
+            if !pieces.staging.may_run_ahead(pieces.bytes) {
+                writes.flush().map_err(kept_not)?;
+            }
             wait_for_room(pieces.staging.backlog());
             let mut buffer = Buffer::new(length);
             let filled = fill(&mut body, &mut buffer).map_err(|error| match body.failure.take() {

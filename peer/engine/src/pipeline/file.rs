@@ -58,7 +58,7 @@ impl FilePieces {
     }
 
     /// Blocks until all pieces are written.
-    pub fn flush(mut self) -> Result<(), StoreError> {
+    pub fn flush(&mut self) -> Result<(), StoreError> {
         self.steps.block_until(|_| false)
     }
 }

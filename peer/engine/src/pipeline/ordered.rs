@@ -53,6 +53,11 @@ impl<T: Send + 'static, E: Send + 'static> Ordered<T, E> {
         unfinished == 0 || (unfinished < MAX_STEPS && self.workers.has_room())
     }
 
+    /// True when the results of all steps were taken.
+    pub fn is_empty(&self) -> bool {
+        self.submitted == self.finished
+    }
+
     /// Runs `prepare` on a worker, and then the function that it returns. `bytes` count against the budget until then.
     pub fn submit<C>(&mut self, bytes: usize, prepare: impl FnOnce() -> C + Send + 'static)
     where

@@ -96,7 +96,12 @@ impl Staged {
     /// Waits for `receive`, or for an earlier piece to be written. `receive` is not polled while the byte budget is used up, or
     /// the write buffer has no room for a file.
     pub async fn beside<T>(&mut self, receive: impl Future<Output = T>) -> Result<Step<T>, Refusal> {
-        let (has_room, staging) = (self.steps.has_room(), &self.staging);
+        let (staging, received_bytes) =
+            (&self.staging, self.previous.map_or(0, |last| last.device_range().end()));
+        let has_room = self.steps.has_room()
+            && (self.steps.is_empty()
+                || !staging.reference().is_verbatim()
+                || staging.may_run_ahead(received_bytes));
         let receive = async {
             if staging.reference().is_verbatim() {
                 staging.backlog().room().await;

@@ -93,6 +93,11 @@ impl Backlog {
         matches!(self.place(number), Place::Memory(_))
     }
 
+    /// True while no piece of the task waits in memory.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.look(|task| Some(task.is_empty())).unwrap_or(true)
+    }
+
     /// Grows with each piece that arrives while the disk is behind.
     pub fn arrivals(&self) -> u32 {
         self.offered.load(Ordering::Acquire)
@@ -116,13 +121,18 @@ impl Backlog {
 
     /// Whether a download in order may take another piece now.
     pub fn has_room(&self) -> bool {
-        !self.has_buffered() || self.buffer.read(|state| self.has_room_in(state))
+        self.has_room_after(0)
+    }
+
+    /// The same while this many bytes of earlier pieces are still being verified.
+    pub(crate) fn has_room_after(&self, coming_bytes: u64) -> bool {
+        !self.has_buffered() || self.buffer.read(|state| self.has_room_in(state, coming_bytes))
     }
 
     /// Waits until [`Self::has_room`].
     pub async fn room(&self) {
         while !self.has_room() {
-            let _ = timeout(TRICKLE / 4, self.buffer.wait_until(|state| self.has_room_in(state))).await;
+            let _ = timeout(TRICKLE / 4, self.buffer.wait_until(|state| self.has_room_in(state, 0))).await;
         }
     }
 
@@ -228,8 +238,8 @@ impl Backlog {
         self.arrivals() > 0
     }
 
-    fn has_room_in(&self, state: &BufferState) -> bool {
-        state.pieces.has_room(self.key, state.limit_bytes, Instant::now())
+    fn has_room_in(&self, state: &BufferState, coming_bytes: u64) -> bool {
+        state.pieces.has_room(self.key, coming_bytes, state.limit_bytes, Instant::now())
     }
 
     fn look<T>(&self, look: impl FnOnce(&Task) -> Option<T>) -> Option<T> {

@@ -211,19 +211,23 @@ impl BufferedPieces {
         self.tasks.remove(&key);
     }
 
-    /// Whether a download in order may take another piece. Downloads that no program reads yet share half of the buffer, and so leave
-    /// room for those that one waits for.
-    pub fn has_room(&self, key: Key, limit: u64, now: Instant) -> bool {
-        let Some(task) = self.tasks.get(&key).filter(|task| task.held_bytes > 0) else { return true };
-        let is_read = task.read_at.is_some_and(|at| now - at < READ_LASTS);
+    /// Whether a download in order may take another piece, while `coming_bytes` of it are still being verified.
+    ///
+    /// All downloads share half of the buffer, or a quarter while readers outrun the disk. Beyond that, one that is being read may hold
+    /// a part of what is still free. So no number of stalled downloads fills the buffer.
+    pub fn has_room(&self, key: Key, coming_bytes: u64, limit: u64, now: Instant) -> bool {
+        let Some(task) = self.tasks.get(&key) else { return true };
+        let shared_bytes = if self.is_overflowing() { limit / 4 } else { limit / 2 };
+        let free_bytes = (limit - limit / PART_OF_LAST_READ).saturating_sub(self.held_bytes);
         let own_bytes = match task.waiting_readers {
-            0 if is_read => limit / 8,
-            0 => 0,
-            _ => limit / 4,
+            0 if task.read_at.is_some_and(|at| now - at < READ_LASTS) => free_bytes / 2,
+            0 => free_bytes.min(1),
+            _ => free_bytes,
         };
-        self.held_bytes < limit / 2
-            || task.held_bytes < own_bytes
-            || task.offered_at.is_none_or(|at| now - at >= TRICKLE)
+        self.bytes == 0
+            || self.held_bytes + coming_bytes <= shared_bytes
+            || task.held_bytes + coming_bytes < own_bytes
+            || (coming_bytes == 0 && task.offered_at.is_none_or(|at| now - at >= TRICKLE))
     }
 
     /// Discards expendable pieces until `bytes` more fit. False if they do not.
@@ -280,13 +284,26 @@ impl BufferedPieces {
 
     /// The next piece to write. Held pieces come first, because downloads wait for their room.
     ///
+    /// While readers outrun the disk, up to `ahead_bytes` of new files that they have not reached stay in memory. A reader would otherwise
+    /// have to get those from the busy disk, if the kernel has freed their pages.
+    ///
     /// Of the tasks that were saved since `saving_since`, only pieces are written that were read and cannot be discarded.
-    pub fn next_to_write(&mut self, saving_since: Option<Instant>) -> Option<(Key, u32, Arc<WriteTarget>)> {
+    pub fn next_to_write(
+        &mut self,
+        saving_since: Option<Instant>,
+        ahead_bytes: u64,
+    ) -> Option<(Key, u32, Arc<WriteTarget>)> {
+        let keeps_unread = self.is_overflowing() && self.held_bytes < ahead_bytes;
         let mut turns =
             self.waiting.range(self.last_written + 1..).chain(self.waiting.range(..=self.last_written));
         let next = turns.find_map(|key| {
             let task = &self.tasks[key];
-            let number = *task.held.first().or(task.entries.keys().next())?;
+            let (first, entry) = task.entries.first_key_value()?;
+            let number = match keeps_unread && !task.is_committed() {
+                true if entry.rank.is_some() || !entry.may_discard || task.waiting_readers > 0 => *first,
+                true => return None,
+                false => *task.held.first().unwrap_or(first),
+            };
             let is_saved = saving_since.is_some() && task.saved_at >= saving_since;
             let is_stuck =
                 task.entries.get(&number).is_some_and(|entry| entry.is_read && entry.rank.is_none());
@@ -389,33 +406,4 @@ impl BufferedPieces {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LIMIT: u64 = 16;
-
-    /// A buffer that is full of one task's unread pieces, of one byte each.
-    fn full(now: Instant) -> BufferedPieces {
-        let mut pieces = BufferedPieces::default();
-        pieces.add_task(1, &Arc::default()).offered_at = Some(now);
-        for number in 0..LIMIT as u32 {
-            pieces.insert(1, number, Piece::copy_of(None, Some(&[7])), true);
-        }
-        pieces
-    }
-
-    #[test]
-    fn a_download_without_room_trickles() {
-        let now = Instant::now();
-        assert_eq!([now, now + TRICKLE].map(|at| full(now).has_room(1, LIMIT, at)), [false, true]);
-    }
-
-    #[test]
-    fn the_pieces_that_were_read_last_are_not_discarded() {
-        for (read, expected) in [(1, false), (2, false), (3, true)] {
-            let mut pieces = full(Instant::now());
-            pieces.note_read(1, 0..read, Instant::now());
-            assert_eq!(pieces.make_room(1, LIMIT), expected, "{read} pieces were read");
-        }
-    }
-}
+mod tests;

@@ -267,10 +267,11 @@ impl BufferState {
     fn next_to_write(&mut self, is_first: bool) -> Option<(Key, u32, Arc<WriteTarget>)> {
         // When memory has become short, the page cache is the better place: the kernel can free it.
         if self.pieces.bytes() > self.limit_bytes {
-            return self.pieces.next_to_write(None);
+            return self.pieces.next_to_write(None, 0);
         }
         let has_room = self.writeback.has_room(self.most_dirty_bytes(), Instant::now());
-        let saving_since = self.saving_since();
-        (!self.is_frozen && (has_room || is_first)).then(|| self.pieces.next_to_write(saving_since))?
+        let (saving_since, ahead_bytes) = (self.saving_since(), self.limit_bytes / 2);
+        (!self.is_frozen && (has_room || is_first))
+            .then(|| self.pieces.next_to_write(saving_since, ahead_bytes))?
     }
 }

@@ -22,6 +22,8 @@ const DIRTY_BYTES: Range<u64> = 4 << 20..256 << 20;
 /// The next one is then smaller, so the store yields to them.
 const STEP_TIME: Duration = Duration::from_millis(50);
 const STEP_BYTES: Range<u64> = 2 << 20..32 << 20;
+/// The size of a step on a disk that other writers keep so busy that a usual one would be overdue.
+const LEAST_STEP_BYTES: u64 = 256 << 10;
 /// A step that takes this long shows that the disk has become slower, before its end corrects the rate.
 const OVERDUE: Duration = Duration::from_millis(400);
 /// The rate is an average over about this much of the disk's busy time.
@@ -118,7 +120,8 @@ impl Writeback {
     }
 
     fn step_bytes(&self) -> u64 {
-        self.bytes_in(STEP_TIME).clamp(STEP_BYTES.start, STEP_BYTES.end)
+        let usual = self.bytes_in(STEP_TIME).clamp(STEP_BYTES.start, STEP_BYTES.end);
+        usual.min(self.bytes_in(OVERDUE / 2).max(LEAST_STEP_BYTES))
     }
 
     fn bytes_in(&self, time: Duration) -> u64 {
@@ -212,6 +215,13 @@ mod tests {
                 "a step of {step} bytes at {rate}"
             );
         }
+    }
+
+    #[test]
+    fn steps_shrink_on_a_busy_disk_and_grow_again() {
+        let (mut writeback, mut now) = (Writeback::default(), Instant::now());
+        let steps = [1e6, 12.5e6].map(|rate| saturate(&mut writeback, &mut now, rate).1);
+        assert_eq!(steps, [LEAST_STEP_BYTES, STEP_BYTES.start]);
     }
 
     #[test]

@@ -51,6 +51,8 @@ impl Staging {
         if self.proven.is_some() {
             self.remove(PROVEN).map_err(path())?;
         }
+        // ext4 sends a file that was overwritten to the disk when it is closed, which waits if the disk is busy.
+        self.remove(REFERENCE).map_err(path())?;
         fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
         fs::write(self.directory.join("boot"), boot).map_err(path())?;
         fs::write(self.directory.join("index"), sealed).map_err(path())?;

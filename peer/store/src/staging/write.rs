@@ -24,6 +24,13 @@ impl Staging {
             .store(are_allowed && is_first_attempt && self.reference.has_origin(), Ordering::Relaxed);
     }
 
+    /// Whether a download that has received a file up to this byte may take another piece. True once all those bytes are staged, when the
+    /// download waits for [`Backlog::room`] instead.
+    pub fn may_run_ahead(&self, received_bytes: u64) -> bool {
+        let staged_bytes = self.pieces.lock().chunks.last().map_or(0, |last| last.device_range().end());
+        received_bytes <= staged_bytes || self.backlog.has_room_after(received_bytes - staged_bytes)
+    }
+
     /// True unless a staged piece is borrowed, skipped, buffered or discarded.
     pub fn is_written(&self, number: u32) -> bool {
         !self.unwritten.lock().contains_key(&number) && self.backlog.place(number) == Place::File
@@ -83,6 +90,7 @@ impl PieceFiles for Staging {
         drop(self.appending.lock());
         let Some(chunk) = self.pieces.lock().chunks.get(number as usize).copied() else { return Ok(()) };
         let frame = piece.frame.as_deref().unwrap_or_default();
-        self.write(&chunk, frame, piece.data.as_deref()).map_err(StoreError::io(&self.directory))
+        self.write(&chunk, frame, piece.data.as_deref()).map_err(StoreError::io(&self.directory))?;
+        self.record_proven()
     }
 }
