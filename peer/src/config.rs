@@ -23,11 +23,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use d7y_chassis::config::{ApplicationConfig, ByteSize, Fault, HumanDuration, Origins, Secret, Validate};
-use d7y_chassis::daemon::DaemonConfig;
+use d7y_chassis::TracingConfig;
+use d7y_chassis::config::{ApplicationConfig, ByteSize, Fault, HumanDuration, Secret, Validate};
 use d7y_chassis::shutdown::ShutdownConfig;
 use d7y_chassis::telemetry::LogConfig;
-use d7y_chassis::{Preflight, TracingConfig};
 use d7y_identity::ClusterConfig;
 use d7y_image::{IndexSigner, TrustedKeys};
 use d7y_manager_client::ManagerConfig;
@@ -330,44 +329,6 @@ impl Default for FetchConfig {
             zstd_level: 3,
             layer_connections: None,
         }
-    }
-}
-
-impl DaemonConfig for Config {
-    fn log(&self) -> &LogConfig {
-        &self.log
-    }
-
-    fn shutdown(&self) -> &ShutdownConfig {
-        &self.shutdown
-    }
-
-    fn reloadable() -> Vec<&'static str> {
-        vec![
-            "log.level",
-            "rates.backToSource",
-            "rates.download",
-            "rates.taskUpload",
-            "rates.upload",
-            "store.limit",
-            "store.scrub.rate",
-            "store.scrub.interval",
-            "shedding.delay",
-            "applications",
-            "proxy.block",
-        ]
-    }
-
-    fn kept_settings(&self) -> Option<PathBuf> {
-        self.manager.is_set().then(|| self.discovered_file())
-    }
-
-    fn note_origins(&mut self, origins: &Origins) {
-        self.cluster.note_origins(origins);
-    }
-
-    fn preflight(&self, checks: &mut Preflight<'_>) {
-        crate::start::preflight(self, checks);
     }
 }
 

@@ -1,10 +1,4 @@
 use d7y_chassis::daemon::{Daemon, DaemonName, Shorthand};
-use d7y_chassis::metrics::{Described, registry};
-use d7y_chassis::spans::SpanCounts;
-use d7y_identity::Identity;
-use d7y_peer_engine::metrics::Metrics;
-
-use crate::cluster::gossip::metrics::GossipMetrics;
 
 /// The daemon as its command line, logs and metrics name it.
 pub const DAEMON: Daemon = Daemon {
@@ -19,13 +13,3 @@ pub const DAEMON: Daemon = Daemon {
     }],
     actions: &[],
 };
-
-/// All metrics of the daemon.
-pub fn described_metrics() -> Vec<Described> {
-    let mut registry = registry(DAEMON.name, DAEMON.version);
-    Metrics::register(&mut registry);
-    GossipMetrics::register(&mut registry);
-    SpanCounts::register(&mut registry);
-    Identity::unencrypted("").register(&mut registry);
-    registry.described().to_vec()
-}

@@ -23,10 +23,11 @@ mod program;
 mod reloadable;
 mod services;
 mod start;
+mod supervisor;
 
 pub use cluster::report::{doctor_file, snapshotter_marker};
 pub use config::{Config, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role};
-pub use daemon::{DAEMON, described_metrics};
+pub use daemon::DAEMON;
 pub use front::status;
-pub use program::main;
+pub use program::{described_metrics, main};
 pub use start::{Running, start};

@@ -1,4 +1,3 @@
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +7,7 @@ use d7y_chassis::listen;
 use d7y_chassis::metrics::{self, Health};
 use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
-use d7y_chassis::tasks::{OnEnd, Starting, Tasks};
+use d7y_chassis::tasks::{Starting, Tasks};
 use d7y_chassis::{Preflight, Reloads};
 use d7y_fuse::inherited;
 use d7y_identity::Identity;
@@ -36,6 +35,7 @@ use crate::front::users::{self, UserService};
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
 use crate::services::Services;
+use crate::supervisor::{run, supervise};
 use d7y_peer_engine::access::logins::Logins;
 use d7y_peer_engine::cluster::seeds::SeedBook;
 use d7y_peer_engine::failure::chain;
@@ -320,29 +320,6 @@ fn serve_socket(tasks: &Tasks, listener: UnixListener, service: impl d7y_peer_cl
     };
     let serving = d7y_peer_client::serve(listener, Arc::new(service), stop);
     run(tasks, "local server", serving);
-}
-
-/// Runs work that ends when a stop begins: from then on this peer is no longer anybody's parent or seed.
-pub fn supervise_until_closing(
-    tasks: &Tasks,
-    name: &'static str,
-    work: impl Future<Output = ()> + Send + 'static,
-) {
-    let closing = tasks.shutdown().closing();
-    run(tasks, name, async move { closing.run_until_cancelled(work).await.unwrap_or_default() });
-}
-
-pub fn supervise(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-    let stopping = tasks.shutdown().stopping();
-    run(tasks, name, async move { stopping.run_until_cancelled(work).await.unwrap_or_default() });
-}
-
-/// Runs work that ends by itself once it is told to stop.
-fn run(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-    tasks.spawn(name, OnEnd::Fatal, async move {
-        work.await;
-        Ok::<_, Infallible>(())
-    });
 }
 
 /// The identity that this peer presents to others.

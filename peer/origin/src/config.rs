@@ -2,15 +2,11 @@ use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::proxy::Proxy;
-use crate::registry::registry_faults;
-use crate::tls::CaFileError;
 
 /// Where layers come from and how patiently they are asked for. All keys are optional: without any of them d7y pulls
 /// like `docker` does, with the credentials of the user that it runs as.
@@ -212,6 +208,16 @@ pub enum ConfigFault {
     Tls(#[source] rustls::Error),
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum CaFileError {
+    #[error("{path} cannot be read; check its name and mode")]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{0} is larger than 4 MiB; name a PEM file of certificates")]
+    TooLarge(PathBuf),
+    #[error("{0} holds no usable certificate in PEM form")]
+    NoCertificate(PathBuf),
+}
+
 impl ConfigFault {
     /// The key at fault, below the one that holds the [`OriginConfig`].
     pub fn key(&self) -> &'static str {
@@ -265,44 +271,6 @@ impl OriginConfig {
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &String> {
         self.registries.iter().flat_map(|entry| std::iter::once(&entry.host).chain(&entry.mirrors))
     }
-
-    /// The faults of this configuration, including those of the files that it names.
-    pub fn faults(&self) -> Vec<ConfigFault> {
-        let mut faults: Vec<_> = self.timeouts.faults().collect();
-        faults.extend(registry_faults(&self.registries));
-        if self.proxy.as_deref().is_some_and(|proxy| !is_proxy(proxy)) {
-            faults.push(ConfigFault::Proxy);
-        }
-        faults
-            .extend(self.file_roots.iter().filter(|root| !is_root(root)).cloned().map(ConfigFault::FileRoot));
-        faults
-    }
-}
-
-/// `/` would give the peer's own keys away.
-fn is_root(path: &Path) -> bool {
-    path.is_absolute() && path.parent().is_some() && path.iter().all(|name| name != "..")
-}
-
-/// Without a password: configurations are printed.
-fn is_proxy(text: &str) -> bool {
-    Proxy::parse(text).is_some_and(|proxy| proxy.authorization.is_none())
-}
-
-impl Timeouts {
-    fn faults(&self) -> impl Iterator<Item = ConfigFault> {
-        [
-            ("timeouts.connect", self.connect),
-            ("timeouts.response", self.response),
-            ("timeouts.idle", self.idle),
-            ("timeouts.noProgress", self.no_progress),
-            ("timeouts.queue", self.queue),
-            ("timeouts.credentialHelper", self.credential_helper),
-        ]
-        .into_iter()
-        .filter(|(_, value)| value.is_zero())
-        .map(|(key, _)| ConfigFault::ZeroTimeout(key))
-    }
 }
 
 mod human {
@@ -338,7 +306,6 @@ mod human {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Origin;
 
     #[test]
     fn keys_defaults_and_unknown_keys() {
@@ -364,36 +331,5 @@ mod tests {
         for text in bad {
             assert!(parse(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn all_faults_are_reported_together() {
-        let entry = |host: &str| RegistryConfig::new(host);
-        let config = OriginConfig {
-            registries: vec![
-                entry("https://a/v2"),
-                entry("b"),
-                entry("B"),
-                RegistryConfig { ca_file: Some("/nonexistent/ca.pem".into()), ..entry("c") },
-                RegistryConfig { ca_file: Some("/dev/null".into()), ..entry("d") },
-                RegistryConfig { mirrors: vec!["e f".into()], ..entry("g") },
-            ],
-            timeouts: Timeouts { idle: Duration::ZERO, ..Timeouts::default() },
-            proxy: Some("http://user:hunter2@proxy:1".into()),
-            ..OriginConfig::default()
-        };
-        let text = Origin::new(config).unwrap_err().to_string();
-        for part in [
-            "proxy: is not",
-            "https://a/v2",
-            "B has two",
-            "/nonexistent/ca.pem",
-            "/dev/null",
-            "\"e f\"",
-            "timeouts.idle",
-        ] {
-            assert!(text.contains(part), "{part} is not in: {text}");
-        }
-        assert!(!text.contains("hunter2"), "{text}");
     }
 }

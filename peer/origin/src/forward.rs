@@ -17,16 +17,16 @@ use hyper_util::client::legacy::{self, Client};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
-use crate::addresses::{Reach, refused};
-use crate::budget::BudgetTurns;
 use crate::config::{ConfigError, ConfigFault, OriginConfig};
 use crate::error::{OriginError, Wait};
-use crate::file::{DirectFile, FileAccess, SignedUrl};
+use crate::file::{DirectFile, SignedUrl};
+use crate::net::addresses::{Reach, refused};
+use crate::net::{
+    AGENT, BudgetTurns, Proxies, ProxyConnector, StreamedBody, Trust, connector, pool, unless_stranded,
+    unreachable_host,
+};
 use crate::origin::{Origin, own_variable};
-use crate::proxy::{Proxies, ProxyConnector};
-use crate::stranded::unless_stranded;
-use crate::tls::Trust;
-use crate::transport::{AGENT, StreamedBody, connector, pool, unreachable_host};
+use crate::web::access::FileAccess;
 
 /// Read ahead of a client, for each connection; the head of an answer has to fit.
 const BUFFER_BYTES: usize = 128 << 10;

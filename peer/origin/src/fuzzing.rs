@@ -7,13 +7,13 @@ use http::header::{CONTENT_RANGE, LOCATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue};
 use url::Url;
 
-use crate::blob::content_range;
-use crate::certs::Hosts;
-use crate::challenge::Challenge;
-use crate::credentials;
-use crate::fetch::location;
-use crate::grant::{PullAccess, PullToken};
 use crate::image::{ImageName, Platform, documents};
+use crate::net::content_range;
+use crate::net::redirect::location;
+use crate::registry::certs::Hosts;
+use crate::registry::challenge::Challenge;
+use crate::registry::credentials;
+use crate::registry::grant::{PullAccess, PullToken};
 
 /// Chooses among the challenges of a 401, a header per line, and reads the same text as a bearer token.
 pub fn challenge(text: &[u8]) {
@@ -52,7 +52,9 @@ pub fn image_name(text: &[u8]) {
 
 /// A header of a registry's reply about a blob: its `Location` or its `Content-Range`; or a URL, a reply or a listing of another origin.
 pub fn reply(text: &[u8]) {
-    crate::file::exercise(text);
+    crate::tree::ftp::exercise(text);
+    let _ = crate::tree::webhdfs::refusal(http::StatusCode::FORBIDDEN, text);
+    let _ = str::from_utf8(text).map(crate::origin_url);
     let Ok(value) = HeaderValue::from_bytes(text) else { return };
     let headers = HeaderMap::from_iter([(LOCATION, value.clone()), (CONTENT_RANGE, value)]);
     if let Some(range) = content_range(&headers) {

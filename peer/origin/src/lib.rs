@@ -1,101 +1,63 @@
-//! The peer's way to the origins of content: OCI registries (distribution specification 1.1) and their mirrors.
+//! Reads content from its origins. Each module uses only those in later rows, which `cargo xtask tidy` checks.
 //!
-//! [`Origin`] opens a blob as a [`BlobStream`]. Behind it, one file per stage of a request: `registry` says whom to ask,
-//! with what `certs` finds in containerd's certs.d, as `certs_directory` keeps it,
-//! `fetch` sends the request with the redirects, `challenge` and `token` answer a 401, `credentials` and `helper` find
-//! the password for that, `transport` is HTTP and TLS with limits and counters, `budget` the cluster's limits, `proxy` the way
-//! through a proxy, `refusal` explains an error status,
-//! `blob` resumes what broke off, `ranged` adds connections while they help, `answer` is the table of what each answer calls for, `pace` is how fast a
-//! host is, and `patience` says when to stop trying. `grant` is what is
-//! passed on to others instead of a credential. [`image`] lists the layers of an image. `file` reads any other URL,
-//! `hub` finds those of models, `forward` sends what other programs ask, and `passing` and `push` what they ask of registries.
+//! | Modules | Job |
+//! |---|---|
+//! | `bucket`, `hub`, [`image`] | Resolve names and list files or layers. |
+//! | `forward`, `file`, `origin` | Choose the client for a request. [`Origin`] is the entry point. |
+//! | `registry`, `tree`, `web` | Make one attempt in one protocol. |
+//! | `read` | Retries, resumes, and adds parallel ranges. |
+//! | `net` | Sends a request and follows its redirects. |
+//! | `error`, `config` | Define errors and settings. |
 //!
 //! Credentials go to the registry that they belong to and to the token service that it names, never to where it
 //! redirects. Bytes are given out unverified: their digest is for the reader to check.
 
-mod addresses;
-mod answer;
-mod authorization;
-mod blob;
-mod bounded;
-mod budget;
-mod certs;
-mod certs_directory;
-mod challenge;
-mod clients;
+mod bucket;
 mod config;
-mod contact;
-mod credentials;
 mod error;
-mod fetch;
 mod file;
 mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod grant;
-mod helper;
 mod hub;
 pub mod image;
-mod logged_in;
-mod object_listing;
-mod object_stores;
+mod net;
 mod origin;
-mod pace;
-mod passing;
-mod patience;
-mod payload;
-mod ping;
-mod printable;
-mod proxy;
-mod public;
-mod push;
-mod ranged;
-mod refusal;
+mod read;
 mod registry;
-mod route;
-mod stats;
-mod storage;
-mod stranded;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod tls;
-mod token;
-mod transport;
-mod width;
+mod tree;
+mod web;
 
-pub use answer::{Answer, Row, Speaker, TABLE, Verdict};
-pub use blob::BlobStream;
-pub use bounded::{parsed_json_bytes, read_bounded};
-pub use budget::BudgetTurns;
-pub use config::{ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryConfig, Scheme, Timeouts};
-pub use contact::Contact;
-pub use credentials::{CredentialError, Environment, Login};
-pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
-pub use fetch::PassthroughRequest;
-pub use file::{
-    DATE_SETTLES_AFTER, FileAccess, FileIdentity, FileStream, FtpTls, HDFS_TOKEN, HDFS_USER, HeaderError,
-    Listed, ListedKind, Sharing, SshSocket, TreeProtocol, Unshareable, entity_tag_of, file_url, is_resumable,
-    is_same_for_both, origin_url, version_of,
+pub use bucket::listing::{ListedObject, Listing};
+pub use bucket::transport::{MAX_VOLUME_PAGE_BYTES, SIGNED_FOR, StoreTransport, other_region};
+pub use config::{
+    CaFileError, ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryConfig, Scheme, Timeouts,
 };
-pub use file::{DirectFile, FileParts, LinkTarget, Parts, Renewal, SignedUrl, keeps_credentials};
+pub use error::{Answer, CredentialError, HelperError, Row, Speaker, TABLE, Verdict};
+pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
+pub use file::{DirectFile, FileStream, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
 pub use forward::Forwarder;
-pub use grant::{PullAccess, PullToken};
-pub use helper::HelperError;
 pub use hub::name::RepositoryName;
 pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use hyper::body::Incoming;
-pub use logged_in::LoggedIn;
-pub use object_listing::{ListedObject, Listing};
-pub use object_stores::{MAX_VOLUME_PAGE_BYTES, SIGNED_FOR, StoreTransport, other_region};
-pub use origin::Origin;
-pub use pace::READ_DEADLINE;
-pub use passing::PassedOn;
-pub use ping::{Diagnosis, Place, Pong, Way};
-pub use public::has_mirror;
-pub use push::{Publisher, Push, Pushed};
-pub use ranged::{BodyStream, Fetched, RangeUse, RangedBlob, Run, cost_of};
-pub use registry::is_registry;
-pub use stats::{HostStats, OriginStats};
-pub use tls::CaFileError;
-pub use transport::StreamedBody;
+pub use net::{BudgetTurns, Contact, HostStats, OriginStats, READ_DEADLINE, StreamedBody};
+pub use net::{parsed_json_bytes, read_bounded, redirect::keeps_credentials};
+pub use origin::ping::{Diagnosis, Place, Pong, Way};
+pub use origin::push::{Publisher, Push, Pushed};
+pub use origin::{Origin, passing::PassedOn, public::has_mirror, ranged_blob::RangedBlob};
+pub use read::ranged::{BodyStream, Fetched, RangeUse, Run, cost_of};
+pub use registry::credentials::{Environment, Login};
+pub use registry::grant::{PullAccess, PullToken};
+pub use registry::{
+    blob::BlobStream, endpoints::is_registry, fetch::PassthroughRequest, logged_in::LoggedIn,
+};
+pub use tree::client::{Listed, ListedKind};
+pub use tree::tree_url::{FtpTls, HDFS_USER, TreeProtocol};
+pub use tree::{sftp::SshSocket, webhdfs::HDFS_TOKEN};
+pub use web::access::{FileAccess, HeaderError};
+pub use web::identity::{DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable};
+pub use web::identity::{entity_tag_of, is_resumable, is_same_for_both, version_of};
+pub use web::parts::FileParts;

@@ -17,7 +17,7 @@ use crate::cluster::report::Observed;
 use crate::cluster::session::{Order, Session};
 use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
-use crate::start::{supervise, supervise_until_closing};
+use crate::supervisor::{supervise, supervise_until_closing};
 use d7y_peer_engine::cluster::Cluster;
 use d7y_peer_engine::cluster::seeds::SeedBook;
 use d7y_peer_engine::metrics::Metrics;

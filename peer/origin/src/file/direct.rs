@@ -13,15 +13,16 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 use parking_lot::Mutex;
 
-use super::client::{FileClient, RedirectTarget};
-use super::signed_url::SignedUrl;
-use super::stream::WebStream;
-use super::tree::TreeStream;
-use super::{FileAccess, FileStream, OfOrigin, Reading};
 use crate::error::{OriginError, ProtocolFault};
+use crate::file::signed_url::SignedUrl;
+use crate::file::{FileStream, OfOrigin, Reading};
+use crate::net::Paused;
 use crate::origin::Origin;
-use crate::ranged::RangedBlob;
-use crate::transport::Paused;
+use crate::origin::ranged_blob::RangedBlob;
+use crate::tree::client::TreeStream;
+use crate::web::access::FileAccess;
+use crate::web::client::{FileClient, RedirectTarget};
+use crate::web::stream::WebStream;
 
 /// Consecutive parts of a file, each with its offset.
 pub type Parts = BoxStream<'static, Result<(u64, Bytes), OriginError>>;

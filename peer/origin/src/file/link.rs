@@ -2,9 +2,9 @@
 
 use url::Url;
 
-use super::FileAccess;
 use crate::error::OriginError;
 use crate::origin::Origin;
+use crate::web::access::FileAccess;
 
 #[derive(Debug)]
 pub struct LinkTarget {

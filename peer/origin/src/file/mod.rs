@@ -4,169 +4,38 @@
 //! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: a response that does not
 //! confirm it (`identity`) ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
 
-mod client;
-mod cookies;
-mod dialogue;
 mod direct;
-pub(crate) mod disk;
-mod ftp;
-mod identity;
 mod link;
-mod parts;
 mod probe;
-mod sftp;
 mod signed_url;
-mod stream;
-mod tree;
-mod tree_url;
 mod urls;
-mod webhdfs;
 
-pub use client::keeps_credentials;
 pub use direct::{DirectFile, Parts};
-pub(crate) use identity::marks_of;
-pub use identity::{
-    DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable, entity_tag_of, is_resumable, is_same_for_both,
-    version_of,
-};
 pub use link::LinkTarget;
-pub use parts::FileParts;
-pub use sftp::SshSocket;
 pub use signed_url::{Renewal, SignedUrl};
-pub use tree::{Listed, ListedKind};
-pub use tree_url::{FtpTls, HDFS_USER, TreeProtocol};
 pub use urls::{file_url, origin_url};
-pub use webhdfs::HDFS_TOKEN;
-
-use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_types::{ByteRange, FileRef, FileVersion, Sha256Digest};
+use d7y_types::{ByteRange, FileRef, FileVersion};
 use futures_util::StreamExt;
-use http::header::{
-    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, IF_MATCH, IF_MODIFIED_SINCE,
-    IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE, TRANSFER_ENCODING,
-};
-use http::{HeaderMap, HeaderName, HeaderValue};
 use url::Url;
 
-use crate::addresses::Reach;
 use crate::error::{OriginError, TreeFault};
-use crate::file::client::FileClient;
-use crate::file::dialogue::timed;
-use crate::file::ftp::FtpPath;
-use crate::file::sftp::SftpPath;
-use crate::file::stream::WebStream;
-use crate::file::tree::{TreeClient, TreePath, TreeStream, not_seen};
 use crate::file::urls::tree_url;
-use crate::file::webhdfs::HdfsPath;
+use crate::net::{Paused, connector, host_and_port};
 use crate::origin::Origin;
-use crate::proxy::Proxies;
-use crate::ranged::{BodyStream, RangeUse, Response};
-use crate::registry::Registries;
-use crate::transport::{Paused, connector, host_and_port};
-
-/// Headers that are about the connection, or about the part and the version that are asked for: those are not the caller's.
-const OURS: [HeaderName; 11] = [
-    ACCEPT_ENCODING,
-    CONNECTION,
-    CONTENT_LENGTH,
-    HOST,
-    IF_MATCH,
-    IF_MODIFIED_SINCE,
-    IF_NONE_MATCH,
-    IF_RANGE,
-    IF_UNMODIFIED_SINCE,
-    RANGE,
-    TRANSFER_ENCODING,
-];
-
-/// With what right a file is read.
-#[derive(Clone, Default)]
-pub struct FileAccess {
-    pub(crate) headers: HeaderMap,
-    /// Another peer has named the URL: what only this machine can reach is not for it.
-    pub(crate) of_stranger: bool,
-    /// A pod's author has named it, and may not reach this machine under any address.
-    pub(crate) of_pod: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a valid header; write it as `Name: value`")]
-pub struct HeaderError(String);
-
-impl FileAccess {
-    /// With the caller's own headers, which go to the host of the URL only.
-    ///
-    /// # Errors
-    /// A header is malformed, or is not the caller's to send.
-    pub fn with_headers<'a>(
-        headers: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, HeaderError> {
-        let mut parsed = HeaderMap::new();
-        for (name, value) in headers {
-            let known =
-                HeaderName::from_bytes(name.trim().as_bytes()).ok().filter(|name| !OURS.contains(name));
-            let value = HeaderValue::from_str(value.trim()).ok();
-            let (Some(known), Some(mut value)) = (known, value) else {
-                return Err(HeaderError(name.chars().take(64).collect()));
-            };
-            value.set_sensitive(true);
-            // A login in the URL comes first, and the caller's own header replaces it, as with curl.
-            if known == AUTHORIZATION {
-                parsed.remove(AUTHORIZATION);
-            }
-            parsed.append(known, value);
-        }
-        Ok(Self { headers: parsed, ..Self::default() })
-    }
-
-    pub fn of_stranger() -> Self {
-        Self::default().restricted()
-    }
-
-    /// The same headers, for a caller that may not reach what only this machine can reach.
-    #[must_use]
-    pub fn restricted(self) -> Self {
-        Self { of_stranger: true, ..self }
-    }
-
-    #[must_use]
-    pub fn for_pod(self) -> Self {
-        Self { of_pod: true, ..self.restricted() }
-    }
-
-    pub fn is_for_pod(&self) -> bool {
-        self.of_pod
-    }
-
-    /// The same reach without the caller's headers.
-    #[must_use]
-    pub fn anonymous(&self) -> Self {
-        Self { headers: HeaderMap::new(), ..*self }
-    }
-
-    /// True when the caller gave headers, so the file may be one that not everybody can read.
-    pub fn has_headers(&self) -> bool {
-        !self.headers.is_empty()
-    }
-
-    /// A hash of the headers. It is as secret as they are, because a password could be guessed from it.
-    pub fn digest(&self) -> Sha256Digest {
-        let mut headers: Vec<_> = self.headers.iter().collect();
-        // Stable, because the order of one header's values may matter.
-        headers.sort_by(|(one, _), (other, _)| one.as_str().cmp(other.as_str()));
-        let lines =
-            headers.iter().map(|(name, value)| format!("{name}: {}", value.as_bytes().escape_ascii()));
-        Sha256Digest::of_fields(lines)
-    }
-}
-
-impl std::fmt::Debug for FileAccess {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} secret headers", self.headers.len())
-    }
-}
+use crate::read::ranged::{BodyStream, RangeUse, Response};
+use crate::tree::client::{Listed, TreeClient, TreePath, TreeStream, not_seen};
+use crate::tree::dialogue::timed;
+use crate::tree::ftp::FtpPath;
+use crate::tree::sftp::SftpPath;
+use crate::tree::tree_url::TreeProtocol;
+use crate::tree::webhdfs::HdfsPath;
+use crate::web::access::FileAccess;
+use crate::web::client::FileClient;
+use crate::web::identity::is_resumable;
+use crate::web::parts::FileParts;
+use crate::web::stream::WebStream;
 
 /// The bytes of one version of a file, in order.
 pub struct FileStream(Reading);
@@ -411,44 +280,5 @@ impl Origin {
             if_paused: Paused::Wait,
             target: None,
         })
-    }
-
-    /// Clients that reach nothing that only this machine can reach.
-    pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
-        let made = self
-            .strangers
-            .get_or_init(|| Registries::new(&self.config, &self.guarded_proxies()).ok().map(Arc::new));
-        made.clone().ok_or_else(|| {
-            OriginError::Url("a certificate file that origin.registries names no longer exists".into())
-        })
-    }
-
-    fn guarded_proxies(&self) -> Arc<Proxies> {
-        Arc::new(Proxies::clone(&self.fetcher.transport.proxies).within(Reach::guarded(self.config.hosts())))
-    }
-}
-
-#[cfg(feature = "fuzzing")]
-pub(crate) fn exercise(text: &[u8]) {
-    ftp::exercise(text);
-    let _ = webhdfs::refusal(http::StatusCode::FORBIDDEN, text);
-    let _ = str::from_utf8(text).map(origin_url);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn headers_of_the_connection_are_not_the_callers() {
-        for (name, value, good) in [
-            ("Authorization", " Bearer x ", true),
-            ("range", "bytes=0-1", false),
-            ("Host", "h", false),
-            ("a b", "c", false),
-            ("a", "b\nc", false),
-        ] {
-            assert_eq!(FileAccess::with_headers([(name, value)]).is_ok(), good, "{name}");
-        }
     }
 }

@@ -4,11 +4,12 @@ use d7y_types::{FileRef, FileVersion};
 use http::HeaderMap;
 
 use crate::error::OriginError;
-use crate::file::client::FileClient;
-use crate::file::identity::{self, FileHead, FileIdentity, Sharing, Unshareable};
-use crate::file::{FileAccess, OfOrigin};
+use crate::file::OfOrigin;
+use crate::net::Paused;
 use crate::origin::Origin;
-use crate::transport::Paused;
+use crate::web::access::FileAccess;
+use crate::web::client::FileClient;
+use crate::web::identity::{self, FileHead, FileIdentity, Sharing, Unshareable};
 
 impl Origin {
     /// As [`Self::find_file`], and says who may share the file. If the caller has headers, the origin may be asked once more without them.

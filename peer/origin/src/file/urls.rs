@@ -2,9 +2,9 @@
 
 use url::Url;
 
-use super::tree_url::{TreeProtocol, TreeUrl};
 use crate::error::{OriginError, TreeFault};
-use crate::proxy::decoded;
+use crate::net::decoded;
+use crate::tree::tree_url::{TreeProtocol, TreeUrl};
 
 /// As it is sent and named: http or https, without fragment, user and password, which come back as a header.
 ///

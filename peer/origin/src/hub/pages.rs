@@ -11,10 +11,8 @@ use url::Url;
 
 use super::Hub;
 use super::name::RepositoryName;
-use crate::answer::Speaker;
-use crate::bounded::{next_data, parsed_json_bytes};
-use crate::error::{Detail, OriginError, Wait};
-use crate::transport::host_and_port;
+use crate::error::{Detail, OriginError, Speaker, Wait};
+use crate::net::{host_and_port, next_data, parsed_json_bytes};
 
 /// A page has 1,000 entries of some hundred bytes.
 const MAX_DOCUMENT_BYTES: usize = 2 << 20;

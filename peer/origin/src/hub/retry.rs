@@ -6,7 +6,7 @@ use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::refusal::retry_after;
+use crate::net::retry_after;
 
 /// Retries of one request.
 const MAX_RETRIES: u32 = 5;

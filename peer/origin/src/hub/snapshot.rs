@@ -19,11 +19,11 @@ use url::Url;
 use super::name::RepositoryName;
 use super::pages::ListingMemory;
 use super::{Hub, HubFile, Resolved};
-use crate::bounded::parsed_json_bytes;
 use crate::error::OriginError;
-use crate::file::FileAccess;
+use crate::net::parsed_json_bytes;
 use crate::origin::Origin;
-use crate::ranged::BodyStream;
+use crate::read::ranged::BodyStream;
+use crate::web::access::FileAccess;
 
 /// The entity tag of these documents. No hub confirms it, so an older peer fails to read one instead of sharing other bytes.
 const ENTITY_TAG: &str = "\"d7y snapshot 1\"";

@@ -11,10 +11,10 @@ use super::name::ImageName;
 use super::published::{MANIFEST, Pushed};
 use super::resolve::{Image, ImageError, PlatformManifest, blob};
 use crate::error::OriginError;
-use crate::fetch::Object;
+use crate::net::Payload;
 use crate::origin::Origin;
-use crate::payload::Payload;
-use crate::push::Publisher;
+use crate::origin::push::Publisher;
+use crate::registry::fetch::Object;
 
 /// The annotations that name a layer's file: ModelPack's, its forerunner's, and that of the OCI image specification.
 const NAMES: [&str; 3] = ["org.cncf.model.filepath", "org.cnai.model.filepath", TITLE];

@@ -9,30 +9,23 @@ use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::name::{ImageName, Version};
-use crate::fetch::{MANIFEST_TYPES, PassthroughRequest};
 use crate::origin::Origin;
+use crate::registry::fetch::{MANIFEST_TYPES, PassthroughRequest};
 
 /// Together at most 32 MiB. An image for several platforms takes two entries.
 const MAX_MANIFESTS: NonZeroUsize = NonZeroUsize::new(512).expect("not zero");
 const MAX_MANIFEST_BYTES: usize = 64 << 10;
 
-/// The last manifest for each registry, repository and tag or digest.
-#[derive(Debug)]
-pub(crate) struct KnownManifests(Mutex<LruCache<String, (Sha256Digest, Vec<u8>)>>);
-
 impl Origin {
     /// The same origin, which reads a manifest again only if a HEAD does not confirm its digest.
     #[must_use]
     pub fn remembering_manifests(self) -> Self {
-        Self {
-            known_manifests: Some(Arc::new(KnownManifests(Mutex::new(LruCache::new(MAX_MANIFESTS))))),
-            ..self
-        }
+        Self { known_manifests: Some(Arc::new(Mutex::new(LruCache::new(MAX_MANIFESTS)))), ..self }
     }
 
     /// The HEAD carries this caller's login, so it also checks the caller's access.
     pub(super) async fn unchanged_manifest(&self, name: &ImageName, version: &Version) -> Option<Vec<u8>> {
-        let (digest, bytes) = self.known_manifests.as_ref()?.0.lock().get(&key(name, version)).cloned()?;
+        let (digest, bytes) = self.known_manifests.as_ref()?.lock().get(&key(name, version)).cloned()?;
         let (path, accept) = (format!("manifests/{version}"), vec![HeaderValue::from_static(MANIFEST_TYPES)]);
         let question = PassthroughRequest { path, query: None, accept, head: true };
         let origin = self.clone().hurried();
@@ -50,7 +43,7 @@ impl Origin {
         bytes: Vec<u8>,
     ) {
         if let Some(known) = self.known_manifests.as_ref().filter(|_| bytes.len() <= MAX_MANIFEST_BYTES) {
-            known.0.lock().put(key(name, version), (digest, bytes));
+            known.lock().put(key(name, version), (digest, bytes));
         }
     }
 }

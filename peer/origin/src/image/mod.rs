@@ -1,11 +1,8 @@
 //! From an image's name to its layers: index, manifest and config, each checked against its digest.
 
 mod artifact;
-#[cfg(feature = "fuzzing")]
 pub(crate) mod documents;
-#[cfg(not(feature = "fuzzing"))]
-mod documents;
-pub(crate) mod known;
+mod known;
 mod name;
 mod published;
 mod resolve;

@@ -3,7 +3,7 @@ use std::str::FromStr;
 
 use d7y_types::Sha256Digest;
 
-use crate::registry::{check_repository, parse_host};
+use crate::registry::endpoints::{check_repository, parse_host};
 
 /// The registry of names without a host, as in docker.
 const HUB: &str = "docker.io";

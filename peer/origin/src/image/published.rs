@@ -8,18 +8,16 @@ use sha2::{Digest, Sha256};
 use url::Url;
 
 use super::documents::Document;
-use crate::answer::Speaker;
-use crate::certs::Capability;
-use crate::challenge::Challenge;
-use crate::error::OriginError;
-use crate::fetch::{Object, location};
+use crate::error::{OriginError, Speaker};
+use crate::net::redirect::location;
+use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply};
 use crate::origin::Origin;
-use crate::patience::Patience;
-use crate::payload::Payload;
-use crate::push::Publisher;
-use crate::refusal::refusal;
-use crate::token::Target;
-use crate::transport::{Ask, Lane, Paused, Reply};
+use crate::origin::push::Publisher;
+use crate::registry::certs::Capability;
+use crate::registry::challenge::Challenge;
+use crate::registry::fetch::Object;
+use crate::registry::refusal::refusal;
+use crate::registry::token::Target;
 
 pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// Of the config, which says the type of an artifact to registries of any age.

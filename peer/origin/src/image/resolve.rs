@@ -5,8 +5,7 @@ use sha2::{Digest, Sha256};
 
 use super::documents::{self, Descriptor, Document, Manifest, Platform};
 use super::name::{ImageName, Version};
-use crate::answer::FEW;
-use crate::error::OriginError;
+use crate::error::{FEW, OriginError};
 use crate::origin::Origin;
 
 /// Manifests and configs have some KiB; registries refuse manifests of more than 4 MiB.

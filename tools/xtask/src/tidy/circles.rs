@@ -8,10 +8,10 @@ use super::{paths::Paths, ratchet::ratchet, sources::Tree};
 
 /// The largest circle of each source directory that has one.
 const LARGEST: &[(&str, usize)] = &[
-    ("peer", 18),
+    ("peer", 2),
     ("peer/core", 8),
     ("peer/engine", 2),
-    ("peer/origin", 8),
+    ("peer/origin", 5),
     ("peer/store", 6),
     ("proto/chassis", 7),
     ("proto/identity", 2),

@@ -1,0 +1,4 @@
+//! Listings of object stores.
+
+pub mod listing;
+pub mod transport;

@@ -1,0 +1,100 @@
+//! Parses the response headers that all HTTP origins share.
+
+use std::time::{Duration, SystemTime};
+
+use http::HeaderMap;
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RETRY_AFTER};
+
+/// The time for which the host asks us to stay away.
+pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let asked = headers.get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?, SystemTime::now()));
+    let quotas = headers.get_all("ratelimit").into_iter().filter_map(|value| value.to_str().ok());
+    asked.or_else(|| quotas.flat_map(|value| value.split(',')).filter_map(until_reset).max())
+}
+
+/// The time until a used-up quota such as `"resolvers";r=0;t=55` is reset. One second is added because `t` is rounded.
+fn until_reset(quota: &str) -> Option<Duration> {
+    let number =
+        |name: &str| quota.split(';').find_map(|part| part.trim().strip_prefix(name)?.parse::<u64>().ok());
+    let seconds = number("t=").filter(|_| number("r=") == Some(0))?;
+    Some(Duration::from_secs(seconds.saturating_add(1)))
+}
+
+/// Seconds, or a date (RFC 9110, section 10.2.3); one that is over asks for no delay.
+fn delay(text: &str, now: SystemTime) -> Option<Duration> {
+    let text = text.trim();
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    seconds.or_else(|| Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()))
+}
+
+pub(crate) struct ContentRange {
+    pub first: u64,
+    pub last: u64,
+    pub total: Option<u64>,
+}
+
+/// `bytes first-last/total`, where the total may be `*` (RFC 9110, section 14.4).
+pub(crate) fn content_range(headers: &HeaderMap) -> Option<ContentRange> {
+    let text = headers.get(CONTENT_RANGE)?.to_str().ok()?;
+    let (range, total) = text.strip_prefix("bytes ")?.split_once('/')?;
+    let (first, last) = range.split_once('-')?;
+    let total = if total == "*" { None } else { Some(digits(total)?) };
+    let (first, last) = (digits(first)?, digits(last)?);
+    (first <= last).then_some(ContentRange { first, last, total })
+}
+
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
+    digits(headers.get(CONTENT_LENGTH)?.to_str().ok()?)
+}
+
+/// Without the sign that `parse` would take.
+pub(crate) fn digits(text: &str) -> Option<u64> {
+    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn content_ranges() {
+        let cases = [
+            ("bytes 5-9/10", Some((5, 9, Some(10)))),
+            ("bytes 0-0/*", Some((0, 0, None))),
+            ("bytes 9-5/10", None),
+            ("bytes +5-9/10", None),
+            ("bytes */10", None),
+            ("bytes 5-/10", None),
+            ("bytes 5-9", None),
+            ("bytes=5-9/10", None),
+            ("items 5-9/10", None),
+            ("bytes 5-99999999999999999999/*", None),
+            ("", None),
+        ];
+        for (text, expected) in cases {
+            let headers = HeaderMap::from_iter([(CONTENT_RANGE, HeaderValue::from_static(text))]);
+            let parsed = content_range(&headers).map(|range| (range.first, range.last, range.total));
+            assert_eq!(parsed, expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn retry_after() {
+        let now = httpdate::parse_http_date("Fri, 31 Dec 2027 23:59:50 GMT").unwrap();
+        let cases = [
+            ("7", Some(7)),
+            (" 0 ", Some(0)),
+            ("-1", None),
+            ("Fri, 31 Dec", None),
+            ("", None),
+            ("Fri, 31 Dec 2027 23:59:59 GMT", Some(9)),
+            ("Friday, 31-Dec-27 23:59:59 GMT", Some(9)),
+            ("Fri, 31 Dec 2027 23:00:00 GMT", Some(0)),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(delay(text, now), expected.map(Duration::from_secs), "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Sends single requests: connections, TLS, proxies, budgets, time limits and redirects.
+
+pub mod addresses;
+mod bounded;
+mod budget;
+mod contact;
+mod cookies;
+mod headers;
+mod pace;
+mod patience;
+mod payload;
+mod proxy;
+pub mod redirect;
+mod stats;
+mod stranded;
+mod tls;
+mod transport;
+mod width;
+
+pub(crate) use bounded::next_data;
+pub use bounded::{parsed_json_bytes, read_bounded};
+pub use budget::BudgetTurns;
+pub use contact::Contact;
+pub(crate) use cookies::Cookies;
+pub(crate) use headers::{ContentRange, content_length, content_range, digits, retry_after};
+pub use pace::READ_DEADLINE;
+pub(crate) use patience::Patience;
+pub(crate) use payload::Payload;
+pub use payload::StreamedBody;
+pub(crate) use proxy::{Proxies, Proxy, ProxyConnector, decoded};
+pub(crate) use stats::{Host, Hosts};
+pub use stats::{HostStats, OriginStats};
+pub(crate) use stranded::unless_stranded;
+pub(crate) use tls::Trust;
+pub(crate) use transport::{
+    AGENT, Ask, Body, BodyFault, HttpClient, Lane, Paused, Reply, Transport, connector, host_and_port,
+    http_client, pool, unreachable_host,
+};
+pub(crate) use width::Measured;

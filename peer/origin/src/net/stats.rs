@@ -1,0 +1,122 @@
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::net::pace::{Heads, HostThroughput};
+use crate::net::width::HostWidth;
+
+/// Hosts that are counted by name. Redirects may name any number of them; the rest share one entry.
+const MAX_HOSTS: usize = 256;
+/// Requests for tokens, and HEAD requests, at a time.
+const QUICK_PER_HOST: usize = 4;
+/// The readers of three layers, and all that nobody waits for.
+const PARTS_PER_HOST: usize = 32;
+/// The name of that entry.
+const OTHER_HOSTS: &str = "other";
+
+/// Statistics of the requests to each host since the start, sorted by host name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OriginStats {
+    pub hosts: Vec<HostStats>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostStats {
+    /// With the port where it is not the scheme's own.
+    pub host: String,
+    /// Requests sent, those for tokens and those answered with an error included.
+    pub requests: u64,
+    /// Bytes of bodies received, whatever became of them.
+    pub bytes: u64,
+}
+
+/// The hosts spoken to, with their connection slots and counters.
+#[derive(Debug)]
+pub(crate) struct Hosts {
+    bulk_per_host: usize,
+    by_name: Mutex<HashMap<String, Arc<Host>>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub name: String,
+    /// For the bodies of blobs.
+    pub bulk: Arc<Semaphore>,
+    /// For short requests, which must not wait behind blobs.
+    pub quick: Arc<Semaphore>,
+    /// For ranges of blobs, which containers may wait for.
+    pub parts: Arc<Semaphore>,
+    pub requests: AtomicU64,
+    pub bytes: AtomicU64,
+    pub pace: HostThroughput,
+    pub width: HostWidth,
+    /// Of blobs: a cache may have to fetch them first.
+    pub bulk_heads: Heads,
+    pub quick_heads: Heads,
+    /// Until when the host has asked us to stay away.
+    pause: Mutex<Option<Instant>>,
+}
+
+impl Host {
+    pub fn pause_until(&self, time: Instant) {
+        self.width.back_off();
+        let mut pause = self.pause.lock();
+        *pause = (*pause).max(Some(time));
+    }
+
+    pub fn paused(&self) -> Option<Instant> {
+        self.pause.lock().filter(|until| Instant::now() < *until)
+    }
+}
+
+impl Hosts {
+    pub fn new(bulk_per_host: usize) -> Self {
+        Self { bulk_per_host, by_name: Mutex::default() }
+    }
+
+    pub fn get(&self, name: &str) -> Arc<Host> {
+        let mut hosts = self.by_name.lock();
+        let name = if hosts.contains_key(name) || hosts.len() < MAX_HOSTS { name } else { OTHER_HOSTS };
+        let host = hosts.entry(name.to_owned()).or_insert_with(|| {
+            Arc::new(Host {
+                name: name.to_owned(),
+                bulk: Arc::new(Semaphore::new(self.bulk_per_host)),
+                parts: Arc::new(Semaphore::new(PARTS_PER_HOST)),
+                quick: Arc::new(Semaphore::new(QUICK_PER_HOST)),
+                requests: AtomicU64::new(0),
+                bytes: AtomicU64::new(0),
+                pace: HostThroughput::default(),
+                width: HostWidth::default(),
+                bulk_heads: Heads::default(),
+                quick_heads: Heads::default(),
+                pause: Mutex::default(),
+            })
+        });
+        host.clone()
+    }
+
+    pub fn has_answered(&self, name: &str) -> bool {
+        let host = self.by_name.lock().get(name).cloned();
+        host.is_some_and(|host| {
+            [&host.bulk_heads, &host.quick_heads].iter().any(|heads| heads.too_long().is_some())
+        })
+    }
+
+    pub fn stats(&self) -> OriginStats {
+        let hosts = self.by_name.lock();
+        let mut hosts: Vec<_> = hosts
+            .iter()
+            .map(|(name, host)| HostStats {
+                host: name.clone(),
+                requests: host.requests.load(Ordering::Relaxed),
+                bytes: host.bytes.load(Ordering::Relaxed),
+            })
+            .collect();
+        hosts.sort_by(|a, b| a.host.cmp(&b.host));
+        OriginStats { hosts }
+    }
+}

@@ -1,0 +1,402 @@
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d7y_types::Expense;
+use http::header::{ACCEPT_ENCODING, HOST, PROXY_AUTHORIZATION, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::{Builder, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::ClientConfig;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
+use url::Url;
+
+use crate::config::Timeouts;
+use crate::error::{Cause, Detail, OriginError, Wait};
+use crate::net::addresses::{self, Connector, Tcp};
+use crate::net::budget::{BudgetTurn, BudgetTurns};
+use crate::net::headers::retry_after;
+use crate::net::patience::{Patience, Stopwatch};
+use crate::net::payload::{Payload, StreamedBody};
+use crate::net::proxy::{Proxies, ProxyConnector};
+use crate::net::stats::{Host, Hosts};
+
+/// Load balancers drop idle connections after a minute or more.
+const IDLE_CONNECTION: Duration = Duration::from_secs(50);
+/// Of one read from a socket, and of an answer's head. Each read has a buffer of its own, and from 128 KiB on the allocator maps it
+/// anew: a page fault for each page of each file.
+const READ_BYTES: usize = 120 << 10;
+/// Enough for the ranges of one blob, or the layers of the next image, to use warm connections.
+const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 64;
+/// After a 429 that does not say for how long.
+const UNSAID_PAUSE: Duration = Duration::from_secs(1);
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
+
+pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, StreamedBody>;
+type Unsent = hyper_util::client::legacy::Error;
+
+/// HTTP/1.1 only: each blob has a TCP connection and a window of its own, dropping it cancels it, and the limit of
+/// connections is a limit of requests.
+pub(crate) fn http_client(tls: ClientConfig, timeouts: &Timeouts, proxies: &Arc<Proxies>) -> HttpClient {
+    let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+    pool().build(https.enable_http1().wrap_connector(connector(timeouts, proxies)))
+}
+
+pub(crate) fn connector(timeouts: &Timeouts, proxies: &Arc<Proxies>) -> ProxyConnector {
+    let tcp =
+        Connector::new(proxies.reach.clone(), |tcp: &mut dyn Tcp| tcp.set(TCP_KEEPALIVE, timeouts.connect));
+    ProxyConnector { tcp, proxies: proxies.clone() }
+}
+
+pub(crate) fn pool() -> Builder {
+    let mut pool = Client::builder(TokioExecutor::new());
+    pool.pool_timer(TokioTimer::new())
+        .http1_max_buf_size(READ_BYTES)
+        .pool_idle_timeout(IDLE_CONNECTION)
+        .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS_PER_HOST);
+    pool
+}
+
+/// Sends single requests: counted, within the connection limit of the host, within the time limits.
+#[derive(Debug)]
+pub(crate) struct Transport {
+    pub hosts: Hosts,
+    pub budgets: Arc<BudgetTurns>,
+    pub timeouts: Timeouts,
+    pub proxies: Arc<Proxies>,
+    /// The longest that a host may keep us away.
+    pub max_retry_after: Duration,
+}
+
+/// The action to take when the host has asked us to stay away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Paused {
+    Wait,
+    Leave,
+    /// As `Wait`, for a request without the caller's credentials. Its rate limit is not the caller's, so its response starts no pause.
+    WaitAsProbe,
+}
+
+/// The kind of connection slot that a request takes at a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Bulk,
+    Quick,
+    Parts,
+    /// Takes a slot of `Quick`. Docker Hub limits manifests per login and does not limit blobs, so a 429 here pauses no other request.
+    Manifests,
+}
+
+pub(crate) struct Ask<'a> {
+    pub if_paused: Paused,
+    pub lane: Lane,
+    pub client: &'a HttpClient,
+    pub method: Method,
+    pub url: &'a Url,
+    pub headers: HeaderMap,
+    pub body: Payload,
+}
+
+pub(crate) struct Reply {
+    /// The host that answered, with the port where it is not the scheme's own.
+    pub host: String,
+    pub url: Url,
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Body,
+}
+
+impl Transport {
+    pub async fn send(&self, ask: Ask<'_>, patience: &mut Patience) -> Result<Reply, OriginError> {
+        let name = host_and_port(ask.url);
+        let host = self.hosts.get(&name);
+        let (slot, turn) = self.slot(&host, &ask, patience).await?;
+        host.requests.fetch_add(1, Ordering::Relaxed);
+        let response = self.head(&host, &ask, patience).await;
+        // A failed TLS handshake has cost the host something.
+        let is_unsent = matches!(&response, Ok(Err(error)) if error.is_connect() && !is_tls(error));
+        patience.contact.iter().for_each(|contact| contact.note(!is_unsent));
+        patience.has_sent |= !is_unsent;
+        let response = response?.map_err(|error| unreachable_host(&name, error))?;
+        let (head, incoming) = response.into_parts();
+        let is_own_limit = ask.lane == Lane::Manifests && head.status == StatusCode::TOO_MANY_REQUESTS;
+        if let Some(pause) =
+            pause(head.status, &head.headers).filter(|_| ask.if_paused != Paused::WaitAsProbe)
+            && !is_own_limit
+        {
+            host.pause_until(
+                Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()),
+            );
+        }
+        let idle = self.timeouts.idle;
+        let body = Body {
+            incoming,
+            host,
+            idle,
+            waited: Duration::ZERO,
+            window: SpeedWindow::default(),
+            turn,
+            _slot: slot,
+        };
+        Ok(Reply { host: name, url: ask.url.clone(), status: head.status, headers: head.headers, body })
+    }
+
+    /// Waits for the head of the response for as long as is usual for the host, or, after silence in the same read, longer.
+    async fn head(
+        &self,
+        host: &Host,
+        ask: &Ask<'_>,
+        patience: &mut Patience,
+    ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
+        let heads = match ask.lane {
+            Lane::Bulk => &host.bulk_heads,
+            Lane::Quick | Lane::Parts | Lane::Manifests => &host.quick_heads,
+        };
+        // A mirror may have to fetch first what it is asked for, and an upload takes its time.
+        let heads_known =
+            heads.too_long().filter(|_| ask.if_paused != Paused::Leave && ask.method != Method::PUT);
+        let usual = heads_known.and_then(|long| Some(long.max(patience.pace_window()?)));
+        let (limit, wait) = match usual {
+            Some(usual) if usual < self.timeouts.response => (usual, Wait::Head),
+            _ => (self.timeouts.response, Wait::Response),
+        };
+        let (name, began) = (host_and_port(ask.url), Instant::now());
+        let sent = ask.client.request(self.request(ask)?);
+        let response = patience.run(&name, wait, limit, sent).await;
+        match &response {
+            Ok(Ok(_)) => heads.record(began.elapsed()),
+            Err(OriginError::Timeout { wait: Wait::Head, .. }) => {
+                patience.drips();
+                tracing::warn!(
+                    host = name,
+                    ?limit,
+                    "the origin server is responding more slowly than usual; trying another connection"
+                );
+            }
+            _ => {}
+        }
+        response
+    }
+
+    /// A proxy of plain requests reads its own authorization from each of them; that of a tunnel is read once.
+    pub fn request(&self, ask: &Ask<'_>) -> Result<Request<StreamedBody>, OriginError> {
+        let proxy = self.proxies.to_url(ask.url).filter(|_| ask.url.scheme() == "http");
+        request(ask, proxy.and_then(|proxy| proxy.authorization.clone()))
+    }
+
+    /// A connection slot and a turn in the budget, once nobody has asked us to stay away any more: one wait for all requests to the host, those
+    /// that queued for the slot meanwhile included.
+    async fn slot(
+        &self,
+        host: &Host,
+        ask: &Ask<'_>,
+        patience: &mut Patience,
+    ) -> Result<(OwnedSemaphorePermit, Option<BudgetTurn>), OriginError> {
+        let slots = match ask.lane {
+            Lane::Bulk => &host.bulk,
+            Lane::Quick | Lane::Manifests => &host.quick,
+            Lane::Parts => &host.parts,
+        };
+        let queue = self.timeouts.queue.min(patience.most_queueing);
+        loop {
+            let slot = timeout(queue, slots.clone().acquire_owned())
+                .await
+                .map_err(|_| OriginError::Timeout { host: host.name.clone(), wait: Wait::Queue })?
+                .expect("the slots of a host are never closed");
+            let expense = if ask.lane == Lane::Bulk { patience.bulk_expense } else { Expense::Request };
+            let turn = self.budgets.turn_within(&host_and_port(ask.url), expense, queue).await?;
+            let Some(until) = host.paused() else { return Ok((slot, turn)) };
+            drop((slot, turn));
+            if ask.if_paused == Paused::Leave || !patience.bears(until) {
+                let retry_after = Some(until.saturating_duration_since(Instant::now()));
+                let detail = Detail::default();
+                return Err(OriginError::RateLimited { host: host.name.clone(), retry_after, detail });
+            }
+            patience.rest_until(until).await;
+        }
+    }
+}
+
+/// For how long an answer asks everybody to stay away.
+fn pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
+    match status {
+        StatusCode::TOO_MANY_REQUESTS => Some(retry_after(headers).unwrap_or(UNSAID_PAUSE)),
+        StatusCode::SERVICE_UNAVAILABLE => retry_after(headers),
+        _ => None,
+    }
+}
+
+/// The body of a response; holds a connection slot until it is dropped.
+pub(crate) struct Body {
+    incoming: Incoming,
+    pub host: Arc<Host>,
+    idle: Duration,
+    /// For the next bytes, so far.
+    waited: Duration,
+    window: SpeedWindow,
+    turn: Option<BudgetTurn>,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// The bytes that have arrived since the pace was last checked, and the time spent waiting for them. Time that the reader takes does not
+/// count.
+#[derive(Debug, Default)]
+struct SpeedWindow {
+    bytes: u64,
+    waited: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) enum BodyFault {
+    Stalled(OriginError),
+    Lost(Cause),
+}
+
+impl Body {
+    /// The next bytes, never empty; none at the end.
+    pub async fn chunk(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
+        if let Some(turn) = &self.turn {
+            turn.until_paid().await;
+        }
+        loop {
+            let left = self.idle.saturating_sub(self.waited);
+            let look = patience.pace_window().map(|window| window.saturating_sub(self.window.waited));
+            let (left, wait) = match look {
+                Some(look) if look < left => (look, Wait::Pace),
+                _ => (left, Wait::Body),
+            };
+            let watches = (Stopwatch::start(&mut self.waited), Stopwatch::start(&mut self.window.waited));
+            let frame = patience.run(&self.host.name, wait, left, self.incoming.frame()).await;
+            drop(watches);
+            let frame = match frame {
+                Err(OriginError::Timeout { wait: Wait::Pace, .. }) => {
+                    self.look_at_pace(patience)?;
+                    continue;
+                }
+                other => other.map_err(BodyFault::Stalled)?,
+            };
+            self.waited = Duration::ZERO;
+            let frame = match frame {
+                None => return Ok(None),
+                Some(Ok(frame)) => frame,
+                Some(Err(error)) => return Err(BodyFault::Lost(Arc::new(error))),
+            };
+            if let Ok(data) = frame.into_data()
+                && !data.is_empty()
+            {
+                self.host.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+                self.window.bytes += data.len() as u64;
+                self.turn.iter().for_each(|turn| turn.received(data.len()));
+                return Ok(Some(data));
+            }
+        }
+    }
+
+    /// At the end of a window: keeps what the host gave, and lets go of a connection that drips.
+    fn look_at_pace(&mut self, patience: &mut Patience) -> Result<(), BodyFault> {
+        let SpeedWindow { bytes, waited } = std::mem::take(&mut self.window);
+        let rate = (bytes as f64 / waited.as_secs_f64().max(0.001)) as u64;
+        let floor = self.host.pace.floor();
+        self.host.pace.record(rate);
+        if rate >= floor {
+            patience.flows();
+            return Ok(());
+        }
+        patience.drips();
+        let host = self.host.name.clone();
+        tracing::warn!(
+            host,
+            rate,
+            floor,
+            "a connection to the origin server is too slow; opening another one"
+        );
+        Err(BodyFault::Stalled(OriginError::Timeout { host, wait: Wait::Pace }))
+    }
+
+    /// Waits for no single chunk longer than `limit` from now on.
+    pub fn shorten_idle(&mut self, limit: Duration) {
+        self.idle = self.idle.min(limit);
+    }
+
+    /// All of a body that must not be longer than `limit`; none when it is, or when it breaks off.
+    pub async fn read_whole(self, limit: usize, patience: &mut Patience) -> Option<Vec<u8>> {
+        self.read_document(limit, patience).await.ok()
+    }
+
+    /// The same, saying why.
+    pub async fn read_document(
+        mut self,
+        limit: usize,
+        patience: &mut Patience,
+    ) -> Result<Vec<u8>, OriginError> {
+        let host = self.host.name.clone();
+        let expected = self.incoming.size_hint().exact().unwrap_or_default();
+        let mut whole = Vec::with_capacity(limit.min(expected as usize));
+        loop {
+            let received = whole.len() as u64;
+            match self.chunk(patience).await {
+                Ok(None) => return Ok(whole),
+                Ok(Some(data)) if whole.len() + data.len() > limit => {
+                    return Err(OriginError::TooLong { host, expected: limit as u64 });
+                }
+                Ok(Some(data)) => whole.extend_from_slice(&data),
+                Err(BodyFault::Stalled(error)) => return Err(error),
+                Err(BodyFault::Lost(source)) => {
+                    let source = Some(source);
+                    return Err(OriginError::Truncated { host, received, expected, source });
+                }
+            }
+        }
+    }
+}
+
+fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<StreamedBody>, OriginError> {
+    let bad_name = || OriginError::Name(host_and_port(ask.url));
+    let uri: Uri = ask.url.as_str().parse().map_err(|_| bad_name())?;
+    let mut request = Request::new(ask.body.body());
+    *request.method_mut() = ask.method.clone();
+    *request.uri_mut() = uri;
+    *request.headers_mut() = ask.headers.clone();
+    let host = HeaderValue::from_str(&host_and_port(ask.url)).map_err(|_| bad_name())?;
+    let headers = request.headers_mut();
+    headers.insert(HOST, host);
+    if let Some(authorization) = to_proxy {
+        headers.insert(PROXY_AUTHORIZATION, authorization);
+    }
+    headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+    headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    Ok(request)
+}
+
+/// The host of an http(s) URL, with the port where it is not the scheme's own.
+pub(crate) fn host_and_port(url: &Url) -> String {
+    let host = url.host_str().unwrap_or_default();
+    url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
+}
+
+pub(crate) fn unreachable_host(host: &str, error: Unsent) -> OriginError {
+    let host = host.to_owned();
+    if let Some(address) = addresses::refused(&error) {
+        return OriginError::Address { host, address };
+    }
+    let tls = is_tls(&error);
+    let source: Cause = Arc::new(error);
+    if tls { OriginError::Tls { host, source } } else { OriginError::Connect { host, source } }
+}
+
+/// `io::Error::source` skips the error that it wraps, hence `get_ref`.
+fn is_tls(error: &(dyn Error + 'static)) -> bool {
+    if error.is::<rustls::Error>() {
+        return true;
+    }
+    let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    wrapped.is_some_and(|inner| is_tls(inner)) || error.source().is_some_and(is_tls)
+}

@@ -1,0 +1,470 @@
+//! [`Origin`] builds the clients from the configuration, and offers the operations on registries.
+
+mod faults;
+pub mod passing;
+pub mod ping;
+pub mod public;
+pub mod push;
+pub mod ranged_blob;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use d7y_types::{ByteRange, Expense, LayerRef, Sha256Digest};
+use http::StatusCode;
+
+use crate::config::{ConfigError, OriginConfig, RetryConfig};
+use crate::error::{OriginError, ProtocolFault};
+use crate::net::addresses::Reach;
+use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, content_range};
+use crate::registry::blob::BlobStream;
+use crate::registry::certs::Capability;
+use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
+use crate::registry::endpoints::{Endpoint, Registries, check_repository};
+use crate::registry::fetch::{Fetcher, Object, ObjectAsk, Want};
+use crate::registry::grant::{PullAccess, PullToken};
+use crate::registry::helper::Helpers;
+use crate::registry::route::Route;
+use crate::registry::storage::Storage;
+use crate::registry::token::{Target, Tokens};
+use crate::tree::disk::FileRoots;
+use crate::web::access::FileAccess;
+
+/// A header does not say how long its token lives; this is what most registries give.
+const LENT_FOR: Duration = Duration::from_secs(300);
+
+/// The last manifest for each registry, repository and tag or digest.
+type KnownManifests = parking_lot::Mutex<lru::LruCache<String, (Sha256Digest, Vec<u8>)>>;
+
+/// A client of registries: one per daemon, cheap to clone. Connections, tokens and counters are shared.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) registries: Arc<Registries>,
+    pub(crate) retry: RetryConfig,
+    pub(crate) config: Arc<OriginConfig>,
+    pub(crate) file_roots: Arc<FileRoots>,
+    /// For URLs that other peers name; made when the first does.
+    pub(crate) strangers: Arc<OnceLock<Option<Arc<Registries>>>>,
+    /// The same for clients of the proxy, with connections of its own: no layer waits for theirs.
+    pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
+    /// Registries, too, are asked by the clients of `strangers`.
+    pub(crate) is_for_strangers: bool,
+    /// Of blobs, as in `Patience`.
+    pub(crate) bulk_expense: Expense,
+    pub(crate) caller_retries: bool,
+    pub(crate) contact: Option<Contact>,
+    pub(crate) known_manifests: Option<Arc<KnownManifests>>,
+}
+
+impl Origin {
+    /// Reads the certificate authorities; credentials are read when they are needed.
+    ///
+    /// # Errors
+    /// All faults of the configuration together.
+    pub fn new(config: OriginConfig) -> Result<Self, ConfigError> {
+        Self::in_environment(config, &own_variable)
+    }
+
+    /// As the process would read that has this environment: proxies, and where credentials are.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
+        Self::within(Reach::of(config.tenant_hosts()), config, variable, Arc::default())
+    }
+
+    /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless
+    /// the configuration names the host.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn guarded(config: OriginConfig) -> Result<Self, ConfigError> {
+        Self::within(Reach::guarded(config.hosts()), config, &own_variable, Arc::default())
+    }
+
+    pub(crate) fn within(
+        reach: Reach,
+        config: OriginConfig,
+        variable: Environment<'_>,
+        budgets: Arc<BudgetTurns>,
+    ) -> Result<Self, ConfigError> {
+        let faults = config.faults();
+        if !faults.is_empty() {
+            return Err(ConfigError(faults));
+        }
+        let proxies =
+            Arc::new(Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach));
+        let registries = Registries::new(&config, &proxies).map_err(ConfigError)?;
+        let kept = Arc::new(config.clone());
+        let helpers = Helpers::from_env(config.timeouts.credential_helper, &config.credential_helper_env);
+        let store =
+            CredentialStore::new(config.docker_config.or_else(|| default_docker_config(variable)), helpers);
+        let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
+        let transport = Arc::new(Transport {
+            hosts: Hosts::new(slots),
+            budgets,
+            timeouts: config.timeouts,
+            proxies,
+            max_retry_after: config.retry.max_retry_after,
+        });
+        let fetcher =
+            Arc::new(Fetcher { transport: transport.clone(), tokens: Tokens::new(transport, store) });
+        let (registries, retry) = (Arc::new(registries), config.retry);
+        Ok(Self {
+            fetcher,
+            registries,
+            retry,
+            file_roots: Arc::new(FileRoots::new(&kept.file_roots)),
+            config: kept,
+            strangers: Arc::default(),
+            proxied: Arc::default(),
+            is_for_strangers: false,
+            bulk_expense: Expense::Download,
+            caller_retries: false,
+            contact: None,
+            known_manifests: None,
+        })
+    }
+
+    /// The same logins and tokens, for registries that other machines name: these are reached as by [`Self::guarded`].
+    #[must_use]
+    pub fn for_strangers(&self) -> Self {
+        Self { is_for_strangers: true, ..self.clone() }
+    }
+
+    /// The same origin for a blob that is read with this access.
+    ///
+    /// # Errors
+    /// A file of certificate authorities cannot be read any more.
+    pub fn for_access(&self, access: &FileAccess) -> Result<Self, OriginError> {
+        if !access.of_pod {
+            return Ok(self.clone());
+        }
+        Ok(Self { registries: self.for_proxy()?.registries.clone(), is_for_strangers: false, ..self.clone() })
+    }
+
+    /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget.
+    #[must_use]
+    pub fn for_containers(&self) -> Self {
+        Self { bulk_expense: Expense::Request, ..self.clone() }
+    }
+
+    /// The same origin for a caller that retries failed reads itself. A registry's server error before the first byte is not retried
+    /// here, because the two loops would multiply the requests. The same holds when [`Self::open_blob`] is throttled for a short time.
+    #[must_use]
+    pub fn for_retrying_caller(&self) -> Self {
+        Self { caller_retries: true, ..self.clone() }
+    }
+
+    /// The same, with the outcome of each request noted in `contact`.
+    pub fn noting(&self, contact: &Contact) -> Self {
+        Self { contact: Some(contact.clone()), ..self.clone() }
+    }
+
+    /// The cluster's budgets, which all that this origin asks by itself keeps to.
+    pub fn budgets(&self) -> &Arc<BudgetTurns> {
+        &self.fetcher.transport.budgets
+    }
+
+    /// Clients that reach nothing that only this machine can reach.
+    pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
+        let made = self
+            .strangers
+            .get_or_init(|| Registries::new(&self.config, &self.guarded_proxies()).ok().map(Arc::new));
+        made.clone().ok_or_else(|| {
+            OriginError::Url("a certificate file that origin.registries names no longer exists".into())
+        })
+    }
+
+    pub(crate) fn guarded_proxies(&self) -> Arc<Proxies> {
+        Arc::new(Proxies::clone(&self.fetcher.transport.proxies).within(Reach::guarded(self.config.hosts())))
+    }
+
+    pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
+        let make = || {
+            Self::within(
+                Reach::elsewhere(self.config.hosts()),
+                (*self.config).clone(),
+                &own_variable,
+                self.budgets().clone(),
+            )
+            .ok()
+        };
+        let gone =
+            || OriginError::Url("a certificate file that origin.registries names no longer exists".into());
+        self.proxied.get_or_init(make).as_ref().ok_or_else(gone)
+    }
+
+    /// Starts to read the blob of `layer` at byte `offset`. An offset at the end gives an empty stream, without asking
+    /// anybody.
+    ///
+    /// # Errors
+    /// Only what retrying did not or could not mend.
+    pub async fn open_blob(&self, layer: &LayerRef, offset: u64) -> Result<BlobStream, OriginError> {
+        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, offset, Storage::default()).await
+    }
+
+    /// As [`Self::open_blob`] from the beginning, and of the registry itself where it is reached: one of the mirrors has sent what is not
+    /// the blob, or may have.
+    ///
+    /// # Errors
+    /// As [`Self::open_blob`].
+    pub async fn open_blob_at_registry(&self, layer: &LayerRef) -> Result<BlobStream, OriginError> {
+        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?.registry_first();
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, 0, Storage::default()).await
+    }
+
+    /// Asks whether this node, with its own credentials, may read the blob of `layer`, without reading it.
+    ///
+    /// # Errors
+    /// As [`Self::open_blob`]; [`OriginError::Unauthorized`] and [`OriginError::NotFound`] are final answers.
+    pub async fn probe(&self, layer: &LayerRef) -> Result<(), OriginError> {
+        let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            let target = Target { endpoint, repository: &layer.repository };
+            let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Head };
+            match self.fetcher.get(target, blob, patience).await {
+                Ok(_) => return Ok(()),
+                Err(error) => route.after(error)?,
+            }
+        }
+    }
+
+    /// Some bytes of a blob, unverified, of a registry that gives parts.
+    ///
+    /// # Errors
+    /// As [`Self::open_blob`].
+    pub async fn read_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
+        self.read_part_of(layer, part, None).await
+    }
+
+    /// The same, where the registry says that the blob is as long as `layer` has it. This proves access to a private blob, so
+    /// the peer logs in first where it knows the host's challenge.
+    ///
+    /// # Errors
+    /// As [`Self::open_blob`].
+    pub async fn read_sized_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
+        self.read_part_of(layer, part, Some(layer.size)).await
+    }
+
+    async fn read_part_of(
+        &self,
+        layer: &LayerRef,
+        part: ByteRange,
+        total: Option<u64>,
+    ) -> Result<Vec<u8>, OriginError> {
+        let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            let target = Target { endpoint, repository: &layer.repository };
+            let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(part) };
+            if total.is_some() {
+                self.fetcher.tokens.log_in_early(target, patience).await;
+            }
+            let read = match self.fetcher.get(target, blob, patience).await {
+                Ok(reply) => {
+                    let given = content_range(&reply.headers)
+                        .filter(|range| total.is_none() || range.total == total)
+                        .map(|range| (range.first, range.last));
+                    let is_part = given == Some((part.offset, part.end().saturating_sub(1)))
+                        || (reply.status == StatusCode::OK && part == ByteRange::new(0, layer.size));
+                    let (host, fault) = (reply.host.clone(), ProtocolFault::IgnoresRange);
+                    match is_part {
+                        true => reply.body.read_document(part.length as usize, patience).await,
+                        false => Err(OriginError::Protocol { host, fault }),
+                    }
+                }
+                Err(error) => Err(error),
+            };
+            match read {
+                Ok(bytes) => return Ok(bytes),
+                Err(error) => route.after(error)?,
+            }
+        }
+    }
+
+    /// The same origin with a login for one registry that comes before what is configured. Connections are shared,
+    /// tokens are not.
+    pub fn logged_in(&self, registry: &str, login: Login) -> Self {
+        let transport = self.fetcher.transport.clone();
+        let tokens = self.fetcher.tokens.with(registry, login.into());
+        Self { fetcher: Arc::new(Fetcher { transport, tokens }), ..self.clone() }
+    }
+
+    /// Takes a login that is for one repository only. It comes before what is configured, until the registry refuses it, and is tried
+    /// again if the configured credentials are refused too. Another one for the same repository replaces it.
+    pub fn log_in(&self, registry: &str, repository: &str, login: Login) {
+        self.fetcher.tokens.log_in(registry, repository, login.into());
+    }
+
+    /// The access that others need to read `repository`, which this origin can read: a token that is good for nothing else, where
+    /// the registry issues such tokens. `manifest` is the digest of an image there, on which it is tried.
+    ///
+    /// # Errors
+    /// As [`Self::probe`].
+    pub async fn pull_access(
+        &self,
+        registry: &str,
+        repository: &str,
+        manifest: Sha256Digest,
+    ) -> Result<PullAccess, OriginError> {
+        self.pull_access_by(registry, repository, Object::Manifest(&manifest.to_string())).await
+    }
+
+    /// The same for the repository of a layer, on which it is tried.
+    ///
+    /// # Errors
+    /// As [`Self::probe`].
+    pub async fn pull_access_to(&self, layer: &LayerRef) -> Result<PullAccess, OriginError> {
+        self.pull_access_by(&layer.registry, &layer.repository, Object::Blob(layer.digest)).await
+    }
+
+    async fn pull_access_by(
+        &self,
+        registry: &str,
+        repository: &str,
+        object: Object<'_>,
+    ) -> Result<PullAccess, OriginError> {
+        let mut route = self.route(registry, repository, Capability::Pull).await?.registry_only();
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            let target = Target { endpoint, repository };
+            match self.fetcher.pull_access(target, object, patience).await {
+                Ok(access) => return Ok(access),
+                Err(error) => route.after(error)?,
+            }
+        }
+    }
+
+    /// Takes a token for one repository that somebody else obtained. It goes to this registry only, before what this
+    /// node's own credentials bring, until it ends or is refused. Another one for the same repository replaces it.
+    pub fn grant(&self, registry: &str, repository: &str, token: PullToken) {
+        self.fetcher.tokens.grant(registry, repository, token);
+    }
+
+    /// The same, unless there is one that lives: for tokens from peers that may say anything.
+    pub fn grant_if_none(&self, registry: &str, repository: &str, token: PullToken) {
+        if !self.fetcher.tokens.is_granted(registry, repository) {
+            self.grant(registry, repository, token);
+        }
+    }
+
+    /// Takes the `Authorization` with which the registry has just let a program of this node into a repository.
+    pub fn lend(&self, registry: &str, repository: &str, authorization: &str) {
+        match PullToken::new(authorization, LENT_FOR) {
+            Some(token) => self.grant(registry, repository, token),
+            None => self.log_in(registry, repository, Login::shown(authorization)),
+        }
+    }
+
+    /// The index or manifest that a tag or digest names, at most `limit` bytes, unverified.
+    pub(crate) async fn manifest(
+        &self,
+        registry: &str,
+        repository: &str,
+        name: &str,
+        limit: usize,
+    ) -> Result<Vec<u8>, OriginError> {
+        let object = Object::Manifest(name);
+        let mut route = self.route(registry, repository, object.capability()).await?;
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            let ask = ObjectAsk { object, want: Want::From(0) };
+            let read = match self.fetcher.get(Target { endpoint, repository }, ask, patience).await {
+                Ok(reply) => reply.body.read_document(limit, patience).await,
+                Err(error) => Err(error),
+            };
+            match read {
+                Ok(document) => return Ok(document),
+                Err(error) => route.after(error)?,
+            }
+        }
+    }
+
+    /// Statistics of the requests to each host since the start.
+    pub fn stats(&self) -> OriginStats {
+        self.fetcher.transport.hosts.stats()
+    }
+
+    /// The hosts to ask for a request that needs this capability. The registry itself always counts as having it.
+    pub(crate) async fn route(
+        &self,
+        registry: &str,
+        repository: &str,
+        capability: Capability,
+    ) -> Result<Route, OriginError> {
+        check_repository(repository)?;
+        let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
+        registries.refresh().await;
+        let mut patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
+        (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
+        patience.contact = self.contact.clone();
+        let mut endpoints = registries.endpoints(registry)?;
+        let itself = endpoints.pop();
+        endpoints.retain(|mirror| mirror.capabilities.has(capability));
+        endpoints.extend(itself);
+        // Who has answered at a port is there, though not at this moment.
+        let answers = |endpoint: &Endpoint| self.fetcher.transport.hosts.has_answered(&endpoint.name);
+        let elsewhere = registries.elsewhere(registry).filter(|_| !endpoints.last().is_some_and(answers));
+        Ok(Route::new(endpoints, elsewhere, patience))
+    }
+}
+
+pub(crate) fn own_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::route::tests::refused;
+
+    /// With half of the attempts, a read gave up on a restarting registry after about a second.
+    #[tokio::test]
+    async fn trying_both_ports_counts_as_one_attempt() {
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
+        let mut route = origin.route("localhost", "app", Capability::Pull).await.unwrap();
+        let mut asked = vec![route.next().await.unwrap().0.name.clone()];
+        while route.after(refused()).is_ok() {
+            asked.push(route.next().await.unwrap().0.name.clone());
+        }
+        assert_eq!(asked, ["localhost", "localhost:5000"].repeat(6));
+    }
+
+    #[tokio::test]
+    async fn a_registry_is_unreachable_only_when_no_request_leaves() {
+        use crate::testing::{FakeRegistry, Turn};
+        // Bound and not listening, so it refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (closed, registry) = (socket.local_addr().unwrap().to_string(), FakeRegistry::start().await);
+        let layer = registry.add_blob("app", vec![0; 10]);
+        registry.always(Turn::Redirect(format!("http://{closed}/")));
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
+        for (name, is_unreachable) in [(closed, true), (registry.host(), false)] {
+            let (layer, contact) =
+                (d7y_types::LayerRef { registry: name, ..layer.clone() }, Default::default());
+            let opened = origin.noting(&contact).open_blob(&layer, 0).await;
+            assert!(matches!(opened, Err(OriginError::Connect { .. })));
+            assert_eq!(contact.is_unreachable(), is_unreachable);
+        }
+    }
+
+    /// It was started again while a layer was read, and the rest was asked for at a port where others listen.
+    #[tokio::test]
+    async fn a_registry_that_has_answered_is_asked_where_it_has() {
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
+        origin.fetcher.transport.hosts.get("localhost").bulk_heads.record(Duration::from_millis(3));
+        let mut route = origin.route("localhost", "app", Capability::Pull).await.unwrap();
+        for _ in 0..3 {
+            assert_eq!(route.next().await.unwrap().0.name, "localhost");
+            route.after(refused()).unwrap();
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Questions of clients that are not about blobs, passed on to their registry: manifests, tags, referrers.
+
+use std::num::NonZeroU32;
+
+use http::{HeaderMap, StatusCode};
+
+use crate::config::RetryConfig;
+use crate::error::{Detail, OriginError, Speaker};
+use crate::net::{Patience, Reply};
+use crate::origin::Origin;
+use crate::registry::challenge::Challenge;
+use crate::registry::credentials::Login;
+use crate::registry::fetch::{Fetcher, Object, ObjectAsk, PassthroughRequest, Want};
+use crate::registry::token::Target;
+
+/// A manifest may have 4 MiB (distribution specification, "Pushing Manifests"); lists of tags and referrers come in pages.
+const MAX_ANSWER_BYTES: usize = 8 << 20;
+/// One broken connection does not mean that a registry is away.
+const HURRIED_ATTEMPTS: NonZeroU32 = NonZeroU32::new(2).expect("not zero");
+
+/// The registry's response, which may be a refusal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PassedOn {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Vec<u8>,
+}
+
+impl Origin {
+    /// The same origin for somebody else: with his login or none, never with what is configured here. Connections are shared.
+    pub fn for_visitor(&self, registry: &str, login: Option<Login>) -> Self {
+        let (transport, tokens) =
+            (self.fetcher.transport.clone(), self.fetcher.tokens.for_visitor(registry, login));
+        Self { fetcher: Fetcher { transport, tokens }.into(), ..self.clone() }
+    }
+
+    /// The same origin for somebody who has another answer at hand: it asks once more at most.
+    #[must_use]
+    pub fn hurried(self) -> Self {
+        let attempts = self.retry.attempts.min(HURRIED_ATTEMPTS);
+        Self { retry: RetryConfig { attempts, ..self.retry.clone() }, ..self }
+    }
+
+    /// Asks the registry as a client has asked.
+    ///
+    /// # Errors
+    /// No response could be obtained.
+    pub async fn pass_on(
+        &self,
+        registry: &str,
+        repository: &str,
+        question: &PassthroughRequest,
+    ) -> Result<PassedOn, OriginError> {
+        let mut route = self.route(registry, repository, Object::Passed(question).capability()).await?;
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            let host = endpoint.name.clone();
+            match self.fetcher.pass_on(Target { endpoint, repository }, question, patience).await {
+                // It says nothing of the registry.
+                Ok(PassedOn { status, .. }) if status.is_server_error() && route.is_at_mirror() => {
+                    let (speaker, detail) = (Speaker::Registry, Detail::default());
+                    route.after(OriginError::Refused { host, speaker, status, retry_after: None, detail })?;
+                }
+                Ok(passed) => return Ok(passed),
+                Err(error) => route.after(error)?,
+            }
+        }
+    }
+}
+
+impl Fetcher {
+    async fn pass_on(
+        &self,
+        target: Target<'_>,
+        question: &PassthroughRequest,
+        patience: &mut Patience,
+    ) -> Result<PassedOn, OriginError> {
+        let want = if question.head { Want::Head } else { Want::From(0) };
+        let ask = ObjectAsk { object: Object::Passed(question), want };
+        let known = self.tokens.current(target);
+        let (mut reply, speaker) = self.follow(target, ask, known.as_ref(), patience).await?;
+        // Where the client cannot get in it hears how the registry lets people in.
+        if (speaker, reply.status) == (Speaker::Registry, StatusCode::UNAUTHORIZED)
+            && let Some(challenge) = Challenge::choose(&reply.headers)
+            && let Ok(renewed) = self.tokens.renew(target, &challenge, known.as_ref(), patience).await
+        {
+            reply = self.follow(target, ask, Some(&renewed), patience).await?.0;
+        }
+        let Reply { status, headers, body, .. } = reply;
+        let body =
+            if question.head { Vec::new() } else { body.read_document(MAX_ANSWER_BYTES, patience).await? };
+        Ok(PassedOn { status, headers, body })
+    }
+}

@@ -1,0 +1,89 @@
+//! Opens a registry's blob as a [`BodyStream`]. Ranges go to the URL that the registry redirected to, and cost the registry nothing then.
+
+use d7y_types::{ByteRange, LayerRef};
+use url::Url;
+
+use crate::error::OriginError;
+use crate::origin::Origin;
+use crate::read::ranged::{BodyStream, RangeUse, Ranged};
+use crate::registry::blob::BlobStream;
+use crate::registry::certs::Capability;
+use crate::registry::fetch::{Object, ObjectAsk, Want};
+use crate::registry::storage::Storage;
+use crate::registry::token::Target;
+
+/// A blob whose first response has begun.
+pub struct RangedBlob(BodyStream);
+
+impl RangedBlob {
+    /// Starts to read the blob at `offset`, over a fixed number of `connections` or as many as help.
+    ///
+    /// # Errors
+    /// As [`Origin::open_blob`].
+    pub async fn open(
+        origin: &Origin,
+        layer: &LayerRef,
+        offset: u64,
+        connections: Option<usize>,
+    ) -> Result<Self, OriginError> {
+        Self::open_with(origin, layer, offset, connections, Storage::default()).await
+    }
+
+    /// The same from a `url` that [`Self::location`] has returned on another peer. The registry gets no request.
+    ///
+    /// # Errors
+    /// The URL is invalid, or its first request fails.
+    pub async fn open_at(
+        origin: &Origin,
+        layer: &LayerRef,
+        url: &str,
+        offset: u64,
+        connections: Option<usize>,
+    ) -> Result<Self, OriginError> {
+        let is_plain = |url: &Url| ["http", "https"].contains(&url.scheme()) && url.username().is_empty();
+        let url =
+            Url::parse(url).ok().filter(is_plain).ok_or_else(|| OriginError::Url("a lent URL".into()))?;
+        Self::open_with(origin, layer, offset, connections, Storage::lent(url)).await
+    }
+
+    /// The URL to which the registry redirects this peer for the blob, if it needs no login. It is usually signed, and opens only that blob.
+    ///
+    /// # Errors
+    /// As [`Origin::open_blob`].
+    pub async fn location(origin: &Origin, layer: &LayerRef) -> Result<Option<String>, OriginError> {
+        let mut route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        let ask = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(ByteRange::new(0, 1)) };
+        loop {
+            let (endpoint, patience) = route.next().await?;
+            let target = Target { endpoint, repository: &layer.repository };
+            let url = match origin.fetcher.get(target, ask, patience).await {
+                Ok(reply) => reply.url,
+                Err(error) => {
+                    route.after(error)?;
+                    continue;
+                }
+            };
+            // The login has followed a redirect within the registry's host, and may be needed there.
+            let is_open = !endpoint.owns(&url)
+                || (url != endpoint.url(target.repository, ask.object)
+                    && origin.fetcher.get_at(&url, target, ask, patience).await.is_ok());
+            return Ok(is_open.then(|| url.into()));
+        }
+    }
+
+    pub fn into_stream(self) -> BodyStream {
+        self.0
+    }
+
+    async fn open_with(
+        origin: &Origin,
+        layer: &LayerRef,
+        offset: u64,
+        connections: Option<usize>,
+        storage: Storage,
+    ) -> Result<Self, OriginError> {
+        let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        let lead = BlobStream::open(origin.fetcher.clone(), layer.clone(), route, offset, storage).await?;
+        Ok(Self(Ranged::download(lead, Some(layer.size), RangeUse { connections, fetched: None })))
+    }
+}

@@ -1,0 +1,3 @@
+//! Turns single attempts into downloads, for all protocols.
+
+pub mod ranged;

@@ -1,0 +1,473 @@
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use url::{Host, Url};
+
+use crate::config::{ConfigFault, OriginConfig, RegistryConfig, Scheme, Timeouts};
+use crate::error::{OriginError, RedirectFault};
+use crate::net::addresses::leads_to;
+use crate::net::{HttpClient, Paused, Proxies, Trust, host_and_port, http_client};
+use crate::registry::certs::Capabilities;
+use crate::registry::certs_directory::{CertsDirectory, LOOK_WITHIN, Listed, Listing};
+use crate::registry::clients::Clients;
+use crate::registry::fetch::Object;
+
+/// RFC 1035, and a port.
+const MAX_HOST_BYTES: usize = 253 + 6;
+/// Distribution specification, "Pulling manifests": registries may limit names to 255 characters with the host.
+const MAX_REPOSITORY_BYTES: usize = 255;
+/// The host that image names call `docker.io`.
+const HUB: &str = "docker.io";
+const HUB_ENDPOINT: &str = "registry-1.docker.io";
+
+/// The port of a registry that has no name of its own (the registry image, docker-registry).
+const USUAL_PORT: u16 = 5000;
+
+/// One place to ask for the blobs of a registry: itself or a mirror of it.
+#[derive(Debug, Clone)]
+pub(crate) struct Endpoint {
+    /// As image names and credentials files call it.
+    pub name: String,
+    /// `scheme://host:port/`.
+    pub base: Url,
+    /// The registry that this is a mirror of.
+    pub mirror_of: Option<String>,
+    pub client: HttpClient,
+    /// Of authorities besides the system's.
+    pub ca_file: Option<PathBuf>,
+    /// Of all paths: `/v2`, unless the mirror has its own.
+    pub prefix: String,
+    /// Sent with each request to it.
+    pub headers: HeaderMap,
+    pub capabilities: Capabilities,
+    /// Set when `client` shows a certificate of this host. This client shows none.
+    pub without_identity: Option<HttpClient>,
+}
+
+impl Endpoint {
+    pub fn url(&self, repository: &str, object: Object<'_>) -> Url {
+        match object {
+            Object::Blob(digest) => self.url_below(&format!("{repository}/blobs/{digest}"), None),
+            Object::Manifest(name) => self.url_below(&format!("{repository}/manifests/{name}"), None),
+            Object::Passed(question) => {
+                self.url_below(&format!("{repository}/{}", question.path), question.query.as_deref())
+            }
+        }
+    }
+
+    /// Of a path below `/v2/`. Mirrors of several registries tell them apart by the `ns` parameter (containerd, docs/hosts.md).
+    pub fn url_below(&self, path: &str, query: Option<&str>) -> Url {
+        let mut url = self.base.clone();
+        url.set_path(&format!("{}/{path}", self.prefix));
+        url.set_query(query);
+        if let Some(registry) = &self.mirror_of {
+            url.query_pairs_mut().append_pair("ns", registry);
+        }
+        url
+    }
+
+    /// A mirror that has asked us to stay away is left to itself: the next host is free.
+    pub fn if_paused(&self) -> Paused {
+        if self.mirror_of.is_some() { Paused::Leave } else { Paused::Wait }
+    }
+
+    /// True when `url` leads to this very host, port and scheme: the only place that may see its credentials.
+    pub fn owns(&self, url: &Url) -> bool {
+        self.base.origin() == url.origin()
+    }
+
+    /// This endpoint for a request to a `url` that another peer has lent. It shows no client certificate, because that peer could
+    /// name any server that trusts the certificate.
+    pub fn for_lent_url(&self, url: &Url) -> Result<Self, OriginError> {
+        if self.base.scheme() == "https" && url.scheme() != "https" {
+            return Err(OriginError::Redirect { host: host_and_port(url), fault: RedirectFault::Downgrade });
+        }
+        let client = self.without_identity.as_ref().unwrap_or(&self.client).clone();
+        Ok(Self { client, without_identity: None, ..self.clone() })
+    }
+}
+
+/// The settings of registries, from the configuration.
+#[derive(Debug)]
+pub(crate) struct Registries {
+    configured: BTreeMap<String, RegistryConfig>,
+    with_own_ca: HashMap<String, HttpClient>,
+    default_client: HttpClient,
+    certs: CertsDirectory<Clients<HttpClient>>,
+    own_mirror: Option<SocketAddr>,
+}
+
+impl Registries {
+    /// Of a configuration without [`OriginConfig::faults`].
+    pub fn new(config: &OriginConfig, proxies: &Arc<Proxies>) -> Result<Self, Vec<ConfigFault>> {
+        let mut faults = Vec::new();
+        let trust = Trust::system();
+        let mut with_own_ca = HashMap::new();
+        for registry in &config.registries {
+            match own_client(registry, &trust, &config.timeouts, proxies) {
+                Ok(Some(client)) => drop(with_own_ca.insert(registry.host.to_ascii_lowercase(), client)),
+                Ok(None) => {}
+                Err(fault) => faults.push(fault),
+            }
+        }
+        let default_client =
+            trust.clone().client_config().map(|tls| http_client(tls, &config.timeouts, proxies));
+        let default_client = match default_client {
+            Ok(client) if faults.is_empty() => client,
+            Ok(_) => return Err(faults),
+            Err(error) => return Err(vec![ConfigFault::Tls(error)]),
+        };
+        let configured =
+            config.registries.iter().map(|entry| (entry.host.to_ascii_lowercase(), entry.clone())).collect();
+        let (timeouts, proxies, default) = (config.timeouts.clone(), proxies.clone(), default_client.clone());
+        let certs = CertsDirectory::open(config.certs_directory.clone(), move |host| {
+            let timeouts =
+                Timeouts { connect: host.dial_timeout.unwrap_or(timeouts.connect), ..timeouts.clone() };
+            let own = Clients::of(host, &trust, |tls| http_client(tls, &timeouts, &proxies))?;
+            Ok(own.unwrap_or_else(|| Clients { client: default.clone(), without_identity: None }))
+        });
+        Ok(Self { configured, with_own_ca, default_client, certs, own_mirror: config.own_mirror })
+    }
+
+    /// For a host as URLs name it, with what the configuration says of its certificate.
+    pub fn client(&self, host: &str) -> HttpClient {
+        let name = host.to_ascii_lowercase();
+        self.with_own_ca.get(&name).unwrap_or(&self.default_client).clone()
+    }
+
+    /// The settings in containerd's certs.d that are not followed.
+    pub fn certs_faults(&self) -> Vec<String> {
+        self.certs.now().faults.clone()
+    }
+
+    /// Takes in what has changed in certs.d. Before a read asks for its [`Self::endpoints`].
+    pub async fn refresh(self: &Arc<Self>) {
+        if self.certs.is_due() {
+            let this = self.clone();
+            let look = tokio::task::spawn_blocking(move || this.certs.look());
+            // Without an answer in time what was known holds.
+            let _ = tokio::time::timeout(LOOK_WITHIN, look).await;
+        }
+    }
+
+    /// The endpoints to ask, in this order: the mirrors, then the registry itself.
+    ///
+    /// containerd's `distribution.source` labels name a registry without its port. Such a name means the configured
+    /// registries that it is the host of, if there are any.
+    pub fn endpoints(&self, registry: &str) -> Result<Vec<Endpoint>, OriginError> {
+        let name = canonical(registry);
+        let prefix = format!("{name}:");
+        let certs = self.certs.now();
+        let known = || self.configured.keys().chain(certs.hosts.keys());
+        let with_port: BTreeSet<&str> =
+            known().map(String::as_str).filter(|host| host.starts_with(&prefix)).collect();
+        let names = match known().any(|host| *host == name) || with_port.is_empty() {
+            true => BTreeSet::from([name.as_str()]),
+            false => with_port,
+        };
+        let all = names.into_iter().flat_map(|name| self.with_mirrors(name, &certs));
+        all.collect::<Option<_>>().ok_or_else(|| OriginError::Name(clip(registry)))
+    }
+
+    /// The same registry at [`USUAL_PORT`], for a name whose port containerd may have left out. What is read is checked
+    /// by digest wherever it comes from, and credentials are those of that very host and port.
+    pub fn elsewhere(&self, registry: &str) -> Option<Endpoint> {
+        let name = canonical(registry);
+        let prefix = format!("{name}:");
+        let certs = self.certs.now();
+        let is_configured = self
+            .configured
+            .keys()
+            .chain(certs.hosts.keys())
+            .any(|host| *host == name || host.starts_with(&prefix));
+        let says_port = parse_host(&name, Scheme::Https)?.port().is_some();
+        if is_configured || says_port || name == HUB {
+            None
+        } else {
+            self.endpoint(&format!("{name}:{USUAL_PORT}"), None)
+        }
+    }
+
+    fn with_mirrors(&self, name: &str, certs: &Listing<Clients<HttpClient>>) -> Vec<Option<Endpoint>> {
+        if let (Some(listed), false) = (certs.of(name), self.configured.contains_key(name)) {
+            let others = listed.iter().filter(|listed| !self.is_own(listed));
+            let mut others: Vec<_> = others.map(|listed| self.listed(name, listed)).collect();
+            // Named twice, as in containerd's example for the hub: the host's settings are those of the server, which has none.
+            if listed.last().is_some_and(|server| server.host.is_bare())
+                && let [.., Some(host), Some(server)] = &others[..]
+                && (&server.base, &server.prefix) == (&host.base, &host.prefix)
+            {
+                others.pop();
+            }
+            // The registry's own entry may be missing, because its authority's file cannot be read now.
+            return if others.is_empty() { vec![self.endpoint(name, None)] } else { others };
+        }
+        let mirrors = self.configured.get(name).map(|entry| entry.mirrors.as_slice()).unwrap_or_default();
+        let mirrors =
+            mirrors.iter().map(move |mirror| self.endpoint(&mirror.to_ascii_lowercase(), Some(name)));
+        mirrors.chain([self.endpoint(name, None)]).collect()
+    }
+
+    /// True when a host of certs.d is this process: containerd is to ask it, and it the next one.
+    fn is_own(&self, listed: &Listed<Clients<HttpClient>>) -> bool {
+        listed.host.url.as_ref().zip(self.own_mirror).is_some_and(|(url, own)| leads_to(url, own))
+    }
+
+    /// A host of certs.d, for a registry.
+    fn listed(&self, name: &str, listed: &Listed<Clients<HttpClient>>) -> Option<Endpoint> {
+        let Listed { host, client } = listed;
+        let own = self.endpoint(name, None)?;
+        let (Clients { client, without_identity }, ca_file) = (client.clone(), host.ca.first().cloned());
+        let (prefix, headers, capabilities) = (host.prefix(), host.headers.clone(), host.capabilities);
+        let own = Endpoint { client, ca_file, prefix, headers, capabilities, without_identity, ..own };
+        let Some(url) = &host.url else { return Some(own) };
+        let mut base = url.clone();
+        if name == HUB && base.host_str() == Some(HUB) {
+            // So containerd's own example has it (docs/hosts.md). No registry listens there.
+            base.set_host(Some(HUB_ENDPOINT)).ok()?;
+        }
+        base.set_path("/");
+        base.set_query(None);
+        let (name, mirror_of) = match base.origin() == own.base.origin() {
+            true => (own.name.clone(), None),
+            false => (host_and_port(&base), Some(name.to_owned())),
+        };
+        Some(Endpoint { name, base, mirror_of, ..own })
+    }
+
+    fn endpoint(&self, name: &str, mirror_of: Option<&str>) -> Option<Endpoint> {
+        let address = if name == HUB { HUB_ENDPOINT } else { name };
+        let mut base = parse_host(address, Scheme::Https)?;
+        let configured = self.configured.get(name).and_then(|entry| entry.scheme);
+        if configured.unwrap_or_else(|| default_scheme(&base)) == Scheme::Http {
+            base = parse_host(address, Scheme::Http)?;
+        }
+        let ca_file = self.configured.get(name).and_then(|entry| entry.ca_file.clone());
+        let client = self.with_own_ca.get(name).unwrap_or(&self.default_client).clone();
+        Some(Endpoint {
+            name: name.to_owned(),
+            base,
+            mirror_of: mirror_of.map(str::to_owned),
+            client,
+            ca_file,
+            prefix: "/v2".to_owned(),
+            headers: HeaderMap::new(),
+            capabilities: Capabilities::default(),
+            without_identity: None,
+        })
+    }
+}
+
+/// Refuses what would leave `/v2/<repository>/` (distribution specification, "Pulling manifests").
+pub(crate) fn check_repository(repository: &str) -> Result<(), OriginError> {
+    let safe = |part: &str| {
+        part.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
+            && part.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c))
+    };
+    if repository.len() <= MAX_REPOSITORY_BYTES && repository.split('/').all(safe) {
+        Ok(())
+    } else {
+        Err(OriginError::Name(clip(repository)))
+    }
+}
+
+/// Hosts that are none, two entries for one, and certificate files that cannot be used.
+pub(crate) fn registry_faults(registries: &[RegistryConfig]) -> Vec<ConfigFault> {
+    let mut faults = Vec::new();
+    let mut seen = std::collections::BTreeSet::new();
+    for registry in registries {
+        let hosts = std::iter::once(&registry.host).chain(&registry.mirrors);
+        faults.extend(
+            hosts
+                .filter(|host| parse_host(host, Scheme::Https).is_none())
+                .map(|host| ConfigFault::Host(host.clone())),
+        );
+        if !seen.insert(registry.host.to_ascii_lowercase()) {
+            faults.push(ConfigFault::Duplicate(registry.host.clone()));
+        }
+        if let Some(path) = &registry.ca_file
+            && let Err(source) = Trust::nobody().with_ca_file(path)
+        {
+            faults.push(ConfigFault::CaFile { host: registry.host.clone(), source });
+        }
+    }
+    faults
+}
+
+fn own_client(
+    registry: &RegistryConfig,
+    system: &Trust,
+    timeouts: &Timeouts,
+    proxies: &Arc<Proxies>,
+) -> Result<Option<HttpClient>, ConfigFault> {
+    let Some(path) = &registry.ca_file else { return Ok(None) };
+    let trust = system
+        .with_ca_file(path)
+        .map_err(|source| ConfigFault::CaFile { host: registry.host.clone(), source })?;
+    let tls = trust.client_config().map_err(ConfigFault::Tls)?;
+    Ok(Some(http_client(tls, timeouts, proxies)))
+}
+
+/// As configurations have it. containerd's `distribution.source` labels name an IPv6 address without its brackets.
+fn canonical(registry: &str) -> String {
+    let name = registry.to_ascii_lowercase();
+    if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name }
+}
+
+/// True for a name by which a registry can be asked: `host` or `host:port`.
+pub fn is_registry(name: &str) -> bool {
+    parse_host(&canonical(name), Scheme::Https).is_some()
+}
+
+/// `host` or `host:port`, and nothing that a URL parser would take for something else.
+pub(crate) fn parse_host(text: &str, scheme: Scheme) -> Option<Url> {
+    let safe = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+    if text.is_empty() || text.len() > MAX_HOST_BYTES || !text.chars().all(safe) {
+        return None;
+    }
+    let url = Url::parse(&format!("{}://{text}/", scheme.as_str())).ok()?;
+    (url.path() == "/" && url.username().is_empty() && url.password().is_none()).then_some(url)
+}
+
+/// As docker and containerd do: a registry on this machine is a plain one.
+fn default_scheme(base: &Url) -> Scheme {
+    let loopback = match base.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
+    };
+    if loopback { Scheme::Http } else { Scheme::Https }
+}
+
+fn clip(text: &str) -> String {
+    text.chars().take(128).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_a_registry_is_asked() {
+        let configured = |host: &str, scheme, mirrors: &[&str]| RegistryConfig {
+            scheme,
+            mirrors: mirrors.iter().map(|&mirror| mirror.to_owned()).collect(),
+            ..RegistryConfig::new(host)
+        };
+        let config = OriginConfig {
+            registries: vec![
+                configured("plain.example:5000", Some(Scheme::Http), &[]),
+                configured("docker.io", None, &["mirror.example", "plain.example:5000"]),
+                configured("127.0.0.1:5443", Some(Scheme::Https), &[]),
+                configured("[2001:db8::5]:5443", None, &[]),
+            ],
+            ..OriginConfig::default()
+        };
+        let registries = Registries::new(&config, &Arc::default()).unwrap();
+        let cases: &[(&str, Option<&[&str]>)] = &[
+            ("registry.example", Some(&["https://registry.example/"])),
+            ("Registry.Example:444", Some(&["https://registry.example:444/"])),
+            ("plain.example:5000", Some(&["http://plain.example:5000/"])),
+            ("plain.example", Some(&["http://plain.example:5000/"])),
+            ("localhost:5000", Some(&["http://localhost:5000/"])),
+            ("127.0.0.9", Some(&["http://127.0.0.9/"])),
+            ("[::1]:5000", Some(&["http://[::1]:5000/"])),
+            ("::1", Some(&["http://[::1]/"])),
+            ("2001:DB8::1", Some(&["https://[2001:db8::1]/"])),
+            ("2001:db8::5", Some(&["https://[2001:db8::5]:5443/"])),
+            ("127.0.0.1:5443", Some(&["https://127.0.0.1:5443/"])),
+            (
+                "docker.io",
+                Some(&[
+                    "https://mirror.example/",
+                    "http://plain.example:5000/",
+                    "https://registry-1.docker.io/",
+                ]),
+            ),
+            ("", None),
+            ("user@host", None),
+            ("host/path", None),
+            ("host:port", None),
+            ("host:99999", None),
+            ("ho st", None),
+            ("host?x", None),
+            ("hóst", None),
+        ];
+        for (name, expected) in cases {
+            let endpoints = registries.endpoints(name).ok();
+            let urls = endpoints.map(|all| all.iter().map(|one| one.base.to_string()).collect::<Vec<_>>());
+            assert_eq!(
+                urls,
+                expected.map(|urls| urls.iter().map(|url| url.to_string()).collect()),
+                "{name:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn several_directories_and_the_example_that_containerd_gives() {
+        let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let write = |directory: &tempfile::TempDir, registry: &str, text: &str| {
+            let directory = directory.path().join(registry);
+            std::fs::create_dir_all(&directory).unwrap();
+            std::fs::write(directory.join("hosts.toml"), text).unwrap();
+        };
+        let asked = |registry: &str| {
+            let certs_directory = std::env::join_paths([first.path(), second.path()]).unwrap().into();
+            let config = OriginConfig { certs_directory, ..OriginConfig::default() };
+            let registries = Registries::new(&config, &Arc::default()).unwrap();
+            let all = registries.endpoints(registry).unwrap();
+            all.into_iter().map(|one| (one.base.to_string(), one.mirror_of)).collect::<Vec<_>>()
+        };
+        let example = "server = \"https://docker.io\"\n[host.\"https://registry-1.docker.io\"]\n";
+        write(&first, "docker.io", example);
+        assert_eq!(asked("docker.io"), [("https://registry-1.docker.io/".to_owned(), None)]);
+        write(&first, "a.example", "server = \"https://one.example\"\n");
+        write(&second, "a.example", "server = \"https://two.example\"\n");
+        write(&second, "b.example", "server = \"https://two.example\"\n");
+        assert_eq!(
+            [&asked("a.example")[0].0, &asked("b.example")[0].0],
+            ["https://one.example/", "https://two.example/"]
+        );
+        write(&first, "_default", "server = \"https://all.example\"\n");
+        assert_eq!(asked("b.example")[0].0, "https://all.example/", "containerd looks no further");
+    }
+
+    #[test]
+    fn the_port_that_a_name_may_have_lost() {
+        let config = OriginConfig {
+            registries: vec![RegistryConfig::new("known.example:444"), RegistryConfig::new("plain.example")],
+            ..OriginConfig::default()
+        };
+        let registries = Registries::new(&config, &Arc::default()).unwrap();
+        for (name, expected) in [
+            ("registry.example", Some("https://registry.example:5000/")),
+            ("localhost", Some("http://localhost:5000/")),
+            ("[::1]", Some("http://[::1]:5000/")),
+            ("::1", Some("http://[::1]:5000/")),
+            ("localhost:5001", None),
+            ("known.example", None),
+            ("plain.example", None),
+            ("docker.io", None),
+            ("user@host", None),
+        ] {
+            let url = registries.elsewhere(name).map(|endpoint| endpoint.base.to_string());
+            assert_eq!(url.as_deref(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn repositories() {
+        for good in ["a", "library/python", "a/b/c-d__e.f", "0/1"] {
+            assert!(check_repository(good).is_ok(), "{good:?}");
+        }
+        let long = "a".repeat(256);
+        for bad in ["", "/", "a//b", "../x", "a/..", "a/./b", "A", "a b", "a?b", "a%2fb", "a/", "é", &long] {
+            assert!(check_repository(bad).is_err(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,396 @@
+use std::sync::Arc;
+
+use d7y_types::{ByteRange, Sha256Digest};
+use http::header::{ACCEPT, AUTHORIZATION, RANGE, REFERER};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use url::Url;
+
+use crate::error::{OriginError, RedirectFault, Speaker};
+use crate::net::redirect::{is_redirect, location};
+use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, Transport, host_and_port};
+use crate::registry::authorization::Authorization;
+use crate::registry::certs::Capability;
+use crate::registry::challenge::Challenge;
+use crate::registry::grant::PullAccess;
+use crate::registry::refusal::refusal;
+use crate::registry::token::{Target, Tokens};
+
+/// containerd follows this many, and stops at the tenth.
+const MAX_REDIRECTS: usize = 9;
+/// A blob's URL may redirect to itself once, for example to get a `Referer`. After that the layer is left to containerd, which repeats
+/// the loop. Manifests have no such fallback, so they get all of [`MAX_REDIRECTS`].
+const MAX_VISITS: usize = 2;
+/// A body of at most this many bytes is read to its end, so that the connection can be used again.
+const MAX_DRAINED_BYTES: usize = 4096;
+
+/// Indexes and manifests that are understood (OCI image specification 1.1; Docker image manifest v2, schema 2).
+pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
+    application/vnd.oci.image.manifest.v1+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, \
+    application/vnd.docker.distribution.manifest.v2+json";
+
+/// The part of a blob that is requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Want {
+    /// No bytes, only a check that it exists and that we may read it.
+    Head,
+    /// Its bytes from this one on.
+    From(u64),
+    /// These bytes, as a part of a download of the whole blob.
+    Section(ByteRange),
+    /// These bytes of it and no others.
+    Part(ByteRange),
+}
+
+/// An object in a repository.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Object<'a> {
+    Blob(Sha256Digest),
+    /// By its tag or digest.
+    Manifest(&'a str),
+    /// Any object that a client asks for.
+    Passed(&'a PassthroughRequest),
+}
+
+impl Object<'_> {
+    pub fn capability(self) -> Capability {
+        let is_by_digest = match self {
+            Object::Blob(_) => true,
+            Object::Manifest(name) => name.contains(':'),
+            Object::Passed(question) => question.path.contains(':'),
+        };
+        if is_by_digest { Capability::Pull } else { Capability::Resolve }
+    }
+}
+
+/// A client's request to a repository for something besides blobs, to be passed on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PassthroughRequest {
+    /// Below `/v2/<repository>/`.
+    pub path: String,
+    pub query: Option<String>,
+    pub accept: Vec<HeaderValue>,
+    pub head: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ObjectAsk<'a> {
+    pub object: Object<'a>,
+    pub want: Want,
+}
+
+/// One complete request for a blob or a manifest: the token dance and the redirects, no retries.
+#[derive(Debug)]
+pub(crate) struct Fetcher {
+    pub transport: Arc<Transport>,
+    pub tokens: Tokens,
+}
+
+impl Fetcher {
+    /// A reply with status 200 or 206, and for [`Want::Head`] any redirect.
+    pub async fn get(
+        &self,
+        target: Target<'_>,
+        object: ObjectAsk<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        let reply = self.get_authorized(target, object, patience).await;
+        reply.map_err(|error| self.tokens.explain(target, error))
+    }
+
+    /// The same from the URL that the registry has redirected to before. No credential is sent, and no redirect is followed.
+    pub async fn get_at(
+        &self,
+        url: &Url,
+        target: Target<'_>,
+        object: ObjectAsk<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        let mut headers = object.want.headers();
+        headers
+            .extend(referer(&target.endpoint.url(target.repository, object.object)).map(|it| (REFERER, it)));
+        let (client, lane, method) = (&target.endpoint.client, object.lane(), object.want.method());
+        let ask = Ask { if_paused: Paused::Wait, lane, client, method, url, headers, body: Payload::NONE };
+        let reply = self.transport.send(ask, patience).await?;
+        accept(target, reply, Speaker::Storage, object, patience).await
+    }
+
+    async fn get_authorized(
+        &self,
+        target: Target<'_>,
+        object: ObjectAsk<'_>,
+        patience: &mut Patience,
+    ) -> Result<Reply, OriginError> {
+        // Whole blobs do not wait for each other: a pull-through cache can take long to answer the first one.
+        let mut permit = match object.want {
+            Want::Part(_) => self.tokens.go_first(target).await,
+            Want::Head | Want::From(_) | Want::Section(_) => None,
+        };
+        // Some registries answer 404 to a client that may not see the repository. Manifests are left out, because their lookups often
+        // end with 404.
+        let challenge_if_hidden = |reply: &Reply, speaker, sent: Option<&Authorization>| match (
+            object.object,
+            speaker,
+            reply.status,
+            sent?.is_of_pull,
+        ) {
+            (Object::Blob(_), Speaker::Registry, StatusCode::NOT_FOUND, false) => {
+                self.tokens.resume_pull_login(target)
+            }
+            _ => None,
+        };
+        let known = self.tokens.current(target);
+        let (first, speaker) = self.follow(target, object, known.as_ref(), patience).await?;
+        let challenge = match challenge_if_hidden(&first, speaker, known.as_ref()) {
+            None => self.way_in(target, &first, speaker, known.as_ref()).await?,
+            challenge => challenge,
+        };
+        if known.is_none() {
+            self.tokens.note_open(target, challenge.is_none());
+        }
+        let Some(challenge) = challenge else {
+            return accept(target, first, speaker, object, patience).await;
+        };
+        first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+        self.tokens.note_challenge(target, &challenge);
+        let mut rejected = known;
+        loop {
+            let renewed = self.tokens.renew(target, &challenge, rejected.as_ref(), patience).await?;
+            drop(permit.take());
+            let (second, speaker) = self.follow(target, object, Some(&renewed), patience).await?;
+            let is_hidden = challenge_if_hidden(&second, speaker, Some(&renewed)).is_some();
+            let outcome = accept(target, second, speaker, object, patience).await;
+            match &outcome {
+                Err(_) if is_hidden => {}
+                // What others gave us does not open it; what is ours may.
+                Err(OriginError::Unauthorized { .. }) if self.tokens.withdraw(target, &renewed) => {}
+                Err(error @ OriginError::Unauthorized { .. }) => {
+                    let error = self.tokens.refuse(target, &renewed, error.clone());
+                    // The refusal may have switched between the login of a pull and the configured credentials.
+                    if renewed.is_of_pull == self.tokens.uses_pull_login(target) {
+                        return Err(error);
+                    }
+                }
+                Ok(_) => {
+                    self.tokens.taken(target);
+                    return outcome;
+                }
+                Err(_) => return outcome,
+            }
+            rejected = Some(renewed);
+        }
+    }
+
+    /// The challenge that gets past a refusal: that of a 401, or, where what was sent had been good before, the one that it
+    /// answered; registries say 403 too of credentials that have ended (ECR). None where nothing new can be sent.
+    async fn way_in(
+        &self,
+        target: Target<'_>,
+        reply: &Reply,
+        speaker: Speaker,
+        sent: Option<&Authorization>,
+    ) -> Result<Option<Challenge>, OriginError> {
+        match (speaker, reply.status, sent) {
+            (Speaker::Registry, StatusCode::UNAUTHORIZED, _) => Ok(Challenge::choose(&reply.headers)),
+            (Speaker::Registry, StatusCode::FORBIDDEN, Some(sent)) => {
+                self.tokens.way_back(target, sent).await
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// The access that others need to read this repository, tried on one of its objects.
+    pub async fn pull_access(
+        &self,
+        target: Target<'_>,
+        object: Object<'_>,
+        patience: &mut Patience,
+    ) -> Result<PullAccess, OriginError> {
+        // A token from a client of the mirror or from another process comes before this peer's login.
+        let brought = self.tokens.granted_token(target);
+        let brought = brought.map(|token| PullAccess::with_token(token, target.repository));
+        if let Some(access @ PullAccess::Token(_)) = brought {
+            return Ok(access);
+        }
+        if !self.tokens.has_login(target).await? {
+            return Ok(brought.unwrap_or(PullAccess::Own));
+        }
+        let (first, speaker, ask) = self.head_or_get(target, object, None, patience).await?;
+        let challenge = match speaker {
+            Speaker::Registry if first.status == StatusCode::UNAUTHORIZED => {
+                Challenge::choose(&first.headers)
+            }
+            _ => None,
+        };
+        let Some(challenge) = challenge else {
+            accept(target, first, speaker, ask, patience).await?;
+            return Ok(PullAccess::Own);
+        };
+        first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+        let token = match self.tokens.exchange(target, &challenge, patience).await? {
+            PullAccess::Token(token) => token,
+            access => return Ok(access),
+        };
+        let authorization = Some(token.authorization());
+        let (second, speaker, ask) = self.head_or_get(target, object, authorization, patience).await?;
+        accept(target, second, speaker, ask, patience).await?;
+        Ok(PullAccess::with_token(token, target.repository))
+    }
+
+    /// Sends HEAD, and GET if the registry rejects that method. Also returns the request that the reply answers.
+    async fn head_or_get<'a>(
+        &self,
+        target: Target<'_>,
+        object: Object<'a>,
+        authorization: Option<&Authorization>,
+        patience: &mut Patience,
+    ) -> Result<(Reply, Speaker, ObjectAsk<'a>), OriginError> {
+        let head = ObjectAsk { object, want: Want::Head };
+        let (reply, speaker) = self.follow(target, head, authorization, patience).await?;
+        if !matches!(reply.status.as_u16(), 403 | 405 | 501) {
+            return Ok((reply, speaker, head));
+        }
+        drop(reply);
+        let want = match object {
+            Object::Blob(_) => Want::Part(ByteRange::new(0, 1)),
+            Object::Manifest(_) | Object::Passed(_) => Want::From(0),
+        };
+        let get = ObjectAsk { object, want };
+        let (reply, speaker) = self.follow(target, get, authorization, patience).await?;
+        Ok((reply, speaker, get))
+    }
+
+    /// Sends the request to the registry and to wherever it leads. Once it has led away from the registry no further request
+    /// has an Authorization, not even one that leads back.
+    pub(crate) async fn follow(
+        &self,
+        target: Target<'_>,
+        ask: ObjectAsk<'_>,
+        authorization: Option<&Authorization>,
+        patience: &mut Patience,
+    ) -> Result<(Reply, Speaker), OriginError> {
+        let want = ask.want;
+        let mut url = target.endpoint.url(target.repository, ask.object);
+        let mut speaker = Speaker::Registry;
+        let (mut referer, mut visited) = (None, Vec::new());
+        for _ in 0..=MAX_REDIRECTS {
+            let mut headers = want.headers();
+            if speaker == Speaker::Registry {
+                headers.extend(self.tokens.own_headers(target));
+            }
+            match ask.object {
+                Object::Manifest(_) => drop(headers.insert(ACCEPT, HeaderValue::from_static(MANIFEST_TYPES))),
+                Object::Passed(question) => {
+                    headers.extend(question.accept.iter().map(|value| (ACCEPT, value.clone())));
+                }
+                Object::Blob(_) => {}
+            }
+            if let (Some(authorization), Speaker::Registry) = (authorization, speaker) {
+                headers.insert(AUTHORIZATION, authorization.header.clone());
+            }
+            if let Some(referer) = referer.take() {
+                headers.insert(REFERER, referer);
+            }
+            let sent = Ask {
+                if_paused: target.endpoint.if_paused(),
+                lane: ask.lane(),
+                client: &target.endpoint.client,
+                method: want.method(),
+                url: &url,
+                headers,
+                body: Payload::NONE,
+            };
+            let reply = self.transport.send(sent, patience).await?;
+            // A blob is there for us when the registry leads to it.
+            let is_blob = match ask.object {
+                Object::Blob(_) => true,
+                Object::Manifest(_) => false,
+                Object::Passed(question) => question.path.starts_with("blobs/"),
+            };
+            if !is_redirect(reply.status) || (want == Want::Head && is_blob) {
+                return Ok((reply, speaker));
+            }
+            let next = location(&url, &reply.headers)
+                .map_err(|fault| OriginError::Redirect { host: reply.host.clone(), fault })?;
+            reply.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+            if !target.endpoint.owns(&next) {
+                speaker = Speaker::Storage;
+            }
+            referer = self::referer(&url);
+            visited.push(std::mem::replace(&mut url, next));
+            let visits = visited.iter().filter(|earlier| **earlier == url).count();
+            if visits >= MAX_VISITS && matches!(ask.object, Object::Blob(_)) {
+                break;
+            }
+        }
+        Err(OriginError::Redirect { host: host_and_port(&url), fault: RedirectFault::TooMany })
+    }
+}
+
+impl ObjectAsk<'_> {
+    fn lane(self) -> Lane {
+        match (self.object, self.want) {
+            (Object::Blob(_), Want::From(_) | Want::Section(_)) => Lane::Bulk,
+            (Object::Blob(_), Want::Part(_)) => Lane::Parts,
+            (Object::Blob(_), Want::Head) => Lane::Quick,
+            (Object::Manifest(_) | Object::Passed(_), _) => Lane::Manifests,
+        }
+    }
+}
+
+impl Want {
+    fn method(self) -> Method {
+        match self {
+            Self::Head => Method::HEAD,
+            Self::From(_) | Self::Section(_) | Self::Part(_) => Method::GET,
+        }
+    }
+
+    fn headers(self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        let range = match self {
+            Self::Head | Self::From(0) => None,
+            Self::From(offset) => Some(format!("bytes={offset}-")),
+            Self::Section(part) | Self::Part(part) => {
+                Some(format!("bytes={}-{}", part.offset, part.end().saturating_sub(1)))
+            }
+        };
+        if let Some(range) = range {
+            headers.insert(RANGE, HeaderValue::from_str(&range).expect("digits fit in a header"));
+        }
+        headers
+    }
+}
+
+async fn accept(
+    target: Target<'_>,
+    reply: Reply,
+    speaker: Speaker,
+    ask: ObjectAsk<'_>,
+    patience: &mut Patience,
+) -> Result<Reply, OriginError> {
+    let fits = match ask.want {
+        Want::Head => reply.status == StatusCode::OK || is_redirect(reply.status),
+        Want::From(_) if matches!(ask.object, Object::Manifest(_)) => reply.status == StatusCode::OK,
+        _ => matches!(reply.status, StatusCode::OK | StatusCode::PARTIAL_CONTENT),
+    };
+    if fits {
+        return Ok(reply);
+    }
+    Err(match (refusal(target, speaker, reply, patience).await, ask.object) {
+        (OriginError::NotFound { registry, repository, detail }, Object::Manifest(name)) => {
+            OriginError::NoImage { registry, repository, name: name.to_owned(), detail }
+        }
+        (other, _) => other,
+    })
+}
+
+/// As Go's net/http has it, by which containerd and docker pull: all of the URL that led here. Some storages serve nobody
+/// without one. That https is left for http, where none is sent, is refused anyhow.
+fn referer(from: &Url) -> Option<HeaderValue> {
+    let mut from = from.clone();
+    from.set_fragment(None);
+    let mut value = HeaderValue::from_str(from.as_str()).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}

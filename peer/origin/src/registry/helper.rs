@@ -1,0 +1,141 @@
+use std::ffi::OsString;
+use std::io;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::fs::StatVfsMountFlags;
+use serde::Deserialize;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use crate::error::{HelperError, safe_to_print};
+use crate::registry::credentials::{Credentials, Secret};
+
+/// Cloud tokens take a few KiB.
+const MAX_OUTPUT_BYTES: u64 = 64 << 10;
+/// The wait for the rest of a failed helper's standard error. A daemon that the helper has started may keep the pipe open.
+const STDERR_WAIT: Duration = Duration::from_millis(200);
+const ALWAYS_PASSED: [&str; 3] = ["PATH", "HOME", "DOCKER_CONFIG"];
+/// The user name by which helpers mark an identity token (docker-credential-helpers).
+const TOKEN_USER: &str = "<token>";
+/// The message that helpers print, with a failure, when nobody is logged in.
+const NOT_FOUND: &str = "credentials not found";
+
+/// The end of a helper's file name: `docker-credential-<name>`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HelperName(String);
+
+impl HelperName {
+    /// Only names that stay in the directories of `PATH`.
+    pub fn new(name: &str) -> Option<Self> {
+        let safe = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        (!name.is_empty() && name.len() <= 64 && name.chars().all(safe)).then(|| Self(name.to_owned()))
+    }
+}
+
+/// Runs credential helpers with a bare environment and a time limit.
+#[derive(Debug, Clone)]
+pub(crate) struct Helpers {
+    limit: Duration,
+    environment: Vec<(OsString, OsString)>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct HelperOutput {
+    username: String,
+    secret: String,
+}
+
+impl Helpers {
+    pub fn new(limit: Duration, environment: Vec<(OsString, OsString)>) -> Self {
+        Self { limit, environment }
+    }
+
+    /// With what helpers always need of this process's environment, and `passed` besides.
+    pub fn from_env(limit: Duration, passed: &[String]) -> Self {
+        let keys = ALWAYS_PASSED.into_iter().chain(passed.iter().map(String::as_str));
+        Self::new(limit, keys.filter_map(|key| Some((key.into(), std::env::var_os(key)?))).collect())
+    }
+
+    /// Asks `docker-credential-<name> get` for the credentials of `server`; none when it has none.
+    pub async fn get(&self, name: &HelperName, server: &str) -> Result<Option<Credentials>, HelperError> {
+        let helper = || name.0.clone();
+        let start = |error: io::Error| HelperError::Start { helper: helper(), kind: error.kind() };
+        let mut child = self.command(name).spawn().map_err(start)?;
+        let mut errors = Vec::new();
+        let (status, output) = timeout(self.limit, converse(&mut child, server, &mut errors))
+            .await
+            .map_err(|_| HelperError::Timeout { helper: helper(), limit: self.limit })?
+            .map_err(start)?;
+        if !status.success() {
+            let none = String::from_utf8_lossy(&output).contains(NOT_FOUND);
+            let stderr = safe_to_print(&String::from_utf8_lossy(&errors));
+            return match self.read_only_home() {
+                _ if none => Ok(None),
+                Some(home) => Err(HelperError::ReadOnlyHome { helper: helper(), status, stderr, home }),
+                None => Err(HelperError::Failed { helper: helper(), status, stderr }),
+            };
+        }
+        let answer: HelperOutput =
+            serde_json::from_slice(&output).map_err(|_| HelperError::Answer { helper: helper() })?;
+        let secret = Secret(answer.secret);
+        Ok(Some(if answer.username == TOKEN_USER {
+            Credentials::IdentityToken(secret)
+        } else {
+            Credentials::Password { user: answer.username, password: secret }
+        }))
+    }
+
+    /// The helpers' home directory, if it is on a read-only mount, as under systemd's `ProtectHome=read-only`.
+    fn read_only_home(&self) -> Option<String> {
+        let (_, home) = self.environment.iter().find(|(key, _)| key == "HOME")?;
+        let flags = rustix::fs::statvfs(home.as_os_str()).ok()?.f_flag;
+        flags.contains(StatVfsMountFlags::RDONLY).then(|| home.to_string_lossy().into_owned())
+    }
+
+    fn command(&self, name: &HelperName) -> Command {
+        let mut command = Command::new(format!("docker-credential-{}", name.0));
+        command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.kill_on_drop(true).env_clear();
+        command.envs(self.environment.iter().map(|(key, value)| (key, value)));
+        command
+    }
+}
+
+/// Returns the exit status and the standard output. The start of the standard error goes to `errors`.
+async fn converse(
+    child: &mut Child,
+    server: &str,
+    errors: &mut Vec<u8>,
+) -> io::Result<(ExitStatus, Vec<u8>)> {
+    let stderr = child.stderr.take();
+    let mut reading = std::pin::pin!(async move {
+        let Some(mut stderr) = stderr else { return };
+        let _ = (&mut stderr).take(MAX_OUTPUT_BYTES).read_to_end(errors).await;
+        // A full pipe would block the helper.
+        let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
+    });
+    let mut answering = std::pin::pin!(answer(child, server));
+    let (status, output) = tokio::select! {
+        answered = &mut answering => answered?,
+        () = &mut reading => return answering.await,
+    };
+    if !status.success() {
+        let _ = timeout(STDERR_WAIT, reading).await;
+    }
+    Ok((status, output))
+}
+
+async fn answer(child: &mut Child, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
+    if let Some(mut stdin) = child.stdin.take() {
+        // A helper that does not read its input may still answer.
+        let _ = stdin.write_all(server.as_bytes()).await;
+    }
+    let mut output = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
+    }
+    Ok((child.wait().await?, output))
+}

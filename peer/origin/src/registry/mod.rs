@@ -1,0 +1,18 @@
+//! OCI registries (distribution specification 1.1): their mirrors, logins and blobs.
+
+mod authorization;
+pub mod blob;
+pub mod certs;
+mod certs_directory;
+pub mod challenge;
+mod clients;
+pub mod credentials;
+pub mod endpoints;
+pub mod fetch;
+pub mod grant;
+pub mod helper;
+pub mod logged_in;
+pub mod refusal;
+pub mod route;
+pub mod storage;
+pub mod token;

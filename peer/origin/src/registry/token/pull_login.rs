@@ -1,0 +1,55 @@
+//! The login of an image pull. An incomplete image needs it long after the pull, so a refusal only suspends it: registries also refuse
+//! correct passwords, for example while their user database is down.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::registry::credentials::Credentials;
+
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+/// Pauses double up to this length, because repeating a wrong password can lock the account.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct PullLogin {
+    credentials: Credentials,
+    /// The earliest time for the next attempt, while the login is suspended.
+    retry_at: Option<Instant>,
+    next_pause: Duration,
+}
+
+impl PullLogin {
+    pub fn new(credentials: Credentials) -> Self {
+        Self { credentials, retry_at: None, next_pause: FIRST_PAUSE }
+    }
+
+    /// Returns `None` while the login is suspended.
+    pub fn active(&self) -> Option<&Credentials> {
+        self.retry_at.is_none().then_some(&self.credentials)
+    }
+
+    /// Suspends the login and returns true if it was `refused`. After the pause, a refusal of its fallback resumes it, so a wrong
+    /// password is not repeated while the fallback succeeds.
+    pub fn switch(&mut self, refused: Option<&Credentials>) -> bool {
+        if refused.is_none() || self.active() != refused {
+            self.resume();
+            return false;
+        }
+        self.retry_at = Some(Instant::now() + self.next_pause);
+        self.next_pause = MAX_PAUSE.min(2 * self.next_pause);
+        true
+    }
+
+    /// Does nothing until the pause has ended.
+    pub fn resume(&mut self) {
+        self.retry_at.take_if(|time| *time <= Instant::now());
+    }
+
+    /// Notes an accepted request. While the login is suspended, that was one of its fallback.
+    pub fn reset_pause(&mut self) {
+        if self.retry_at.is_none() {
+            self.next_pause = FIRST_PAUSE;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Requests to a registry's token service (distribution specification, token authentication and OAuth2).
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Method};
+use serde::Deserialize;
+use url::{Url, form_urlencoded};
+
+use super::Target;
+use crate::error::{OriginError, ProtocolFault, Speaker};
+use crate::net::{Ask, Lane, Patience, Payload, Transport, host_and_port};
+use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
+use crate::registry::challenge::Bearer;
+use crate::registry::credentials::Credentials;
+use crate::registry::endpoints::Endpoint;
+use crate::registry::refusal::refusal;
+
+/// The longest token in use (a cloud's, with claims) has some 10 KiB.
+const MAX_TOKEN_ANSWER_BYTES: usize = 64 << 10;
+/// The lifetime of a token when the answer does not state one (distribution specification, token authentication).
+const DEFAULT_LIFE: Duration = Duration::from_secs(60);
+/// Renewed this long before the end, at most a tenth of the life.
+const MAX_MARGIN: Duration = Duration::from_secs(10);
+const CLIENT_ID: &str = "d7y";
+
+pub(super) struct TokenRequest {
+    method: Method,
+    url: Url,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+/// GET with the scope and, where there are any, user and password (distribution specification, token authentication),
+/// or POST with an identity token (the same, OAuth2).
+pub(super) fn token_request(
+    target: Target<'_>,
+    bearer: &Bearer,
+    credentials: Option<Credentials>,
+    mut headers: HeaderMap,
+) -> Result<TokenRequest, OriginError> {
+    let mut url = realm(target.endpoint, &bearer.realm)?;
+    let own_scope = target.pull_scope();
+    let scope = bearer.scope.as_deref().unwrap_or(&own_scope);
+    let service = bearer.service.as_deref();
+    if let Some(Credentials::IdentityToken(token)) = credentials {
+        let mut form = form_urlencoded::Serializer::new(String::new());
+        form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", &token.0);
+        form.append_pair("client_id", CLIENT_ID).append_pair("scope", scope);
+        form.append_pair("service", service.unwrap_or_default());
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+        return Ok(TokenRequest { method: Method::POST, url, headers, body: form.finish().into() });
+    }
+    let mut query = url.query_pairs_mut();
+    query.extend_pairs(service.map(|service| ("service", service)));
+    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
+    drop(query);
+    if let Some(Credentials::Password { user, password }) = credentials {
+        headers.insert(AUTHORIZATION, basic(&user, &password.0));
+    }
+    Ok(TokenRequest { method: Method::GET, url, headers, body: Bytes::new() })
+}
+
+/// The token service sees the user's password: over HTTPS whenever the registry is.
+fn realm(endpoint: &Endpoint, realm: &str) -> Result<Url, OriginError> {
+    let safe = |url: &Url| {
+        let scheme = url.scheme() == "https" || (url.scheme() == "http" && endpoint.base.scheme() == "http");
+        scheme && url.has_host() && url.username().is_empty() && url.password().is_none()
+    };
+    Url::parse(realm)
+        .ok()
+        .filter(safe)
+        .ok_or_else(|| OriginError::Protocol { host: endpoint.name.clone(), fault: ProtocolFault::Realm })
+}
+
+#[derive(Deserialize)]
+struct TokenAnswer {
+    token: Option<String>,
+    access_token: Option<String>,
+    expires_in: Option<i64>,
+}
+
+pub(super) async fn fetch_token(
+    transport: &Transport,
+    target: Target<'_>,
+    request: TokenRequest,
+    patience: &mut Patience,
+) -> Result<Authorization, OriginError> {
+    let unusable =
+        || OriginError::Protocol { host: host_and_port(&request.url), fault: ProtocolFault::Token };
+    let ask = Ask {
+        if_paused: target.endpoint.if_paused(),
+        lane: Lane::Quick,
+        client: &target.endpoint.client,
+        method: request.method,
+        url: &request.url,
+        headers: request.headers,
+        body: Payload::Held(request.body),
+    };
+    let reply = transport.send(ask, patience).await?;
+    if !reply.status.is_success() {
+        return Err(refusal(target, Speaker::TokenService, reply, patience).await);
+    }
+    let body = reply.body.read_whole(MAX_TOKEN_ANSWER_BYTES, patience).await.ok_or_else(unusable)?;
+    let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
+    // As in containerd, `access_token` wins, and an empty field counts as absent.
+    let mut tokens = [answer.access_token, answer.token].into_iter().flatten();
+    let token = tokens.find(|token| !token.is_empty()).ok_or_else(unusable)?;
+    let header = sensitive(&format!("Bearer {token}")).ok_or_else(unusable)?;
+    Ok(Authorization::new(header, life(answer.expires_in)))
+}
+
+fn life(expires_in: Option<i64>) -> Duration {
+    let claimed = expires_in.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
+    let life = claimed.unwrap_or(DEFAULT_LIFE).min(MAX_LIFE);
+    life - (life / 10).min(MAX_MARGIN)
+}
+
+pub(super) fn basic(user: &str, password: &str) -> HeaderValue {
+    let encoded = BASE64_STANDARD.encode(format!("{user}:{password}"));
+    sensitive(&format!("Basic {encoded}")).expect("base64 fits in a header")
+}

@@ -1,0 +1,7 @@
+//! Files at HTTP origins.
+
+pub mod access;
+pub mod client;
+pub mod identity;
+pub mod parts;
+pub mod stream;

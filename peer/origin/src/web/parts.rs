@@ -1,0 +1,30 @@
+//! Ranges of a file that are read beside its download, because a reader needs them before their turn.
+
+use d7y_types::{ByteRange, FileVersion};
+
+use crate::error::OriginError;
+use crate::web::client::FileClient;
+use crate::web::stream::WebStream;
+
+/// One version of a file at an HTTP origin. Clones share the target of a redirect.
+#[derive(Clone)]
+pub struct FileParts {
+    client: FileClient,
+    version: FileVersion,
+}
+
+impl FileParts {
+    pub(crate) fn new(client: FileClient, version: FileVersion) -> Self {
+        Self { client: FileClient { target: Some(Default::default()), ..client }, version }
+    }
+
+    /// Exactly this range, which has to fit in memory.
+    ///
+    /// # Errors
+    /// As [`Origin::read_file_part`](crate::Origin::read_file_part).
+    pub async fn read(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
+        WebStream::exactly(self.client.clone(), self.version.clone(), range.offset..range.end())
+            .into_vec()
+            .await
+    }
+}
