@@ -25,7 +25,7 @@ use crate::net::{
     AGENT, BudgetTurns, Proxies, ProxyConnector, StreamedBody, Trust, connector, pool, unless_stranded,
     unreachable_host,
 };
-use crate::origin::{Origin, own_variable};
+use crate::origin::{Origin, missing_ca, own_variable};
 use crate::web::access::FileAccess;
 
 /// Read ahead of a client, for each connection; the head of an answer has to fit.
@@ -83,9 +83,7 @@ impl Origin {
             true => Reach::guarded(self.config.hosts()),
             false => Reach::of(self.config.tenant_hosts()),
         };
-        let gone =
-            |_| OriginError::Url("a certificate file that origin.registries names no longer exists".into());
-        self.forwarder_within(reach).map(Arc::new).map_err(gone)
+        self.forwarder_within(reach).map(Arc::new).map_err(|_| missing_ca())
     }
 
     fn forwarder_within(&self, reach: Reach) -> Result<Forwarder, ConfigFault> {
@@ -211,9 +209,12 @@ impl Forwarder {
             Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, self.budgets.clone())
                 .ok()
         };
-        let gone =
-            || OriginError::Url("a certificate file that origin.registries names no longer exists".into());
-        Ok(DirectFile::relayed(self.direct.get_or_init(make).as_ref().ok_or_else(gone)?, file, access, url))
+        Ok(DirectFile::relayed(
+            self.direct.get_or_init(make).as_ref().ok_or_else(missing_ca)?,
+            file,
+            access,
+            url,
+        ))
     }
 
     /// True when a pod's author chooses the URLs.

@@ -19,10 +19,10 @@ use crate::file::{FileStream, OfOrigin, Reading};
 use crate::net::Paused;
 use crate::origin::Origin;
 use crate::origin::ranged_blob::RangedBlob;
-use crate::tree::client::TreeStream;
+use crate::read::resume::Resumed;
 use crate::web::access::FileAccess;
 use crate::web::client::{FileClient, RedirectTarget};
-use crate::web::stream::WebStream;
+use crate::web::stream::WebRead;
 
 /// Consecutive parts of a file, each with its offset.
 pub type Parts = BoxStream<'static, Result<(u64, Bytes), OriginError>>;
@@ -137,11 +137,11 @@ impl DirectFile {
         Ok(match (origin, extent) {
             // Without the digest, because the reader of a range cannot check it.
             (OfOrigin::Web(client), Extent::Range(range)) => {
-                let stream = WebStream::of_range(self.prepare(client), version, from..range.end());
-                FileStream(Reading::Range(Box::new(stream)))
+                let stream = WebRead::of_range(self.prepare(client), version, from..range.end());
+                FileStream(Reading::Range(Box::new(Resumed::new(stream))))
             }
             (OfOrigin::Tree(client), Extent::Range(range)) => {
-                FileStream(Reading::Tree(Box::new(TreeStream::new(client, version, from..range.end()))))
+                FileStream(Reading::Tree(Box::new(client.read(version, from..range.end()))))
             }
             (OfOrigin::Web(client), _) => {
                 let client = FileClient { digest: self.file.digest, ..self.prepare(client) };

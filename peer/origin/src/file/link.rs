@@ -20,7 +20,7 @@ impl Origin {
     /// As [`Self::find_file`].
     pub async fn follow_link(&self, url: &str, access: &FileAccess) -> Result<LinkTarget, OriginError> {
         let client = self.file_client(url, access)?;
-        let head = client.patiently(async |client, patience| client.head(patience).await).await?;
+        let head = client.head().await?;
         Ok(LinkTarget { url: head.answered_by().unwrap_or(&client.url).clone(), is_html: head.is_html() })
     }
 }

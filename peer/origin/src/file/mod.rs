@@ -25,7 +25,8 @@ use crate::file::urls::tree_url;
 use crate::net::{Paused, connector, host_and_port};
 use crate::origin::Origin;
 use crate::read::ranged::{BodyStream, RangeUse, Response};
-use crate::tree::client::{Listed, TreeClient, TreePath, TreeStream, not_seen};
+use crate::read::resume::Resumed;
+use crate::tree::client::{Listed, TreeClient, TreePath, TreeRange, not_seen};
 use crate::tree::dialogue::timed;
 use crate::tree::ftp::FtpPath;
 use crate::tree::sftp::SftpPath;
@@ -35,7 +36,7 @@ use crate::web::access::FileAccess;
 use crate::web::client::FileClient;
 use crate::web::identity::is_resumable;
 use crate::web::parts::FileParts;
-use crate::web::stream::WebStream;
+use crate::web::stream::WebRead;
 
 /// The bytes of one version of a file, in order.
 pub struct FileStream(Reading);
@@ -43,8 +44,8 @@ pub struct FileStream(Reading);
 enum Reading {
     /// With the offset of its next bytes.
     Whole(BodyStream, u64),
-    Range(Box<WebStream>),
-    Tree(Box<TreeStream>),
+    Range(Box<Resumed<WebRead>>),
+    Tree(Box<Resumed<TreeRange>>),
 }
 
 enum OfOrigin<W, T> {
@@ -58,12 +59,12 @@ impl FileStream {
     fn new(origin: FileOrigin, version: FileVersion, from: u64) -> Self {
         Self(match origin {
             OfOrigin::Web(client) => {
-                Reading::Whole(WebStream::new(client, version, from).into_download(RangeUse::default()), from)
+                Reading::Whole(WebRead::new(client, version, from).into_download(RangeUse::default()), from)
             }
             OfOrigin::Tree(client) => {
                 // No file there is of a version without a length, which the read then finds.
                 let rest = from..version.bytes.unwrap_or(u64::MAX);
-                Reading::Tree(Box::new(TreeStream::new(client, version, rest)))
+                Reading::Tree(Box::new(client.read(version, rest)))
             }
         })
     }
@@ -73,7 +74,7 @@ impl FileStream {
         match &self.0 {
             Reading::Whole(_, position) => *position,
             Reading::Range(stream) => stream.offset(),
-            Reading::Tree(stream) => stream.missing.start,
+            Reading::Tree(stream) => stream.protocol.missing.start,
         }
     }
 
@@ -90,7 +91,7 @@ impl FileStream {
                 }
             },
             Reading::Range(stream) => stream.read().await.transpose(),
-            Reading::Tree(stream) => stream.next().await,
+            Reading::Tree(stream) => stream.next().await.transpose(),
         }
     }
 }
@@ -102,9 +103,7 @@ impl Origin {
     /// Only what retrying did not or could not mend.
     pub async fn find_file(&self, url: &str, access: &FileAccess) -> Result<FileVersion, OriginError> {
         match self.origin_of(url, access)? {
-            OfOrigin::Web(client) => {
-                Ok(client.patiently(async |client, patience| client.head(patience).await).await?.version())
-            }
+            OfOrigin::Web(client) => Ok(client.head().await?.version()),
             OfOrigin::Tree(client) => client.find().await,
         }
     }
@@ -146,7 +145,7 @@ impl Origin {
             return Ok(futures_util::stream::unfold(self.open_file(file, access, from)?, next).boxed());
         };
         let client = FileClient { digest: file.digest, ..client };
-        Ok(WebStream::new(client, file.version.clone(), from).into_download(ranges))
+        Ok(WebRead::new(client, file.version.clone(), from).into_download(ranges))
     }
 
     /// `None` unless the file is at an HTTP origin, and its version shows that two responses have the same content.
@@ -189,18 +188,11 @@ impl Origin {
         part: ByteRange,
     ) -> Result<Vec<u8>, OriginError> {
         let (range, version) = (part.offset..part.end(), file.version.clone());
-        let mut stream = match self.origin_of_file(file, access)? {
-            OfOrigin::Web(client) => return FileParts::new(client, version).read(part).await,
-            OfOrigin::Tree(client) if file.is_private && !access.has_headers() => {
-                return Err(not_seen(&client.url));
-            }
-            OfOrigin::Tree(client) => TreeStream::new(client, version, range),
-        };
-        let mut whole = Vec::new();
-        while let Some(bytes) = stream.next().await {
-            whole.extend_from_slice(&bytes?);
+        match self.origin_of_file(file, access)? {
+            OfOrigin::Web(client) => FileParts::new(client, version).read(part).await,
+            OfOrigin::Tree(client) if file.is_private && !access.has_headers() => Err(not_seen(&client.url)),
+            OfOrigin::Tree(client) => client.read(version, range).read_to_end().await,
         }
-        Ok(whole)
     }
 
     /// The entries of one directory of an origin with a [`TreeProtocol`].
@@ -267,14 +259,12 @@ impl Origin {
             _ => self.registries.clone(),
         };
         let client = registries.client(&host_and_port(&url));
-        let (transport, headers, retry) =
-            (self.fetcher.transport.clone(), access.headers.clone(), self.retry.clone());
         Ok(FileClient {
-            transport,
+            transport: self.fetcher.transport.clone(),
             client,
             url,
-            headers,
-            retry,
+            headers: access.headers.clone(),
+            retry: self.retry.clone(),
             is_proxied: false,
             digest: None,
             if_paused: Paused::Wait,

@@ -23,7 +23,7 @@ impl Origin {
                 return Ok(FileIdentity { version: client.find().await?, sharing: Sharing::Cluster });
             }
         };
-        let own = client.patiently(async |client, patience| client.head(patience).await).await?;
+        let own = client.head().await?;
         Ok(identify(client, &own).await)
     }
 

@@ -8,6 +8,7 @@ mod pages;
 mod retry;
 pub(crate) mod snapshot;
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +21,9 @@ use hyper::body::Incoming;
 use url::Url;
 
 use self::retry::Pause;
-use crate::error::{OriginError, RedirectFault, Wait};
+use crate::error::{OriginError, Wait};
 use crate::forward::Forwarder;
-use crate::net::redirect::{is_redirect, location};
+use crate::net::redirect::{Hop, Policy, is_redirect, location};
 use crate::net::{AGENT, host_and_port};
 use crate::web::access::FileAccess;
 use crate::web::identity::marks_of;
@@ -30,8 +31,6 @@ use crate::web::identity::marks_of;
 /// The hub that is meant where nobody names another.
 pub const HUGGING_FACE: &str = "https://huggingface.co";
 pub const MODELSCOPE: &str = "https://modelscope.cn";
-/// A renamed repository leads to its new name, that to the hub's cache.
-const MAX_REDIRECTS: usize = 5;
 const LFS_TIMEOUT: Duration = Duration::from_secs(30);
 const LFS_JSON: &str = "application/vnd.git-lfs+json";
 
@@ -141,29 +140,28 @@ impl Hub {
     async fn follow(
         &self,
         method: Method,
-        mut url: Url,
+        url: Url,
         headers: &HeaderMap,
         body: Option<&Bytes>,
     ) -> Result<(Url, Response<Incoming>), OriginError> {
-        let mut linked: Vec<(HeaderName, HeaderValue)> = Vec::new();
-        for _ in 0..=MAX_REDIRECTS {
-            let mut answer = self.send(&method, url.as_str(), headers, body).await?;
+        let send = async |Hop { url, .. }: &mut Hop, headers: HeaderMap, linked: &mut Vec<_>| {
+            let mut answer = self.send(&method, url.as_str(), &headers, body).await?;
             // A hub may keep large files on its own host. Only its redirect then names the commit and the digest.
             match link_of(answer.headers()) {
-                Some(link) => linked = link,
+                Some(link) => *linked = link,
                 None if answer.status().as_u16() < 400 => {
-                    for (name, value) in &linked {
+                    for (name, value) in &*linked {
                         answer.headers_mut().entry(name).or_insert_with(|| value.clone());
                     }
                 }
                 None => {}
             }
-            match location(&url, answer.headers()) {
-                Ok(next) if is_redirect(answer.status()) && self.path_of(&next).is_some() => url = next,
-                _ => return Ok((url, answer)),
-            }
-        }
-        Err(OriginError::Redirect { host: host_and_port(&url), fault: RedirectFault::TooMany })
+            Ok(match location(url, answer.headers()) {
+                Ok(next) if is_redirect(answer.status()) && self.path_of(&next).is_some() => Continue(next),
+                _ => Break((url.clone(), answer)),
+            })
+        };
+        Hop::first(url).follow(Policy::Hub, headers, &mut Vec::new(), send).await
     }
 
     async fn send(

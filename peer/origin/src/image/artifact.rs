@@ -14,7 +14,7 @@ use crate::error::OriginError;
 use crate::net::Payload;
 use crate::origin::Origin;
 use crate::origin::push::Publisher;
-use crate::registry::fetch::Object;
+use crate::registry::Object;
 
 /// The annotations that name a layer's file: ModelPack's, its forerunner's, and that of the OCI image specification.
 const NAMES: [&str; 3] = ["org.cncf.model.filepath", "org.cnai.model.filepath", TITLE];

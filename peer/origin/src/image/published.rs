@@ -13,11 +13,8 @@ use crate::net::redirect::location;
 use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply};
 use crate::origin::Origin;
 use crate::origin::push::Publisher;
-use crate::registry::certs::Capability;
-use crate::registry::challenge::Challenge;
-use crate::registry::fetch::Object;
 use crate::registry::refusal::refusal;
-use crate::registry::token::Target;
+use crate::registry::{Capability, Challenge, Object, Target};
 
 pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// Of the config, which says the type of an artifact to registries of any age.
@@ -112,18 +109,12 @@ impl Publisher<'_> {
         object: Object<'_>,
         body: Payload,
     ) -> Result<(), OriginError> {
-        let mut route =
+        let route =
             self.origin.route(&beside.registry, &beside.repository, Capability::Pull).await?.registry_only();
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            match self
-                .push_once(Target { endpoint, repository: &beside.repository }, object, &body, patience)
-                .await
-            {
-                Ok(()) => return Ok(()),
-                Err(error) => route.after(error)?,
-            }
-        }
+        let push = async |target: Target<'_>, patience: &mut _| {
+            self.push_once(target, object, &body, patience).await
+        };
+        route.run(&beside.repository, push).await
     }
 
     async fn push_once(
@@ -170,17 +161,9 @@ impl Publisher<'_> {
                 (CONTENT_TYPE, HeaderValue::from_static(upload.media_type)),
                 (CONTENT_LENGTH, upload.body.bytes().into()),
             ]);
-            let (client, method, body) =
-                (&target.endpoint.client, upload.method.clone(), upload.body.clone());
-            let ask = Ask {
-                if_paused: Paused::Wait,
-                lane: Lane::Quick,
-                client,
-                method,
-                url: &upload.url,
-                headers,
-                body,
-            };
+            let (if_paused, client, url) = (Paused::Wait, &target.endpoint.client, &upload.url);
+            let (method, body) = (upload.method.clone(), upload.body.clone());
+            let ask = Ask { if_paused, lane: Lane::Quick, client, method, url, headers, body };
             let reply = self.origin.fetcher.transport.send(ask, patience).await?;
             match Challenge::choose(&reply.headers) {
                 _ if reply.status.is_success() => return Ok(reply),

@@ -21,7 +21,6 @@ pub(crate) use bounded::next_data;
 pub use bounded::{parsed_json_bytes, read_bounded};
 pub use budget::BudgetTurns;
 pub use contact::Contact;
-pub(crate) use cookies::Cookies;
 pub(crate) use headers::{ContentRange, content_length, content_range, digits, retry_after};
 pub use pace::READ_DEADLINE;
 pub(crate) use patience::Patience;

@@ -43,6 +43,7 @@ pub(crate) struct Patience {
     arrived_bytes: u64,
     advanced_bytes: u64,
     attempts: u32,
+    retry_at: Option<Instant>,
     /// A request of the current attempt has left, for example to a registry that then redirected to an unreachable host.
     pub has_sent: bool,
     pub contact: Option<Contact>,
@@ -68,6 +69,7 @@ impl Patience {
             arrived_bytes: 0,
             advanced_bytes: 0,
             attempts: 0,
+            retry_at: None,
             has_sent: false,
             contact: None,
             reconnects_until: Duration::ZERO,
@@ -140,6 +142,23 @@ impl Patience {
         Ok(())
     }
 
+    /// Schedules the next attempt, or returns `error` if there is to be none.
+    pub fn back_off(&mut self, error: OriginError) -> Result<(), OriginError> {
+        let Some(delay) = self.next_delay(&error, rand::random()) else { return Err(error) };
+        tracing::debug!(%error, ?delay, "an origin request failed; retrying");
+        self.retry_at = Some(Instant::now() + delay);
+        Ok(())
+    }
+
+    /// Waits until the scheduled attempt is due.
+    pub async fn due(&mut self) -> &mut Self {
+        if let Some(time) = self.retry_at {
+            self.rest_until(time).await;
+            self.retry_at = None;
+        }
+        self
+    }
+
     /// Makes the next [`Self::begin`] a part of the last attempt, which goes on at another address.
     pub fn continue_attempt(&mut self) {
         self.attempts = self.attempts.saturating_sub(1);
@@ -147,7 +166,7 @@ impl Patience {
 
     /// The delay before the next attempt after one that failed with `error`; none when there should be no
     /// further one. `jitter` is in `0.0..1.0`.
-    pub fn next_delay(&mut self, error: &OriginError, jitter: f64) -> Option<Duration> {
+    fn next_delay(&mut self, error: &OriginError, jitter: f64) -> Option<Duration> {
         if self.is_reconnecting(error) {
             self.continue_attempt();
             return Some(self.reconnects_until.saturating_sub(self.waited).min(RECONNECT));

@@ -137,15 +137,8 @@ impl Transport {
             );
         }
         let idle = self.timeouts.idle;
-        let body = Body {
-            incoming,
-            host,
-            idle,
-            waited: Duration::ZERO,
-            window: SpeedWindow::default(),
-            turn,
-            _slot: slot,
-        };
+        let (waited, window) = Default::default();
+        let body = Body { incoming, host, idle, waited, window, turn, _slot: slot };
         Ok(Reply { host: name, url: ask.url.clone(), status: head.status, headers: head.headers, body })
     }
 
@@ -260,6 +253,18 @@ pub(crate) enum BodyFault {
     Lost(Cause),
 }
 
+impl BodyFault {
+    /// The error of a read that has `received` so many of the `expected` bytes.
+    pub fn at(self, host: &str, received: u64, expected: u64) -> OriginError {
+        match self {
+            Self::Stalled(error) => error,
+            Self::Lost(cause) => {
+                OriginError::Truncated { host: host.to_owned(), received, expected, source: Some(cause) }
+            }
+        }
+    }
+}
+
 impl Body {
     /// The next bytes, never empty; none at the end.
     pub async fn chunk(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, BodyFault> {
@@ -326,6 +331,11 @@ impl Body {
         self.idle = self.idle.min(limit);
     }
 
+    /// Reads a body of up to 4 KiB to its end, so that the connection can be used again.
+    pub async fn drain(self, patience: &mut Patience) {
+        self.read_whole(4096, patience).await;
+    }
+
     /// All of a body that must not be longer than `limit`; none when it is, or when it breaks off.
     pub async fn read_whole(self, limit: usize, patience: &mut Patience) -> Option<Vec<u8>> {
         self.read_document(limit, patience).await.ok()
@@ -348,11 +358,7 @@ impl Body {
                     return Err(OriginError::TooLong { host, expected: limit as u64 });
                 }
                 Ok(Some(data)) => whole.extend_from_slice(&data),
-                Err(BodyFault::Stalled(error)) => return Err(error),
-                Err(BodyFault::Lost(source)) => {
-                    let source = Some(source);
-                    return Err(OriginError::Truncated { host, received, expected, source });
-                }
+                Err(fault) => return Err(fault.at(&host, received, expected)),
             }
         }
     }

@@ -18,15 +18,11 @@ use crate::error::{OriginError, ProtocolFault};
 use crate::net::addresses::Reach;
 use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, content_range};
 use crate::registry::blob::BlobStream;
-use crate::registry::certs::Capability;
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::registry::endpoints::{Endpoint, Registries, check_repository};
-use crate::registry::fetch::{Fetcher, Object, ObjectAsk, Want};
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::helper::Helpers;
-use crate::registry::route::Route;
-use crate::registry::storage::Storage;
-use crate::registry::token::{Target, Tokens};
+use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Storage, Target, Tokens, Want};
 use crate::tree::disk::FileRoots;
 use crate::web::access::FileAccess;
 
@@ -172,9 +168,7 @@ impl Origin {
         let made = self
             .strangers
             .get_or_init(|| Registries::new(&self.config, &self.guarded_proxies()).ok().map(Arc::new));
-        made.clone().ok_or_else(|| {
-            OriginError::Url("a certificate file that origin.registries names no longer exists".into())
-        })
+        made.clone().ok_or_else(missing_ca)
     }
 
     pub(crate) fn guarded_proxies(&self) -> Arc<Proxies> {
@@ -191,9 +185,7 @@ impl Origin {
             )
             .ok()
         };
-        let gone =
-            || OriginError::Url("a certificate file that origin.registries names no longer exists".into());
-        self.proxied.get_or_init(make).as_ref().ok_or_else(gone)
+        self.proxied.get_or_init(make).as_ref().ok_or_else(missing_ca)
     }
 
     /// Starts to read the blob of `layer` at byte `offset`. An offset at the end gives an empty stream, without asking
@@ -221,16 +213,10 @@ impl Origin {
     /// # Errors
     /// As [`Self::open_blob`]; [`OriginError::Unauthorized`] and [`OriginError::NotFound`] are final answers.
     pub async fn probe(&self, layer: &LayerRef) -> Result<(), OriginError> {
-        let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            let target = Target { endpoint, repository: &layer.repository };
-            let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Head };
-            match self.fetcher.get(target, blob, patience).await {
-                Ok(_) => return Ok(()),
-                Err(error) => route.after(error)?,
-            }
-        }
+        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        let ask = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Head };
+        let head = async |target: Target<'_>, patience: &mut _| self.fetcher.get(target, ask, patience).await;
+        route.run(&layer.repository, head).await.map(drop)
     }
 
     /// Some bytes of a blob, unverified, of a registry that gives parts.
@@ -256,34 +242,24 @@ impl Origin {
         part: ByteRange,
         total: Option<u64>,
     ) -> Result<Vec<u8>, OriginError> {
-        let mut route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            let target = Target { endpoint, repository: &layer.repository };
+        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        let read = async |target: Target<'_>, patience: &mut _| {
             let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(part) };
             if total.is_some() {
                 self.fetcher.tokens.log_in_early(target, patience).await;
             }
-            let read = match self.fetcher.get(target, blob, patience).await {
-                Ok(reply) => {
-                    let given = content_range(&reply.headers)
-                        .filter(|range| total.is_none() || range.total == total)
-                        .map(|range| (range.first, range.last));
-                    let is_part = given == Some((part.offset, part.end().saturating_sub(1)))
-                        || (reply.status == StatusCode::OK && part == ByteRange::new(0, layer.size));
-                    let (host, fault) = (reply.host.clone(), ProtocolFault::IgnoresRange);
-                    match is_part {
-                        true => reply.body.read_document(part.length as usize, patience).await,
-                        false => Err(OriginError::Protocol { host, fault }),
-                    }
-                }
-                Err(error) => Err(error),
-            };
-            match read {
-                Ok(bytes) => return Ok(bytes),
-                Err(error) => route.after(error)?,
+            let reply = self.fetcher.get(target, blob, patience).await?;
+            let given = content_range(&reply.headers)
+                .filter(|range| total.is_none() || range.total == total)
+                .map(|range| (range.first, range.last));
+            let is_part = given == Some((part.offset, part.end().saturating_sub(1)))
+                || (reply.status == StatusCode::OK && part == ByteRange::new(0, layer.size));
+            match is_part {
+                true => reply.body.read_document(part.length as usize, patience).await,
+                false => Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange }),
             }
-        }
+        };
+        route.run(&layer.repository, read).await
     }
 
     /// The same origin with a login for one registry that comes before what is configured. Connections are shared,
@@ -328,15 +304,8 @@ impl Origin {
         repository: &str,
         object: Object<'_>,
     ) -> Result<PullAccess, OriginError> {
-        let mut route = self.route(registry, repository, Capability::Pull).await?.registry_only();
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            let target = Target { endpoint, repository };
-            match self.fetcher.pull_access(target, object, patience).await {
-                Ok(access) => return Ok(access),
-                Err(error) => route.after(error)?,
-            }
-        }
+        let route = self.route(registry, repository, Capability::Pull).await?.registry_only();
+        route.run(repository, async |at, patience| self.fetcher.pull_access(at, object, patience).await).await
     }
 
     /// Takes a token for one repository that somebody else obtained. It goes to this registry only, before what this
@@ -369,19 +338,12 @@ impl Origin {
         limit: usize,
     ) -> Result<Vec<u8>, OriginError> {
         let object = Object::Manifest(name);
-        let mut route = self.route(registry, repository, object.capability()).await?;
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            let ask = ObjectAsk { object, want: Want::From(0) };
-            let read = match self.fetcher.get(Target { endpoint, repository }, ask, patience).await {
-                Ok(reply) => reply.body.read_document(limit, patience).await,
-                Err(error) => Err(error),
-            };
-            match read {
-                Ok(document) => return Ok(document),
-                Err(error) => route.after(error)?,
-            }
-        }
+        let route = self.route(registry, repository, object.capability()).await?;
+        let read = async |target: Target<'_>, patience: &mut _| {
+            let reply = self.fetcher.get(target, ObjectAsk { object, want: Want::From(0) }, patience).await?;
+            reply.body.read_document(limit, patience).await
+        };
+        route.run(repository, read).await
     }
 
     /// Statistics of the requests to each host since the start.
@@ -413,6 +375,10 @@ impl Origin {
     }
 }
 
+pub(crate) fn missing_ca() -> OriginError {
+    OriginError::Url("a certificate file that origin.registries names no longer exists".into())
+}
+
 pub(crate) fn own_variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
@@ -420,6 +386,7 @@ pub(crate) fn own_variable(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::read::resume::Retry;
     use crate::registry::route::tests::refused;
 
     /// With half of the attempts, a read gave up on a restarting registry after about a second.

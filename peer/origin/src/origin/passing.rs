@@ -8,10 +8,10 @@ use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, Speaker};
 use crate::net::{Patience, Reply};
 use crate::origin::Origin;
-use crate::registry::challenge::Challenge;
+use crate::read::resume::Retry;
 use crate::registry::credentials::Login;
 use crate::registry::fetch::{Fetcher, Object, ObjectAsk, PassthroughRequest, Want};
-use crate::registry::token::Target;
+use crate::registry::{Challenge, Route, Target};
 
 /// A manifest may have 4 MiB (distribution specification, "Pushing Manifests"); lists of tags and referrers come in pages.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
@@ -52,19 +52,19 @@ impl Origin {
         question: &PassthroughRequest,
     ) -> Result<PassedOn, OriginError> {
         let mut route = self.route(registry, repository, Object::Passed(question).capability()).await?;
-        loop {
+        let attempt = async |route: &mut Route| {
             let (endpoint, patience) = route.next().await?;
             let host = endpoint.name.clone();
             match self.fetcher.pass_on(Target { endpoint, repository }, question, patience).await {
                 // It says nothing of the registry.
                 Ok(PassedOn { status, .. }) if status.is_server_error() && route.is_at_mirror() => {
                     let (speaker, detail) = (Speaker::Registry, Detail::default());
-                    route.after(OriginError::Refused { host, speaker, status, retry_after: None, detail })?;
+                    Err(OriginError::Refused { host, speaker, status, retry_after: None, detail })
                 }
-                Ok(passed) => return Ok(passed),
-                Err(error) => route.after(error)?,
+                passed => passed,
             }
-        }
+        };
+        route.retry(attempt).await
     }
 }
 

@@ -11,9 +11,7 @@ use crate::config::RetryConfig;
 use crate::error::OriginError;
 use crate::net::content_range;
 use crate::origin::Origin;
-use crate::registry::certs::Capability;
-use crate::registry::fetch::{Object, ObjectAsk, Want};
-use crate::registry::token::Target;
+use crate::registry::{Capability, Object, ObjectAsk, Target, Want};
 
 /// True when this host's settings name a mirror for the blob's registry.
 pub fn has_mirror(origin: &Origin, blob: &LayerRef) -> bool {
@@ -60,15 +58,10 @@ impl Origin {
     /// # Errors
     /// A refusal too.
     pub async fn gives_first_byte(&self, blob: &LayerRef) -> Result<bool, OriginError> {
-        let mut route = self.route(&blob.registry, &blob.repository, Capability::Pull).await?;
+        let route = self.route(&blob.registry, &blob.repository, Capability::Pull).await?;
         let ask = ObjectAsk { object: Object::Blob(blob.digest), want: Want::Part(ByteRange::new(0, 1)) };
-        let reply = loop {
-            let (endpoint, patience) = route.next().await?;
-            match self.fetcher.get(Target { endpoint, repository: &blob.repository }, ask, patience).await {
-                Ok(reply) => break reply,
-                Err(error) => route.after(error)?,
-            }
-        };
+        let get = async |target: Target<'_>, patience: &mut _| self.fetcher.get(target, ask, patience).await;
+        let reply = route.run(&blob.repository, get).await?;
         let bytes = match reply.status {
             StatusCode::PARTIAL_CONTENT => content_range(&reply.headers).and_then(|range| range.total),
             _ => reply.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()),

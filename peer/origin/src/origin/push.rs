@@ -19,10 +19,9 @@ use crate::net::redirect::location;
 use crate::net::{Ask, Lane, Patience, Paused, Payload, StreamedBody, unreachable_host};
 use crate::origin::Origin;
 use crate::origin::passing::PassedOn;
-use crate::registry::certs::Capability;
 use crate::registry::challenge::{Bearer, Challenge};
 use crate::registry::credentials::Login;
-use crate::registry::token::Target;
+use crate::registry::{Capability, Target};
 
 /// The answer to a push is empty, or a list of errors.
 const MAX_ANSWER_BYTES: usize = 256 << 10;

@@ -7,10 +7,7 @@ use crate::error::OriginError;
 use crate::origin::Origin;
 use crate::read::ranged::{BodyStream, RangeUse, Ranged};
 use crate::registry::blob::BlobStream;
-use crate::registry::certs::Capability;
-use crate::registry::fetch::{Object, ObjectAsk, Want};
-use crate::registry::storage::Storage;
-use crate::registry::token::Target;
+use crate::registry::{Capability, Object, ObjectAsk, Storage, Target, Want};
 
 /// A blob whose first response has begun.
 pub struct RangedBlob(BodyStream);
@@ -51,24 +48,17 @@ impl RangedBlob {
     /// # Errors
     /// As [`Origin::open_blob`].
     pub async fn location(origin: &Origin, layer: &LayerRef) -> Result<Option<String>, OriginError> {
-        let mut route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
+        let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
         let ask = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(ByteRange::new(0, 1)) };
-        loop {
-            let (endpoint, patience) = route.next().await?;
-            let target = Target { endpoint, repository: &layer.repository };
-            let url = match origin.fetcher.get(target, ask, patience).await {
-                Ok(reply) => reply.url,
-                Err(error) => {
-                    route.after(error)?;
-                    continue;
-                }
-            };
+        let locate = async |target: Target<'_>, patience: &mut _| {
+            let url = origin.fetcher.get(target, ask, patience).await?.url;
             // The login has followed a redirect within the registry's host, and may be needed there.
-            let is_open = !endpoint.owns(&url)
-                || (url != endpoint.url(target.repository, ask.object)
+            let is_open = !target.endpoint.owns(&url)
+                || (url != target.endpoint.url(target.repository, ask.object)
                     && origin.fetcher.get_at(&url, target, ask, patience).await.is_ok());
-            return Ok(is_open.then(|| url.into()));
-        }
+            Ok(is_open.then(|| url.into()))
+        };
+        route.run(&layer.repository, locate).await
     }
 
     pub fn into_stream(self) -> BodyStream {

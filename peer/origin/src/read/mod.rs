@@ -1,3 +1,4 @@
 //! Turns single attempts into downloads, for all protocols.
 
 pub mod ranged;
+pub mod resume;

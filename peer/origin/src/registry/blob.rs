@@ -1,4 +1,3 @@
-use std::cmp::Ordering;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,8 +10,9 @@ use http::StatusCode;
 use http::header::CONTENT_ENCODING;
 
 use crate::error::{OriginError, ProtocolFault, Verdict};
-use crate::net::{Body, BodyFault, ContentRange, Host, Reply, content_length, content_range};
+use crate::net::{Body, ContentRange, Host, Reply, content_length, content_range};
 use crate::read::ranged::Response;
+use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::registry::fetch::{Fetcher, Object, ObjectAsk, Want};
 use crate::registry::route::Route;
 use crate::registry::storage::Storage;
@@ -23,7 +23,9 @@ const END_WAIT: Duration = Duration::from_secs(1);
 
 /// The bytes of a blob in order, over as many connections as it takes. What was given out is exactly what lies between
 /// the offset asked for and [`Self::position`]; whether it matches the digest is for the reader to check.
-pub struct BlobStream {
+pub struct BlobStream(Resumed<BlobRead>);
+
+struct BlobRead {
     fetcher: Arc<Fetcher>,
     layer: LayerRef,
     route: Route,
@@ -37,21 +39,17 @@ pub struct BlobStream {
     storage: Storage,
     /// The number of bytes that may still be read only to be thrown away.
     skippable: u64,
-    state: BlobStreamState,
+    /// A lent URL has failed, and no registry can replace it.
+    has_lost_url: bool,
 }
 
-enum BlobStreamState {
-    Disconnected,
-    Connected {
-        body: Body,
-        /// Bytes left in the body before [`BlobStream::position`], from a server that ignores ranges.
-        skip: u64,
-        /// The offset in the blob at which the body ends, according to its head; a server may send less than was asked for.
-        end: u64,
-        coding: Option<Box<Gunzip>>,
-    },
-    /// The end or an error was given out.
-    Finished,
+struct BlobBody {
+    body: Body,
+    /// Bytes left in the body before the position, from a server that ignores ranges.
+    skip: u64,
+    /// The offset in the blob at which the body ends. A server may send less than was requested.
+    end: u64,
+    coding: Option<Box<Gunzip>>,
 }
 
 impl BlobStream {
@@ -65,12 +63,10 @@ impl BlobStream {
     ) -> Result<Self, OriginError> {
         route.patience.is_blob_stream = true;
         let size = layer.size;
-        let state = match offset.cmp(&size) {
-            Ordering::Less => BlobStreamState::Disconnected,
-            Ordering::Equal => BlobStreamState::Finished,
-            Ordering::Greater => return Err(OriginError::BeyondEnd { offset, size }),
-        };
-        let mut stream = Self {
+        if offset > size {
+            return Err(OriginError::BeyondEnd { offset, size });
+        }
+        let read = BlobRead {
             fetcher,
             layer,
             route,
@@ -80,15 +76,14 @@ impl BlobStream {
             resume_at: 0,
             storage,
             skippable: size,
-            state,
+            has_lost_url: false,
         };
-        stream.connect().await?;
-        Ok(stream)
+        Resumed::new(read).connect().await.map(Self)
     }
 
     /// The offset of the next bytes in the blob.
     pub fn position(&self) -> u64 {
-        self.position
+        self.0.protocol.position
     }
 
     /// The next bytes, never empty; none after the last one or after an error. May be dropped while it waits and called
@@ -97,75 +92,107 @@ impl BlobStream {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        if matches!(self.state, BlobStreamState::Finished) {
-            return None;
+        self.0.next().await.transpose()
+    }
+}
+
+impl Retry for BlobRead {
+    fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
+        if self.has_lost_url { Err(error) } else { self.route.after(error) }
+    }
+}
+
+impl Protocol for BlobRead {
+    type Connection = BlobBody;
+
+    async fn open(&mut self) -> Result<Option<BlobBody>, OriginError> {
+        if self.position == self.end {
+            return Ok(None);
         }
-        let outcome = self.advance().await.transpose();
-        if !matches!(outcome, Some(Ok(_))) {
-            self.state = BlobStreamState::Finished;
-        }
-        outcome
+        self.position = self.position.max(self.resume_at);
+        let (endpoint, patience) = self.route.next().await?;
+        let target = Target { endpoint, repository: &self.layer.repository };
+        let want = match self.is_fork {
+            true => Want::Section(ByteRange::new(self.position, self.end - self.position)),
+            false => Want::From(self.position),
+        };
+        let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want };
+        let direct = match self.storage.url() {
+            Some(url) if self.storage.is_lent() => {
+                let endpoint = &endpoint.for_lent_url(&url).inspect_err(|_| self.has_lost_url = true)?;
+                Some(self.fetcher.get_at(&url, Target { endpoint, ..target }, blob, patience).await)
+            }
+            Some(url) => Some(self.fetcher.get_at(&url, target, blob, patience).await),
+            None => None,
+        };
+        let has_tried = direct.is_some();
+        let outcome = match direct {
+            Some(Ok(reply)) => {
+                self.storage.note_success();
+                Ok(reply)
+            }
+            // The registry would only redirect to the same busy host.
+            Some(Err(error)) if error.verdict() == Some(Verdict::Again) && self.end < self.layer.size => {
+                Err(error)
+            }
+            Some(Err(error @ OriginError::RateLimited { .. })) => Err(error),
+            Some(Err(error)) if self.storage.is_lent() => {
+                self.has_lost_url = true;
+                Err(error)
+            }
+            _ => self.fetcher.get(target, blob, patience).await.inspect(|reply| {
+                let is_redirected = reply.url != endpoint.url(target.repository, blob.object);
+                self.storage.set_url(is_redirected.then(|| reply.url.clone()), has_tried);
+            }),
+        };
+        self.begin_body(outcome?).map(Some)
     }
 
-    async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
+    async fn read(&mut self, connection: &mut BlobBody) -> Result<Option<Bytes>, OriginError> {
+        let BlobBody { body, skip, end, coding } = connection;
+        let patience = &mut self.route.patience;
+        let (expected, received) = (self.end, self.position);
+        let host = body.host.name.clone();
         loop {
-            self.connect().await?;
-            match self.read_body().await {
-                Ok(bytes) => return Ok(bytes),
-                Err(_) if self.position == self.end => return Ok(None),
-                Err(error) => {
-                    self.state = BlobStreamState::Disconnected;
-                    self.route.after(error)?;
-                }
+            let mut bytes = match body.chunk(patience).await {
+                _ if received == expected => return Ok(None),
+                Ok(Some(bytes)) => bytes,
+                Ok(None) => return Err(OriginError::Truncated { host, received, expected, source: None }),
+                Err(fault) => return Err(fault.at(&host, received, expected)),
+            };
+            patience.arrived(bytes.len() as u64);
+            if let Some(coding) = coding {
+                let fault = ProtocolFault::ContentEncoding;
+                bytes =
+                    coding.decode(&bytes).map_err(|_| OriginError::Protocol { host: host.clone(), fault })?;
             }
+            let skipped = (*skip).min(bytes.len() as u64);
+            *skip -= skipped;
+            bytes.advance(usize::try_from(skipped).expect("not more than the length of a buffer"));
+            if bytes.is_empty() {
+                continue;
+            }
+            let left = *end - received;
+            if bytes.len() as u64 > left && *end < expected {
+                return Err(OriginError::Protocol { host, fault: ProtocolFault::ContentRange });
+            }
+            // What comes after the blob is no part of it; whether the blob is the right one its digest tells.
+            bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            if bytes.is_empty() {
+                return Ok(None);
+            }
+            self.position += bytes.len() as u64;
+            patience.advanced(bytes.len() as u64);
+            if self.position == expected {
+                body.shorten_idle(END_WAIT);
+            }
+            return Ok(Some(bytes));
         }
     }
+}
 
-    /// Asks for the rest of the blob until a body is there to be read.
-    async fn connect(&mut self) -> Result<(), OriginError> {
-        while matches!(self.state, BlobStreamState::Disconnected) {
-            self.position = self.position.max(self.resume_at);
-            let (endpoint, patience) = self.route.next().await?;
-            let target = Target { endpoint, repository: &self.layer.repository };
-            let want = match self.is_fork {
-                true => Want::Section(ByteRange::new(self.position, self.end - self.position)),
-                false => Want::From(self.position),
-            };
-            let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want };
-            let direct = match self.storage.url() {
-                Some(url) if self.storage.is_lent() => {
-                    let target = Target { endpoint: &endpoint.for_lent_url(&url)?, ..target };
-                    Some(self.fetcher.get_at(&url, target, blob, patience).await)
-                }
-                Some(url) => Some(self.fetcher.get_at(&url, target, blob, patience).await),
-                None => None,
-            };
-            let has_tried = direct.is_some();
-            let outcome = match direct {
-                Some(Ok(reply)) => {
-                    self.storage.note_success();
-                    Ok(reply)
-                }
-                // The registry would only redirect to the same busy host.
-                Some(Err(error)) if error.verdict() == Some(Verdict::Again) && self.end < self.layer.size => {
-                    Err(error)
-                }
-                Some(Err(error @ OriginError::RateLimited { .. })) => Err(error),
-                Some(Err(error)) if self.storage.is_lent() => return Err(error),
-                _ => self.fetcher.get(target, blob, patience).await.inspect(|reply| {
-                    let is_redirected = reply.url != endpoint.url(target.repository, blob.object);
-                    self.storage.set_url(is_redirected.then(|| reply.url.clone()), has_tried);
-                }),
-            };
-            match outcome.and_then(|reply| self.begin_body(reply)) {
-                Ok(state) => self.state = state,
-                Err(error) => self.route.after(error)?,
-            }
-        }
-        Ok(())
-    }
-
-    fn begin_body(&mut self, reply: Reply) -> Result<BlobStreamState, OriginError> {
+impl BlobRead {
+    fn begin_body(&mut self, reply: Reply) -> Result<BlobBody, OriginError> {
         let Head { part: Range { start, end }, coding } = self.check_head(&reply)?;
         let skip = self.position - start;
         self.skippable = self.skippable.checked_sub(skip).ok_or_else(|| OriginError::Protocol {
@@ -179,7 +206,7 @@ impl BlobStream {
         if start < self.position {
             self.route.patience.bear_drips();
         }
-        Ok(BlobStreamState::Connected { body: reply.body, skip, end: end.min(self.end), coding })
+        Ok(BlobBody { body: reply.body, skip, end: end.min(self.end), coding })
     }
 
     /// The part of the blob that the body holds. It begins at the position, or at 0 when the range was ignored.
@@ -192,11 +219,8 @@ impl BlobStream {
         let length = content_length(&reply.headers);
         let encoded = !encoding.eq_ignore_ascii_case(b"identity");
         if reply.status == StatusCode::PARTIAL_CONTENT {
-            let whole = (self.position == 0 && length == Some(self.layer.size)).then_some(ContentRange {
-                first: 0,
-                last: self.layer.size - 1,
-                total: length,
-            });
+            let is_whole = self.position == 0 && length == Some(self.layer.size);
+            let whole = is_whole.then(|| ContentRange { first: 0, last: self.layer.size - 1, total: length });
             let range =
                 content_range(&reply.headers).or(whole).ok_or_else(|| fault(ProtocolFault::ContentRange))?;
             if encoded && range.total != Some(self.layer.size) {
@@ -231,52 +255,6 @@ impl BlobStream {
             _ => Ok(()),
         }
     }
-
-    /// The next new bytes of the present body; none at the end of the blob.
-    async fn read_body(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let BlobStreamState::Connected { body, skip, end, coding } = &mut self.state else { return Ok(None) };
-        let patience = &mut self.route.patience;
-        let (expected, received) = (self.end, self.position);
-        let host = body.host.name.clone();
-        loop {
-            let mut bytes = match body.chunk(patience).await {
-                Ok(Some(bytes)) => bytes,
-                Ok(None) if received == expected && *skip == 0 => return Ok(None),
-                Ok(None) => return Err(OriginError::Truncated { host, received, expected, source: None }),
-                Err(BodyFault::Stalled(error)) => return Err(error),
-                Err(BodyFault::Lost(source)) => {
-                    return Err(OriginError::Truncated { host, received, expected, source: Some(source) });
-                }
-            };
-            patience.arrived(bytes.len() as u64);
-            if let Some(coding) = coding {
-                let fault = ProtocolFault::ContentEncoding;
-                bytes =
-                    coding.decode(&bytes).map_err(|_| OriginError::Protocol { host: host.clone(), fault })?;
-            }
-            let skipped = (*skip).min(bytes.len() as u64);
-            *skip -= skipped;
-            bytes.advance(usize::try_from(skipped).expect("not more than the length of a buffer"));
-            if bytes.is_empty() {
-                continue;
-            }
-            let left = *end - received;
-            if bytes.len() as u64 > left && *end < expected {
-                return Err(OriginError::Protocol { host, fault: ProtocolFault::ContentRange });
-            }
-            // What comes after the blob is no part of it; whether the blob is the right one its digest tells.
-            bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            if bytes.is_empty() {
-                return Ok(None);
-            }
-            self.position += bytes.len() as u64;
-            patience.advanced(bytes.len() as u64);
-            if self.position == expected {
-                body.shorten_idle(END_WAIT);
-            }
-            return Ok(Some(bytes));
-        }
-    }
 }
 
 impl Response for BlobStream {
@@ -285,35 +263,36 @@ impl Response for BlobStream {
     }
 
     fn offset(&self) -> u64 {
-        self.position
+        self.0.protocol.position
     }
 
     fn host(&self) -> Option<Arc<Host>> {
-        let BlobStreamState::Connected { body, .. } = &self.state else { return None };
-        Some(body.host.clone())
+        Some(self.0.connection()?.body.host.clone())
     }
 
     fn fork(&self, Range { start, end }: Range<u64>) -> Self {
-        Self {
-            fetcher: self.fetcher.clone(),
-            layer: self.layer.clone(),
-            route: self.route.fork_here(),
+        let read = &self.0.protocol;
+        Self(Resumed::new(BlobRead {
+            fetcher: read.fetcher.clone(),
+            layer: read.layer.clone(),
+            route: read.route.fork_here(),
             position: start,
             end,
             is_fork: true,
             resume_at: 0,
-            storage: self.storage.for_range(),
+            storage: read.storage.for_range(),
             skippable: 0,
-            state: BlobStreamState::Disconnected,
-        }
+            has_lost_url: false,
+        }))
     }
 
     fn succeed(&mut self, lead: &Self) {
-        (self.route, self.skippable) = (lead.route.fork(), lead.skippable);
+        let (read, lead) = (&mut self.0.protocol, &lead.0.protocol);
+        (read.route, read.skippable) = (lead.route.fork(), lead.skippable);
     }
 
     fn resume_at(&mut self, offset: u64) {
-        self.resume_at = offset;
+        self.0.protocol.resume_at = offset;
     }
 }
 

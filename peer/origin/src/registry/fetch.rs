@@ -1,3 +1,4 @@
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use d7y_types::{ByteRange, Sha256Digest};
@@ -5,23 +6,15 @@ use http::header::{ACCEPT, AUTHORIZATION, RANGE, REFERER};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use url::Url;
 
-use crate::error::{OriginError, RedirectFault, Speaker};
-use crate::net::redirect::{is_redirect, location};
-use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, Transport, host_and_port};
+use crate::error::{OriginError, Speaker};
+use crate::net::redirect::{Hop, Policy, is_redirect, location};
+use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, Transport};
 use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
 use crate::registry::grant::PullAccess;
 use crate::registry::refusal::refusal;
 use crate::registry::token::{Target, Tokens};
-
-/// containerd follows this many, and stops at the tenth.
-const MAX_REDIRECTS: usize = 9;
-/// A blob's URL may redirect to itself once, for example to get a `Referer`. After that the layer is left to containerd, which repeats
-/// the loop. Manifests have no such fallback, so they get all of [`MAX_REDIRECTS`].
-const MAX_VISITS: usize = 2;
-/// A body of at most this many bytes is read to its end, so that the connection can be used again.
-const MAX_DRAINED_BYTES: usize = 4096;
 
 /// Indexes and manifests that are understood (OCI image specification 1.1; Docker image manifest v2, schema 2).
 pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
@@ -151,7 +144,7 @@ impl Fetcher {
         let Some(challenge) = challenge else {
             return accept(target, first, speaker, object, patience).await;
         };
-        first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+        first.body.drain(patience).await;
         self.tokens.note_challenge(target, &challenge);
         let mut rejected = known;
         loop {
@@ -226,7 +219,7 @@ impl Fetcher {
             accept(target, first, speaker, ask, patience).await?;
             return Ok(PullAccess::Own);
         };
-        first.body.read_whole(MAX_DRAINED_BYTES, patience).await;
+        first.body.drain(patience).await;
         let token = match self.tokens.exchange(target, &challenge, patience).await? {
             PullAccess::Token(token) => token,
             access => return Ok(access),
@@ -260,8 +253,7 @@ impl Fetcher {
         Ok((reply, speaker, get))
     }
 
-    /// Sends the request to the registry and to wherever it leads. Once it has led away from the registry no further request
-    /// has an Authorization, not even one that leads back.
+    /// Sends the request to the registry and to wherever it leads.
     pub(crate) async fn follow(
         &self,
         target: Target<'_>,
@@ -270,14 +262,13 @@ impl Fetcher {
         patience: &mut Patience,
     ) -> Result<(Reply, Speaker), OriginError> {
         let want = ask.want;
-        let mut url = target.endpoint.url(target.repository, ask.object);
-        let mut speaker = Speaker::Registry;
-        let (mut referer, mut visited) = (None, Vec::new());
-        for _ in 0..=MAX_REDIRECTS {
+        let mut credentials = self.tokens.own_headers(target);
+        if let Some(authorization) = authorization {
+            credentials.insert(AUTHORIZATION, authorization.header.clone());
+        }
+        let send = async |hop: &mut Hop, credentials: HeaderMap, patience: &mut Patience| {
             let mut headers = want.headers();
-            if speaker == Speaker::Registry {
-                headers.extend(self.tokens.own_headers(target));
-            }
+            headers.extend(credentials);
             match ask.object {
                 Object::Manifest(_) => drop(headers.insert(ACCEPT, HeaderValue::from_static(MANIFEST_TYPES))),
                 Object::Passed(question) => {
@@ -285,21 +276,10 @@ impl Fetcher {
                 }
                 Object::Blob(_) => {}
             }
-            if let (Some(authorization), Speaker::Registry) = (authorization, speaker) {
-                headers.insert(AUTHORIZATION, authorization.header.clone());
-            }
-            if let Some(referer) = referer.take() {
-                headers.insert(REFERER, referer);
-            }
-            let sent = Ask {
-                if_paused: target.endpoint.if_paused(),
-                lane: ask.lane(),
-                client: &target.endpoint.client,
-                method: want.method(),
-                url: &url,
-                headers,
-                body: Payload::NONE,
-            };
+            headers.extend(hop.previous.as_ref().and_then(referer).map(|referer| (REFERER, referer)));
+            let (if_paused, client) = (target.endpoint.if_paused(), &target.endpoint.client);
+            let (lane, method) = (ask.lane(), want.method());
+            let sent = Ask { if_paused, lane, client, method, url: &hop.url, headers, body: Payload::NONE };
             let reply = self.transport.send(sent, patience).await?;
             // A blob is there for us when the registry leads to it.
             let is_blob = match ask.object {
@@ -308,22 +288,16 @@ impl Fetcher {
                 Object::Passed(question) => question.path.starts_with("blobs/"),
             };
             if !is_redirect(reply.status) || (want == Want::Head && is_blob) {
-                return Ok((reply, speaker));
+                return Ok(Break((reply, hop.speaker)));
             }
-            let next = location(&url, &reply.headers)
+            let next = location(&hop.url, &reply.headers)
                 .map_err(|fault| OriginError::Redirect { host: reply.host.clone(), fault })?;
-            reply.body.read_whole(MAX_DRAINED_BYTES, patience).await;
-            if !target.endpoint.owns(&next) {
-                speaker = Speaker::Storage;
-            }
-            referer = self::referer(&url);
-            visited.push(std::mem::replace(&mut url, next));
-            let visits = visited.iter().filter(|earlier| **earlier == url).count();
-            if visits >= MAX_VISITS && matches!(ask.object, Object::Blob(_)) {
-                break;
-            }
-        }
-        Err(OriginError::Redirect { host: host_and_port(&url), fault: RedirectFault::TooMany })
+            reply.body.drain(patience).await;
+            Ok(Continue(next))
+        };
+        let policy = if matches!(ask.object, Object::Blob(_)) { Policy::Blob } else { Policy::Manifest };
+        let first = Hop::first(target.endpoint.url(target.repository, ask.object));
+        first.follow(policy, &credentials, patience, send).await
     }
 }
 

@@ -16,3 +16,7 @@ pub mod refusal;
 pub mod route;
 pub mod storage;
 pub mod token;
+
+pub(crate) use fetch::{Fetcher, Object, ObjectAsk, Want};
+pub(crate) use token::{Target, Tokens};
+pub(crate) use {certs::Capability, challenge::Challenge, route::Route, storage::Storage};

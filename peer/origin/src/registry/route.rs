@@ -1,10 +1,10 @@
 use std::collections::VecDeque;
 
-use tokio::time::Instant;
-
 use crate::error::{FEW, OriginError};
 use crate::net::Patience;
+use crate::read::resume::Retry;
 use crate::registry::endpoints::Endpoint;
+use crate::registry::token::Target;
 
 /// The hosts that one read asks, in which order and for how long. A mirror that has failed, for whatever reason, is left for the next
 /// one, and the last of them for the registry itself, which is asked again as long as there is patience. Where that cannot be reached,
@@ -24,8 +24,6 @@ pub(crate) struct Route {
     elsewhere: Option<Endpoint>,
     /// True when `elsewhere` is asked instead of the usual port.
     is_elsewhere: bool,
-    /// Nobody is asked before this time.
-    pause: Option<Instant>,
     pub patience: Patience,
 }
 
@@ -34,20 +32,9 @@ impl Route {
     pub fn new(endpoints: Vec<Endpoint>, elsewhere: Option<Endpoint>, patience: Patience) -> Self {
         assert!(!endpoints.is_empty(), "the registry itself is always an endpoint");
         let (at, round) = (0, (1..endpoints.len() - 1).collect());
-        let (again, unreached, is_elsewhere, pause) = Default::default();
+        let (again, unreached, is_elsewhere) = Default::default();
         let least_unreached = 1;
-        Self {
-            endpoints,
-            at,
-            round,
-            again,
-            least_unreached,
-            unreached,
-            elsewhere,
-            is_elsewhere,
-            pause,
-            patience,
-        }
+        Self { endpoints, at, round, again, least_unreached, unreached, elsewhere, is_elsewhere, patience }
     }
 
     /// The route for another part of the same download. It begins at the endpoint that this one has reached.
@@ -90,10 +77,7 @@ impl Route {
     /// # Errors
     /// Too many attempts were begun and dropped.
     pub async fn next(&mut self) -> Result<(&Endpoint, &mut Patience), OriginError> {
-        if let Some(time) = self.pause {
-            self.patience.rest_until(time).await;
-            self.pause = None;
-        }
+        self.patience.due().await;
         let is_registry = self.at == self.registry();
         let elsewhere = self.elsewhere.as_ref().filter(|_| is_registry && self.is_elsewhere);
         let endpoint = elsewhere.unwrap_or(&self.endpoints[self.at]);
@@ -103,8 +87,23 @@ impl Route {
         Ok((endpoint, &mut self.patience))
     }
 
+    /// Repeats `attempt` along this route until it succeeds.
+    pub async fn run<T>(
+        mut self,
+        repository: &str,
+        attempt: impl AsyncFnOnce(Target<'_>, &mut Patience) -> Result<T, OriginError> + Copy,
+    ) -> Result<T, OriginError> {
+        let at_next = async move |route: &mut Self| {
+            let (endpoint, patience) = route.next().await?;
+            attempt(Target { endpoint, repository }, patience).await
+        };
+        self.retry(at_next).await
+    }
+}
+
+impl Retry for Route {
     /// After a failure: on to the next endpoint at once, or to one that was asked before after a pause, or no further.
-    pub fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
+    fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
         let was_worthwhile = self.patience.take_worth();
         let endpoint = self.endpoints[self.at].name.as_str();
         if self.is_at_mirror() {
@@ -128,9 +127,7 @@ impl Route {
             }
         }
         let is_reconnecting = self.patience.is_reconnecting(&error);
-        let Some(delay) = self.patience.next_delay(&error, rand::random()) else { return Err(error) };
-        tracing::debug!(endpoint, %error, ?delay, "an origin request failed; retrying");
-        self.pause = Some(Instant::now() + delay);
+        self.patience.back_off(error)?;
         // Mirrors answer, so they are asked only once in each back-off.
         if is_reconnecting {
             return Ok(());

@@ -1,7 +1,6 @@
 //! Origins that have directories and no versions in their answers: mounted paths, WebHDFS, FTP, SFTP.
 //!
-//! Each says what a file is like now, gives a range of it, and lists a directory. Retries, going on where a read broke off, and the look
-//! at the version before the last bytes are given, are the same for all, and here.
+//! Each protocol finds a file's version, reads a range and lists a directory. The version is checked again before the last bytes.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -16,8 +15,8 @@ use d7y_types::FileVersion;
 use crate::config::RetryConfig;
 use crate::error::{OriginError, TreeFault};
 use crate::net::Patience;
+use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::tree::tree_url::TreeUrl;
-use crate::web::client::rest;
 
 /// Of one directory.
 pub(crate) const MAX_ENTRIES: usize = 100_000;
@@ -81,25 +80,19 @@ pub(crate) struct TreeClient {
 
 impl TreeClient {
     pub async fn find(&self) -> Result<FileVersion, OriginError> {
-        let mut patience = self.patience();
-        loop {
-            patience.begin(&self.url.to_string())?;
-            match self.path.find(&mut patience).await {
-                Ok(version) => return Ok(version),
-                Err(error) => rest(&mut patience, error).await?,
-            }
-        }
+        let find = async |patience: &mut Patience| {
+            patience.due().await.begin(&self.url.to_string())?;
+            self.path.find(patience).await
+        };
+        self.patience().retry(find).await
     }
 
     pub async fn list(&self) -> Result<Vec<Listed>, OriginError> {
-        let mut patience = self.patience();
-        let entries = loop {
-            patience.begin(&self.url.to_string())?;
-            match self.path.entries(&mut patience).await {
-                Ok(entries) => break entries,
-                Err(error) => rest(&mut patience, error).await?,
-            }
+        let list = async |patience: &mut Patience| {
+            patience.due().await.begin(&self.url.to_string())?;
+            self.path.entries(patience).await
         };
+        let entries = self.patience().retry(list).await?;
         if entries.len() > MAX_ENTRIES {
             return Err(TreeFault::Unusable
                 .at(&self.url, format!("the directory has more than {MAX_ENTRIES} entries")));
@@ -119,6 +112,10 @@ impl TreeClient {
             Ok(Listed { url, name: OsString::from_vec(name), kind })
         });
         listed.collect()
+    }
+
+    pub fn read(self, version: FileVersion, missing: Range<u64>) -> Resumed<TreeRange> {
+        Resumed::new(TreeRange { patience: self.patience(), client: self, version, missing })
     }
 
     fn patience(&self) -> Patience {
@@ -144,50 +141,44 @@ pub(crate) fn expect_version(
     }
 }
 
-/// A range of one version of a file, over as many attempts as it takes.
-pub(crate) struct TreeStream {
+/// A range of one version of a file.
+pub(crate) struct TreeRange {
     client: TreeClient,
     version: FileVersion,
     pub missing: Range<u64>,
     patience: Patience,
-    read: Option<Box<dyn TreeRead>>,
 }
 
-impl TreeStream {
-    pub fn new(client: TreeClient, version: FileVersion, missing: Range<u64>) -> Self {
-        Self { patience: client.patience(), client, version, missing, read: None }
+impl Retry for TreeRange {
+    fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
+        use TreeFault::{Absent, Denied};
+        let is_hidden = self.client.of_stranger
+            && matches!(
+                error,
+                OriginError::Changed { .. } | OriginError::Tree { fault: Absent | Denied, .. }
+            );
+        if is_hidden { Err(not_seen(&self.client.url)) } else { self.patience.after(error) }
     }
+}
 
-    /// As `FileStream::next`.
-    pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        while !self.missing.is_empty() {
-            let error = match self.attempt().await {
-                Ok(bytes) => return Some(Ok(bytes)),
-                Err(error) => error,
-            };
-            self.read = None;
-            if let Err(error) = rest(&mut self.patience, error).await {
-                self.missing.end = self.missing.start;
-                let is_of_view = matches!(
-                    error,
-                    OriginError::Changed { .. }
-                        | OriginError::Tree { fault: TreeFault::Absent | TreeFault::Denied, .. }
-                );
-                let is_kept_back = self.client.of_stranger && is_of_view;
-                return Some(Err(if is_kept_back { not_seen(&self.client.url) } else { error }));
-            }
+impl Protocol for TreeRange {
+    /// It is closed before the last check of the version, which needs a connection of its own.
+    type Connection = Option<Box<dyn TreeRead>>;
+
+    async fn open(&mut self) -> Result<Option<Self::Connection>, OriginError> {
+        if self.missing.is_empty() {
+            return Ok(None);
         }
-        None
+        self.patience.due().await.begin(&self.client.url.to_string())?;
+        Ok(Some(Some(self.client.path.read(&self.version, self.missing.clone(), &mut self.patience).await?)))
     }
 
-    async fn attempt(&mut self) -> Result<Bytes, OriginError> {
-        let Self { client: TreeClient { path, url, .. }, version, missing, patience, read } = self;
+    async fn read(&mut self, read: &mut Self::Connection) -> Result<Option<Bytes>, OriginError> {
+        let Self { client: TreeClient { path, url, .. }, version, missing, patience } = self;
         let reading = match read {
             Some(reading) => reading,
-            None => {
-                patience.begin(&url.to_string())?;
-                read.insert(path.read(version, missing.clone(), patience).await?)
-            }
+            None if missing.is_empty() => return Ok(None),
+            None => return Err(TreeFault::Passing.at(url, "the check of the version was interrupted")),
         };
         let Some(bytes) = reading.next(patience).await? else {
             let problem = format!("the file ends at byte {} of {}", missing.start, missing.end);
@@ -204,6 +195,6 @@ impl TreeStream {
         patience.arrived(count);
         patience.advanced(count);
         missing.start += count;
-        Ok(bytes)
+        Ok(Some(bytes))
     }
 }

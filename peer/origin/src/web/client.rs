@@ -1,33 +1,24 @@
+use std::ops::ControlFlow::{Break, Continue};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{
-    ACCEPT, ACCEPT_LANGUAGE, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION, RANGE, USER_AGENT,
-};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use url::Url;
 
 use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
-use crate::net::redirect::{is_redirect, keeps_credentials, location};
-use crate::net::{
-    Ask, Body, Cookies, HttpClient, Lane, Patience, Paused, Payload, Transport, digits, retry_after,
-};
+use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
+use crate::net::{Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Transport, digits, retry_after};
+use crate::read::resume::Retry;
 use crate::web::identity::{FileHead, meant};
 
-/// As many as wget and browsers follow.
-const MAX_REDIRECTS: usize = 20;
-/// The caller's headers that follow a redirect to another host. Any other one may be a credential.
-const HARMLESS: [HeaderName; 3] = [ACCEPT, ACCEPT_LANGUAGE, USER_AGENT];
 /// The headers that curl also withholds from another host.
 const LOGINS: [HeaderName; 2] = [AUTHORIZATION, COOKIE];
 const WITHHELD: &str = "your headers were not sent to this host, because a redirect led to it";
-/// A body of at most this many bytes is read to its end, so that the connection can be used again.
-const MAX_DRAINED_BYTES: usize = 4096;
 /// A redirect whose URL, cookies and version take more is followed again for each request. A mount keeps one for each of its files.
 const MAX_TARGET_BYTES: usize = 16 << 10;
 
@@ -64,14 +55,6 @@ pub(crate) struct RedirectTarget {
     version: FileVersion,
 }
 
-/// One request in a chain of redirects.
-#[derive(Clone)]
-struct Hop {
-    url: Url,
-    speaker: Speaker,
-    cookies: Cookies,
-}
-
 /// An answer whose redirects have been followed.
 pub(crate) struct FileReply {
     pub host: String,
@@ -89,30 +72,28 @@ impl FileClient {
         Patience::new(self.retry.clone(), self.transport.timeouts.no_progress)
     }
 
-    /// Does something again and again, for as long as that may help.
+    /// Repeats `attempt` as the retry settings allow.
     pub async fn patiently<T>(
         &self,
-        attempt: impl AsyncFn(&Self, &mut Patience) -> Result<T, OriginError>,
+        attempt: impl AsyncFnOnce(&Self, &mut Patience) -> Result<T, OriginError> + Copy,
     ) -> Result<T, OriginError> {
-        let mut patience = self.patience();
-        loop {
-            patience.begin(self.url.host_str().unwrap_or_default())?;
-            match attempt(self, &mut patience).await {
-                Ok(done) => return Ok(done),
-                Err(error) => rest(&mut patience, error).await?,
-            }
-        }
+        let counted = async move |patience: &mut Patience| {
+            patience.due().await.begin(self.url.host_str().unwrap_or_default())?;
+            attempt(self, patience).await
+        };
+        self.patience().retry(counted).await
     }
 
-    /// One attempt to learn the current version; asks for none of the file's bytes, or for one.
-    pub async fn head(&self, patience: &mut Patience) -> Result<FileHead, OriginError> {
-        match self.ask_head(patience).await? {
+    /// Finds the current version; asks for none of the file's bytes, or for one.
+    pub async fn head(&self) -> Result<FileHead, OriginError> {
+        self.patiently(async |client, patience| match client.ask_head(patience).await? {
             Ok(head) => Ok(head),
-            Err(_) => self.first_byte(patience).await,
-        }
+            Err(_) => client.first_byte(patience).await,
+        })
+        .await
     }
 
-    /// As [`Self::head`], but `None` if the URL does not implement HEAD. It may be a link that is valid for one GET, which a GET of one
+    /// One attempt of [`Self::head`], but `None` if the URL does not implement HEAD. It may be a link that is valid for one GET, which a GET of one
     /// byte would use up. The URLs that object stores sign are valid for any number.
     pub async fn head_if_implemented(
         &self,
@@ -135,7 +116,7 @@ impl FileClient {
         &self,
         patience: &mut Patience,
     ) -> Result<Result<FileHead, Option<StatusCode>>, OriginError> {
-        let reply = match self.follow(self.first_hop(), &Part::Head, patience).await {
+        let reply = match self.follow(Hop::first(self.url.clone()), &Part::Head, patience).await {
             Ok(reply) => reply,
             Err(error) if is_hang_up(&error) => return Ok(Err(None)),
             Err(error) => return Err(error.for_file()),
@@ -171,16 +152,12 @@ impl FileClient {
                 _ => self.keep(None),
             }
         }
-        let reply = self.follow(self.first_hop(), &part, patience).await;
+        let reply = self.follow(Hop::first(self.url.clone()), &part, patience).await;
         let reply = reply.map_err(OriginError::for_file)?;
         if reply.status.is_success() && reply.hop.url != self.url {
             self.keep(Some(RedirectTarget { hop: reply.hop.clone(), version: reply.head.version() }));
         }
         Ok(reply)
-    }
-
-    fn first_hop(&self) -> Hop {
-        Hop { url: self.url.clone(), speaker: Speaker::Registry, cookies: Cookies::default() }
     }
 
     fn keep(&self, new: Option<RedirectTarget>) {
@@ -193,17 +170,6 @@ impl FileClient {
                     <= MAX_TARGET_BYTES
             });
         }
-    }
-
-    /// The caller's credentials go to the host of the file's own URL only.
-    fn headers_for(&self, speaker: Speaker, part: &Part) -> HeaderMap {
-        let is_sent = |name: &HeaderName| speaker == Speaker::Registry || HARMLESS.contains(name);
-        let sent = self.headers.iter().filter(|(name, _)| is_sent(name));
-        let mut headers: HeaderMap = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
-        // Some servers refuse a request without it, since curl, wget and browsers all send it.
-        headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
-        headers.extend(part.range().map(|range| (RANGE, range)));
-        headers
     }
 
     fn withheld(&self, speaker: Speaker) -> impl Iterator<Item = &HeaderName> {
@@ -228,19 +194,21 @@ impl FileClient {
 
     async fn follow(
         &self,
-        Hop { mut url, mut speaker, mut cookies }: Hop,
+        first: Hop,
         part: &Part,
         patience: &mut Patience,
     ) -> Result<FileReply, OriginError> {
-        for _ in 0..=MAX_REDIRECTS {
-            let mut headers = self.headers_for(speaker, part);
-            cookies.send(&url, &mut headers);
+        let send = async |hop: &mut Hop, mut headers: HeaderMap, patience: &mut Patience| {
+            // Some servers refuse a request without it, since curl, wget and browsers all send it.
+            headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+            headers.extend(part.range().map(|range| (RANGE, range)));
+            hop.cookies.send(&hop.url, &mut headers);
             let ask = Ask {
                 if_paused: self.if_paused,
                 lane: if [Part::Head, Part::Range(0..1)].contains(part) { Lane::Quick } else { Lane::Bulk },
                 client: &self.client,
                 method: if *part == Part::Head { Method::HEAD } else { Method::GET },
-                url: &url,
+                url: &hop.url,
                 headers,
                 body: Payload::NONE,
             };
@@ -249,26 +217,22 @@ impl FileClient {
                 let status = meant(reply.status, &reply.headers);
                 let (host, headers, body) = (reply.host, reply.headers, reply.body);
                 let head =
-                    FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &url);
-                let lacks_headers = self.withheld(speaker).next().is_some();
-                let hop = Hop { url, speaker, cookies };
+                    FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &hop.url);
+                let lacks_headers = self.withheld(hop.speaker).next().is_some();
+                let hop = Hop { previous: None, ..hop.clone() };
                 let reply = FileReply { host, status, head, headers, hop, lacks_headers, body };
-                return self.unless_sign_in_page(reply);
+                return self.unless_sign_in_page(reply).map(Break);
             }
             // Its head came without one: where this leads no rule of the proxy has seen.
             if self.is_proxied {
                 return Err(OriginError::Changed { host: reply.host });
             }
-            let next = next_url(&url, &reply.headers, &reply.host)?;
-            cookies.receive(&url, &reply.headers);
-            reply.body.read_whole(MAX_DRAINED_BYTES, patience).await;
-            if !keeps_credentials(&self.url, &next) {
-                speaker = Speaker::Storage;
-            }
-            url = next;
-        }
-        let host = self.url.host_str().unwrap_or_default().to_owned();
-        Err(OriginError::Redirect { host, fault: RedirectFault::FileLimit(MAX_REDIRECTS) })
+            let next = next_url(&hop.url, &reply.headers, &reply.host)?;
+            hop.cookies.receive(&hop.url, &reply.headers);
+            reply.body.drain(patience).await;
+            Ok(Continue(next))
+        };
+        first.follow(Policy::File, &self.headers, patience, send).await
     }
 }
 
@@ -306,14 +270,6 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
     let encoded = HeaderValue::from_str(&said.as_bytes().iter().map(encode).collect::<String>());
     let headers: HeaderMap = encoded.into_iter().map(|encoded| (LOCATION, encoded)).collect();
     location(from, &headers).map_err(|fault| OriginError::Redirect { host: host.to_owned(), fault })
-}
-
-/// Waits for the next attempt, if there is to be one.
-pub(crate) async fn rest(patience: &mut Patience, error: OriginError) -> Result<(), OriginError> {
-    let Some(delay) = patience.next_delay(&error, rand::random()) else { return Err(error.for_file()) };
-    tracing::debug!(%error, ?delay, "a request to a file's origin failed; retrying");
-    patience.rest_until(Instant::now() + delay).await;
-    Ok(())
 }
 
 impl Part {

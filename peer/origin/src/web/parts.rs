@@ -4,7 +4,7 @@ use d7y_types::{ByteRange, FileVersion};
 
 use crate::error::OriginError;
 use crate::web::client::FileClient;
-use crate::web::stream::WebStream;
+use crate::web::stream::WebRead;
 
 /// One version of a file at an HTTP origin. Clones share the target of a redirect.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ impl FileParts {
     /// # Errors
     /// As [`Origin::read_file_part`](crate::Origin::read_file_part).
     pub async fn read(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
-        WebStream::exactly(self.client.clone(), self.version.clone(), range.offset..range.end())
+        WebRead::exactly(self.client.clone(), self.version.clone(), range.offset..range.end())
             .into_vec()
             .await
     }

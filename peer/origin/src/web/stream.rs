@@ -1,4 +1,4 @@
-//! Reads one version of a file over HTTP, on one connection at a time, and resumes what breaks off.
+//! Reads one version of a file over HTTP.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,15 +8,16 @@ use d7y_types::{Expense, FileVersion};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, BodyFault, Host, Patience};
+use crate::net::{Body, Host, Patience};
 use crate::read::ranged::{BodyStream, RangeUse, Ranged, Response};
-use crate::web::client::{FileClient, FileReply, Part, rest};
+use crate::read::resume::{Protocol, Resumed, Retry};
+use crate::web::client::{FileClient, FileReply, Part};
 use crate::web::identity::is_resumable;
 
 /// A longer range is a download to the cluster's budget.
 const SHORT_BYTES: u64 = 1 << 20;
 
-pub(crate) struct WebStream {
+pub(crate) struct WebRead {
     client: FileClient,
     version: FileVersion,
     position: u64,
@@ -26,10 +27,8 @@ pub(crate) struct WebStream {
     /// A new connection begins here, if that is beyond the position.
     resume_at: u64,
     patience: Patience,
-    connected: Option<Connected>,
     /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
     is_open_ended: bool,
-    is_finished: bool,
 }
 
 /// The use of a response that begins before the requested range.
@@ -41,13 +40,13 @@ enum IfIgnored {
     Fail,
 }
 
-struct Connected {
+pub(crate) struct Connected {
     body: Body,
     /// Bytes left before the position, from an origin that ignores ranges.
     skip: u64,
 }
 
-impl WebStream {
+impl WebRead {
     pub fn new(client: FileClient, version: FileVersion, position: u64) -> Self {
         Self {
             patience: client.patience(),
@@ -57,9 +56,7 @@ impl WebStream {
             end: None,
             if_ignored: IfIgnored::Skip,
             resume_at: 0,
-            connected: None,
             is_open_ended: false,
-            is_finished: false,
         }
     }
 
@@ -86,31 +83,48 @@ impl WebStream {
     /// The rest of the file, over several connections if the version allows ranges and they are faster.
     pub fn into_download(self, ranges: RangeUse) -> BodyStream {
         let size = self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest));
-        Ranged::download(self, size, ranges)
+        Ranged::download(Resumed::new(self), size, ranges)
     }
 
     /// All of a range that fits in memory.
-    pub async fn into_vec(mut self) -> Result<Vec<u8>, OriginError> {
-        let mut all = Vec::new();
-        while let Some(part) = self.read().await? {
-            all.extend_from_slice(&part);
-        }
-        if self.end.is_some_and(|end| self.position < end) {
-            return Err(OriginError::Changed {
-                host: self.client.url.host_str().unwrap_or_default().to_owned(),
-            });
+    pub async fn into_vec(self) -> Result<Vec<u8>, OriginError> {
+        let (end, mut stream) = (self.end, Resumed::new(self));
+        let all = stream.read_to_end().await?;
+        if end.is_some_and(|end| stream.offset() < end) {
+            return Err(OriginError::Changed { host: stream.protocol.host() });
         }
         Ok(all)
     }
 
-    /// Requests the bytes from the position on, and learns the file's length where that was not known. `None` when there is no rest.
-    async fn connect(&mut self) -> Result<Option<Connected>, OriginError> {
+    fn host(&self) -> String {
+        self.client.url.host_str().unwrap_or_default().to_owned()
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.end.is_some_and(|end| self.position >= end)
+    }
+}
+
+impl Protocol for WebRead {
+    type Connection = Connected;
+
+    /// Also learns the file's length, if that was not known.
+    async fn open(&mut self) -> Result<Option<Connected>, OriginError> {
+        self.position = self.position.max(self.resume_at);
+        if self.is_at_end() || (self.version.bytes == Some(self.position) && self.position > 0) {
+            return Ok(None);
+        }
+        let (host, is_exact) = (self.host(), self.if_ignored == IfIgnored::Fail);
+        if self.position > 0 && !is_exact && !is_resumable(&self.version, self.client.digest) {
+            return Err(OriginError::NotResumable { host, received: self.position });
+        }
+        self.patience.due().await.begin(&host)?;
         let Self { client, version, position, patience, .. } = self;
         let part = match self.end.map(|end| *position..end) {
             Some(range) if Some(range.end - range.start) != version.bytes => Part::Range(range),
             _ => Part::From(*position),
         };
-        let must_match = self.if_ignored == IfIgnored::Fail && matches!(part, Part::Range(_));
+        let must_match = is_exact && matches!(part, Part::Range(_));
         let reply = client.ask(part, patience).await?;
         if self.is_open_ended && reply.ends_at(*position) {
             return Ok(None);
@@ -143,102 +157,73 @@ impl WebStream {
         Ok(Some(Connected { body: reply.body, skip }))
     }
 
-    async fn advance(&mut self) -> Result<Option<Bytes>, OriginError> {
-        loop {
-            if self.connected.is_none() {
-                self.position = self.position.max(self.resume_at);
-            }
-            let Self { client, version, position, patience, .. } = self;
-            let may_request = self.if_ignored == IfIgnored::Fail || is_resumable(version, client.digest);
-            let read = match &mut self.connected {
-                Some(connected) => connected.read(patience).await,
-                None if version.bytes == Some(*position) && *position > 0 => return Ok(None),
-                None if *position > 0 && !may_request => {
-                    let host = client.url.host_str().unwrap_or_default().to_owned();
-                    return Err(OriginError::NotResumable { host, received: *position });
-                }
-                None => {
-                    patience.begin(client.url.host_str().unwrap_or_default())?;
-                    match self.connect().await {
-                        Ok(None) => return Ok(None),
-                        Ok(connected) => {
-                            self.connected = connected;
-                            continue;
-                        }
-                        Err(error) => Err(error),
-                    }
-                }
-            };
-            let Self { client, version, position, patience, connected, is_open_ended, .. } = self;
-            let expected = version.bytes;
-            match read {
-                Ok(Some(bytes)) if expected.is_some_and(|end| *position + bytes.len() as u64 > end) => {
-                    let host = client.url.host_str().unwrap_or_default().to_owned();
-                    return Err(OriginError::TooLong { host, expected: expected.unwrap_or_default() });
-                }
-                Ok(Some(bytes)) => {
-                    patience.advanced(bytes.len() as u64);
-                    return Ok(Some(bytes));
-                }
-                Ok(None) if expected.map_or(!*is_open_ended, |expected| expected == *position) => {
-                    return Ok(None);
-                }
+    async fn read(&mut self, Connected { body, skip }: &mut Connected) -> Result<Option<Bytes>, OriginError> {
+        let (size, received) = (self.version.bytes, self.position);
+        let expected = size.unwrap_or_default();
+        while !self.is_at_end() {
+            let mut bytes = match body.chunk(&mut self.patience).await {
+                Ok(Some(bytes)) => bytes,
+                Ok(None) if size.map_or(!self.is_open_ended, |size| size == received) => break,
                 Ok(None) => {
-                    let (host, received) = (client.url.host_str().unwrap_or_default().to_owned(), *position);
-                    let expected = expected.unwrap_or_default();
-                    *connected = None;
-                    rest(patience, OriginError::Truncated { host, received, expected, source: None }).await?;
+                    return Err(OriginError::Truncated {
+                        host: self.host(),
+                        received,
+                        expected,
+                        source: None,
+                    });
                 }
-                Err(mut error) => {
-                    if let OriginError::Truncated { received, expected: all, .. } = &mut error {
-                        (*received, *all) = (*position, expected.unwrap_or_default());
-                    }
-                    *connected = None;
-                    rest(patience, error).await?;
-                }
+                Err(fault) => return Err(fault.at(&body.host.name, received, expected)),
+            };
+            self.patience.arrived(bytes.len() as u64);
+            let skipped = (*skip).min(bytes.len() as u64);
+            *skip -= skipped;
+            bytes.advance(skipped as usize);
+            if bytes.is_empty() {
+                continue;
             }
+            if size.is_some_and(|size| received + bytes.len() as u64 > size) {
+                return Err(OriginError::TooLong { host: self.host(), expected });
+            }
+            self.patience.advanced(bytes.len() as u64);
+            bytes.truncate(self.end.and_then(|end| (end - received).try_into().ok()).unwrap_or(usize::MAX));
+            self.position += bytes.len() as u64;
+            return Ok(Some(bytes));
         }
+        Ok(None)
     }
 }
 
-impl Response for WebStream {
-    /// Also `None` after an error.
+impl Retry for WebRead {
+    fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
+        if matches!(error, OriginError::TooLong { .. }) { Err(error) } else { self.patience.after(error) }
+    }
+}
+
+impl Response for Resumed<WebRead> {
     async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
-        if self.is_finished || self.end.is_some_and(|end| self.position >= end) {
-            return Ok(None);
-        }
-        let mut next = self.advance().await;
-        match &mut next {
-            Ok(Some(bytes)) => {
-                if let Some(end) = self.end {
-                    bytes.truncate(usize::try_from(end - self.position).unwrap_or(usize::MAX));
-                }
-                self.position += bytes.len() as u64;
-            }
-            Ok(None) | Err(_) => (self.is_finished, self.connected) = (true, None),
-        }
-        next
+        self.next().await
     }
 
     fn offset(&self) -> u64 {
-        self.position
+        self.protocol.position
     }
 
     fn host(&self) -> Option<Arc<Host>> {
-        self.connected.as_ref().map(|connected| connected.body.host.clone())
+        Some(self.connection()?.body.host.clone())
     }
 
     fn fork(&self, range: Range<u64>) -> Self {
-        let patience = self.client.patience().for_range();
-        Self { patience, ..Self::exactly(self.client.clone(), self.version.clone(), range) }
+        let read = WebRead::exactly(self.protocol.client.clone(), self.protocol.version.clone(), range);
+        Self::new(WebRead { patience: read.patience.for_range(), ..read })
     }
 
     fn succeed(&mut self, _: &Self) {
-        (self.patience, self.if_ignored) = (self.client.patience(), IfIgnored::Skip);
+        let read = &mut self.protocol;
+        (read.patience, read.if_ignored) = (read.client.patience(), IfIgnored::Skip);
     }
 
     fn resume_at(&mut self, offset: u64) {
-        self.resume_at = offset;
+        self.protocol.resume_at = offset;
     }
 }
 
@@ -261,30 +246,5 @@ fn check(
     match reply.head.start() {
         Some(start) => Ok((reply, start)),
         None => Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::ContentRange }),
-    }
-}
-
-impl Connected {
-    /// The next new bytes; none at the end of the body.
-    async fn read(&mut self, patience: &mut Patience) -> Result<Option<Bytes>, OriginError> {
-        loop {
-            let host = self.body.host.name.clone();
-            let mut bytes = match self.body.chunk(patience).await {
-                Ok(Some(bytes)) => bytes,
-                Ok(None) => return Ok(None),
-                Err(BodyFault::Stalled(error)) => return Err(error),
-                Err(BodyFault::Lost(source)) => {
-                    let source = Some(source);
-                    return Err(OriginError::Truncated { host, received: 0, expected: 0, source });
-                }
-            };
-            patience.arrived(bytes.len() as u64);
-            let skipped = self.skip.min(bytes.len() as u64);
-            self.skip -= skipped;
-            bytes.advance(usize::try_from(skipped).expect("not more than the length of a buffer"));
-            if !bytes.is_empty() {
-                return Ok(Some(bytes));
-            }
-        }
     }
 }
