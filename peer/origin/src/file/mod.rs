@@ -148,10 +148,10 @@ impl Origin {
         Ok(WebRead::new(client, file.version.clone(), from).into_download(ranges))
     }
 
-    /// `None` unless the file is at an HTTP origin, and its version shows that two responses have the same content.
+    /// `None` unless the file is at an HTTP origin, and its version or digest shows that two responses have the same content.
     pub fn file_parts(&self, file: &FileRef, access: &FileAccess) -> Option<FileParts> {
         let OfOrigin::Web(client) = self.origin_of_file(file, access).ok()? else { return None };
-        (file.version.is_named() && is_resumable(&file.version, None))
+        ((file.version.is_named() || file.digest.is_some()) && is_resumable(&file.version, None))
             .then(|| FileParts::new(client, file.version.clone()))
     }
 

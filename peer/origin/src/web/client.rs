@@ -116,7 +116,8 @@ impl FileClient {
         &self,
         patience: &mut Patience,
     ) -> Result<Result<FileHead, Option<StatusCode>>, OriginError> {
-        let reply = match self.follow(Hop::first(self.url.clone()), &Part::Head, patience).await {
+        let reply = match self.follow(Hop::first(self.url.clone()), &Part::Head, &Part::Head, patience).await
+        {
             Ok(reply) => reply,
             Err(error) if is_hang_up(&error) => return Ok(Err(None)),
             Err(error) => return Err(error.for_file()),
@@ -145,19 +146,38 @@ impl FileClient {
     pub async fn ask(&self, part: Part, patience: &mut Patience) -> Result<FileReply, OriginError> {
         let known = self.target.as_ref().and_then(|target| target.lock().clone());
         if let Some(RedirectTarget { hop, version }) = known {
-            match self.follow(hop, &part, patience).await {
+            match self.follow(hop, &part, &part, patience).await {
                 Ok(reply) if reply.status.is_success() && reply.head.version() == version => {
                     return Ok(reply);
+                }
+                // A hub may sign a URL for only the range that it was asked for.
+                Ok(reply)
+                    if reply.status == StatusCode::FORBIDDEN && reply.hop.speaker == Speaker::Storage =>
+                {
+                    drop(reply);
+                    match self.resolve(&Part::From(0), &part, patience).await {
+                        Ok(reply) if reply.status.is_success() && reply.hop.speaker == Speaker::Registry => {}
+                        outcome => return outcome,
+                    }
                 }
                 _ => self.keep(None),
             }
         }
-        let reply = self.follow(Hop::first(self.url.clone()), &part, patience).await;
-        let reply = reply.map_err(OriginError::for_file)?;
-        if reply.status.is_success() && reply.hop.url != self.url {
-            self.keep(Some(RedirectTarget { hop: reply.hop.clone(), version: reply.head.version() }));
-        }
-        Ok(reply)
+        self.resolve(&part, &part, patience).await
+    }
+
+    /// Begins at the file's own URL, and replaces the kept target.
+    async fn resolve(
+        &self,
+        own: &Part,
+        elsewhere: &Part,
+        patience: &mut Patience,
+    ) -> Result<FileReply, OriginError> {
+        let reply = self.follow(Hop::first(self.url.clone()), own, elsewhere, patience).await;
+        let moved =
+            reply.as_ref().ok().filter(|reply| reply.status.is_success() && reply.hop.url != self.url);
+        self.keep(moved.map(|it| RedirectTarget { hop: it.hop.clone(), version: it.head.version() }));
+        reply.map_err(OriginError::for_file)
     }
 
     fn keep(&self, new: Option<RedirectTarget>) {
@@ -192,13 +212,16 @@ impl FileClient {
         Ok(reply)
     }
 
+    /// Requests the part `own` from the file's own server, and `elsewhere` from any other.
     async fn follow(
         &self,
         first: Hop,
-        part: &Part,
+        own: &Part,
+        elsewhere: &Part,
         patience: &mut Patience,
     ) -> Result<FileReply, OriginError> {
         let send = async |hop: &mut Hop, mut headers: HeaderMap, patience: &mut Patience| {
+            let part = if hop.speaker == Speaker::Registry { own } else { elsewhere };
             // Some servers refuse a request without it, since curl, wget and browsers all send it.
             headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
             headers.extend(part.range().map(|range| (RANGE, range)));

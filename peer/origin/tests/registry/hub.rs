@@ -208,3 +208,23 @@ async fn only_a_short_redirect_is_kept_between_reads() {
         assert_eq!(server.asked().len() - before, requests);
     }
 }
+
+#[tokio::test]
+async fn ranges_of_a_file_with_only_a_digest_share_a_url_that_is_bound_to_no_range() {
+    let storage = Server::start(|it| match &it.target[1..] {
+        bound if bound == "any" || Some(bound) == it.header("range") => file(it),
+        _ => Reply::status(403),
+    });
+    let signed = storage.url("/");
+    let hub = Server::start(move |it| {
+        Reply::redirect(302, &format!("{signed}{}", it.header("range").unwrap_or("any")))
+    });
+    let version = d7y_types::FileVersion { bytes: Some(BYTES as u64), ..Default::default() };
+    let (unnamed, access) = (FileRef::new(hub.url("/a"), version), FileAccess::default());
+    assert!(origin().file_parts(&unnamed, &access).is_none());
+    let parts = origin().file_parts(&FileRef { digest: Some(DIGEST), ..unnamed }, &access).unwrap();
+    for offset in 1..=10 {
+        assert_eq!(parts.read(ByteRange::new(offset, 10)).await.unwrap().len(), 10);
+    }
+    assert_eq!((hub.asked().len(), storage.asked().len()), (2, 11));
+}
