@@ -31,11 +31,13 @@ const ENTITY_TAG: &str = "\"d7y snapshot 1\"";
 const CURRENT: &str = "current";
 /// The version of a document that is used while the hub is down.
 const KEPT: &str = "kept";
-/// Each file costs the hub one request without a token, of which it allows 3,000 in five minutes. Larger repositories need the batch API.
-const MAX_ENTRIES: usize = 1000;
+/// Each file costs the hub one request without a token, of which it allows 3,000 in five minutes.
+const MAX_ENTRIES: usize = 2500;
+/// More files in Git LFS are cheaper through its batch API. Other files cost four requests each without a snapshot.
+const MAX_LFS_FILES: usize = 1000;
 /// The peer's socket carries this much in one answer.
 const MAX_BYTES: usize = 4 << 20;
-/// The memory for the parsed description and listing. A repository of [`MAX_ENTRIES`] files needs about 4 MiB.
+/// The memory for the parsed description and listing. A repository of [`MAX_ENTRIES`] files needs up to about 10 MiB.
 const MAX_PARSED_BYTES: usize = 16 << 20;
 /// A repository that is made private is served for at most this long, while its hub is up.
 const PUBLIC_FOR: Duration = Duration::from_secs(3600);
@@ -240,6 +242,9 @@ impl Hub {
         let Some(entries) = self.pages(&name, token, MAX_ENTRIES, &mut memory).await? else {
             return Ok(None);
         };
+        if entries.iter().filter(|entry| entry["lfs"].is_object()).count() > MAX_LFS_FILES {
+            return Ok(None);
+        }
         let files = entries.iter().filter(|entry| entry["type"] != "directory").map(file_of);
         let largest =
             files.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max_by_key(|it| it.bytes));
