@@ -154,6 +154,15 @@ impl Width {
         self.connections
     }
 
+    /// The connections that may follow at once, if the current trial ends.
+    pub fn next_connections(&self) -> usize {
+        match self.phase {
+            Phase::Trying(trial) if trial.direction == Direction::Narrower => trial.connections,
+            Phase::Trying(_) => self.limits.most,
+            Phase::Resting { .. } => self.connections,
+        }
+    }
+
     /// The recent rate of all connections together; 0 before the first sample.
     pub fn bytes_per_second(&self) -> f64 {
         self.last.bytes_per_second
@@ -221,10 +230,15 @@ impl Width {
 
     /// Reduces the connections to a quarter, because the other side has answered 429 or has refused one.
     pub fn back_off(&mut self, now: Duration) {
+        self.reduce_to(self.connections.div_ceil(4), now);
+    }
+
+    /// Reduces the connections to the number that the other side has `accepted`, and pauses the trials.
+    pub fn reduce_to(&mut self, accepted: usize, now: Duration) {
         if self.backed_off.is_some_and(|at| now < at + SAME_REFUSAL) {
             return;
         }
-        (self.connections, self.backed_off) = (self.connections.div_ceil(4), Some(now));
+        (self.connections, self.backed_off) = (accepted.clamp(1, self.connections), Some(now));
         self.phase = Phase::Resting {
             since: now,
             until: now + BACK_OFF,

@@ -35,7 +35,7 @@ pub(crate) struct Patience {
     pub caller_retries: bool,
     /// The read is for all the rest of a blob. A range or a manifest is one of many requests, which the caller would all repeat.
     pub is_blob_stream: bool,
-    /// A shorter limit than `timeouts.queue` on the wait for a connection slot or a turn in the budget.
+    /// A shorter limit than `timeouts.queue` on the wait for a connection slot, a turn in the budget, or the end of a `Retry-After`.
     pub most_queueing: Duration,
     retry: RetryConfig,
     no_progress: Duration,
@@ -207,7 +207,7 @@ impl Patience {
         let backoff = backoff.min(self.retry.max_delay);
         let asked = error.retry_after().unwrap_or_default().min(self.retry.max_retry_after);
         let delay = backoff.mul_f64(0.5 + jitter / 2.0).max(asked);
-        (self.waited + delay < self.no_progress).then_some(delay)
+        (asked <= self.most_queueing && self.waited + delay < self.no_progress).then_some(delay)
     }
 
     /// The time that bytes are waited for before the pace is checked; `None` when a drip is tolerated.
@@ -230,7 +230,8 @@ impl Patience {
 
     /// True when waiting until `until` stays within the time allowed without progress.
     pub fn bears(&self, until: Instant) -> bool {
-        self.waited + until.saturating_duration_since(Instant::now()) < self.no_progress
+        let wait = until.saturating_duration_since(Instant::now());
+        wait <= self.most_queueing && self.waited + wait < self.no_progress
     }
 
     /// Waits for the time of the next attempt.

@@ -22,7 +22,7 @@ use crate::config::Timeouts;
 use crate::error::{Cause, Detail, OriginError, Wait};
 use crate::net::addresses::{self, Connector, Tcp};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
-use crate::net::headers::retry_after;
+use crate::net::headers::{forbids_ranges, retry_after};
 use crate::net::patience::{Patience, Stopwatch};
 use crate::net::payload::{Payload, StreamedBody};
 use crate::net::proxy::{Proxies, ProxyConnector};
@@ -132,13 +132,25 @@ impl Transport {
             pause(head.status, &head.headers).filter(|_| ask.if_paused != Paused::WaitAsProbe)
             && !is_own_limit
         {
+            if head.status == StatusCode::TOO_MANY_REQUESTS {
+                host.width.note_quota();
+            }
             host.pause_until(
                 Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()),
             );
         }
         let idle = self.timeouts.idle;
         let (waited, window) = Default::default();
-        let body = Body { incoming, host, idle, waited, window, turn, _slot: slot };
+        let body = Body {
+            incoming,
+            is_alone: forbids_ranges(&head.headers),
+            host,
+            idle,
+            waited,
+            window,
+            turn,
+            _slot: slot,
+        };
         Ok(Reply { host: name, url: ask.url.clone(), status: head.status, headers: head.headers, body })
     }
 
@@ -231,6 +243,8 @@ fn pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
 pub(crate) struct Body {
     incoming: Incoming,
     pub host: Arc<Host>,
+    /// No parallel ranges are to be requested beside this response.
+    pub is_alone: bool,
     idle: Duration,
     /// For the next bytes, so far.
     waited: Duration,

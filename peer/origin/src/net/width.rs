@@ -1,5 +1,6 @@
 //! The number of connections that has worked for one host. All downloads from it share them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -7,17 +8,26 @@ use d7y_width::{Limits, Width};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+/// The time without ranges after a 429. It grows fourfold within these limits each time that the host's quota is used up again.
+const QUOTA_PAUSE: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(24 * 3600));
+
 #[derive(Debug)]
 pub(crate) struct HostWidth {
     width: Mutex<Width>,
     began: Instant,
     downloads: AtomicUsize,
+    /// The beginning and the length of the last [`QUOTA_PAUSE`].
+    quota: Mutex<Option<(Instant, Duration)>>,
+    /// Each range that is receiving bytes holds a clone.
+    open_ranges: Arc<()>,
     /// The bytes of all large downloads, and the bytes of their probes.
     received: [AtomicU64; 2],
 }
 
 pub(crate) struct Measured {
     pub connections: usize,
+    /// The connections that may follow at once, if the current trial ends.
+    pub next_connections: usize,
     pub bytes_per_second: f64,
     pub bytes_per_second_each: f64,
     /// The downloads that use ranges; at least 1.
@@ -27,7 +37,8 @@ pub(crate) struct Measured {
 impl Default for HostWidth {
     fn default() -> Self {
         let width = Mutex::new(Width::new(Limits::ORIGIN));
-        Self { width, began: Instant::now(), downloads: AtomicUsize::new(0), received: Default::default() }
+        let (downloads, quota, open_ranges, received) = Default::default();
+        Self { width, began: Instant::now(), downloads, quota, open_ranges, received }
     }
 }
 
@@ -42,6 +53,7 @@ impl HostWidth {
         width.set_response_time(response_time);
         Measured {
             connections: width.connections(),
+            next_connections: width.next_connections(),
             bytes_per_second: width.bytes_per_second(),
             bytes_per_second_each: width.bytes_per_second_each(),
             downloads,
@@ -64,6 +76,31 @@ impl HostWidth {
 
     pub fn back_off(&self) {
         self.width.lock().back_off(self.began.elapsed());
+    }
+
+    /// Notes a 429. The host gets only plain requests for a while.
+    pub fn note_quota(&self) {
+        let mut quota = self.quota.lock();
+        let pause = match *quota {
+            Some((since, pause)) if since.elapsed() < pause => return,
+            Some((since, pause)) if since.elapsed() < pause + QUOTA_PAUSE.1 => (pause * 4).min(QUOTA_PAUSE.1),
+            _ => QUOTA_PAUSE.0,
+        };
+        *quota = Some((Instant::now(), pause));
+    }
+
+    pub fn has_quota(&self) -> bool {
+        self.quota.lock().is_some_and(|(since, pause)| since.elapsed() < pause)
+    }
+
+    /// Counts a range as accepted by the host until the result is dropped.
+    pub fn open_range(&self) -> Arc<()> {
+        self.open_ranges.clone()
+    }
+
+    /// Notes that the host has refused a further connection, and keeps those that it has accepted.
+    pub fn note_full(&self) {
+        self.width.lock().reduce_to(Arc::strong_count(&self.open_ranges) - 1, self.began.elapsed());
     }
 
     pub fn is_first_trial(&self) -> bool {

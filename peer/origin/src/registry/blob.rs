@@ -270,6 +270,10 @@ impl Response for BlobStream {
         Some(self.0.connection()?.body.host.clone())
     }
 
+    fn is_alone(&self) -> bool {
+        self.0.connection().is_some_and(|it| it.body.is_alone)
+    }
+
     fn fork(&self, Range { start, end }: Range<u64>) -> Self {
         let read = &self.0.protocol;
         Self(Resumed::new(BlobRead {

@@ -212,6 +212,10 @@ impl Response for Resumed<WebRead> {
         Some(self.connection()?.body.host.clone())
     }
 
+    fn is_alone(&self) -> bool {
+        self.connection().is_some_and(|it| it.body.is_alone)
+    }
+
     fn fork(&self, range: Range<u64>) -> Self {
         let read = WebRead::exactly(self.protocol.client.clone(), self.protocol.version.clone(), range);
         Self::new(WebRead { patience: read.patience.for_range(), ..read })

@@ -127,3 +127,35 @@ async fn ranges_go_to_the_storage_and_an_expired_url_is_renewed_at_the_registry(
     let requests = (registry.asked().len(), storage.asked().len());
     assert!(requests.0 > 1 && requests.0 + 4 <= requests.1, "{requests:?}");
 }
+
+/// A response that is slow for long enough to make the client try ranges.
+fn tempting(asked: &Asked) -> Reply {
+    served(asked).slow_until(asked.number + 2).slow_for(1 << 20)
+}
+
+#[tokio::test]
+async fn a_buffering_proxy_and_an_announced_quota_get_one_request() {
+    let check = async |(name, value, is_blob)| {
+        let server =
+            Server::start(move |it| if it.number == 0 { tempting(it).with(name, value) } else { served(it) });
+        let origin = origin();
+        let download = if is_blob { open_blob(&origin, &server).await } else { open_file(&origin, &server) };
+        copies(&origin, download, name).await;
+        assert_eq!(server.seen("range"), ["-"], "{name}");
+    };
+    let cases =
+        [("server", "nginx/1.22.1", true), ("server", "nginx", false), ("ratelimit-limit", "60", true)];
+    join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_range_is_not_repeated_before_the_reset_of_a_quota() {
+    let server =
+        server(7, |it| if it.number < 6 { served(it) } else { Reply::status(429).with("retry-after", "60") });
+    let origin =
+        Origin::new(OriginConfig { retry: Default::default(), timeouts: Timeouts::default(), ..config() })
+            .unwrap();
+    copies(&origin, open_blob(&origin, &server).await, "quota").await;
+    let refused = &server.seen("range")[6..];
+    assert!((1..refused.len()).all(|at| !refused[..at].contains(&refused[at])), "{refused:?}");
+}

@@ -41,6 +41,7 @@ pub struct Reply {
     sent_bytes: usize,
     after_requests: usize,
     slow_until: usize,
+    slow_bytes: usize,
     stays_open: bool,
 }
 
@@ -90,6 +91,7 @@ impl Reply {
             sent_bytes: usize::MAX,
             after_requests: 0,
             slow_until: 0,
+            slow_bytes: usize::MAX,
             stays_open: false,
         }
     }
@@ -169,6 +171,11 @@ impl Reply {
         Self { slow_until, ..self }
     }
 
+    /// The same for only the first bytes, if the requests do not come.
+    pub fn slow_for(self, slow_bytes: usize) -> Self {
+        Self { slow_bytes, ..self }
+    }
+
     /// The bytes to send, in two parts, so that a large body is not copied.
     fn encode(&self, method: &str) -> (Vec<u8>, Bytes) {
         let mut out = format!("HTTP/1.1 {} Scripted\r\nconnection: close\r\n", self.status).into_bytes();
@@ -220,7 +227,8 @@ async fn answer(stream: TcpStream, script: Arc<impl Fn(&Asked) -> Reply>, log: w
     // A client may leave in the middle.
     let (head, mut body) = reply.encode(&asked.method);
     let _ = stream.write_all(&[&head[..], &body.split_to(body.len().min(1 << 17))].concat()).await;
-    while log.borrow().len() < reply.slow_until && !body.is_empty() {
+    let fast_bytes = body.len().saturating_sub(reply.slow_bytes);
+    while log.borrow().len() < reply.slow_until && body.len() > fast_bytes {
         let _ = stream.write_all(&body.split_to(body.len().min(8 << 10))).await;
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }

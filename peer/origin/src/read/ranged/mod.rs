@@ -15,7 +15,7 @@ mod widening;
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,6 +84,8 @@ pub(crate) trait Response: Send + Sized + 'static {
     fn offset(&self) -> u64;
     /// The host that is sending the bytes.
     fn host(&self) -> Option<Arc<Host>>;
+    /// True when ranges beside this response would cost the origin too much.
+    fn is_alone(&self) -> bool;
     /// A read of another range of the same content. It makes two attempts, and fails if the server ignores ranges.
     fn fork(&self, range: Range<u64>) -> Self;
     /// Gives a fork the retries and the mirrors of `lead`.
@@ -121,6 +123,7 @@ struct Section {
     /// The length of the range bounds the queue.
     parts: mpsc::UnboundedReceiver<Result<Bytes, OriginError>>,
     is_retry: bool,
+    has_failed: Arc<OnceLock<()>>,
     _task: JoinSet<()>,
     memory: Option<SemaphorePermit<'static>>,
 }
@@ -195,6 +198,7 @@ impl<R: Response> Ranged<R> {
             return None;
         }
         // The others may have been too many for the server, and have ended by now.
+        while self.ranges.pop_back_if(|range| range.has_failed.get().is_some()).is_some() {}
         let again = self.section(position, Run::Missing { end: failed.rest.end }, failed.memory);
         self.ranges.push_front(Section { is_retry: true, ..again });
         Box::pin(self.read_range()).await
@@ -203,7 +207,8 @@ impl<R: Response> Ranged<R> {
     /// New bytes from the lead, or an empty part while it catches up.
     async fn read_lead(&mut self) -> Result<Option<Bytes>, OriginError> {
         let position = self.position;
-        if self.lead.offset() + NEAR_BYTES < position && self.refused_at != Some(position) {
+        let is_far = self.lead.offset() + NEAR_BYTES < position;
+        if is_far && !self.lead.response.is_alone() && self.refused_at != Some(position) {
             match Lead::open(self.lead.response.fork(position..self.size)).await {
                 Some(lead) => self.lead.replace(lead),
                 None => self.refused_at = Some(position),
@@ -228,16 +233,25 @@ impl<R: Response> Ranged<R> {
     fn request_ranges(&mut self) {
         let Some(share) = self.widening.share() else { return };
         let has_lead = self.lead.offset() == self.position;
-        let Some(plan) = share.plan(has_lead && self.ranges.is_empty()) else { return };
-        let running = self.ranges.iter().filter(|range| !range.parts.is_closed()).count();
+        let Some(plan) = share.plan(has_lead && self.ranges.is_empty(), self.size - self.position) else {
+            return;
+        };
+        // A failed range counts too, so that no later one takes the connection that its retry needs.
+        let is_running = |range: &&Section| !range.parts.is_closed() || range.has_failed.get().is_some();
+        let running = self.ranges.iter().filter(is_running).count();
         for _ in running + usize::from(has_lead)..plan.connections {
             let first = self.position + if has_lead { plan.range_bytes } else { 0 };
             let start = self.ranges.back().map_or(first, |range| range.rest.end);
             if start >= self.size {
                 return;
             }
-            let Some(memory) = plan.reserve(self.ranges.len()) else { return };
-            self.ranges.push_back(self.section(start, self.claim(start, plan.range_bytes), Some(memory)));
+            // Runs that were fetched before can be much shorter than a range.
+            let queued = (start - self.position).div_ceil(plan.range_bytes).min(self.ranges.len() as u64);
+            let Some(mut memory) = plan.reserve(queued as usize) else { return };
+            let run = self.claim(start, plan.range_bytes);
+            let (Run::Missing { end } | Run::Fetched { end, .. }) = run;
+            let memory = memory.split((end - start) as usize).unwrap_or(memory);
+            self.ranges.push_back(self.section(start, run, Some(memory)));
         }
     }
 
@@ -251,24 +265,19 @@ impl<R: Response> Ranged<R> {
             Run::Missing { end } => (end, None),
             Run::Fetched { end, bytes } => (end, Some(bytes)),
         };
-        let (mut response, host) = (self.lead.response.fork(start..end), self.widening.host());
+        let (response, host) = (self.lead.response.fork(start..end), self.widening.host());
         let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
+        let has_failed = Arc::new(OnceLock::new());
+        let failure = has_failed.clone();
         task.spawn(async move {
             if let Some(bytes) = OptionFuture::from(fetched).await.flatten() {
                 return drop(send.send(Ok(bytes)));
             }
-            let mut began = Instant::now();
-            while let Some(part) = response.read().await.transpose() {
-                match (&host, &part) {
-                    (Some(host), Ok(part)) => host.width.record(part.len(), began.elapsed()),
-                    (Some(host), Err(_)) => host.width.back_off(),
-                    (None, _) => {}
-                }
-                began = Instant::now();
-                let _ = send.send(part);
+            if let Err(error) = read_section(response, host, &send).await {
+                let _ = (failure.set(()), send.send(Err(error)));
             }
         });
-        Section { rest: start..end, parts, is_retry: false, _task: task, memory }
+        Section { rest: start..end, parts, is_retry: false, has_failed, _task: task, memory }
     }
 
     /// Keeps a waiting lead alive and near. The old one stays until the new one has answered and the position has reached it.
@@ -290,12 +299,42 @@ impl<R: Response> Ranged<R> {
         let is_due =
             self.position - at >= RENEW_BYTES.max(self.size / RENEW_PART) || time.elapsed() >= RENEW_AFTER;
         let Some(start) = self.ranges.back().map(|range| range.rest.end) else { return };
-        if is_due && start < self.size {
+        if is_due && start < self.size && (self.widening.share().is_some() || !self.lead.response.is_alone())
+        {
             let mut task = JoinSet::new();
             task.spawn(Lead::open(self.lead.response.fork(start..self.size)));
             (self.next_lead, self.renewed) = (Some((start, task)), (self.position, Instant::now()));
         }
     }
+}
+
+/// Sends the parts of a range, and reports its rate or its failure to the host's width.
+async fn read_section(
+    mut response: impl Response,
+    host: Option<Arc<Host>>,
+    send: &mpsc::UnboundedSender<Result<Bytes, OriginError>>,
+) -> Result<(), OriginError> {
+    let (width, mut open) = (host.as_ref().map(|host| &host.width), None);
+    let error = loop {
+        let began = Instant::now();
+        let part = match response.read().await {
+            Ok(Some(part)) => part,
+            Ok(None) => return Ok(()),
+            Err(error) => break error,
+        };
+        if let Some(width) = width {
+            open.get_or_insert_with(|| width.open_range());
+            width.record(part.len(), began.elapsed());
+        }
+        let _ = send.send(Ok(part));
+    };
+    drop(open);
+    match (width, &error) {
+        (Some(width), OriginError::Refused { status, .. }) if *status == 503 => width.note_full(),
+        (Some(width), _) => width.back_off(),
+        (None, _) => {}
+    }
+    Err(error)
 }
 
 impl<R: Response> Lead<R> {

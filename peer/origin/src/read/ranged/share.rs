@@ -4,12 +4,16 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
 use crate::net::{Host, Measured};
 
-/// A range takes one connection this long, or eight response times, so that little time passes between two ranges. The bytes in order
-/// trail the network by about as much.
-const RANGE_TIME: Duration = Duration::from_millis(250);
+/// Each range costs the origin a request, so it lasts this long if the memory allows. The bytes in order trail the network by as much.
+const RANGE_TIME: Duration = Duration::from_secs(2);
+/// The last ranges are shorter, so that all connections end together. They last at least this long, and eight response times.
+const SHORT_RANGE_TIME: Duration = Duration::from_millis(250);
+/// A download gets one connection for each so many of its bytes, or for each such time that a single connection would take.
+const PER_CONNECTION: (f64, Duration) = (20e6, Duration::from_secs(4));
 const RANGE_RESPONSES: u32 = 8;
 const MIN_RANGE_BYTES: u64 = 256 << 10;
 const MAX_RANGE_BYTES: u64 = 16 << 20;
@@ -27,6 +31,8 @@ static MEMORY: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*MEMORY_BYT
 pub(super) struct Share {
     host: Arc<Host>,
     fixed: Option<usize>,
+    size: u64,
+    began: Instant,
 }
 
 /// The ranges that a download may have now.
@@ -38,29 +44,39 @@ pub(super) struct Plan {
 }
 
 impl Share {
-    pub fn new(host: Arc<Host>, fixed: Option<usize>) -> Self {
+    pub fn new(host: Arc<Host>, fixed: Option<usize>, size: u64) -> Self {
         host.width.add_download();
-        Self { host, fixed }
+        Self { host, fixed, size, began: Instant::now() }
     }
 
     /// `None` if the download is to use its lead alone. One that has left its lead keeps two connections while the host has several,
     /// because each return to a lead costs a request and a dropped response.
-    pub fn plan(&self, is_on_lead: bool) -> Option<Plan> {
+    pub fn plan(&self, is_on_lead: bool, rest_bytes: u64) -> Option<Plan> {
+        if self.host.width.has_quota() {
+            return None;
+        }
         if let Some(connections) = self.fixed {
             return Some(Plan { connections, range_bytes: FIXED_RANGE_BYTES, memory_bytes: None });
         }
         let response_time = self.host.bulk_heads.slowest();
-        let Measured { connections: all, bytes_per_second_each: each, downloads, .. } =
+        let Measured { connections: all, next_connections, bytes_per_second_each: each, downloads, .. } =
             self.host.width.measured(response_time);
         if all == 1 || (is_on_lead && all <= downloads) {
             return None;
         }
-        // A fifth of the memory is left for ranges that wait for an earlier one.
-        let most = (*MEMORY_BYTES * 4 / 5 / all as u64).min(MAX_RANGE_BYTES);
-        let wanted = each * RANGE_TIME.max(response_time * RANGE_RESPONSES).as_secs_f64();
+        let useful = self.size as f64 / PER_CONNECTION.0.min(each * PER_CONNECTION.1.as_secs_f64());
+        let [connections, next] =
+            [all, next_connections].map(|all| all.div_ceil(downloads).min(useful as usize).max(2));
+        // A fifth of the memory is left for ranges that wait for an earlier one. The first range needs none.
+        let fitting = |connections: usize| (*MEMORY_BYTES * 4 / 5 / connections as u64).min(MAX_RANGE_BYTES);
+        let bytes_in = |time: Duration| (each * time.as_secs_f64()) as u64;
+        let short = bytes_in(SHORT_RANGE_TIME.max(response_time * RANGE_RESPONSES)).min(fitting(all));
+        // Ranges grow gradually, because their bytes are received twice if the origin soon stops answering.
+        let time = RANGE_TIME.min(self.began.elapsed());
+        let long = bytes_in(time).min(fitting((next - 1) * downloads)).min(rest_bytes / connections as u64);
         Some(Plan {
-            connections: all.div_ceil(downloads).max(2),
-            range_bytes: (wanted as u64).clamp(MIN_RANGE_BYTES, most),
+            connections,
+            range_bytes: long.max(short).max(MIN_RANGE_BYTES),
             memory_bytes: Some(*MEMORY_BYTES / downloads as u64),
         })
     }

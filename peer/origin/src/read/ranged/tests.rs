@@ -3,10 +3,12 @@
 use std::sync::LazyLock;
 
 use futures_util::TryStreamExt;
+use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::time::{sleep, sleep_until};
 
 use super::*;
+use crate::error::Speaker;
 use crate::net::Hosts;
 
 const PART: u64 = 128 << 10;
@@ -33,6 +35,12 @@ struct Case {
     is_half_fetched: bool,
     /// The first download gets four times the share of the link that each other one gets.
     is_unfair: bool,
+    /// The server answers 503 while it has this many open responses.
+    most_open: usize,
+    /// The server answers 429 after this many requests.
+    quota: u64,
+    /// A proxy fetches each response whole, whatever the client reads.
+    is_buffered: bool,
 }
 
 struct Server {
@@ -41,6 +49,8 @@ struct Server {
     began: Instant,
     /// The requests, the bytes sent, and the time until which the link is in use.
     state: Mutex<(u64, u64, Instant)>,
+    /// Each open response holds a clone.
+    open: Arc<()>,
 }
 
 struct Simulated {
@@ -51,11 +61,20 @@ struct Simulated {
     part_bytes: u64,
     /// `None` without a connection.
     last_read: Option<Instant>,
+    open: Option<Arc<()>>,
+}
+
+impl Simulated {
+    fn refuse(&mut self, status: StatusCode) -> OriginError {
+        self.rest.end = self.rest.start;
+        let (host, retry_after, detail) = Default::default();
+        OriginError::Refused { host, speaker: Speaker::Storage, status, retry_after, detail }
+    }
 }
 
 impl Response for Simulated {
     async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let Server { case, host, began, state } = &*self.server;
+        let Server { case, host, began, state, open } = &*self.server;
         let time = |bytes: u64, rate: f64| Duration::from_secs_f64(bytes as f64 / 1e6 / rate);
         let is_behind_queue = case.has_queue && self.is_fork;
         let each = if is_behind_queue { 0.5 } else { case.each };
@@ -73,11 +92,24 @@ impl Response for Simulated {
             if began.elapsed() > Duration::from_secs(case.expires) + FIRST_BYTE {
                 return Err(OriginError::Changed { host: "simulated".into() });
             }
+            self.open = None;
+            if state.lock().0 > case.quota {
+                host.width.note_quota();
+                return Err(self.refuse(StatusCode::TOO_MANY_REQUESTS));
+            }
+            if Arc::strong_count(open) > case.most_open {
+                // The time until the second attempt.
+                sleep(FIRST_BYTE * 5).await;
+                return Err(self.refuse(StatusCode::SERVICE_UNAVAILABLE));
+            }
+            self.open = Some(open.clone());
+            state.lock().1 += if case.is_buffered { self.rest.end - self.rest.start } else { 0 };
         }
         let (bytes, now) = (self.part_bytes.min(self.rest.end - self.rest.start), Instant::now());
         let sent_at = {
             let (_, sent, link_free) = &mut *state.lock();
-            (*sent, *link_free) = (*sent + bytes, now.max(*link_free) + time(bytes, case.link));
+            *sent += if case.is_buffered { 0 } else { bytes };
+            *link_free = now.max(*link_free) + time(bytes, case.link);
             *link_free
         };
         sleep_until(sent_at.max(now + time(bytes, each))).await;
@@ -94,9 +126,13 @@ impl Response for Simulated {
         Some(self.server.host.clone())
     }
 
+    fn is_alone(&self) -> bool {
+        self.server.case.is_buffered
+    }
+
     fn fork(&self, rest: Range<u64>) -> Self {
         let (server, part_bytes) = (self.server.clone(), self.part_bytes);
-        Self { server, rest, resume_at: 0, is_fork: true, part_bytes, last_read: None }
+        Self { server, rest, resume_at: 0, is_fork: true, part_bytes, last_read: None, open: None }
     }
 
     fn succeed(&mut self, _: &Self) {}
@@ -125,7 +161,8 @@ impl Fetched for EveryOther {
 async fn download(case: Case, files: u64) -> (f64, f64, u64) {
     let (began, size) = (Instant::now(), case.mib << 20);
     let host = Hosts::new(1).get("simulated");
-    let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
+    let server =
+        Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)), open: Arc::default() });
     let read = async |file| {
         let lead = Simulated {
             server: server.clone(),
@@ -134,6 +171,7 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
             is_fork: false,
             part_bytes: if case.is_unfair && file > 0 { PART / 4 } else { PART },
             last_read: None,
+            open: None,
         };
         let fetched = case.is_half_fetched.then(|| Arc::new(EveryOther) as _);
         let check = async |at: u64, part: Bytes| {
@@ -165,10 +203,13 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         has_queue: false,
         is_half_fetched: false,
         is_unfair: false,
+        most_open: usize::MAX,
+        quota: u64::MAX,
+        is_buffered: false,
     };
     for (what, case, files, least_rate, most_copies, most_requests) in [
-        ("one file", cloud, 1, 125.0, 1.01, 4000),
-        ("shards", Case { mib: 256, ..cloud }, 8, 125.0, 1.02, 4000),
+        ("one file", cloud, 1, 125.0, 1.01, 2800),
+        ("shards", Case { mib: 256, ..cloud }, 8, 125.0, 1.02, 2400),
         ("a slow link", Case { mib: 512, each: 90.0, link: 12.0, ..cloud }, 1, 11.7, 1.01, 40),
         (
             "a full queue",
@@ -189,8 +230,14 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         ("a short file", Case { mib: 16, ..cloud }, 1, 4.0, 1.0, 1),
         ("a link for one request", Case { mib: 256, expires: 0, ..cloud }, 1, 4.2, 1.0, 4),
         ("a password that expires", Case { expires: 9, ..cloud }, 1, 4.5, 1.2, 4000),
-        ("the same after the send timeout", Case { link: 9.0, expires: 200, ..cloud }, 1, 4.5, 1.1, 4000),
+        ("the same after the send timeout", Case { link: 9.0, expires: 200, ..cloud }, 1, 4.5, 1.1, 600),
         ("readers that were ahead", Case { mib: 256, is_half_fetched: true, ..cloud }, 1, 60.0, 0.53, 1000),
+        ("slow connections", Case { mib: 768, each: 1.5, link: 52.0, ..cloud }, 1, 38.0, 1.01, 1200),
+        ("small layers", Case { mib: 64, each: 8.4, ..cloud }, 3, 24.0, 1.0, 3),
+        ("small and slow layers", Case { mib: 64, ..cloud }, 3, 28.0, 1.02, 75),
+        ("four connections", Case { mib: 512, most_open: 4, ..cloud }, 1, 12.0, 1.02, 200),
+        ("a quota", Case { quota: 60, ..cloud }, 1, 4.0, 1.05, 130),
+        ("a buffering proxy", Case { mib: 256, is_buffered: true, ..cloud }, 1, 4.2, 1.0, 1),
         ("a cold cache", Case { mib: 48, is_cold: true, ..cloud }, 1, 4.2, 1.0, 2),
     ] {
         let (rate, copies, requests) = download(case, files).await;
@@ -207,9 +254,17 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
 async fn a_full_link_delivers_in_order_without_delay(case: Case) {
     let (began, size) = (Instant::now(), case.mib << 20);
     let host = Hosts::new(1).get("simulated");
-    let server = Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)) });
-    let lead =
-        Simulated { server, rest: 0..size, resume_at: 0, is_fork: false, part_bytes: PART, last_read: None };
+    let server =
+        Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)), open: Arc::default() });
+    let lead = Simulated {
+        server,
+        rest: 0..size,
+        resume_at: 0,
+        is_fork: false,
+        part_bytes: PART,
+        last_read: None,
+        open: None,
+    };
     let check = async |at: u64, part: Bytes| {
         let delay = began.elapsed().as_secs_f64() - at as f64 / 1e6 / case.link;
         assert!(delay < 0.35, "byte {at} is {delay} s late");

@@ -16,6 +16,8 @@ use crate::net::Host;
 /// No ranges begin with less than this left, or with less than the lead delivers in [`MIN_REST_TIME`].
 const MIN_REST_BYTES: u64 = 16 << 20;
 const MIN_REST_TIME: Duration = Duration::from_secs(1);
+/// Ranges waste the few MB in the lead's socket buffers. That is too much for a rest below this size, unless it would take this long.
+const SMALL_REST: (u64, Duration) = (96 << 20, Duration::from_secs(10));
 /// The reader waits for the lead this long, and for four response times, before a probe.
 const WATCH_TIME: Duration = Duration::from_millis(250);
 const WATCH_RESPONSES: u32 = 4;
@@ -81,7 +83,7 @@ impl Widening {
 
     /// Notes the `part` that the lead has just delivered, after the reader `waited` for it.
     pub fn note_part(&mut self, lead: &impl Response, part: &Bytes, waited: Duration, size: u64) {
-        if matches!(self.stage, RangeStage::Never) {
+        if matches!(self.stage, RangeStage::Never) || (self.fixed.is_none() && lead.is_alone()) {
             return;
         }
         self.host = lead.host().or(self.host.take());
@@ -97,7 +99,7 @@ impl Widening {
                 };
                 // The range must not begin at 0, where a server that ignores it would seem right.
                 let known = part.slice(part.len().saturating_sub(PROBE_BYTES).max(1)..);
-                if is_due && !known.is_empty() {
+                if is_due && !host.width.has_quota() && !known.is_empty() {
                     // A cache that lacks the content fetches it from its beginning for each range, which takes as long as the lead did.
                     let limit = watch.waited.mul_f64(0.6) + response_time.mul_f64(1.5);
                     let limit = if self.fixed.is_some() { Duration::MAX } else { limit };
@@ -119,7 +121,7 @@ impl Widening {
             RangeStage::Probing(probe) => match probe.note_lead(part.len()) {
                 Some(Finding::Useful) => {
                     (self.stage, self.widened) =
-                        (RangeStage::Wide(Share::new(host, self.fixed)), Instant::now())
+                        (RangeStage::Wide(Share::new(host, self.fixed, size)), Instant::now())
                 }
                 Some(Finding::NoGain) => {
                     host.width.note_no_gain();
@@ -158,7 +160,7 @@ impl Watch {
             *self = Self::after(Duration::ZERO);
             return false;
         }
-        let soon_bytes = self.bytes as f64 * MIN_REST_TIME.div_duration_f64(elapsed);
-        rest_bytes >= MIN_REST_BYTES.max(soon_bytes as u64)
+        let bytes_in = |time: Duration| (self.bytes as f64 * time.div_duration_f64(elapsed)) as u64;
+        rest_bytes >= bytes_in(SMALL_REST.1).clamp(MIN_REST_BYTES, SMALL_REST.0).max(bytes_in(MIN_REST_TIME))
     }
 }
