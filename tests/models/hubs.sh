@@ -1,13 +1,13 @@
 # The clients of ModelScope and of Xet at the peer's endpoint.
 . "$(dirname "$0")/lab.sh"
 bytes=70000001 && random www/signed/weights $bytes && digest=$(sha256 www/signed/weights)
-web; peer seed; HUB='listen: 127.0.0.1:4201, xetFrom: 1MiB' peer one; peer two
+small_socket_buffers; web; peer seed; HUB='listen: 127.0.0.1:4201, xetFrom: 1MiB' peer one; peer two
 eval "$(at one proxy env)"
 status() { curl -s -o /dev/null -w '%{http_code}' "$@"; }
 # copies N: the weights have left the hub N times. A test of ranges, and the socket buffers of a response that they replace, come on top.
 copies() {
     is "$(received seed origin) $(received one origin) $(received two origin)" = "$(($1 * bytes)) 0 0"
-    is "$(sent /signed/)" -lt $(($1 * bytes + (41 << 20)))
+    is "$(sent /signed/)" -lt $(($1 * bytes * 105 / 100))
 }
 
 echo '{"Code": 200, "Success": true, "Data": {"Files": [{"Type": "tree", "Path": "sub"},

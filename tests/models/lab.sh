@@ -30,6 +30,8 @@ await() {
 is() { [ "$@" ] || { echo "not so: $*" >&2; return 1; }; }
 # refused WORDS COMMAND...: it fails, and says so.
 refused() { ! "${@:2}" >/dev/null 2>said && grep -q -- "$1" said || { cat said >&2; return 1; }; }
+# A response that ranges replace loses its socket buffers. On loopback they could hold half of a test's file.
+small_socket_buffers() { echo 4096 131072 524288 | tee /proc/sys/net/ipv4/tcp_{r,w}mem >/dev/null; }
 random() { mkdir -p "$(dirname "$1")" && head -c "$2" /dev/urandom >"$1"; }
 
 # peer seed|one|two [LINE OF YAML]... The patience is long because bytes are counted, however busy the machine is.

@@ -20,7 +20,7 @@ mounted, local = (safetensors.safe_open(path, "numpy") for path in (sys.argv[1] 
 assert all((mounted.get_tensor(name) == local.get_tensor(name)).all() for name in sys.argv[2:] or local.keys())
 END
 }
-web; peer seed "$SLOW"; peer one; peer two
+small_socket_buffers; web; peer seed "$SLOW"; peer one; peer two
 
 export HF_TOKEN=hf_good
 at one mount hf://org/model a
@@ -32,8 +32,7 @@ is "$(received seed origin)" -lt $((bytes * 3 / 4))
 hurry seed
 tensors a & tensors b; wait $!
 is "$(received seed origin) $(received one origin) $(received two origin)" = "$bytes 0 0"
-# When ranges replace the first response, its socket buffers are lost. The kernel allows them 36 MiB.
-is "$(sent /signed/)" -lt $((bytes + (41 << 20)))
+is "$(sent /signed/)" -lt $((bytes * 105 / 100))
 python -c 'import gguf, numpy; assert (gguf.GGUFReader("b/sub/model.gguf").tensors[0].data == numpy.random.default_rng(7).random(1 << 18, "float32")).all()'
 at one get hf://org/model/model.safetensors 2>&1 | grep "already cached"
 setpriv --reuid 1000 cmp a/model.safetensors - <www/signed/weights

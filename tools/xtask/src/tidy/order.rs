@@ -15,7 +15,10 @@ const ORDERS: &[(&str, &str)] = &[
         "node kubernetes setup containerd_command mirror cluster doctor installed containerd",
     ),
     ("peer/origin/src/", "bucket|hub|image forward file origin registry|tree web read net error config"),
-    ("peer/src/", "program start front|care|jobs cluster reloadable services config daemon|overview|profile|supervisor"),
+    (
+        "peer/src/",
+        "program start front|care|jobs cluster reloadable services config daemon|overview|profile|supervisor",
+    ),
     // The peer's folders share the engine and are independent, except that jobs arrive over the cluster's session.
     ("peer/src/", "front|care|cluster"),
 ];
