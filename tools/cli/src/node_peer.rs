@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -93,7 +94,9 @@ pub async fn connect(socket: &Path) -> Result<LocalClient, String> {
     answers(socket).await.map(|()| LocalClient::new(socket))
 }
 
+/// Waits for a peer that restarts. After one wait in vain, the process does not wait again until the peer has answered.
 pub async fn answers(socket: &Path) -> Result<(), String> {
+    static IS_DOWN: AtomicBool = AtomicBool::new(false);
     let deadline = Instant::now() + RESTARTED;
     while let Err(error) = tokio::net::UnixStream::connect(socket).await {
         if error.kind() == ErrorKind::PermissionDenied {
@@ -102,12 +105,16 @@ pub async fn answers(socket: &Path) -> Result<(), String> {
                 socket.display()
             ));
         }
+        if Instant::now() >= deadline {
+            IS_DOWN.store(true, Ordering::Relaxed);
+        }
         // Where there is no socket there was no peer a moment ago either.
-        if error.kind() == ErrorKind::NotFound || Instant::now() >= deadline {
+        if error.kind() == ErrorKind::NotFound || IS_DOWN.load(Ordering::Relaxed) {
             return Err(format!("no peer answers at {} ({error})", socket.display()));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    IS_DOWN.store(false, Ordering::Relaxed);
     Ok(())
 }
 
@@ -128,5 +135,26 @@ pub async fn unless_forwarded<T>(
     tokio::select! {
         answer = call => answer,
         flapped = flapping => flapped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn dead_socket_costs_one_wait_until_the_peer_answers_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let [dead, live] = ["dead", "live"].map(|name| directory.path().join(name));
+        drop(UnixListener::bind(&dead).unwrap());
+        let _peer = UnixListener::bind(&live).unwrap();
+        assert!(answers(&dead).await.is_err());
+        assert!(matches!(answers(&dead).now_or_never(), Some(Err(_))));
+        answers(&live).await.unwrap();
+        assert_eq!(answers(&dead).now_or_never(), None);
     }
 }
