@@ -1,6 +1,6 @@
 //! Writes a file from ranges that the peer serves from its memory, so that a slow disk writes the file once before the command returns.
 //!
-//! The peer verifies each piece, but it cannot compare the digest of a file that it does not have whole. The command does that.
+//! The peer verifies each piece, but it cannot compute the digest of a file that it does not have whole. The command does that.
 
 use std::fs::File;
 use std::io;
@@ -48,8 +48,7 @@ struct Writer {
     file: File,
     /// The end of the pieces that were copied ahead.
     copied_to: u64,
-    /// Only for a file whose digest is known.
-    hash: Option<Sha256>,
+    hash: Sha256,
 }
 
 impl Ranges {
@@ -68,7 +67,7 @@ impl Ranges {
         let unwritten =
             |error: io::Error| Failed(PeerFailure::File, format!("cannot write the file: {error}"));
         let (total, digest) = (progress.bytes_total, located.download().digest);
-        let mut writer = Writer::new(&self.draft.file, total, digest.is_some()).map_err(unwritten)?;
+        let mut writer = Writer::new(&self.draft.file, total).map_err(unwritten)?;
         bar.reset();
         let offsets = stream::iter((0..total).step_by(RANGE_BYTES as usize));
         let ranges = offsets.map(|offset| ByteRange::new(offset, RANGE_BYTES.min(total - offset)));
@@ -91,7 +90,8 @@ impl Ranges {
             bar.set_position(range.end());
         }
         drop(parts);
-        if let Some(found) = writer.hash.map(Sha256::finish).filter(|found| Some(*found) != digest) {
+        let found = writer.hash.finish();
+        if digest.is_some_and(|wanted| wanted != found) {
             return Err(Failed(
                 PeerFailure::Peer,
                 format!("the data from the peer has the wrong digest {found}"),
@@ -100,7 +100,7 @@ impl Ranges {
         if let Some(last) = peer.report_now(self.at(located.url().current())).await {
             progress = FileProgress { stale: progress.stale, bytes_total: total, ..last };
         }
-        progress.digest = digest.map_or(progress.digest, |digest| digest.0.to_vec());
+        progress.digest = found.0.to_vec();
         Ok(Some(Brought { progress, given: Given::Sent(self.draft) }))
     }
 
@@ -140,11 +140,11 @@ impl Ranges {
 }
 
 impl Writer {
-    fn new(draft: &File, total: u64, hashes: bool) -> io::Result<Self> {
+    fn new(draft: &File, total: u64) -> io::Result<Self> {
         let copied_to = draft.metadata()?.len().min(total);
         // The last piece of the peer's file has padding.
         draft.set_len(copied_to)?;
-        Ok(Self { file: draft.try_clone()?, copied_to, hash: hashes.then(Sha256::new) })
+        Ok(Self { file: draft.try_clone()?, copied_to, hash: Sha256::new() })
     }
 
     /// Returns `None` if the peer's file cannot be read. Blocks.
@@ -155,7 +155,7 @@ impl Writer {
         }) else {
             return Ok(None);
         };
-        self.hash.iter_mut().for_each(|hash| hash.update(&bytes));
+        self.hash.update(&bytes);
         let is_there = range.end() <= self.copied_to && read(&self.file, range).as_ref() == Some(&bytes);
         if !is_there {
             self.file.write_all_at(&bytes, range.offset)?;

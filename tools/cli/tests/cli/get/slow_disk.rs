@@ -134,6 +134,7 @@ fn slow_disk_gives_the_right_file_or_none() {
         (&["--disable-back-to-source"][..], &["--disable-back-to-source", "--digest", &digest][..]);
     for (fault, flags, code, said) in [
         (Fault::None, plain, 0, "from origin"),
+        (Fault::None, plain, 0, digest.as_str()),
         (Fault::None, named, 0, digest.as_str()),
         (Fault::None, &["--checksum", "crc32:1"], 1, "checksum mismatch"),
         (Fault::NotYet, plain, 0, ""),
