@@ -39,13 +39,13 @@ pub struct Args {
     /// Download priority, relative to this node's other downloads
     #[arg(short, long, value_name = "PRIORITY", default_value = "normal")]
     pub priority: Priority,
-    /// Download from the origin again, even if the file is cached
+    /// Download from the origin again, even if the file is cached or the output is already complete
     #[arg(long)]
     pub no_cache: bool,
     /// Fail if the peer cannot provide the file, instead of downloading directly from the origin
     #[arg(long)]
     pub disable_back_to_source: bool,
-    /// Time limit; the exit code is 3 if it is exceeded. The peer keeps what it has downloaded
+    /// Time limit; the exit code is 3 if it is exceeded. Run the command again to resume
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
     /// Receive the data over the peer's socket. Use this if the socket is forwarded from another machine or into a sandbox

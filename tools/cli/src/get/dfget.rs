@@ -11,7 +11,7 @@ pub struct DfgetFlags {
     /// The peer's socket. Default: the one in the peer's configuration
     #[arg(short = 'e', long = "endpoint", value_name = "SOCKET")]
     socket: Option<PathBuf>,
-    /// Has no effect: existing files are always replaced.
+    /// Has no effect: an existing file never prevents a download.
     #[arg(long = "overwrite", hide = true)]
     _overwrite: bool,
     #[arg(long, hide = true)]

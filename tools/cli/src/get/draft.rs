@@ -4,16 +4,16 @@ use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::{Builder, TempPath};
 
 pub const PREFIX: &str = ".d7y-get-";
 /// A file without a name can be linked only through this directory.
-const DESCRIPTORS: &str = "/proc/self/fd";
+pub const DESCRIPTORS: &str = "/proc/self/fd";
 
-/// Deleted when it is dropped.
+/// Deleted when it is dropped, unless [`Self::at`] made it.
 pub struct Draft {
     pub file: File,
     name: Name,
@@ -24,6 +24,7 @@ enum Name {
     Later,
     /// For file systems without `O_TMPFILE`, such as NFS.
     Hidden(TempPath),
+    Kept(PathBuf),
     Never,
 }
 
@@ -42,14 +43,21 @@ impl Draft {
         Ok(Self { file: tempfile::tempfile_in(directory)?, name: Name::Never })
     }
 
+    /// A file that already has a temporary path.
+    pub fn at(file: File, path: PathBuf) -> Self {
+        Self { file, name: Name::Kept(path) }
+    }
+
     pub fn can_be_renamed(&self) -> bool {
         !matches!(self.name, Name::Never)
     }
 
     /// Replaces `path` in one step.
     pub fn rename(&self, path: &Path) -> io::Result<()> {
-        if let Name::Hidden(hidden) = &self.name {
-            return std::fs::rename(hidden, path);
+        match &self.name {
+            Name::Hidden(hidden) => return std::fs::rename(hidden, path),
+            Name::Kept(kept) => return std::fs::rename(kept, path),
+            Name::Later | Name::Never => {}
         }
         let own = format!("{DESCRIPTORS}/{}", self.file.as_raw_fd());
         let link = |to: &Path| Ok(rustix::fs::linkat(CWD, own.as_str(), CWD, to, AtFlags::SYMLINK_FOLLOW)?);

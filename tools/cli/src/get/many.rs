@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::output::{self, Target};
 use super::{Args, Getter, unpack};
+use crate::node_peer;
 use crate::source::found::Found;
 use crate::source::{Source, room};
 
@@ -19,7 +20,6 @@ const MIB: u64 = 1 << 20;
 const NO_ROOM: &str = "They are downloaded a few at a time, and evict each other; a file that is too large comes directly from the origin.";
 
 impl Getter<'_> {
-    /// A file that fails does not stop the others.
     pub(super) async fn get_all(&self) -> Result<()> {
         let directory = directory(self.args, &self.source)?;
         ensure!(
@@ -33,13 +33,21 @@ impl Getter<'_> {
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
             bail!("there are {} files, and --max-files allows {most}", files.len());
         }
-        let report =
-            |file: &Found, error| self.bars.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()));
-        let room = self.room_for(&files).await;
+        self.progress.with_total(&files, self.get_each(&files, &directory)).await?;
+        self.progress.say_summary(&directory);
+        Ok(())
+    }
+
+    /// A file that fails does not stop the others.
+    async fn get_each(&self, files: &[Found], directory: &Path) -> Result<()> {
+        let report = |file: &Found, error| {
+            self.progress.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))
+        };
+        let room = self.room_for(files).await;
         let turns = Semaphore::new(room as usize);
         let getting = files.iter().map(async |file| {
             let _turn = turns.acquire_many(mebibytes(file).min(room)).await;
-            (file, self.get_into(file, &directory).await)
+            (file, self.get_into(file, directory).await)
         });
         let mut getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
         let (mut failed, mut throttled) = (0, Vec::new());
@@ -56,7 +64,7 @@ impl Getter<'_> {
         // The other files may have had all connections that the origin allows. If it still refuses, they were not the cause.
         let mut may_retry = failed + throttled.len() < files.len();
         for (file, error) in throttled {
-            if let Err(error) = if may_retry { self.get_into(file, &directory).await } else { Err(error) } {
+            if let Err(error) = if may_retry { self.get_into(file, directory).await } else { Err(error) } {
                 report(file, error);
                 (failed, may_retry) = (failed + 1, false);
             }
@@ -94,7 +102,7 @@ impl Getter<'_> {
         } else {
             room::cache_bytes(&self.config, &self.args.choice.application).await
         };
-        if bytes <= room {
+        if bytes <= room || node_peer::answers(&self.config.local.socket).await.is_err() {
             return u32::MAX;
         }
         room::warn(bytes, room, NO_ROOM);

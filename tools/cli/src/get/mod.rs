@@ -1,7 +1,7 @@
 //! `d7y get`: files, models and objects through the swarm.
 //!
 //! `source` turns what is asked for into URLs of HTTP servers. This node's peer does the work, and keeps what has come when this
-//! command is killed. Where there is no peer, or it cannot take a file, the origin is read as curl would.
+//! command is killed. Where there is no peer, or it cannot take a file, the origin is read as curl would (`direct`).
 //!
 //! The command copies a file from the peer's store (`ahead`). If the peer's disk is slower than the download, the command gets the
 //! file from the peer's memory instead (`ranges`), and does not wait for the peer's copy.
@@ -13,9 +13,13 @@ mod copy;
 mod dfget;
 mod direct;
 mod draft;
+mod drain;
+mod identity;
 mod many;
 mod output;
+mod partial;
 mod peer;
+mod progress;
 mod ranges;
 mod stall;
 mod transfer;
@@ -32,20 +36,21 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use d7y_command::signals;
-use d7y_command::table::amount;
 use d7y_origin::{Origin, OriginError, file_url};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_peer_core::{Fallback, PeerFailure, WholeFile};
 use d7y_proto::local::{self, FileProgress, GetFile, Reason};
-use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use tokio::sync::OnceCell;
 
 use self::ahead::Ahead;
 use self::args::Priority;
-use self::checksum::hex;
+use self::direct::Direct;
 use self::draft::Draft;
+use self::drain::Drain;
 use self::output::Target;
 use self::peer::Peer;
+use self::progress::{Outcome, Progress, say};
 use self::ranges::Ranges;
 use crate::node_peer;
 use crate::source::checksums::Checksums;
@@ -92,7 +97,8 @@ struct Getter<'a> {
     checksums: Option<Checksums>,
     config: d7y_peer::Config,
     peer: Peer,
-    bars: MultiProgress,
+    progress: Progress,
+    drain: Drain,
     /// Made when a file is to come without the peer, which is said then.
     origin: OnceCell<Origin>,
 }
@@ -128,19 +134,24 @@ pub fn run(args: &Args) -> Result<ExitCode> {
                 },
             }
         };
+        tokio::pin!(getting);
         let limit = args.timeout.unwrap_or(Duration::MAX);
-        // What is dropped deletes the files that it has begun. Whoever writes to a pipe may wait there, and has begun none.
+        // A dropped download deletes its drafts. A write to a pipe may block and has no draft, so signals keep their default there.
         let has_drafts = !target.as_ref().is_some_and(Target::ends_in_stream);
         tokio::select! {
-            ended = tokio::time::timeout(limit, getting) => match ended {
+            ended = tokio::time::timeout(limit, &mut getting) => match ended {
                 Ok(done) => done.map(|()| ExitCode::SUCCESS),
                 Err(_) => {
                     let kept = if getter.origin.initialized() { "" } else { "; the peer keeps the downloaded part, so try again to resume" };
-                    eprintln!("d7y: the download of {} timed out after {limit:?}{kept}", public(args.url()));
+                    let url = public(args.url());
+                    getter.progress.suspend(|| eprintln!("d7y: the download of {url} timed out after {limit:?}{kept}"));
                     Ok(ExitCode::from(OVERDUE))
                 }
             },
-            code = signals::interrupted(), if has_drafts => code,
+            code = signals::interrupted(), if has_drafts => {
+                getter.drain.finish(getting).await;
+                code
+            }
         }
     });
     // A name that is being looked up would be waited for.
@@ -173,11 +184,18 @@ impl<'a> Getter<'a> {
         if let Some(socket) = args.dfget.socket() {
             config.local.socket = socket.to_owned();
         }
-        let shown =
-            if args.no_progress { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
-        let (client, bars) = (LocalClient::new(&config.local.socket), MultiProgress::with_draw_target(shown));
+        let (client, progress) = (LocalClient::new(&config.local.socket), Progress::new(args.no_progress));
         let peer = if args.disable_back_to_source { Peer::required(client) } else { Peer::optional(client) };
-        Self { args, source: Arc::new(source), checksums, config, peer, bars, origin: OnceCell::new() }
+        Self {
+            args,
+            source: Arc::new(source),
+            checksums,
+            config,
+            peer,
+            progress,
+            drain: Drain::default(),
+            origin: OnceCell::new(),
+        }
     }
 
     async fn get_one(&self, name: String, target: &Target) -> Result<()> {
@@ -194,15 +212,31 @@ impl<'a> Getter<'a> {
         let summed = self.checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?;
         let download = self.source.locate(file).await?;
         let download = Download { digest: agreed([summed, download.digest])?, ..download };
-        // A hub has listed it as empty at a commit, so there is nothing to ask for.
-        if download.digest.is_none() && download.version.as_ref().is_some_and(|it| it.bytes == Some(0)) {
-            return target.finish(target.begin()?).await;
-        }
         self.download(file, &download, target).await
     }
 
     async fn download(&self, file: &Found, download: &Download, target: &Target) -> Result<()> {
-        let (bar, began) = (self.bar(target), Instant::now());
+        let bar = self.progress.begin(file, target);
+        let outcome = self.write(file, download, target, &bar).await;
+        self.progress.end(file, &bar, outcome.as_ref().ok().copied());
+        if let (Ok(_), Some(output)) = (&outcome, target.path()) {
+            partial::clear(&output);
+        }
+        outcome.map(drop)
+    }
+
+    async fn write(
+        &self,
+        file: &Found,
+        download: &Download,
+        target: &Target,
+        bar: &ProgressBar,
+    ) -> Result<Outcome> {
+        // A hub has listed it as empty at a commit, so there is nothing to ask for.
+        if download.digest.is_none() && download.version.as_ref().is_some_and(|it| it.bytes == Some(0)) {
+            return target.finish(target.begin()?).await.map(|()| Outcome::Written(0));
+        }
+        let began = Instant::now();
         let send_from = self.args.transfer_from_peer.then_some(0);
         let ahead = send_from.is_none() && !target.is_stream();
         let name = target.name().map_or_else(|| public(&download.url), str::to_owned);
@@ -211,11 +245,11 @@ impl<'a> Getter<'a> {
         let answer = loop {
             let current = located.download();
             let wanted = wanted(self.args, self.source.wanted(file, &current, &self.args.choice));
-            let asking = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, &bar, slow_disk);
-            let answer = stall::reported(asking, &name, &bar).await;
+            let asking = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, bar, slow_disk);
+            let answer = stall::reported(asking, &name, bar).await;
             if let Ok(Brought { progress, given: Given::Ranges(ranges) }) = answer {
-                let saving = ranges.save(progress, &self.peer, &located, &bar);
-                let Some(saved) = stall::reported(saving, &name, &bar).await.transpose() else {
+                let saving = ranges.save(progress, &self.peer, &located, bar);
+                let Some(saved) = stall::reported(saving, &name, bar).await.transpose() else {
                     slow_disk = SlowDisk::Wait;
                     continue;
                 };
@@ -233,12 +267,13 @@ impl<'a> Getter<'a> {
         };
         let Failed(failure, mut problem) = match answer {
             Ok(brought) => {
-                bar.finish_and_clear();
-                self.bars.remove(&bar);
+                if target.ends_in_stream() {
+                    bar.finish_and_clear();
+                }
                 located.check_length(brought.progress.bytes_total)?;
                 let progress = brought.put(target).await?;
-                self.bars.suspend(|| say(target, &progress, began.elapsed()));
-                return Ok(());
+                self.progress.suspend(|| say(target, &progress, began.elapsed()));
+                return Ok(Outcome::Written(progress.bytes_total));
             }
             Err(failed) => failed,
         };
@@ -256,12 +291,13 @@ impl<'a> Getter<'a> {
             _ => bail!("{problem}"),
         };
         let say_and_make = async || {
-            self.bars.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
+            self.progress.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
             source::origin(&self.config)
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
-        let reading = direct::get(&located, self.args.rate.as_u64(), origin, target, &bar);
-        stall::reported(reading, &name, &bar).await.map_err(|error| match error.downcast_ref() {
+        let Self { args, progress, drain, .. } = self;
+        let direct = Direct { args, origin, located: &located, target, progress, drain, bar, name: &name };
+        Box::pin(direct.get()).await.map_err(|error| match error.downcast_ref() {
             Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
             _ => error,
         })
@@ -274,16 +310,17 @@ impl<'a> Getter<'a> {
         bar: &ProgressBar,
         slow_disk: SlowDisk,
     ) -> Result<Brought, Failed> {
-        if !self.peer.is_connected() {
-            node_peer::answers(&self.config.local.socket)
-                .await
-                .map_err(|problem| Failed(PeerFailure::Peer, problem))?;
+        let socket = &self.config.local.socket;
+        if !self.peer.is_connected()
+            && let Err(mut problem) = node_peer::answers(socket).await
+        {
+            // A machine without a peer is a normal case, so the notice does not read as an error.
+            if !self.args.disable_back_to_source && matches!(socket.try_exists(), Ok(false)) {
+                problem = format!("no peer is running at {}", socket.display());
+            }
+            return Err(Failed(PeerFailure::Peer, problem));
         }
         from_peer(wanted, &self.peer, target, bar, slow_disk).await
-    }
-
-    fn bar(&self, target: &Target) -> ProgressBar {
-        if self.bars.is_hidden() { ProgressBar::hidden() } else { self.bars.add(bar(target)) }
     }
 }
 
@@ -411,37 +448,8 @@ fn wanted(args: &Args, file: GetFile) -> GetFile {
     GetFile { fresh: args.no_cache, rate: args.rate.as_u64(), priority: priority.into(), ..file }
 }
 
-fn say(target: &Target, progress: &FileProgress, took: Duration) {
-    if progress.stale {
-        eprintln!("d7y: the origin cannot be reached; using the last known version");
-    }
-    let Some(name) = target.name() else { return };
-    let of =
-        [(progress.origin_bytes, "origin"), (progress.seed_bytes, "seeds"), (progress.node_bytes, "nodes")];
-    let given = of.into_iter().filter(|(bytes, _)| *bytes > 0);
-    let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", amount(bytes))).collect();
-    let given = if given.is_empty() { "already cached".to_owned() } else { given.join(", ") };
-    let bytes = amount(progress.bytes_total);
-    let digest = if progress.digest.is_empty() {
-        String::new()
-    } else {
-        format!(", sha256:{}", hex(&progress.digest))
-    };
-    // Standard error has no buffer: each part of a format would be a write.
-    let line = format!("{name}: {bytes} in {}, {given}{digest}\n", HumanDuration(took));
-    eprint!("{line}");
-}
-
 /// A URL without what may be a secret in it.
 fn public(url: &str) -> String {
     let url = file_url(url).map_or_else(|_| "the file".to_owned(), |(url, _)| url);
     url.split('?').next().unwrap_or_default().to_owned()
-}
-
-fn bar(target: &Target) -> ProgressBar {
-    let style = "{prefix} [{bar:24}] {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec} {eta}";
-    let bar = ProgressBar::new(0).with_prefix(target.name().unwrap_or_default().to_owned());
-    // The template is a constant; a bar without it is still a bar.
-    let style = ProgressStyle::with_template(style).context("a template");
-    style.map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style.progress_chars("=> ")))
 }

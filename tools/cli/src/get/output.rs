@@ -89,6 +89,15 @@ impl Target {
         if let Self::Checked(target, _) = self { target.is_stream() } else { self.is_stream() }
     }
 
+    /// The path of an output that is a regular file.
+    pub fn path(&self) -> Option<PathBuf> {
+        match self {
+            Self::File { directory, name, .. } => Some(directory.join(name)),
+            Self::Checked(target, _) => target.path(),
+            _ => None,
+        }
+    }
+
     /// The finished file of [`Self::Aside`].
     pub fn into_file(self) -> Option<File> {
         if let Self::Aside { whole, .. } = self { whole.into_inner() } else { None }
@@ -211,7 +220,7 @@ fn replace(path: &Path, draft: &Draft) -> io::Result<()> {
             draft.file.set_permissions(Permissions::from_mode(before.mode() & 0o777))?;
         }
         match draft.rename(path) {
-            Err(error) if needs_overwrite(&error) => {}
+            Err(error) if needs_overwrite(&error) || error.kind() == ErrorKind::CrossesDevices => {}
             renamed => return renamed,
         }
     }
@@ -230,7 +239,9 @@ fn needs_overwrite(error: &io::Error) -> bool {
 /// For whoever may read it.
 pub fn make_executable(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.mode();
-    fs::set_permissions(path, Permissions::from_mode(mode | (mode & 0o444) >> 2))
+    let wanted = mode | (mode & 0o444) >> 2;
+    // A skipped file may belong to another user.
+    if wanted == mode { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(wanted)) }
 }
 
 async fn copy(from: File, bytes: u64, mut to: impl Write + Send + 'static) -> io::Result<()> {

@@ -16,7 +16,8 @@ use super::checksum::{Sha256, hex};
 use super::draft::Draft;
 use super::output::Target;
 use super::peer::Peer;
-use super::{Failed, SlowDisk, bar, failed, from_peer, say};
+use super::progress::{bar, say};
+use super::{Failed, SlowDisk, failed, from_peer};
 
 /// Writes the first of these files that the peer gives. Where it gives none, the failure is that of the first.
 pub async fn export(

@@ -1,6 +1,7 @@
 //! `d7y get` beside a peer, and without one.
 
 mod slow_disk;
+mod without_peer;
 
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -73,7 +74,7 @@ fn a_file_is_put_where_it_belongs_with_and_without_a_peer() {
         std::fs::write(&out, "an older one").unwrap();
         let ended = place.get(&file, &["-o", &out_text]);
         assert_eq!((ended.code, ended.stdout.as_str()), (Some(0), ""), "{}", ended.stderr);
-        assert_eq!(ended.stderr.contains("no peer answers"), !is_there, "{}", ended.stderr);
+        assert_eq!(ended.stderr.contains("no peer is running"), !is_there, "{}", ended.stderr);
         assert!(std::fs::read(&out).unwrap() == content);
         assert_eq!(std::fs::metadata(&out).unwrap().permissions().mode() & 0o600, 0o600);
         place.get(&file, &["-o", &directory]).check(0, &[]);
@@ -244,7 +245,7 @@ fn a_directory_comes_with_all_that_the_origin_lists_below_it() {
         let directory = place.path(out);
         let ended = d7y(["get", "-r", &url, "--peer", &peer, "-o", &directory.display().to_string()]);
         ended.fails(1, "failed to download 1 of 3 files");
-        let warnings = ended.stderr.matches("no peer answers").count();
+        let warnings = ended.stderr.matches("no peer is running").count();
         assert_eq!(warnings, usize::from(!is_there), "{ended:?}");
         let read = |path: &str| std::fs::read_to_string(directory.join(path)).unwrap();
         assert_eq!((read("a b"), read("sub/c")), ("first".into(), "second".into()));

@@ -1,0 +1,148 @@
+//! Decides whether bytes that an earlier command wrote belong to the file that the origin has now.
+//!
+//! A digest shows that by itself. An output without one gets a *receipt*: an extended attribute with one hash of the URL, the version
+//! and the bytes. A change to any of them makes the receipt invalid.
+
+use std::fs::File;
+
+use anyhow::Result;
+use d7y_origin::{TreeProtocol, entity_tag_of};
+use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+
+use super::checksum::Sha256;
+use crate::source::Download;
+
+const RECEIPT: &str = "user.d7y.receipt";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// A smaller file costs little more to download than the request for its version.
+const SMALL_BYTES: u64 = 1 << 20;
+/// Hubs and object stores make their ETags from a hash of the content, with at least this many hex digits.
+const HASH_DIGITS: usize = 32;
+
+pub struct Identity {
+    file: FileRef,
+    /// A hash of the request headers, if they may select the content. A password could be guessed from it.
+    headers: Option<Sha256Digest>,
+}
+
+/// Computes the value that [`Identity::expected`] returns.
+pub enum Hasher {
+    Digest(Box<Sha256>),
+    Receipt(Box<blake3::Hasher>),
+    None,
+}
+
+impl Identity {
+    pub fn new(download: &Download, version: FileVersion, filter_query: &[String]) -> Result<Self> {
+        let file = FileRef { version, ..download.file() };
+        if file.digest.is_some() {
+            return Ok(Self { file, headers: None });
+        }
+        let (url, access) = download.request()?;
+        let headers = (access.has_headers() && TreeProtocol::of(&url).is_none()).then(|| access.digest());
+        let ignored_parameters = FileRef::ignorable(&url, filter_query);
+        Ok(Self { file: FileRef { url, ignored_parameters, ..file }, headers })
+    }
+
+    pub fn version(&self) -> &FileVersion {
+        &self.file.version
+    }
+
+    /// The name under which a part of the file is kept. `None` if the file is not resumed.
+    pub fn partial_name(&self) -> Option<Sha256Digest> {
+        self.version().bytes.filter(|bytes| *bytes >= SMALL_BYTES)?;
+        self.file.digest.or_else(|| {
+            // A power cut can leave wrong bytes in the part, which only a digest would reveal.
+            let boot = std::fs::read_to_string(BOOT_ID).ok().filter(|_| self.version().is_named())?;
+            let headers = self.headers.map(|it| it.to_hex()).unwrap_or_default();
+            Some(Sha256Digest::of_fields([self.file.task().to_hex(), headers, boot]))
+        })
+    }
+
+    pub fn hasher(&self) -> Hasher {
+        match self.file.digest {
+            Some(_) => Hasher::Digest(Sha256::new().into()),
+            None if self.has_receipt() => {
+                Hasher::Receipt(blake3::Hasher::new_keyed(&self.file.task().0).into())
+            }
+            None => Hasher::None,
+        }
+    }
+
+    /// The hash that `output` has if it is right.
+    pub fn expected(&self, output: &File) -> Option<[u8; 32]> {
+        self.file.digest.map(|digest| digest.0).or_else(|| {
+            let mut receipt = [0; 32];
+            (self.has_receipt() && fgetxattr(output, RECEIPT, &mut receipt).is_ok()).then_some(receipt)
+        })
+    }
+
+    /// Checks the digest of a new file, or gives the file its receipt.
+    pub fn confirm(&self, file: &File, hasher: Hasher) -> Result<(), Mismatch> {
+        match (self.file.digest, hasher.finish()) {
+            (Some(wanted), Some(found)) if found != wanted.0 => {
+                return Err(Mismatch { found: Sha256Digest(found), wanted });
+            }
+            // Without extended attributes, the next command downloads the file again.
+            (None, Some(receipt)) => _ = fsetxattr(file, RECEIPT, &receipt, XattrFlags::empty()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A version that is made of a date misses a second write within a second, which is likely only for a small file. A receipt cannot
+    /// include the headers, because every reader of the file can read it.
+    fn has_receipt(&self) -> bool {
+        let version = self.version();
+        let digits = entity_tag_of(version).trim_start_matches('"').bytes().take_while(u8::is_ascii_hexdigit);
+        (digits.count() >= HASH_DIGITS && TreeProtocol::of(&self.file.url).is_none())
+            || (version.is_named() && version.bytes >= Some(SMALL_BYTES) && self.headers.is_none())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("digest mismatch: the file has the digest {found}; expected {wanted}")]
+pub struct Mismatch {
+    found: Sha256Digest,
+    wanted: Sha256Digest,
+}
+
+impl Hasher {
+    pub fn update(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Digest(hash) => hash.update(bytes),
+            Self::Receipt(hash) => _ = hash.update(bytes),
+            Self::None => {}
+        }
+    }
+
+    pub fn finish(self) -> Option<[u8; 32]> {
+        match self {
+            Self::Digest(hash) => Some(hash.finish().0),
+            Self::Receipt(hash) => Some(hash.finalize().into()),
+            Self::None => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_without_a_digest_is_resumed_and_skipped_only_by_a_reliable_version() {
+        let hash = format!("\"{}\"", "a".repeat(40));
+        for (url, tag, bytes, expected) in [
+            ("http://h/a", "", SMALL_BYTES, (false, false)),
+            ("http://h/a", "\"5f-1\"", SMALL_BYTES, (true, true)),
+            ("http://h/a", "\"5f-1\"", 9, (false, false)),
+            ("http://me:secret@h/a", "\"5f-1\"", SMALL_BYTES, (true, false)),
+            ("http://me:secret@h/a", &hash, 9, (false, true)),
+        ] {
+            let version = FileVersion { entity_tag: tag.into(), bytes: Some(bytes), ..Default::default() };
+            let it = Identity::new(&Download::new(url.into(), Vec::new()), version, &[]).unwrap();
+            assert_eq!((it.partial_name().is_some(), it.has_receipt()), expected, "{url} {tag} {bytes}");
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The beginning of a direct download, which stays on the disk for the next command.
+//!
+//! Each output has a private directory beside it. A file in it is named after its content, so it never holds two versions, and its
+//! length is the offset at which to resume. A lock keeps other commands out. Where locks do not reach other hosts, two commands write
+//! the same bytes at the same offsets.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use d7y_types::Sha256Digest;
+use rustix::fs::{Mode, OFlags};
+
+use super::draft::{DESCRIPTORS, Draft, PREFIX};
+use super::output::Target;
+
+/// Stays when it is dropped, unless it is empty.
+pub struct Partial {
+    file: File,
+    path: PathBuf,
+    _directory: Directory,
+}
+
+/// Deletes the partial files of `output` that no command is writing.
+pub fn clear(output: &Path) {
+    if let Some(directory) = Directory::open(directory_of(output)) {
+        directory.clear_except(None);
+    }
+}
+
+impl Partial {
+    /// `None` if another command is writing the file, or if the file system cannot keep it.
+    pub fn open(output: &Path, content: Sha256Digest) -> Option<Self> {
+        let directory = directory_of(output);
+        let _ = DirBuilder::new().mode(0o700).create(&directory);
+        let directory = Directory::open(directory)?;
+        let path = directory.pinned().join(format!("{}.part", content.to_hex()));
+        directory.clear_except(Some(&path));
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).ok()?;
+        // The last holder of the lock may have made the file its output.
+        (lock(&file) && is_at(&file, &path)).then(|| Self { file, path, _directory: directory })
+    }
+
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.file.metadata().map_or(0, |it| it.len())
+    }
+
+    /// Makes the first `bytes` the output.
+    pub async fn finish(&self, target: &Target, bytes: u64) -> Result<()> {
+        let file = self.file.try_clone()?;
+        let finished = match is_at(&file, &self.path) && self.bytes() == bytes {
+            true => target.finish(Draft::at(file, self.path.clone())).await,
+            false => target.write(file, bytes).await,
+        };
+        self.discard();
+        finished
+    }
+
+    pub fn discard(&self) {
+        if is_at(&self.file, &self.path) {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        if self.bytes() == 0 {
+            self.discard();
+        }
+    }
+}
+
+/// Removed when it is dropped, if it is empty.
+struct Directory {
+    opened: File,
+    path: PathBuf,
+}
+
+impl Directory {
+    /// Refuses a link and another user's directory, because the name is predictable in a place such as `/tmp`.
+    fn open(path: PathBuf) -> Option<Self> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let this = Self { opened: rustix::fs::open(&path, flags, Mode::empty()).ok()?.into(), path };
+        (this.opened.metadata().ok()?.uid() == rustix::process::geteuid().as_raw()).then_some(this)
+    }
+
+    /// A path that leads to this directory even if another one takes its name.
+    fn pinned(&self) -> PathBuf {
+        format!("{DESCRIPTORS}/{}", self.opened.as_raw_fd()).into()
+    }
+
+    fn clear_except(&self, kept: Option<&PathBuf>) {
+        for path in fs::read_dir(self.pinned()).into_iter().flatten().flatten().map(|entry| entry.path()) {
+            if Some(&path) != kept
+                && path.extension().is_some_and(|it| it == "part")
+                && let Ok(file) = File::options().write(true).open(&path)
+                && lock(&file)
+            {
+                let _ = fs::remove_file(path);
+            }
+        }
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.path);
+    }
+}
+
+/// The name is a hash, because the output's own name may already have the greatest length.
+fn directory_of(output: &Path) -> PathBuf {
+    let name = blake3::hash(output.file_name().unwrap_or_default().as_encoded_bytes());
+    output.with_file_name(format!("{PREFIX}{}", &name.to_hex()[..16]))
+}
+
+/// False if another command has the lock. A file system without locks does not prevent a download.
+fn lock(file: &File) -> bool {
+    !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))
+}
+
+fn is_at(file: &File, path: &Path) -> bool {
+    matches!((file.metadata(), fs::symlink_metadata(path)), (Ok(own), Ok(there)) if own.ino() == there.ino())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_in_place_of_the_directory_is_not_followed() {
+        let place = tempfile::tempdir().unwrap();
+        let [output, other] = ["a", "b.part"].map(|name| place.path().join(name));
+        fs::write(&other, "b").unwrap();
+        std::os::unix::fs::symlink(".", directory_of(&output)).unwrap();
+        assert!(Partial::open(&output, Sha256Digest([0; 32])).is_none() && other.exists());
+    }
+}
