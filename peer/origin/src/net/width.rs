@@ -8,7 +8,7 @@ use d7y_width::{Limits, Width};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The time without ranges after a 429. It grows fourfold within these limits each time that the host's quota is used up again.
+/// The time without ranges after a 429. It grows fourfold within these limits each time that ranges use up the host's quota again.
 const QUOTA_PAUSE: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(24 * 3600));
 
 #[derive(Debug)]
@@ -80,10 +80,12 @@ impl HostWidth {
 
     /// Notes a 429. The host gets only plain requests for a while.
     pub fn note_quota(&self) {
-        let mut quota = self.quota.lock();
+        let (mut quota, has_ranges) = (self.quota.lock(), self.downloads.load(Ordering::Relaxed) > 0);
         let pause = match *quota {
             Some((since, pause)) if since.elapsed() < pause => return,
-            Some((since, pause)) if since.elapsed() < pause + QUOTA_PAUSE.1 => (pause * 4).min(QUOTA_PAUSE.1),
+            Some((since, pause)) if has_ranges && since.elapsed() < pause + QUOTA_PAUSE.1 => {
+                (pause * 4).min(QUOTA_PAUSE.1)
+            }
             _ => QUOTA_PAUSE.0,
         };
         *quota = Some((Instant::now(), pause));
@@ -120,5 +122,23 @@ impl HostWidth {
 
     pub fn remove_download(&self) {
         self.downloads.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn quota_pause_grows_only_if_ranges_were_in_use() {
+        for has_ranges in [false, true] {
+            let width = HostWidth::default();
+            width.downloads.store(has_ranges.into(), Ordering::Relaxed);
+            for _ in 0..2 {
+                width.note_quota();
+                tokio::time::advance(QUOTA_PAUSE.0).await;
+            }
+            assert_eq!(width.has_quota(), has_ranges);
+        }
     }
 }
