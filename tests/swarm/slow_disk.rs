@@ -84,7 +84,7 @@ async fn a_new_file_passes_a_line_of_nodes_for_one_more_copy() {
     let seeds = [&seed];
     let nodes = join_all(["one", "two", "three"].map(|name| cluster.start(name, Role::Node, &seeds))).await;
     nodes.iter().chain(seeds).for_each(freeze);
-    // All are in the line before the first piece is discarded.
+    // All are in the line before a node discards a piece.
     join_all(nodes.iter().map(|node| read(node, wanted.clone(), 0, 1))).await;
     join_all(nodes.iter().map(|node| assert_loads(node, &wanted, &content))).await;
     seed.wait_for_metric(DISCARDED, (BYTES / 2) as f64).await;

@@ -4,7 +4,7 @@ use d7y_types::{Lane, Moment};
 
 use super::Planner;
 use crate::disk_waits::DiskBacklog;
-use crate::policy::TRICKLE;
+use crate::policy::{TRICKLE, TRICKLE_WHEN_FULL};
 use crate::tasks::TaskNumber;
 
 impl Planner {
@@ -28,10 +28,9 @@ impl Planner {
     ) -> Vec<TaskNumber> {
         let Some(DiskBacklog { ahead_bytes, is_full }) = self.disk else { return tasks.to_vec() };
         let readers: usize = self.tasks.iter().map(|task| task.streams.readers()).sum();
-        // A window at each of many parents can be more than the disk takes.
-        let trickles = !is_full && now >= self.trickle_at[lane as usize];
+        let trickles = now >= self.trickle_at[lane as usize];
         if trickles {
-            self.trickle_at[lane as usize] = now + TRICKLE;
+            self.trickle_at[lane as usize] = now + if is_full { TRICKLE_WHEN_FULL } else { TRICKLE };
         }
         let mut allowed = tasks.to_vec();
         allowed.retain(|task| {

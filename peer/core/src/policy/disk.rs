@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// While the disk is behind, one window of pieces that no reader waits for is requested this often, so that a steady reader starves nothing.
 pub(crate) const TRICKLE: Duration = Duration::from_secs(1);
+/// The same while half of the buffer is unread. A window from each of many parents can be more than the disk takes in a second.
+pub(crate) const TRICKLE_WHEN_FULL: Duration = Duration::from_secs(5);
 /// The longest that discarded pieces wait for the write buffer to drain before they are requested again.
 pub const REFILL_AFTER: Duration = Duration::from_secs(60);
 /// The files whose discarded pieces a peer requests at once. It is well below the reads that a seed allows for one origin.

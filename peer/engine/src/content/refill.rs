@@ -27,8 +27,9 @@ const BRIDGED_PIECES: usize = 32;
 const FEW_GAPS: usize = 8;
 /// The ranges of discarded pieces that are requested at once. Together they deliver more than a slow disk takes.
 const RANGES_AT_ONCE: usize = 4;
-/// Each of them is held in memory, and has at most this part of the write buffer's limit.
+/// Each of them is held in memory, and has up to this part of the write buffer's limit, or this many bytes if that is more.
 const PART_OF_BUFFER: u64 = 32;
+const LEAST_RANGE_BYTES: u64 = 2 << 20;
 
 impl OriginReads {
     /// True for a file whose origin may be read a second time to spare a reader a slow disk. Budgets and rate limits forbid that, and
@@ -86,13 +87,13 @@ impl OriginReads {
     ) -> Result<u32, OpenFailure> {
         let end = pieces.end;
         let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-        let range_bytes = COLD_RANGE_BYTES.min(self.store.buffer().disk_state().limit_bytes / PART_OF_BUFFER);
+        let range_bytes = (self.store.buffer().disk_state().limit_bytes / PART_OF_BUFFER)
+            .clamp(LEAST_RANGE_BYTES, COLD_RANGE_BYTES);
         let next_range = || {
             let first = pieces.find(|number| !task.has_data(*number))?;
             let length = ((range_bytes / chunks[0].bytes()) as u32).clamp(1, pieces.end - first);
-            let mut unread =
-                self.second_reads.next_unread(task, first..first + 1, length).unwrap_or_default();
-            let last = unread.rfind(|number| !task.has_data(*number)).unwrap_or(first);
+            let missing = (first + 1..first + length).take_while(|number| !task.has_data(*number));
+            let last = missing.last().unwrap_or(first);
             pieces.start = last + 1;
             let start = chunks[first as usize].device_range().offset;
             let end = chunks[last as usize].device_range().end().min(task.content_bytes());

@@ -68,7 +68,7 @@ fn a_disk_that_is_behind_holds_back_what_no_reader_is_about_to_take() {
         (100, Lane::Background, None, 100),
         (100, Lane::Background, Some(false), 1),
         (100, Lane::Preheat, Some(false), 1),
-        (100, Lane::Background, Some(true), 0),
+        (100, Lane::Background, Some(true), 1),
         (16, Lane::Preheat, Some(true), 16),
         (100, Lane::Prefetch, Some(false), 100),
         (100, Lane::Prefetch, Some(true), 0),

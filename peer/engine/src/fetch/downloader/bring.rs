@@ -114,7 +114,10 @@ impl Downloader {
                 let _ = tokio::time::timeout(REFILL_AFTER, self.store.buffer().drained()).await;
             }
             let fetch = Box::pin(self.fetch_missing(layer, lane));
-            let brought = match is_refill && layer.reference().is_verbatim() {
+            // A download that is slow on purpose would keep its turn for hours.
+            let is_slowed =
+                lane == Lane::Background || self.origin_reads.rates.portion(layer.digest()).is_some();
+            let brought = match is_refill && !is_slowed && layer.reference().is_verbatim() {
                 true => self.refills.run(fetch, || layer.readable().count()).await?,
                 false => fetch.await?,
             };
