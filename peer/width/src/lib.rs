@@ -154,12 +154,12 @@ impl Width {
         self.connections
     }
 
-    /// The connections that may follow at once, if the current trial ends.
+    /// The connections that may follow at once, if a trial begins or ends.
     pub fn next_connections(&self) -> usize {
         match self.phase {
             Phase::Trying(trial) if trial.direction == Direction::Narrower => trial.connections,
             Phase::Trying(_) => self.limits.most,
-            Phase::Resting { .. } => self.connections,
+            Phase::Resting { .. } => (self.connections * 2).min(self.limits.most),
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct HostWidth {
 
 pub(crate) struct Measured {
     pub connections: usize,
-    /// The connections that may follow at once, if the current trial ends.
+    /// The connections that may follow at once, if a trial begins or ends.
     pub next_connections: usize,
     pub bytes_per_second: f64,
     pub bytes_per_second_each: f64,

@@ -12,8 +12,6 @@ use crate::net::{Host, Measured};
 const RANGE_TIME: Duration = Duration::from_secs(2);
 /// The last ranges are shorter, so that all connections end together. They last at least this long, and eight response times.
 const SHORT_RANGE_TIME: Duration = Duration::from_millis(250);
-/// A download gets one connection for each so many of its bytes, or for each such time that a single connection would take.
-const PER_CONNECTION: (f64, Duration) = (20e6, Duration::from_secs(4));
 const RANGE_RESPONSES: u32 = 8;
 const MIN_RANGE_BYTES: u64 = 256 << 10;
 const MAX_RANGE_BYTES: u64 = 16 << 20;
@@ -31,7 +29,6 @@ static MEMORY: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*MEMORY_BYT
 pub(super) struct Share {
     host: Arc<Host>,
     fixed: Option<usize>,
-    size: u64,
     began: Instant,
 }
 
@@ -44,9 +41,9 @@ pub(super) struct Plan {
 }
 
 impl Share {
-    pub fn new(host: Arc<Host>, fixed: Option<usize>, size: u64) -> Self {
+    pub fn new(host: Arc<Host>, fixed: Option<usize>) -> Self {
         host.width.add_download();
-        Self { host, fixed, size, began: Instant::now() }
+        Self { host, fixed, began: Instant::now() }
     }
 
     /// `None` if the download is to use its lead alone. One that has left its lead keeps two connections while the host has several,
@@ -64,9 +61,7 @@ impl Share {
         if all == 1 || (is_on_lead && all <= downloads) {
             return None;
         }
-        let useful = self.size as f64 / PER_CONNECTION.0.min(each * PER_CONNECTION.1.as_secs_f64());
-        let [connections, next] =
-            [all, next_connections].map(|all| all.div_ceil(downloads).min(useful as usize).max(2));
+        let [connections, next] = [all, next_connections].map(|all| all.div_ceil(downloads).max(2));
         // A fifth of the memory is left for ranges that wait for an earlier one. The first range needs none.
         let fitting = |connections: usize| (*MEMORY_BYTES * 4 / 5 / connections as u64).min(MAX_RANGE_BYTES);
         let bytes_in = |time: Duration| (each * time.as_secs_f64()) as u64;

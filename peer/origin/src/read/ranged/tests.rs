@@ -234,7 +234,7 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         ("readers that were ahead", Case { mib: 256, is_half_fetched: true, ..cloud }, 1, 60.0, 0.53, 1000),
         ("slow connections", Case { mib: 768, each: 1.5, link: 52.0, ..cloud }, 1, 38.0, 1.01, 1200),
         ("small layers", Case { mib: 64, each: 8.4, ..cloud }, 3, 24.0, 1.0, 3),
-        ("small and slow layers", Case { mib: 64, ..cloud }, 3, 28.0, 1.02, 75),
+        ("small and slow layers", Case { mib: 64, ..cloud }, 3, 95.0, 1.02, 250),
         ("four connections", Case { mib: 512, most_open: 4, ..cloud }, 1, 12.0, 1.02, 200),
         ("a quota", Case { quota: 60, ..cloud }, 1, 4.0, 1.05, 130),
         ("a buffering proxy", Case { mib: 256, is_buffered: true, ..cloud }, 1, 4.2, 1.0, 1),
