@@ -63,6 +63,7 @@ mod supply;
 mod tasks;
 mod turn;
 mod unheld;
+mod upload_order;
 
 pub use action::{Action, Charge, Errand, Fault, Order};
 pub use bits::Bits;
@@ -87,3 +88,4 @@ pub use shedding::Shedder;
 pub use silence::Silence;
 pub use spans::Supplier;
 pub use supply::{Followers, Signs, Word};
+pub use upload_order::UploadOrder;

@@ -35,5 +35,7 @@ pub const COLD_REQUESTS: usize = 16;
 pub const COLD_RANGE_LATENCY: Duration = Duration::from_millis(500);
 /// A range that no upload has used for this long is freed.
 pub const COLD_RANGE_LASTS: Duration = Duration::from_secs(10);
-/// After a range has failed, come late or gone unused, its file is read only from the disk for this long.
+/// The same for a range that was never used, while programs wait for the seed's disk.
+pub const COLD_RANGE_WAITS: Duration = Duration::from_secs(60);
+/// After a range has failed or come late, its file is read only from the disk for this long.
 pub const COLD_FAILURE_STANDS: Duration = Duration::from_secs(60);

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_chassis::tasks::Tasks;
 use d7y_image::{Chunk, Codec};
-use d7y_peer_core::DiskWaits;
 use d7y_peer_core::policy::{
-    COLD_FAILURE_STANDS, COLD_RANGE_BYTES, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGES_AHEAD,
-    COLD_REQUESTS,
+    COLD_FAILURE_STANDS, COLD_RANGE_BYTES, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGE_WAITS,
+    COLD_RANGES_AHEAD, COLD_REQUESTS,
 };
+use d7y_peer_core::{DiskWaits, UploadOrder};
 use d7y_store::{FrameLocation, Layer};
 use d7y_types::{ByteRange, Content, PackId, TaskId};
 use parking_lot::{Condvar, Mutex};
@@ -42,6 +42,7 @@ pub struct ColdReads {
 #[derive(Default)]
 struct ColdState {
     waits: DiskWaits,
+    order: UploadOrder,
     /// By their first piece.
     ranges: BTreeMap<(TaskId, u32), ColdRange>,
     /// The files that are read only from the disk, and since when.
@@ -96,7 +97,11 @@ impl ColdReads {
             self.state.lock().waits.note_cached(length);
             return Ok(None);
         }
-        self.request_after(layer, number);
+        // Ranges after scattered pieces would take the memory, expire unused, and never be requested again.
+        let is_in_order = self.state.lock().order.note(layer.digest(), number);
+        if is_in_order || layer.content_bytes() <= self.reads.store.buffer().disk_state().limit_bytes / 2 {
+            self.request_after(layer, number);
+        }
         let mut buffer = Buffer::new(length as usize);
         self.state.lock().waits.begin_read(clock::now());
         let read = frame.read_exact_at(&mut buffer, frame.offset);
@@ -106,15 +111,14 @@ impl ColdReads {
 
     /// Frees the ranges that no upload uses.
     pub fn expire(&self) {
-        let ColdState { ranges, abandoned, .. } = &mut *self.state.lock();
+        let ColdState { ranges, abandoned, waits, .. } = &mut *self.state.lock();
         abandoned.retain(|_, since| since.elapsed() < COLD_FAILURE_STANDS);
-        for ((task, _), range) in
-            ranges.extract_if(.., |_, range| range.used_at.elapsed() >= COLD_RANGE_LASTS)
-        {
-            if range.sent.is_empty() {
-                abandoned.insert(task, Instant::now());
-            }
-        }
+        // Nodes with slow disks pause the files that their readers have not reached.
+        let has_reader = waits.holding_up(clock::now()).is_some();
+        ranges.retain(|_, range| {
+            let lasts = if has_reader && range.sent.is_empty() { COLD_RANGE_WAITS } else { COLD_RANGE_LASTS };
+            range.used_at.elapsed() < lasts
+        });
     }
 
     /// Waits for a piece that was requested from the origin. Also returns whether it is the first of its range to be sent.
@@ -137,7 +141,10 @@ impl ColdReads {
             let late_at = range.late_at;
             if state.abandoned.contains_key(&task) || self.settled.wait_until(&mut state, late_at).timed_out()
             {
-                state.abandoned.entry(task).or_insert_with(Instant::now);
+                state.abandoned.entry(task).or_insert_with(|| {
+                    tracing::info!(%task, "the origin is slower than this seed's disk; uploading the file from the disk");
+                    Instant::now()
+                });
                 return None;
             }
         }
