@@ -4,11 +4,7 @@ use std::collections::VecDeque;
 
 use d7y_types::TaskId;
 
-/// The uploads that are remembered, of all files.
-const RECENT_UPLOADS: usize = 256;
-/// A piece continues a run if this many of the pieces just before it were uploaded. Several nodes request their shares in any local order.
-const RUN_PIECES: usize = 3;
-const NEAR_PIECES: u32 = 5;
+use crate::policy::{NEAR_PIECES, RECENT_UPLOADS, RUN_PIECES};
 
 #[derive(Debug, Default)]
 pub struct UploadOrder(VecDeque<(TaskId, u32)>);
