@@ -1,11 +1,12 @@
 //! The origin as the source of a file's early pieces.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
 use d7y_origin::{FileAccess, FileParts};
-use d7y_peer_core::policy::{EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
+use d7y_peer_core::policy::{EARLY_BYTES_AT_A_LIMIT, EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
 use d7y_store::Staging;
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FileRef};
 use futures_util::{StreamExt, stream};
@@ -36,14 +37,16 @@ impl OriginReads {
     ) -> Option<Arc<EarlyPieces>> {
         let (layout, parts, task) =
             (self.early_layout(staging)?, self.origin.file_parts(file, access)?, file.task());
-        // The download pays the rate limit for these bytes, and counts them, only when it takes them.
-        if self.rates.back_to_source.portion() != usize::MAX {
-            return None;
-        }
+        // The download pays the rate limit for these bytes only when it takes them, so only a few may run ahead of a limit.
+        let is_limited = self.rates.back_to_source.portion() != usize::MAX;
+        let (most, taken) =
+            (if is_limited { EARLY_BYTES_AT_A_LIMIT } else { u64::MAX }, Arc::new(AtomicU64::new(0)));
         let (trust, staged, probe) = (self.trust.clone(), Arc::downgrade(staging), Arc::new(OnceCell::new()));
         let read = move |number: u32| {
             let (parts, trust, staged, probe) = (parts.clone(), trust.clone(), staged.clone(), probe.clone());
+            let is_allowed = taken.fetch_add(layout.piece_bytes, Ordering::Relaxed) < most;
             async move {
+                is_allowed.then_some(())?;
                 (*probe.get_or_init(|| gives_ranges(&parts, staged)).await)?;
                 let data = parts.read(layout.range(number)).await.ok()?;
                 let sign = move || {
