@@ -23,7 +23,17 @@ pub(crate) fn forbids_ranges(headers: &HeaderMap) -> bool {
 pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let asked = headers.get(RETRY_AFTER).and_then(|value| delay(value.to_str().ok()?, SystemTime::now()));
     let quotas = headers.get_all("ratelimit").into_iter().filter_map(|value| value.to_str().ok());
-    asked.or_else(|| quotas.flat_map(|value| value.split(',')).filter_map(until_reset).max())
+    let in_one_header = || quotas.flat_map(|value| value.split(',')).filter_map(until_reset).max();
+    asked.or_else(in_one_header).or_else(|| ["", "x-"].iter().find_map(|it| until_plain_reset(headers, it)))
+}
+
+/// The same from `RateLimit-Remaining` and `RateLimit-Reset`. Some hosts send a Unix time in place of the seconds.
+fn until_plain_reset(headers: &HeaderMap, prefix: &str) -> Option<Duration> {
+    let number = |name| digits(headers.get(format!("{prefix}ratelimit-{name}"))?.to_str().ok()?);
+    let reset = number("reset").filter(|_| number("remaining") == Some(0))?;
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let seconds = if reset > now / 2 { reset.saturating_sub(now) } else { reset };
+    Some(Duration::from_secs(seconds.saturating_add(1)))
 }
 
 /// The time until a used-up quota such as `"resolvers";r=0;t=55` is reset. One second is added because `t` is rounded.
@@ -37,7 +47,7 @@ fn until_reset(quota: &str) -> Option<Duration> {
 /// Seconds, or a date (RFC 9110, section 10.2.3); one that is over asks for no delay.
 fn delay(text: &str, now: SystemTime) -> Option<Duration> {
     let text = text.trim();
-    let seconds = text.parse().ok().map(Duration::from_secs);
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     seconds.or_else(|| Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()))
 }
 
@@ -50,7 +60,8 @@ pub(crate) struct ContentRange {
 /// `bytes first-last/total`, where the total may be `*` (RFC 9110, section 14.4).
 pub(crate) fn content_range(headers: &HeaderMap) -> Option<ContentRange> {
     let text = headers.get(CONTENT_RANGE)?.to_str().ok()?;
-    let (range, total) = text.strip_prefix("bytes ")?.split_once('/')?;
+    let (_, text) = text.split_once(' ').filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
+    let (range, total) = text.split_once('/')?;
     let (first, last) = range.split_once('-')?;
     let total = if total == "*" { None } else { Some(digits(total)?) };
     let (first, last) = (digits(first)?, digits(last)?);

@@ -200,7 +200,7 @@ impl BlobRead {
             fault: ProtocolFault::IgnoresRange,
         })?;
         // The server ignores ranges, so this response is the download.
-        if reply.status == StatusCode::OK {
+        if !is_part(&reply) {
             self.end = end;
         }
         if start < self.position {
@@ -209,7 +209,7 @@ impl BlobRead {
         Ok(BlobBody { body: reply.body, skip, end: end.min(self.end), coding })
     }
 
-    /// The part of the blob that the body holds. It begins at the position, or at 0 when the range was ignored.
+    /// The part of the blob that the body holds. It may begin before the position: a cache sends whole blocks, or the range was ignored.
     ///
     /// A length that is the blob's says that its bytes are sent as they are, whatever encoding the head claims: storages
     /// that were told "gzip" when a layer was uploaded claim it ever after.
@@ -218,8 +218,8 @@ impl BlobRead {
         let encoding = reply.headers.get(CONTENT_ENCODING).map_or(&b"identity"[..], |value| value.as_bytes());
         let length = content_length(&reply.headers);
         let encoded = !encoding.eq_ignore_ascii_case(b"identity");
-        if reply.status == StatusCode::PARTIAL_CONTENT {
-            let is_whole = self.position == 0 && length == Some(self.layer.size);
+        if is_part(reply) {
+            let is_whole = length == Some(self.layer.size);
             let whole = is_whole.then(|| ContentRange { first: 0, last: self.layer.size - 1, total: length });
             let range =
                 content_range(&reply.headers).or(whole).ok_or_else(|| fault(ProtocolFault::ContentRange))?;
@@ -227,7 +227,7 @@ impl BlobRead {
                 return Err(fault(ProtocolFault::ContentEncoding));
             }
             self.check_size(reply, range.total)?;
-            let fits = range.first == self.position && range.last < self.layer.size;
+            let fits = (range.first..=range.last).contains(&self.position) && range.last < self.layer.size;
             let part = range.first..range.last + 1;
             return fits
                 .then_some(Head { part, coding: None })
@@ -298,6 +298,11 @@ impl Response for BlobStream {
     fn resume_at(&mut self, offset: u64) {
         self.0.protocol.resume_at = offset;
     }
+}
+
+/// Some servers send a part with 200.
+fn is_part(reply: &Reply) -> bool {
+    reply.status == StatusCode::PARTIAL_CONTENT || content_range(&reply.headers).is_some()
 }
 
 /// The range and the encoding of a body, according to the head of its reply.

@@ -198,6 +198,10 @@ impl FileHead {
         if self.is_part() { Some(content_range(&self.headers)?.first) } else { Some(0) }
     }
 
+    pub(crate) fn body_bytes(&self) -> Option<u64> {
+        digits(text(&self.headers, CONTENT_LENGTH))
+    }
+
     pub(crate) fn is_part(&self) -> bool {
         self.status == StatusCode::PARTIAL_CONTENT
     }

@@ -247,7 +247,9 @@ fn check(
     if !reply.head.confirms(version, client.digest) {
         return Err(OriginError::Changed { host: reply.host });
     }
-    match reply.head.start() {
+    // Without a Content-Range, only a body of the file's length has a known start.
+    let is_whole = version.bytes.is_some() && reply.head.body_bytes() == version.bytes;
+    match reply.head.start().or(is_whole.then_some(0)) {
         Some(start) => Ok((reply, start)),
         None => Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::ContentRange }),
     }

@@ -18,6 +18,7 @@ mod published;
 mod ranged;
 mod real;
 mod redirects;
+mod resuming;
 mod scripted;
 mod tls;
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use d7y_origin::{BodyStream, FileAccess, RangedBlob};
-use d7y_types::{FileRef, Sha256Digest};
+use d7y_types::FileRef;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
@@ -23,17 +23,7 @@ fn server(requests: usize, script: impl Fn(&Asked) -> Reply + Send + Sync + 'sta
 }
 
 async fn open_blob(origin: &Origin, server: &Server) -> BodyStream {
-    let digest = Sha256Digest([1; 32]);
-    let layer = LayerRef {
-        registry: server.host.clone(),
-        repository: "app".into(),
-        digest,
-        diff_id: digest,
-        size: LARGE.len() as u64,
-        compression: d7y_types::Compression::None,
-        format: d7y_types::Format::Tar,
-    };
-    RangedBlob::open(origin, &layer, 0, None).await.unwrap().into_stream()
+    RangedBlob::open(origin, &server.blob(LARGE.len()), 0, None).await.unwrap().into_stream()
 }
 
 fn open_file(origin: &Origin, server: &Server) -> BodyStream {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use d7y_types::{LayerRef, Sha256Digest};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -55,6 +56,20 @@ impl Server {
 
     pub fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.host)
+    }
+
+    /// A blob of this server as a registry.
+    pub fn blob(&self, bytes: usize) -> LayerRef {
+        let digest = Sha256Digest([1; 32]);
+        LayerRef {
+            registry: self.host.clone(),
+            repository: "app".into(),
+            digest,
+            diff_id: digest,
+            size: bytes as u64,
+            compression: d7y_types::Compression::None,
+            format: d7y_types::Format::Tar,
+        }
     }
 
     pub fn asked(&self) -> Vec<Asked> {
