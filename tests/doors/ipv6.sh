@@ -32,7 +32,7 @@ daemon() {
 member() {
     rm -rf "$1"
     daemon peer "$1" "peerId: $1" "store: {directory: $HOME/$1, limit: 1GiB, keepFreePercent: 0}" "local: {socket: $HOME/$1.sock}" \
-        "$ORIGINS" "fetch: {originFallbackAfter: 120s}" "mirror: {listen: '[::1]:4001'}" "${@:2}"
+        "$ORIGINS" "mirror: {listen: '[::1]:4001'}" "${@:2}"
 }
 SIGNING="indexTrust: {signingKeyFile: $HOME/keys/index.key}"
 # shows HOST PORT LINE: the host's metrics have that line, as seen from another host.

@@ -30,7 +30,7 @@ sed 's|registry.example|registry.test|' "$HERE/../../deploy/kubernetes/examples/
 kubectl rollout status deployment/model --timeout "${TIMEOUT}s" >/dev/null
 for pod in $(kubectl get pods -l app=model -o name); do has_model "$pod" org/gated; done
 has_volumes 2 2
-is "$(sent_of /stored/org/gated)" -lt 6600000
+is "$(sent_of /stored/org/gated)" -le 6300000
 
 step "The mount has limits, alone and together with the others"
 slice='system-d7y_volumes.slice'

@@ -177,7 +177,7 @@ served_once() {
     layer=$(skopeo inspect --raw "docker://registry.test/$1:1" | python3 -c 'import json, sys; print(json.load(sys.stdin)["layers"][0]["size"])')
     served=$(cluster served "$1")
     echo "        the registry sent $served bytes for a layer of $layer bytes"
-    is "$served" -ge "$layer" -a "$served" -lt "$((layer * 11 / 10))"
+    is "$served" -ge "$layer" -a "$served" -le "$((layer * 105 / 100))"
 }
 
 # is_clean NODE: the node answers, and has nothing of d7y outside an installed package.

@@ -1,4 +1,4 @@
-"""Hugging Face, ModelScope and S3 in front of the files in www/. A signed URL expires after it has sent 600,000 bytes.
+"""Hugging Face, ModelScope and S3 in front of the files in www/. A signed URL expires after it has sent 3,000,000 bytes.
 
 The response that reaches this limit breaks off, so a client needs a new URL for the rest. Each request adds a line to origin.log.
 """
@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-LIFETIME_BYTES = 600_000
+LIFETIME_BYTES = 3_000_000
 used: Counter[str] = Counter()
 signatures = itertools.count()
 

@@ -34,7 +34,7 @@ refused() { ! "${@:2}" >/dev/null 2>said && grep -q -- "$1" said || { cat said >
 small_socket_buffers() { echo 4096 131072 524288 | tee /proc/sys/net/ipv4/tcp_{r,w}mem >/dev/null; }
 random() { mkdir -p "$(dirname "$1")" && head -c "$2" /dev/urandom >"$1"; }
 
-# peer seed|one|two [LINE OF YAML]... The patience is long because bytes are counted, however busy the machine is.
+# peer seed|one|two [LINE OF YAML]...
 peer() {
     cat >"$1.yaml" <<END
 peerId: $1
@@ -49,7 +49,7 @@ transfer: {listen: 127.0.0.1:${PORT[$1]}00}
 observability: {listen: [127.0.0.1:${PORT[$1]}02]}
 $ORIGINS
 hub: {endpoint: ${HUB_ENDPOINT:-$HTTP/hub}, modelscopeEndpoint: $HTTP/ms, ${HUB:-}}
-fetch: {originFallbackAfter: ${PATIENCE:-120s}}
+$([[ ! -v PATIENCE ]] || echo "fetch: {originFallbackAfter: $PATIENCE}")
 $(printf '%s\n' "${@:2}")
 END
     start "$1"

@@ -32,8 +32,7 @@ is "$(received seed origin)" -lt $((bytes * 3 / 4))
 hurry seed
 tensors a & tensors b; wait $!
 is "$(received seed origin) $(received one origin) $(received two origin)" = "$bytes 0 0"
-# While the seed is slow, a mount may read up to 16 MiB from the origin itself.
-is "$(sent /signed/)" -lt $((bytes * 105 / 100 + (16 << 20)))
+is "$(sent /signed/)" -le $((bytes * 105 / 100))
 python -c 'import gguf, numpy; assert (gguf.GGUFReader("b/sub/model.gguf").tensors[0].data == numpy.random.default_rng(7).random(1 << 18, "float32")).all()'
 at one get hf://org/model/model.safetensors 2>&1 | grep "already cached"
 setpriv --reuid 1000 cmp a/model.safetensors - <www/signed/weights

@@ -7,7 +7,7 @@ repository org/large 8 $bytes
 start_hub
 # A peer without a seed, so that the origin sends all that it receives.
 SEEDS=' ' STORE=64MiB HUB_ENDPOINT=$HUB_URL peer one
-one_copy() { is "$(sent_of /stored/)" -le $((8 * bytes * 5 / 4)) && : >repos/requests; }
+one_copy() { is "$(sent_of /stored/)" -le $((8 * bytes * 105 / 100)) && : >repos/requests; }
 fresh() { crash one; rm -r one; start one; }
 
 at one get hf://org/large -o got 2>said; grep -q 'has room for' said

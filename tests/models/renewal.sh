@@ -2,7 +2,7 @@
 # Signed URLs expire twice during each download. Every command and endpoint continues with a new one, and the seed reads the file.
 . "$(dirname "$0")/lab.sh"
 # The usual port is the manager's here.
-HTTP=http://127.0.0.1:8100 bytes=1500001
+HTTP=http://127.0.0.1:8100 bytes=7500001
 python3 "$HERE/expiring.py" 2>expiring.err &
 await curl -s $HTTP/none
 printf '%s\n' "$CLUSTER" "directory: $HOME/manager" 'initialRootPassword: correct horse battery' 'rest: {listen: 127.0.0.1:8080}' >manager.yaml
@@ -23,7 +23,7 @@ export MODELSCOPE_API_TOKEN=ms_good
 check() {
     random "www/$1" $bytes
     "${@:2}" | cmp - "www/$1"
-    is "$(awk -v name="/$1\$" '$1 ~ name && $2 < 300 {n += $3} END {print n}' origin.log)" -lt $((bytes * 3 / 2))
+    is "$(awk -v name="/$1\$" '$1 ~ name && $2 < 300 {n += $3} END {print n}' origin.log)" -le $((bytes * 105 / 100))
 }
 get() { at "$1" get -o - "${@:2}"; }
 mounted() { at "$1" mount "$2" "m-${2##*/}" && cat "m-${2##*/}/${2##*/}"; }
@@ -48,7 +48,7 @@ is "$(received one origin)" = 0
 check s3-alone get alone s3://bucket/s3-alone
 check s3-mount-alone mounted alone s3://bucket/s3-mount-alone
 
-# A mount without a peer asks a redirecting URL again only when the target has expired: three times, and not for each of its 23 reads.
+# A mount without a peer asks a redirecting URL again only when the target has expired: three times, and not for each of its 115 reads.
 random www/moved $bytes
 at alone mount $HTTP/redirect/moved moved
 before=$(grep -c ^/redirect origin.log)

@@ -6,7 +6,7 @@ touch -d 2020-01-01 www/*/*
 (cd www && exec python3 "$HERE/throttled.py") &>origin.log &
 await curl -s $HTTP
 await curl -s 127.0.0.1:8001
-PATIENCE=10s peer seed
+peer seed
 
 # The other file runs out of retries while the first has the only connection.
 at seed get -r http://127.0.0.1:8001/serial/ -o serial &>get.log &

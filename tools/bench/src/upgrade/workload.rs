@@ -27,7 +27,7 @@ const FILE_BYTES: usize = 256 << 10;
 /// A lazy start fetches less than this share of its image.
 const MAX_SHARE_AT_START: f64 = 0.5;
 /// The registry may serve this many copies of a layer. Access checks add single bytes to the one copy.
-const MAX_COPIES: f64 = 1.1;
+const MAX_COPIES: f64 = 1.05;
 
 pub struct Workload<'a> {
     lab: &'a Lab,
