@@ -331,6 +331,11 @@ async fn read_section(
     drop(open);
     match (width, &error) {
         (Some(width), OriginError::Refused { status, .. }) if *status == 503 => width.note_full(),
+        (
+            Some(width),
+            OriginError::RateLimited { retry_after: None, .. }
+            | OriginError::FileRateLimited { retry_after: None, .. },
+        ) => width.note_full(),
         (Some(width), _) => width.back_off(),
         (None, _) => {}
     }
