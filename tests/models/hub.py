@@ -7,7 +7,8 @@ The hub is at port 8100. A file NAME.claims beside NAME holds the sha256 that th
 Repositories named gated* need a token from the file DIRECTORY/tokens.
 Its storage, the buckets ORG and STS are at port 8101. The role NAMESPACE trusts that namespace's service accounts.
 While DIRECTORY/fault exists, both ports answer with the status in it.
-The variable FIRST_BYTE_MS delays each response.
+Until the Unix time in DIRECTORY/anonymous-reset, a GET of /resolve/ without a token gets 429.
+The variable FIRST_BYTE_MS delays each response, and PAGE_ENTRIES sets the length of a listing's pages.
 Each request is logged to DIRECTORY/requests as: hub|storage|s3|sts METHOD PATH STATUS BYTES
 """
 
@@ -27,7 +28,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote
 
 TOP, HOST = Path(sys.argv[1]), sys.argv[2]
-PAGE_ENTRIES = 4
+PAGE_ENTRIES = int(os.environ.get("PAGE_ENTRIES", "4"))
 SO_MAX_PACING_RATE = 47
 ROLE_KEY, ROLE_SESSION = "ASIAROLE", "session-of-the-role"
 MODIFIED = "Mon, 01 Jun 2026 10:00:00 GMT"
@@ -42,6 +43,11 @@ def hashed(path, _changed):
 def sha256(path):
     claim = Path(f"{path}.claims")
     return claim.read_text().strip() if claim.exists() else hashed(path, path.stat().st_mtime_ns)
+
+
+def until_reset() -> float:
+    reset = TOP / "anonymous-reset"
+    return int(reset.read_text()) - time.time() if reset.exists() else 0
 
 
 def is_large(path):
@@ -99,6 +105,8 @@ class Origin(BaseHTTPRequestHandler):
             self.json({"id": name, "sha": commit, "gated": is_gated and "auto", "siblings": siblings})
         elif verb == "tree":
             self.page(top, rest)
+        elif verb == "resolve" and self.command == "GET" and not token and (seconds := until_reset()) > 0:
+            self.reply(429, headers={"RateLimit": f'"resolvers";r=0;t={int(seconds)}'})
         elif is_gated and token not in (TOP / "tokens").read_text().split():
             self.refuse(401, "GatedRepo")
         elif verb == "xet-read-token":

@@ -68,7 +68,8 @@ at one get s3://org/open -o prefix 2>>loads.log; diff -r prefix repos/org/open
 at one mount s3://org/open prefix-mount; diff -r prefix-mount repos/org/open
 refused 404 at one get s3://org/ope -o none
 
-# Many small files have a snapshot too.
+# Many small files have a snapshot too. Its pages are as long as the hub's.
+stop_hub; PAGE_ENTRIES=1000 start_hub
 mkdir repos/org/many; for n in {1..1100}; do echo "$n" >"repos/org/many/$n.json"; done
 at one mount "hf://$(pinned org/many)" many-one 2>>loads.log; cmp many-one/7.json repos/org/many/7.json
 hour=$((EPOCHSECONDS / 3600)); at one get "hf://$(pinned org/many)/7.json" -o seven 2>>loads.log; : >repos/requests

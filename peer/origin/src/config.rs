@@ -169,10 +169,14 @@ pub struct RetryConfig {
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub max_delay: Duration,
-    /// Maximum time to wait for a `Retry-After` header. Longer values are reduced to this. Default: 30s.
+    /// Maximum time to wait for a `Retry-After` header that `maxQuotaWait` does not cover. Longer values are reduced to this. Default: 30s.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub max_retry_after: Duration,
+    /// Maximum time to wait for the reset that a 429 announces. A read waits for twice this in all, which does not count towards `timeouts.noProgress`. Default: 6m.
+    #[serde(with = "human")]
+    #[schemars(with = "String", extend("format" = "duration"))]
+    pub max_quota_wait: Duration,
 }
 
 impl Default for RetryConfig {
@@ -182,7 +186,16 @@ impl Default for RetryConfig {
             initial_delay: Duration::from_millis(200),
             max_delay: Duration::from_secs(10),
             max_retry_after: Duration::from_secs(30),
+            // Hugging Face counts requests in windows of five minutes.
+            max_quota_wait: Duration::from_secs(360),
         }
+    }
+}
+
+impl RetryConfig {
+    /// The time that one read may wait for resets. Other clients can use up the next window before the read has its turn.
+    pub fn all_quota_waits(&self) -> Duration {
+        self.max_quota_wait.saturating_mul(2)
     }
 }
 

@@ -10,6 +10,10 @@ fn check(script: &str, tools: &[&str]) {
 
 /// One that begins with `tests/models/lab.sh`; skipped without these programs of `target/tools`.
 pub fn run_script(script: &str, tools: &[&str]) {
+    run_with(script, &[], tools);
+}
+
+fn run_with(script: &str, arguments: &[&str], tools: &[&str]) {
     let places = d7y_tests::built();
     if let Some(missing) = tools.iter().find(|tool| !places.tools.join(tool).exists()) {
         return d7y_skip::test(missing);
@@ -17,6 +21,7 @@ pub fn run_script(script: &str, tools: &[&str]) {
     let mut bash = Command::new("setpriv");
     bash.args(["--pdeathsig", "ALRM", "bash"]).arg(format!("{}/{script}.sh", env!("CARGO_MANIFEST_DIR")));
     let ended = bash
+        .args(arguments)
         .env("BIN", &places.binaries)
         .env("TOOLS", &places.tools)
         .stdin(Stdio::null())
@@ -103,6 +108,16 @@ fn users_without_root_share_the_swarm_and_no_private_content() {
 #[test]
 fn a_pinned_model_loads_without_its_hub() {
     check("offline", &[PYTHON]);
+}
+
+#[test]
+fn a_used_up_quota_is_waited_out_or_avoided_with_a_token() {
+    run_with("models/quota", &[d7y_skip::size("40", "280")], &[]);
+}
+
+#[test]
+fn a_second_node_costs_the_hub_only_the_listing_of_many_files() {
+    check("many-files", &[]);
 }
 
 #[test]

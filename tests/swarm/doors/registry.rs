@@ -14,6 +14,7 @@ async fn mirror(registry: &Scripted) -> Door {
     let impatient = RetryConfig {
         attempts: NonZeroU32::MIN,
         max_retry_after: Duration::from_millis(1),
+        max_quota_wait: Duration::ZERO,
         ..RetryConfig::default()
     };
     Door::open_with(sections, |config| config.origin.retry = impatient).await

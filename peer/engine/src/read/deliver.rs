@@ -199,6 +199,14 @@ impl Download {
                 self.ask_swarm();
                 continue;
             }
+            // The endpoint then passes the client's request on. The hub accepts its token, or tells it how long to wait.
+            if let Stir::Origin(Some(Err(error))) = &event
+                && error.quota_reset().is_some()
+                && self.file.commit_at_hub().is_some()
+                && !self.has_begun
+            {
+                return Err(io::Error::other(error.clone()));
+            }
             if let Stir::Origin(Some(Ok((_, bytes)))) = &event {
                 let rates = &self.all.files.rates;
                 rates.back_to_source.pay(bytes.len()).await;

@@ -241,6 +241,11 @@ impl OriginError {
         self
     }
 
+    /// The time until the reset of a quota, if a 429 has announced it.
+    pub fn quota_reset(&self) -> Option<Duration> {
+        self.retry_after().filter(|_| !matches!(self, Self::Refused { .. }))
+    }
+
     /// The time for which the host asked us to stay away.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {

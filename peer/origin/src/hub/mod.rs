@@ -77,6 +77,11 @@ impl Hub {
         Self { pause: Some(Arc::new(Pause::new(report))), ..self }
     }
 
+    /// The latest reset of a quota for which requests have waited. It may have passed.
+    pub fn quota_reset(&self) -> Option<std::time::Instant> {
+        self.pause.as_ref()?.quota_reset().map(Into::into)
+    }
+
     /// # Errors
     /// As [`Self::new`].
     pub fn parse(endpoint: &str) -> Result<Url, OriginError> {

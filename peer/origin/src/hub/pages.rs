@@ -12,7 +12,7 @@ use url::Url;
 use super::Hub;
 use super::name::RepositoryName;
 use crate::error::{Detail, OriginError, Speaker, Wait};
-use crate::net::{host_and_port, next_data, parsed_json_bytes};
+use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 
 /// A page has 1,000 entries of some hundred bytes.
 const MAX_DOCUMENT_BYTES: usize = 2 << 20;
@@ -154,7 +154,7 @@ impl Hub {
     pub fn check_outage<B>(&self, answer: &Response<B>) -> Result<(), OriginError> {
         let (host, status) = (host_and_port(self.root()), answer.status());
         match status.as_u16() {
-            429 => Err(OriginError::FileRateLimited { host, retry_after: None }),
+            429 => Err(OriginError::FileRateLimited { host, retry_after: retry_after(answer.headers()) }),
             408 | 500 | 502.. => {
                 let (speaker, detail) = (Speaker::Registry, Detail::default());
                 Err(OriginError::Refused { host, speaker, status, retry_after: None, detail })

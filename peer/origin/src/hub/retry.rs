@@ -21,17 +21,23 @@ const MAX_WAIT: Duration = Duration::from_secs(15 * 60);
 #[derive(Debug)]
 pub(super) struct Pause {
     until: Mutex<Instant>,
+    /// The end of the last pause that a 429 has caused.
+    quota_reset: Mutex<Option<Instant>>,
     report: fn(StatusCode, Duration),
 }
 
 impl Pause {
     pub fn new(report: fn(StatusCode, Duration)) -> Self {
-        Self { until: Mutex::new(Instant::now()), report }
+        Self { until: Mutex::new(Instant::now()), quota_reset: Mutex::default(), report }
     }
 
     pub async fn wait(&self) {
         let until = *self.until.lock();
         tokio::time::sleep_until(until).await;
+    }
+
+    pub fn quota_reset(&self) -> Option<Instant> {
+        *self.quota_reset.lock()
     }
 
     /// Begins or extends the pause. Returns false if the response is final.
@@ -42,6 +48,9 @@ impl Pause {
             (self.report)(status, delay);
         }
         *until = (*until).max(now + delay);
+        if status == StatusCode::TOO_MANY_REQUESTS {
+            *self.quota_reset.lock() = Some(*until);
+        }
         true
     }
 }

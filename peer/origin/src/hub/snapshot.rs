@@ -10,7 +10,7 @@ use bytes::Bytes;
 use d7y_types::{Content, FileRef, FileVersion, Sha256Digest, is_commit};
 use futures_util::{StreamExt, stream};
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ const CURRENT: &str = "current";
 const KEPT: &str = "kept";
 /// Each file costs the hub one request without a token, of which it allows 3,000 in five minutes.
 const MAX_ENTRIES: usize = 2500;
-/// More files in Git LFS are cheaper through its batch API. Other files cost four requests each without a snapshot.
+/// More files in Git LFS are cheaper through its batch API.
 const MAX_LFS_FILES: usize = 1000;
 /// The peer's socket carries this much in one answer.
 const MAX_BYTES: usize = 4 << 20;
@@ -50,6 +50,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const KEPT_AFTER: Duration = Duration::from_secs(1);
 /// For all reads that may wait for the hub. `huggingface_hub` gives up on a request after 10 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+/// For the test of the anonymous quota, which may follow such a lookup while the hub is down.
+const QUOTA_TEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct Snapshot {
@@ -217,6 +219,47 @@ impl Hub {
         Ok(built.map(|(name, document)| self.snapshot_of(name, document, Permission::Public)))
     }
 
+    /// Makes a public repository be read as a gated one is, if the quota for anonymous requests is used up and the caller's is not.
+    /// That costs a caller with a token one request.
+    pub async fn fall_back_to_token(&self, snapshot: Snapshot, token: Option<&HeaderValue>) -> Snapshot {
+        let hub = Self { pause: None, ..self.clone() };
+        let is_better = async {
+            let token = token.filter(|_| snapshot.permission == Permission::Public)?;
+            let largest = snapshot.files().max_by_key(|file| file.bytes)?;
+            let url = snapshot.name.file_url(self.root(), snapshot.commit(), largest.path);
+            let status = hub.peek(url.as_str(), HeaderMap::new()).await.ok()?.status();
+            (status == StatusCode::TOO_MANY_REQUESTS).then_some(())?;
+            matches!(hub.resolve(url, Some(token)).await.ok()?, Resolved::File(_)).then_some(())
+        };
+        match tokio::time::timeout(QUOTA_TEST_TIMEOUT, Box::pin(is_better)).await {
+            Ok(Some(())) => Snapshot { permission: Permission::Confirmed, ..snapshot },
+            _ => snapshot,
+        }
+    }
+
+    /// The caller's right to a commit that has no snapshot. It is tried on the file at `url`, which is not in Git LFS.
+    pub async fn permission(
+        &self,
+        name: &RepositoryName,
+        url: &Url,
+        token: Option<&HeaderValue>,
+    ) -> Option<Permission> {
+        let is_file = |resolved| matches!(resolved, Ok(Resolved::File(found)) if found.file.digest.is_none());
+        // A caller with a token need not wait for the quota of anonymous requests.
+        let hub = Self { pause: self.pause.clone().filter(|_| token.is_none()), ..self.clone() };
+        let about = name.api_url(self.root(), &["revision", &name.revision], Some("expand=gated"));
+        let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
+        let may_be_public = match hub.in_time(Box::pin(hub.document(about, None, &mut memory))).await {
+            Ok(Some((description, _))) => !is_gated(&description),
+            Ok(None) => true,
+            Err(error) => !error.is_outage(),
+        };
+        if may_be_public && is_file(hub.resolve(url.clone(), None).await) {
+            return Some(Permission::Public);
+        }
+        is_file(self.resolve(url.clone(), Some(token?)).await).then_some(Permission::Confirmed)
+    }
+
     fn snapshot_of(
         &self,
         name: RepositoryName,
@@ -234,10 +277,12 @@ impl Hub {
         let url = name.api_url(self.root(), &["revision", &name.revision], None);
         let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
         let Some((description, _)) = self.document(url, token, &mut memory).await? else { return Ok(None) };
-        let is_gated = !matches!(description["gated"], Value::Null | Value::Bool(false));
         let is_meant =
             |commit: &&str| is_commit(commit) && (*commit == name.revision || !is_commit(&name.revision));
-        let commit = description["sha"].as_str().filter(is_meant).filter(|_| token.is_some() || !is_gated);
+        let commit = description["sha"]
+            .as_str()
+            .filter(is_meant)
+            .filter(|_| token.is_some() || !is_gated(&description));
         let Some(name) = commit.map(|commit| name.at(commit)) else { return Ok(None) };
         let Some(entries) = self.pages(&name, token, MAX_ENTRIES, &mut memory).await? else {
             return Ok(None);
@@ -292,6 +337,10 @@ impl Origin {
         let rest = bytes.slice((from as usize).min(bytes.len())..);
         Ok(stream::iter([Ok(rest)]).boxed())
     }
+}
+
+fn is_gated(description: &Value) -> bool {
+    !matches!(description["gated"], Value::Null | Value::Bool(false))
 }
 
 fn document_file(endpoint: &Url, name: &RepositoryName, version: String) -> FileRef {

@@ -11,6 +11,7 @@ mod patience;
 mod payload;
 mod proxy;
 pub mod redirect;
+mod resets;
 mod stats;
 mod stranded;
 mod tls;

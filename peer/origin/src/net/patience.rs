@@ -40,10 +40,14 @@ pub(crate) struct Patience {
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,
+    /// For the announced resets of quotas. It is no part of `waited`.
+    quota_waited: Duration,
     arrived_bytes: u64,
     advanced_bytes: u64,
     attempts: u32,
     retry_at: Option<Instant>,
+    /// `retry_at` is the reset of a quota.
+    awaits_reset: bool,
     /// A request of the current attempt has left, for example to a registry that then redirected to an unreachable host.
     pub has_sent: bool,
     pub contact: Option<Contact>,
@@ -66,10 +70,12 @@ impl Patience {
             retry,
             no_progress,
             waited: Duration::ZERO,
+            quota_waited: Duration::ZERO,
             arrived_bytes: 0,
             advanced_bytes: 0,
             attempts: 0,
             retry_at: None,
+            awaits_reset: false,
             has_sent: false,
             contact: None,
             reconnects_until: Duration::ZERO,
@@ -115,7 +121,7 @@ impl Patience {
         self.arrived_bytes = self.arrived_bytes.saturating_add(bytes);
         if self.arrived_bytes >= PROGRESS_BYTES {
             self.arrived_bytes = 0;
-            (self.waited, self.reconnects_until) = (Duration::ZERO, Duration::ZERO);
+            (self.waited, self.quota_waited, self.reconnects_until) = Default::default();
         }
     }
 
@@ -146,14 +152,18 @@ impl Patience {
     pub fn back_off(&mut self, error: OriginError) -> Result<(), OriginError> {
         let Some(delay) = self.next_delay(&error, rand::random()) else { return Err(error) };
         tracing::debug!(%error, ?delay, "an origin request failed; retrying");
-        self.retry_at = Some(Instant::now() + delay);
+        (self.retry_at, self.awaits_reset) =
+            (Some(Instant::now() + delay), self.reset_after(&error).is_some());
         Ok(())
     }
 
     /// Waits until the scheduled attempt is due.
     pub async fn due(&mut self) -> &mut Self {
         if let Some(time) = self.retry_at {
-            self.rest_until(time).await;
+            match self.awaits_reset {
+                true => self.wait_for_reset(time).await,
+                false => self.rest_until(time).await,
+            }
             self.retry_at = None;
         }
         self
@@ -204,9 +214,12 @@ impl Patience {
             // The last connection was worth it.
             None => Duration::ZERO,
         };
-        let backoff = backoff.min(self.retry.max_delay);
+        let backoff = backoff.min(self.retry.max_delay).mul_f64(0.5 + jitter / 2.0);
+        if let Some(reset) = self.reset_after(error) {
+            return Some(backoff.max(reset));
+        }
         let asked = error.retry_after().unwrap_or_default().min(self.retry.max_retry_after);
-        let delay = backoff.mul_f64(0.5 + jitter / 2.0).max(asked);
+        let delay = backoff.max(asked);
         (asked <= self.most_queueing && self.waited + delay < self.no_progress).then_some(delay)
     }
 
@@ -232,6 +245,21 @@ impl Patience {
     pub fn bears(&self, until: Instant) -> bool {
         let wait = until.saturating_duration_since(Instant::now());
         wait <= self.most_queueing && self.waited + wait < self.no_progress
+    }
+
+    /// True when this read waits in full for a quota whose reset is this far away.
+    pub fn bears_reset(&self, wait: Duration) -> bool {
+        (1..=self.retry.max_quota_wait.min(self.most_queueing).as_nanos()).contains(&wait.as_nanos())
+            && self.quota_waited + wait <= self.retry.all_quota_waits()
+    }
+
+    pub async fn wait_for_reset(&mut self, time: Instant) {
+        let _watch = Stopwatch::start(&mut self.quota_waited);
+        tokio::time::sleep_until(time).await;
+    }
+
+    fn reset_after(&self, error: &OriginError) -> Option<Duration> {
+        error.quota_reset().filter(|wait| self.bears_reset(*wait))
     }
 
     /// Waits for the time of the next attempt.

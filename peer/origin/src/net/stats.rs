@@ -99,6 +99,11 @@ impl Hosts {
         host.clone()
     }
 
+    /// True when the host has more requests for bodies than one response and one range beside it.
+    pub fn has_ranges(&self, host: &Host) -> bool {
+        self.bulk_per_host - host.bulk.available_permits() > 2
+    }
+
     pub fn has_answered(&self, name: &str) -> bool {
         let host = self.by_name.lock().get(name).cloned();
         host.is_some_and(|host| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_types::Expense;
-use http::header::{ACCEPT_ENCODING, HOST, PROXY_AUTHORIZATION, USER_AGENT};
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION, HOST, PROXY_AUTHORIZATION, RANGE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -26,6 +26,7 @@ use crate::net::headers::{forbids_ranges, retry_after};
 use crate::net::patience::{Patience, Stopwatch};
 use crate::net::payload::{Payload, StreamedBody};
 use crate::net::proxy::{Proxies, ProxyConnector};
+use crate::net::resets::Resets;
 use crate::net::stats::{Host, Hosts};
 
 /// Load balancers drop idle connections after a minute or more.
@@ -69,6 +70,7 @@ pub(crate) fn pool() -> Builder {
 #[derive(Debug)]
 pub(crate) struct Transport {
     pub hosts: Hosts,
+    pub resets: Resets,
     pub budgets: Arc<BudgetTurns>,
     pub timeouts: Timeouts,
     pub proxies: Arc<Proxies>,
@@ -127,18 +129,7 @@ impl Transport {
         patience.has_sent |= !is_unsent;
         let response = response?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();
-        let is_own_limit = ask.lane == Lane::Manifests && head.status == StatusCode::TOO_MANY_REQUESTS;
-        if let Some(pause) =
-            pause(head.status, &head.headers).filter(|_| ask.if_paused != Paused::WaitAsProbe)
-            && !is_own_limit
-        {
-            if head.status == StatusCode::TOO_MANY_REQUESTS {
-                host.width.note_quota();
-            }
-            host.pause_until(
-                Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()),
-            );
-        }
+        self.note_limit(&host, &ask, &head, patience);
         let idle = self.timeouts.idle;
         let (waited, window) = Default::default();
         let body = Body {
@@ -152,6 +143,34 @@ impl Transport {
             _slot: slot,
         };
         Ok(Reply { host: name, url: ask.url.clone(), status: head.status, headers: head.headers, body })
+    }
+
+    /// Holds later requests back if the response asks for that.
+    fn note_limit(&self, host: &Host, ask: &Ask<'_>, head: &http::response::Parts, patience: &Patience) {
+        let asked = retry_after(&head.headers);
+        let pause = match (head.status, asked) {
+            _ if ask.if_paused == Paused::WaitAsProbe => return,
+            // A limit on connections. If it is one on requests, the other ranges end and a later one is refused alone.
+            (StatusCode::TOO_MANY_REQUESTS, None)
+                if ask.headers.contains_key(RANGE) && self.hosts.has_ranges(host) =>
+            {
+                return;
+            }
+            (StatusCode::TOO_MANY_REQUESTS, _) if ask.lane != Lane::Manifests => {
+                host.width.note_quota();
+                if let Some(wait) = asked.filter(|wait| patience.bears_reset(*wait)) {
+                    self.resets.note(&host_and_port(ask.url), &ask.headers, Instant::now() + wait);
+                    // The quota for anonymous requests says nothing about logins. One login has a token for each repository.
+                    if !ask.headers.contains_key(AUTHORIZATION) {
+                        return;
+                    }
+                }
+                asked.unwrap_or(UNSAID_PAUSE)
+            }
+            (StatusCode::SERVICE_UNAVAILABLE, Some(asked)) => asked,
+            _ => return,
+        };
+        host.pause_until(Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()));
     }
 
     /// Waits for the head of the response for as long as is usual for the host, or, after silence in the same read, longer.
@@ -218,8 +237,16 @@ impl Transport {
                 .expect("the slots of a host are never closed");
             let expense = if ask.lane == Lane::Bulk { patience.bulk_expense } else { Expense::Request };
             let turn = self.budgets.turn_within(&host_and_port(ask.url), expense, queue).await?;
-            let Some(until) = host.paused() else { return Ok((slot, turn)) };
+            let reset = self.resets.ahead_of(&host_and_port(ask.url), &ask.headers);
+            let reset = reset.filter(|_| ask.lane != Lane::Manifests);
+            let Some(until) = host.paused().max(reset) else { return Ok((slot, turn)) };
             drop((slot, turn));
+            if let Some(reset) = reset.filter(|_| ask.if_paused == Paused::Wait)
+                && patience.bears_reset(reset - Instant::now())
+            {
+                patience.wait_for_reset(reset).await;
+                continue;
+            }
             if ask.if_paused == Paused::Leave || !patience.bears(until) {
                 let retry_after = Some(until.saturating_duration_since(Instant::now()));
                 let detail = Detail::default();
@@ -227,15 +254,6 @@ impl Transport {
             }
             patience.rest_until(until).await;
         }
-    }
-}
-
-/// For how long an answer asks everybody to stay away.
-fn pause(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
-    match status {
-        StatusCode::TOO_MANY_REQUESTS => Some(retry_after(headers).unwrap_or(UNSAID_PAUSE)),
-        StatusCode::SERVICE_UNAVAILABLE => retry_after(headers),
-        _ => None,
     }
 }
 

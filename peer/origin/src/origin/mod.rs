@@ -99,6 +99,7 @@ impl Origin {
         let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
         let transport = Arc::new(Transport {
             hosts: Hosts::new(slots),
+            resets: Default::default(),
             budgets,
             timeouts: config.timeouts,
             proxies,
@@ -151,6 +152,17 @@ impl Origin {
     #[must_use]
     pub fn for_retrying_caller(&self) -> Self {
         Self { caller_retries: true, ..self.clone() }
+    }
+
+    /// The same origin for a caller that has an alternative to waiting minutes for the reset of a quota.
+    #[must_use]
+    pub fn without_quota_waits(&self) -> Self {
+        Self { retry: RetryConfig { max_quota_wait: Duration::ZERO, ..self.retry.clone() }, ..self.clone() }
+    }
+
+    /// The latest reset of a quota for which reads have waited. It may have passed.
+    pub fn quota_reset(&self) -> Option<std::time::Instant> {
+        self.fetcher.transport.resets.latest().map(Into::into)
     }
 
     /// The same, with the outcome of each request noted in `contact`.

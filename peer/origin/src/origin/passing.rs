@@ -38,7 +38,7 @@ impl Origin {
     #[must_use]
     pub fn hurried(self) -> Self {
         let attempts = self.retry.attempts.min(HURRIED_ATTEMPTS);
-        Self { retry: RetryConfig { attempts, ..self.retry.clone() }, ..self }
+        Self { retry: RetryConfig { attempts, ..self.retry.clone() }, ..self }.without_quota_waits()
     }
 
     /// Asks the registry as a client has asked.

@@ -42,8 +42,8 @@ impl Origin {
         if endpoints.iter().any(|endpoint| endpoint.without_identity.is_some()) {
             return Ok(false);
         }
-        let retry =
-            RetryConfig { attempts: NonZeroU32::MIN, max_retry_after: Duration::ZERO, ..self.retry.clone() };
+        let (attempts, [max_retry_after, max_quota_wait]) = (NonZeroU32::MIN, [Duration::ZERO; 2]);
+        let retry = RetryConfig { attempts, max_retry_after, max_quota_wait, ..self.retry.clone() };
         match (Self { retry, ..self.for_visitor(&blob.registry, None) }).gives_first_byte(blob).await {
             // Also a token that is refused: so registries answer a stranger.
             Err(OriginError::Unauthorized { .. }) => Ok(false),

@@ -15,6 +15,7 @@ mod logins;
 mod proxies;
 mod public;
 mod published;
+mod quotas;
 mod ranged;
 mod real;
 mod redirects;
@@ -41,6 +42,7 @@ fn config() -> OriginConfig {
             initial_delay: ms(2),
             max_delay: ms(5),
             max_retry_after: ms(30),
+            max_quota_wait: Duration::ZERO,
         },
         ..OriginConfig::default()
     }

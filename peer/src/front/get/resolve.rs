@@ -100,7 +100,9 @@ impl Resolved {
     }
 
     async fn find_version(&mut self, services: &Services, fresh: bool) -> Result<(), OpenFailure> {
-        let error = match services.origin.identify_download(&self.file.url, &self.access).await {
+        // The last known version is at hand, or the client waits at the origin itself.
+        let origin = services.origin.without_quota_waits();
+        let error = match origin.identify_download(&self.file.url, &self.access).await {
             Ok(identity) => {
                 self.adopt(identity);
                 if fresh {

@@ -53,7 +53,8 @@ impl Snapshots {
         };
         let lifetime = token.map(|_| self.proof_lifetime);
         let find = || async {
-            self.hub.find_snapshot(&name, lifetime, |it| self.read(it, token)).await.map(Arc::new)
+            let snapshot = self.hub.find_snapshot(&name, lifetime, |it| self.read(it, token)).await?;
+            Some(Arc::new(self.hub.fall_back_to_token(snapshot, token).await))
         };
         Box::pin(lookup.get_or_init(find)).await.clone()
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
@@ -78,6 +78,7 @@ pub struct Files {
     origin: Origin,
     peer: LocalClient,
     patience: Duration,
+    all_quota_waits: Duration,
     /// The connection on which the peer has not answered, and when.
     mute: Mutex<Option<(LinkState, Instant)>>,
     opens: Opens,
@@ -202,6 +203,7 @@ impl Files {
             peer: LocalClient::new(&config.local.socket),
             patience: d7y_peer_core::Policy { patience: config.fetch.origin_fallback_after.get() }
                 .patience_of_programs(),
+            all_quota_waits: config.origin.retry.all_quota_waits(),
             mute: Mutex::new((!config.local.socket.exists()).then(|| (LinkState::Down, Instant::now()))),
             own_copies: Semaphore::new(OWN_COPIES_AT_ONCE),
             own_room: Semaphore::new(OWN_COPIES_BYTES),
@@ -317,9 +319,7 @@ impl Files {
 
     async fn fetch(self: &Arc<Self>, number: usize, range: ByteRange) -> Result<Got> {
         let file = &self.all[number];
-        let admitted = timeout(LOCATE_TIMEOUT, self.locate_patiently(file))
-            .await
-            .context("the file's origin does not answer")??;
+        let admitted = self.locate_patiently(file).await?;
 
         if !((self.policy.verifies_first || file.is_small()) && admitted.located.download().digest.is_some())
         {
@@ -391,7 +391,11 @@ impl Files {
                 Ok(Err(error)) => error.into(),
                 Err(_) => anyhow!("no answer within {ANSWER_TIMEOUT:?}"),
             };
-            ensure!(file.detours.lock().goes_on(miss, began.elapsed()), "{why}; its origin: {error:#}");
+            let waited = self.waited_since(began);
+            ensure!(
+                waited.is_zero() || file.detours.lock().goes_on(miss, waited),
+                "{why}; its origin: {error:#}"
+            );
             sleep(RETRY_EVERY).await;
         }
     }

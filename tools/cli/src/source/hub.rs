@@ -166,8 +166,12 @@ impl Repository {
     }
 
     /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.
-    pub async fn locate(&self, url: &str) -> Result<Download> {
+    pub async fn locate(&self, found: &Found) -> Result<Download> {
+        let url = found.name.as_str();
         if let Some(download) = self.locate_in_snapshot(url).await {
+            return Ok(download);
+        }
+        if let Some(download) = self.locate_as_listed(found).await {
             return Ok(download);
         }
         if let Some((url, digest)) = self.signed_in_batch(url).await {

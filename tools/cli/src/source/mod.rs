@@ -187,12 +187,12 @@ impl Source {
     }
 
     /// To be asked right before the file is read: signatures end.
-    pub async fn locate(&self, Found { name, digest, version, .. }: &Found) -> Result<Download> {
+    pub async fn locate(&self, found @ Found { name, digest, version, .. }: &Found) -> Result<Download> {
         let download = match self {
             Self::Web(Download { headers, .. })
             | Self::Tree(Download { headers, .. })
             | Self::List(_, headers) => Download::new(name.clone(), headers.clone()),
-            Self::Hub(repository) => repository.locate(name).await?,
+            Self::Hub(repository) => repository.locate(found).await?,
             Self::Bucket(bucket) => bucket.locate(name).await?,
             Self::ModelScope(model) => model.locate(name).await?,
             Self::Artifact(_) => {

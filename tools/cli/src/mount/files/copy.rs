@@ -35,7 +35,7 @@ impl Files {
                 Copy::Whole(whole) => return Ok(whole),
                 Copy::Failed(why)
                     if may_pass(&why)
-                        && failing_since.get_or_insert_with(Instant::now).elapsed()
+                        && self.waited_since(*failing_since.get_or_insert_with(Instant::now))
                             < MOUNTED_READ_DEADLINE =>
                 {
                     state.changed().await?

@@ -1,14 +1,14 @@
 //! Finds the URL of a mounted file, and renews it before its signature expires.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 use d7y_origin::OriginError;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_TIMEOUT, Admitted, Files, Mounted, RETRY_EVERY};
-use crate::source::pinned;
+use super::{ANSWER_TIMEOUT, Admitted, Files, LOCATE_TIMEOUT, Mounted, RETRY_EVERY};
+use crate::source::{Source, pinned};
 
 /// Signed URLs last for a quarter of an hour at least.
 const LOCATE_EVERY: Duration = Duration::from_secs(300);
@@ -45,11 +45,24 @@ impl Files {
                     Some(OriginError::Connect { .. } | OriginError::Timeout { .. })
                 )
         };
+        let began = Instant::now();
         loop {
-            match self.locate(file).await {
-                Err(error) if is_away(&error) => sleep(RETRY_EVERY).await,
+            // It may wait behind other reads of the file.
+            let located = timeout(ANSWER_TIMEOUT, self.locate(file)).await;
+            match located.context("the file's origin does not answer").flatten() {
+                Err(error) if is_away(&error) && self.waited_since(began) < LOCATE_TIMEOUT => {
+                    sleep(RETRY_EVERY).await;
+                }
                 located => return located,
             }
         }
+    }
+
+    /// The time that counts towards the deadline of a read. It begins again with the reset of a quota that the origin has announced.
+    pub(super) fn waited_since(&self, began: Instant) -> Duration {
+        let at_hub =
+            if let Source::Hub(repository) = &*self.source { repository.hub().quota_reset() } else { None };
+        let reset = self.origin.quota_reset().max(at_hub).unwrap_or(began);
+        began.elapsed().saturating_sub((reset - began).min(self.all_quota_waits))
     }
 }

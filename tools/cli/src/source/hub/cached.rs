@@ -8,16 +8,19 @@ use d7y_peer::Config;
 use d7y_peer_client::LocalClient;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{FileProgress, GetFile};
-use d7y_types::{FileRef, is_commit};
+use d7y_types::{FileRef, FileVersion, is_commit};
 use tokio::sync::OnceCell;
 
 use super::Repository;
 use crate::node_peer;
 use crate::source::args::Purpose;
 use crate::source::download::Download;
+use crate::source::found::Found;
 
 /// Longer than any wait of `Hub::find_snapshot`.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The hub keeps larger files in Git LFS. If a listing omits the digest of one, the hub is asked for it.
+const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
 
 pub struct Snapshots {
     purpose: Purpose,
@@ -25,26 +28,52 @@ pub struct Snapshots {
     proof_lifetime: Duration,
     /// A command reads one commit.
     found: OnceCell<Option<Snapshot>>,
+    /// The caller's right to that commit, if it has no snapshot.
+    listed: OnceCell<Option<Permission>>,
 }
 
 impl Snapshots {
     pub fn new(purpose: Purpose, config: &Config) -> Self {
         let (socket, proof_lifetime) = (config.local.socket.clone(), config.access.proof_lifetime.get());
-        Self { purpose, socket, proof_lifetime, found: OnceCell::new() }
+        Self { purpose, socket, proof_lifetime, found: OnceCell::new(), listed: OnceCell::new() }
     }
 }
 
 impl Repository {
     /// `None` for a branch, and where the hub has to be asked for each file.
     pub(super) async fn snapshot(&self, revision: &str) -> Option<&Snapshot> {
+        let name = self.pinned_at(revision)?;
+        let found = self.snapshots.found.get_or_init(|| Box::pin(self.find_snapshot(&name))).await;
+        found.as_ref().filter(|snapshot| snapshot.commit() == revision)
+    }
+
+    /// The repository at a commit whose files are named by their listing.
+    fn pinned_at(&self, revision: &str) -> Option<RepositoryName> {
         let is_wanted = match self.snapshots.purpose {
             Purpose::Download | Purpose::Preheat => is_commit(&self.name.revision),
             Purpose::Volume => true,
             Purpose::PreheatAtOlderManager => false,
         };
-        let name = Some(self.name.at(revision)).filter(|_| is_wanted && is_commit(revision))?;
-        let found = self.snapshots.found.get_or_init(|| Box::pin(self.find_snapshot(&name))).await;
-        found.as_ref().filter(|snapshot| snapshot.commit() == revision)
+        (is_wanted && is_commit(revision)).then(|| self.name.at(revision))
+    }
+
+    /// A small file of a commit without a snapshot, under the name that a snapshot would give it. The hub is asked once for all of them.
+    pub(super) async fn locate_as_listed(&self, found: &Found) -> Option<Download> {
+        let is_small = |bytes: &u64| (1..=MAX_GIT_FILE_BYTES).contains(bytes) && found.digest.is_none();
+        let version =
+            FileVersion { bytes: Some(found.version.bytes.filter(is_small)?), ..Default::default() };
+        let path = found.name.strip_prefix(self.hub.endpoint())?;
+        // A gated repository shows these to everybody, so they say nothing about the other files.
+        let is_shown =
+            |file: &RepositoryName| ["README", "LICENSE"].iter().any(|it| file.path.starts_with(it));
+        let file = RepositoryName::in_path(path, "resolve").filter(|file| !is_shown(file))?;
+        let name = self.pinned_at(&file.revision)?;
+        let ask = || async {
+            Box::pin(self.hub.permission(&name, &found.name.parse().ok()?, self.authorization.as_ref())).await
+        };
+        let permission = (*self.snapshots.listed.get_or_init(ask).await)?;
+        let headers = self.token_header().filter(|_| permission != Permission::Public).into_iter().collect();
+        Some(Download { version: Some(version), ..Download::new(found.name.clone(), headers) })
     }
 
     /// The file of a URL at the hub, if it can be read without another request to the hub.
@@ -82,7 +111,7 @@ impl Repository {
                 "d7y: the hub does not answer; using the cached files, because it has recently accepted this token"
             );
         }
-        Some(snapshot)
+        Some(self.hub.fall_back_to_token(snapshot, self.authorization.as_ref()).await)
     }
 
     /// Waits for a whole file. The answer has its bytes from `send_from` on.
