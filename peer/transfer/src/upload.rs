@@ -67,6 +67,8 @@ pub(crate) async fn write_lanes(
         if has_failed {
             return Err(std::io::Error::other("a joined connection has failed").into());
         }
+        // The offer of a connection that has left would put its batch on this one, and all others would wait for that.
+        slot.take_if(|slot| slot.is_closed());
         // Joined connections cannot make pieces arrive sooner. Their slow start would delay the pieces, and a full link never catches up.
         let count = if lanes.keeps_up() { 0 } else { count };
         let lowest = if count == 0 || slot.is_some() { Lane::Background } else { Lane::Demand };
