@@ -28,7 +28,7 @@ pub(super) fn answer(
         || complete.iter().flat_map(|job| job.plan.tasks()).find_map(|it| blocklist.admit(it).err());
     let mut problem = problem.or_else(|| blocked().map(|failure| failure.message));
     if problem.is_none() && lacking_jobs.is_empty() && !skips_keep {
-        problem = job::keep(&holdings.store, &complete).err().map(|error| error.to_string());
+        problem = job::keep(holdings, &complete).err().map(|error| error.to_string());
     }
     Answer { lacking_jobs, problem: problem.unwrap_or_default(), ..Answer::default() }
 }

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use d7y_store::{Layer, Place, Store, StoreError};
 use d7y_types::{Content, Role};
+use parking_lot::Mutex;
 
 #[derive(Clone)]
 pub(super) struct Holdings {
     pub store: Arc<Store>,
     pub role: Role,
+    /// Held while keep times are written, so that a repeated check finds the result of the earlier one.
+    pub keeping: Arc<Mutex<()>>,
 }
 
 impl Holdings {

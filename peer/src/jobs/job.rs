@@ -2,20 +2,25 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use d7y_peer_core::is_preheat_over;
 use d7y_peer_core::policy::CLOCKS_DIFFER;
 use d7y_peer_engine::clock;
 use d7y_peer_engine::cluster::Cluster;
 use d7y_proto::scheduler::{EndPreheat, LayerProgress, Preheat, PreheatState};
-use d7y_store::{PinError, Store};
+use d7y_store::PinError;
 use d7y_types::Moment;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::holdings::Holdings;
 use super::plan::JobPlan;
+
+/// A check does not begin a keep time again that began this recently. A busy disk may need longer for the write than a scheduler waits
+/// for the answer, so the repeated check must not write.
+const KEEP_IS_FRESH: Duration = Duration::from_secs(30);
 
 pub(super) struct Job {
     pub order: Preheat,
@@ -35,14 +40,15 @@ pub(super) struct Job {
     gone: CancellationToken,
     /// All parts have been done once.
     has_finished: AtomicBool,
-    is_kept: AtomicBool,
+    /// The time at which the disk took the job's keep time.
+    kept_at: Mutex<Option<Moment>>,
 }
 
 impl Job {
     pub fn new(order: Preheat, plan: JobPlan, cluster: Arc<Cluster>) -> Self {
         let reported = (0..).zip(&plan.parts).map(|(part, _)| progress(part, PreheatState::Fetching));
         let reported = Mutex::new(reported.collect());
-        let (repeated, end, cancelled, gone, has_finished, is_kept) = Default::default();
+        let (repeated, end, cancelled, gone, has_finished, kept_at) = Default::default();
         let (ordered, orphaned) = (Mutex::new(clock::now()), Mutex::new(Moment::START));
         let name = order.job.as_str().into();
         Self {
@@ -58,7 +64,7 @@ impl Job {
             cancelled,
             gone,
             has_finished,
-            is_kept,
+            kept_at,
         }
     }
 
@@ -121,7 +127,7 @@ impl Job {
     }
 
     pub fn is_kept(&self) -> bool {
-        self.is_kept.load(Ordering::Relaxed)
+        self.kept_at.lock().is_some()
     }
 
     pub fn orphan(&self) {
@@ -166,11 +172,15 @@ impl Job {
 }
 
 /// Begins the keep time of these jobs. Blocks until the disk has it.
-pub(super) fn keep(store: &Store, jobs: &[Arc<Job>]) -> Result<(), PinError> {
+pub(super) fn keep(holdings: &Holdings, jobs: &[Arc<Job>]) -> Result<(), PinError> {
+    let (store, _keeping) = (&holdings.store, holdings.keeping.lock());
+    let is_due =
+        |job: &&Arc<Job>| job.kept_at.lock().is_none_or(|at| clock::now().since(at) >= KEEP_IS_FRESH);
+    let jobs: Vec<_> = jobs.iter().filter(is_due).collect();
     let with_time = jobs.iter().filter(|job| job.order.keep_seconds > 0);
     let until = |job: &Job| now() + u64::from(job.order.keep_seconds);
     store.budget().keep_until(&with_time.map(|job| (&job.plan.content, until(job))).collect::<Vec<_>>())?;
-    jobs.iter().for_each(|job| job.is_kept.store(true, Ordering::Relaxed));
+    jobs.iter().for_each(|job| *job.kept_at.lock() = Some(clock::now()));
     Ok(())
 }
 

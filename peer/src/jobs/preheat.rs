@@ -48,7 +48,8 @@ pub struct Preheater {
 impl Preheater {
     pub fn new(observed: Observed, store: &Arc<Store>) -> Arc<Self> {
         let (services, queries) = (observed.services.clone(), Arc::new(Semaphore::new(MAX_QUERIES)));
-        let holdings = Holdings { store: store.clone(), role: services.profile.role };
+        let holdings =
+            Holdings { store: store.clone(), role: services.profile.role, keeping: Arc::default() };
         Arc::new(Self { services, observed, holdings, jobs: Mutex::default(), queries })
     }
 
@@ -147,8 +148,8 @@ impl Preheater {
             () = stopping.cancelled() => false,
         };
         if succeeded && job.has_finished() && !job.is_kept() {
-            let (store, kept) = (self.holdings.store.clone(), [job.clone()]);
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || job::keep(&store, &kept)).await {
+            let (holdings, kept) = (self.holdings.clone(), [job.clone()]);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || job::keep(&holdings, &kept)).await {
                 tracing::warn!(job = job.order.job, %error, "failed to keep preheated content; it is ordinary cache now");
             }
         }

@@ -29,6 +29,20 @@ async fn a_check_finds_a_lost_part_which_is_then_fetched_again() {
     assert_eq!(site.report("node").await.tasks.iter().filter(|task| is_kept(task)).count(), 2);
 }
 
+/// On a busy disk the write outlasts the scheduler's wait, so the job ends only if a repeated check needs none.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_check_does_not_wait_for_the_disk_again() {
+    let site = Site::new().await;
+    let node = site.join("node", Role::Node, |_| ()).await;
+    site.finish(&job("1", &[&site.layer(2)], &["node"])).await;
+    assert_eq!(site.check("node", &["1"]).await.problem, "");
+    let second = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let (first, kept) = (second(), std::fs::read(node.store.join("kept")).unwrap());
+    until("a new keep time would end later", async || second() > first).await;
+    assert_eq!(site.check("node", &["1"]).await.problem, "");
+    assert_eq!(std::fs::read(node.store.join("kept")).unwrap(), kept);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_peer_passes_the_check_without_the_registry() {
     let site = Site::new().await;
