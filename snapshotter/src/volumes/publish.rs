@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::confine;
-use super::progress::{Admission, Progress};
 use super::quota::Quota;
 use super::record::{Record, Records, unless_missing};
 use super::request::MountRequest;
+use d7y_volume::{Admission, Progress};
 
 /// The kubelet gives up on a call after two minutes, and would then show no reason.
 const ANSWER_WITHIN: Duration = Duration::from_secs(100);

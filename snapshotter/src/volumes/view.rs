@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::confine::memory_limits;
-use super::progress::Progress;
 use super::record::{PodName, Record, Records};
 use crate::agent::{self, FailingVolume, Request};
+use d7y_volume::Progress;
 
 /// The interval at which running pods' volumes are checked for failing downloads.
 const REPORT_EVERY: Duration = Duration::from_secs(15);

@@ -16,14 +16,11 @@ mod image_name;
 mod login;
 mod manager;
 mod manuals;
-mod mount;
 mod names;
-mod node_peer;
 mod preheat;
 mod proxy;
 mod reference;
 mod resource;
-mod source;
 mod status;
 mod task;
 mod warm_up;
@@ -35,6 +32,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use d7y_command::printing;
 use d7y_installer::{cluster, containerd_command, doctor, kubernetes, mirror, node, setup};
+use d7y_mount as mount;
+use d7y_sources::{self as source, node_peer};
 
 #[derive(Parser, Debug)]
 #[command(name = "d7y", version, about = "Starts containers before their images have been downloaded")]

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use d7y_command::http;
 use d7y_command::table::{aligned, amount, counted, percent};
-use d7y_snapshotter::volumes::{Progress, VolumeView};
+use d7y_snapshotter::volumes::VolumeView;
+use d7y_volume::Progress;
 
 /// An older snapshotter has none.
 pub async fn at(snapshotter: SocketAddr) -> Vec<VolumeView> {

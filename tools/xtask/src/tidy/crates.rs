@@ -13,6 +13,7 @@ const USES: &[(&str, &[&str])] = &[
     ("proto", &["identity", "types"]),
     ("proto/chassis", &["types"]),
     ("proto/pressure", &[]),
+    ("proto/volume", &[]),
     ("proto/image", &["types"]),
     ("proto/kubernetes", &["chassis", "identity"]),
     ("snapshotter/fuse", &["types"]),
@@ -42,7 +43,7 @@ const USES: &[(&str, &[&str])] = &[
     ("manager/core", &["types"]),
     ("manager/db", &["types"]),
     ("proto/manager-client", &["chassis", "identity", "proto", "types"]),
-    ("snapshotter", &["chassis", "fuse", "image", "peer-client", "pressure", "proto", "types"]),
+    ("snapshotter", &["chassis", "fuse", "image", "peer-client", "pressure", "proto", "types", "volume"]),
     (
         "peer",
         &[
@@ -69,6 +70,22 @@ const USES: &[(&str, &[&str])] = &[
         &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"],
     ),
     ("tools/command", &[]),
+    ("peer/sources", &["chassis", "command", "origin", "peer", "peer-client", "proto", "types"]),
+    (
+        "snapshotter/mount",
+        &[
+            "command",
+            "fuse",
+            "origin",
+            "peer",
+            "peer-client",
+            "peer-core",
+            "proto",
+            "sources",
+            "types",
+            "volume",
+        ],
+    ),
     (
         "tools/installer",
         &[
@@ -92,12 +109,14 @@ const USES: &[(&str, &[&str])] = &[
         &[
             "chassis",
             "command",
-            "fuse",
             "identity",
             "image",
             "installer",
             "kubernetes",
             "manager-client",
+            "mount",
+            "sources",
+            "volume",
             "origin",
             "peer",
             "peer-client",

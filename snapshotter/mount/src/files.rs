@@ -28,8 +28,8 @@ use d7y_peer_client::{ClientError, LinkState, LocalClient};
 use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
 use d7y_peer_core::{Detour, Detours, Stall};
 use d7y_proto::local::{self, GetFile, ReadFile, Reason};
-use d7y_snapshotter::volumes::Progress;
 use d7y_types::ByteRange;
+use d7y_volume::Progress;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
@@ -42,9 +42,9 @@ use self::rationing::Rationing;
 use self::volume::Arrival;
 use super::plan::Plan;
 use super::redaction::Redactor;
-use crate::source::args::Choice;
-use crate::source::found::Found;
-use crate::source::{self, Download, Located, Source};
+use d7y_sources::args::Choice;
+use d7y_sources::found::Found;
+use d7y_sources::{Download, Located, Source};
 
 /// For the origin's answer with all retries, and for a peer that is restarted.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -190,7 +190,7 @@ impl Files {
             Mounted { found, located, state, detours, wanted, closed, opened, reads, arrival, said }
         };
         let mut all: Vec<_> = files.into_iter().map(mounted).collect();
-        let (source, origin) = (Arc::new(source), source::origin(config)?);
+        let (source, origin) = (Arc::new(source), d7y_sources::origin(config)?);
         for (number, download) in admitted {
             let admitted = Admitted::new(&source, &origin, &all[number].found, download)?;
             *all[number].located.get_mut() = Some((policy.planned, admitted));

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use url::Url;
 
-use crate::source::limits::MAX_URL_BYTES;
+use crate::limits::MAX_URL_BYTES;
 
 /// The batch size of git-lfs.
 const BATCH_FILES: usize = 100;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
 use d7y_origin::OriginError;
+use d7y_sources::{Source, pinned};
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, Admitted, Files, LOCATE_TIMEOUT, Mounted, RETRY_EVERY};
-use crate::source::{Source, pinned};
 
 /// Signed URLs last for a quarter of an hour at least.
 const LOCATE_EVERY: Duration = Duration::from_secs(300);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use d7y_fuse::mounts;
 use d7y_origin::Origin;
-use d7y_snapshotter::volumes::{Admission, Progress};
+use d7y_volume::{Admission, Progress};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::source::found::Found;
-use crate::source::limits::{MAX_URL_BYTES, check_version};
-use crate::source::{Download, Source, pinned};
+use d7y_sources::found::Found;
+use d7y_sources::limits::{MAX_URL_BYTES, check_version};
+use d7y_sources::{Download, Source, pinned};
 
 /// For the listing and the checks of all files. The driver waits 100 s, and cannot end the command if it is restarted meanwhile.
 pub const MOUNT_TIMEOUT: Duration = Duration::from_secs(95);

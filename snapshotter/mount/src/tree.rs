@@ -11,11 +11,11 @@ use d7y_fuse::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
     ReadReply, Timestamp,
 };
-use d7y_snapshotter::volumes::PROGRESS_ATTRIBUTE;
 use d7y_types::ByteRange;
+use d7y_volume::PROGRESS_ATTRIBUTE;
 
 use super::files::{Files, node_of};
-use crate::source::found::Found;
+use d7y_sources::found::Found;
 
 const MAX_NAME_BYTES: usize = 255;
 

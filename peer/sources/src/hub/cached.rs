@@ -12,10 +12,10 @@ use d7y_types::{FileRef, FileVersion, is_commit};
 use tokio::sync::OnceCell;
 
 use super::Repository;
+use crate::args::Purpose;
+use crate::download::Download;
+use crate::found::Found;
 use crate::node_peer;
-use crate::source::args::Purpose;
-use crate::source::download::Download;
-use crate::source::found::Found;
 
 /// Longer than any wait of `Hub::find_snapshot`.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);

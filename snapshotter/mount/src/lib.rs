@@ -3,6 +3,9 @@
 //! The command lists the files and fixes their versions (`plan`), and mounts. A `keeper` process holds the kernel's connection and the plan,
 //! and starts the server again when that dies; readers wait meanwhile. The server shows the `tree`, and has `files` brought by the peer.
 
+#[macro_use]
+extern crate d7y_command;
+
 mod files;
 mod keeper;
 mod plan;
@@ -26,8 +29,8 @@ use self::keeper::{Mount, Role};
 use self::plan::Plan;
 use self::redaction::Redactor;
 use self::tree::{Served, Tree};
-use crate::source::args::{Choice, Purpose, headers};
-use crate::source::{Source, room};
+use d7y_sources::args::{Choice, Purpose, headers};
+use d7y_sources::{Source, room};
 
 /// Each copies from the store to the kernel.
 const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
@@ -121,7 +124,7 @@ async fn mount(args: &Args, headers: Vec<Header>) -> Result<()> {
     if said.bytes() > plan.cache_bytes {
         room::warn(said.bytes(), plan.cache_bytes, NO_ROOM);
     }
-    if let Err(problem) = crate::node_peer::connect(&config.local.socket).await {
+    if let Err(problem) = d7y_sources::node_peer::connect(&config.local.socket).await {
         eprintln!("d7y: {problem}; reading directly from the origin until the peer is available");
     }
     let mount = Mount::new(&args.directory, &config.local.socket, plan)?;
@@ -136,7 +139,7 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
         .context("cannot raise the limit of open files")?;
-    let config = args.restrict(crate::node_peer::config_of(plan.config.as_deref())?);
+    let config = args.restrict(d7y_sources::node_peer::config_of(plan.config.as_deref())?);
     let source = Source::new(&args.url, &args.choice, plan.headers.clone(), &config)?;
     let policy = Policy {
         choice: args.choice.clone(),

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use d7y_fuse::Start;
 use d7y_peer_client::ClientError;
 use d7y_proto::local::{FileProgress, HoldFiles};
-use d7y_snapshotter::volumes::{Admission, Progress};
+use d7y_volume::{Admission, Progress};
 use futures_util::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;

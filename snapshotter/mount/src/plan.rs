@@ -8,9 +8,9 @@ use d7y_peer::Config;
 use d7y_proto::local::Header;
 use serde::{Deserialize, Serialize};
 
-use crate::source::args::{Choice, Purpose};
-use crate::source::found::Found;
-use crate::source::{self, Download, Source, pinned, room};
+use d7y_sources::args::{Choice, Purpose};
+use d7y_sources::found::Found;
+use d7y_sources::{Download, Source, pinned, room};
 
 /// The origin is asked for so many of the largest files before they are mounted, and for others at their first read: all of a model, and
 /// not all of a data set.
@@ -22,7 +22,7 @@ pub struct Plan {
     /// By the numbers of their files.
     pub admitted: Vec<(usize, Download)>,
     /// They may have come from standard input.
-    #[serde(with = "source::pairs")]
+    #[serde(with = "d7y_sources::pairs")]
     pub headers: Vec<Header>,
     /// The text of the peer's file.
     pub config: Option<String>,
@@ -48,7 +48,7 @@ impl Plan {
         let mut largest: Vec<_> =
             (0..files.len()).filter(|number| files[*number].version.bytes > Some(0)).collect();
         largest.sort_by_key(|number| Reverse(files[*number].version.bytes));
-        let (origin, chosen) = (source::origin(config)?, largest.iter().map(|number| &files[*number]));
+        let (origin, chosen) = (d7y_sources::origin(config)?, largest.iter().map(|number| &files[*number]));
         let downloads = match choice.purpose {
             Purpose::Volume => super::volume::admit_all(&source, &origin, chosen).await?,
             _ => pinned::admit_all(&source, &origin, chosen.take(ADMITTED_AHEAD)).await?,

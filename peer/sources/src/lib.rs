@@ -1,5 +1,8 @@
 //! The kinds of origins. Each lists files, and says for one of them which URL the peer is to read.
 
+#[macro_use]
+extern crate d7y_command;
+
 pub mod args;
 pub mod artifact;
 mod bucket;
@@ -12,6 +15,7 @@ pub mod limits;
 mod listing;
 mod located;
 mod modelscope;
+pub mod node_peer;
 pub mod pinned;
 pub mod room;
 mod s3;

@@ -8,9 +8,9 @@ use d7y_peer::Config;
 use d7y_types::FileVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::source::args::{Choice, Purpose};
-use crate::source::found::{self, Found};
-use crate::source::{self, Download, Source, limits};
+use crate::args::{Choice, Purpose};
+use crate::found::{self, Found};
+use crate::{Download, Source, limits};
 
 /// Files about which the origin is asked at once.
 pub const SIDE_BY_SIDE: usize = 16;
@@ -18,7 +18,7 @@ const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified tha
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
-    let (origin, checksums) = (source::origin(config)?, choice.checksums()?);
+    let (origin, checksums) = (crate::origin(config)?, choice.checksums()?);
     let mut files = match source.file().filter(|_| !choice.recursive && !url.ends_with('/')) {
         Some(name) if !source.is_prefix(config).await => {
             vec![single(source, source.find(name, url, choice).await?).await?]
