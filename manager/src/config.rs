@@ -123,7 +123,7 @@ pub struct PeersConfig {
 #[derive(Debug, Clone, PartialEq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct HubConfig {
-    /// The hub at which the console's `hf://` preheats are looked up. It must equal the peers' `hub.endpoint`, or they will not use the preheated files.
+    /// The hub for the console's `hf://` preheats and for the models of pending pods. It must equal the peers' `hub.endpoint`, or they will not use the preheated files.
     pub endpoint: String,
 }
 
@@ -146,7 +146,7 @@ pub struct PendingPodsConfig {
     pub stored_logins: bool,
     /// Name of the cluster whose seeds index these images. If empty, the default cluster.
     pub cluster: String,
-    /// The nodes' `hub.endpoint`, from which a seed fetches the public models in these pods' volumes. If empty, Hugging Face's hub.
+    /// An older name of `hub.endpoint`. It counts while that key has its default.
     pub hub_endpoint: String,
 }
 
@@ -247,6 +247,14 @@ impl Default for Config {
             tracing: TracingConfig::default(),
             shutdown: ShutdownConfig::default(),
         }
+    }
+}
+
+impl Config {
+    /// The one hub, by either of its keys.
+    pub fn hub_endpoint(&self) -> &str {
+        let older = &self.pending_pods.hub_endpoint;
+        if self.hub == HubConfig::default() && !older.is_empty() { older } else { &self.hub.endpoint }
     }
 }
 
@@ -356,6 +364,16 @@ pub(crate) fn origin_faults(faults: &[d7y_origin::ConfigFault]) -> Vec<Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn either_key_sets_the_hub() {
+        let mut config = Config::default();
+        assert_eq!(config.hub_endpoint(), d7y_origin::HUGGING_FACE);
+        config.pending_pods.hub_endpoint = "https://older".into();
+        assert_eq!(config.hub_endpoint(), "https://older");
+        config.hub.endpoint = "https://hub".into();
+        assert_eq!(config.hub_endpoint(), "https://hub");
+    }
 
     #[test]
     fn all_faults_are_reported() {

@@ -147,7 +147,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
         survey: survey::Survey::new(identity.clone()),
         changes: changes::Changes::default(),
         about: about::About::new(&config, registry),
-        hub_endpoint: config.hub.endpoint.clone(),
+        hub_endpoint: config.hub_endpoint().to_owned(),
         identity,
         spans,
         vault,

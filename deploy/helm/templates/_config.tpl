@@ -6,7 +6,7 @@
 {{- $_ := set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
 {{- range $name, $port := dict "rest" 8080 "grpc" 65003 "metrics" 8001 }}{{ $_ = set $own $name (dict "listen" (print "[::]:" $port)) }}{{ end }}
 {{- with $manager.pendingPods }}{{ $_ = set $own "pendingPods" (deepCopy .) }}{{ end }}
-{{- with dig "hub" "endpoint" "" (.Values.node.peer | default dict) }}{{ $_ = merge $own (dict "pendingPods" (dict "hubEndpoint" .)) }}{{ end }}
+{{- with dig "hub" "endpoint" "" (.Values.node.peer | default dict) }}{{ $_ = merge $own (dict "hub" (dict "endpoint" .)) }}{{ end }}
 {{- if eq .Values.mode "host" }}
   {{- /* The nodes that the DaemonSet selects. */}}
   {{- $selector := list "eks.amazonaws.com/compute-type!=fargate" "type!=virtual-kubelet" }}

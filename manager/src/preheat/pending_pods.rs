@@ -10,7 +10,6 @@ use std::time::Duration;
 use d7y_kubernetes::Client;
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState, Kind, Timestamp};
-use d7y_origin::HUGGING_FACE;
 use d7y_types::{Content, Sha256Digest};
 use lru::LruCache;
 use serde_json::Value;
@@ -169,8 +168,7 @@ impl PendingPods {
         }
         let created = chrono::DateTime::parse_from_rfc3339(text(&pod["metadata"]["creationTimestamp"]));
         let created = Timestamp(created.map_or(0, |at| at.timestamp_millis()));
-        let hub =
-            Some(self.config.hub_endpoint.as_str()).filter(|hub| !hub.is_empty()).unwrap_or(HUGGING_FACE);
+        let hub = &self.app.hub_endpoint;
         let models =
             pod_models::volumes(pod).filter_map(|volume| PodModel::of(volume, hub)).take(MAX_IMAGES_OF_A_POD);
         let wanted = images(pod).into_iter().map(Wanted::Image).chain(models.map(Wanted::Model)).collect();

@@ -74,7 +74,7 @@ impl Api {
             pulse: crate::pulse::Pulse::default(),
             vault: Vault::new(&"ab".repeat(32)).unwrap(),
             origin: Origin::new(OriginConfig::default()).unwrap(),
-            hub_endpoint: String::new(),
+            hub_endpoint: d7y_origin::HUGGING_FACE.to_owned(),
             settings,
             metrics: Metrics::default(),
             health: Health::new(),
