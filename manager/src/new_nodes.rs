@@ -129,7 +129,8 @@ fn decide(config: &NewNodesConfig, node: &Value, now: SystemTime) -> Decision {
     let gets_agent = config.selector.iter().all(|term| matches(term, labels));
     let is_installing = gets_agent && age < INSTALL_LIMIT.min(config.timeout.get());
     let Some(taint) = taint_keys(config).find_map(|key| marks::taint(node, key)) else {
-        let is_new = state.is_none() && !marks::is_installed(node) && marks::taint(node, NOT_READY).is_some();
+        // The label d7y.io/installed proves nothing, because a pool's template may have it.
+        let is_new = state.is_none() && marks::taint(node, NOT_READY).is_some();
         return match config.hold && is_new && is_installing {
             true => Decision::Hold(HOLD_TAINTS[usize::from(labels[KARPENTER_LABEL].is_string())]),
             false => Decision::Ignore,
@@ -172,7 +173,7 @@ mod tests {
             (0, "karpenter.sh/nodepool=x", booting, None, Hold(of_karpenter)),
             (0, "", ("other", ""), None, Ignore),
             (0, "", booting, Some("False"), Ignore),
-            (0, "d7y.io/installed=true", booting, None, Ignore),
+            (0, "d7y.io/installed=true", booting, None, Hold(usual)),
             (0, "pool=b", booting, None, Ignore),
             (0, "type=virtual", booting, None, Ignore),
             (0, "control=", booting, None, Ignore),

@@ -33,7 +33,7 @@ events() {
 measure() {
     local labels=
     [ "$1" = plain ] || labels="--node-labels d7y=yes"
-    [ "$1" != unheld ] || labels+=,d7y.io/installed=true
+    [ "$1" != unheld ] || labels+=,unheld=yes
     rm -f share/user-data
     [[ $1 != installed && $1 != unheld ]] || install_in_user_data
     submit "$2" n2
@@ -67,6 +67,7 @@ GZIP_LEVEL=0 cluster push large:1 base images/*
 rm -r images
 kubectl label node n1 d7y=yes central=yes >/dev/null
 values=(--set "node.nodeSelector.d7y=yes,image.nodeRepository=registry.test/d7y-node")
+values+=(--set-json 'manager.config.newNodes.selector=["d7y=yes", "!unheld"]')
 for daemon in manager scheduler seed; do values+=(--set "$daemon.nodeSelector.central=yes"); done
 release install "${values[@]}"
 rolled_out

@@ -100,12 +100,17 @@ securityContext:
 
 {{/*
 Takes a list of the root context and a component's values.
-The pod tolerates the startup taint: in a new cluster every node has it, and needs the manager to lose it.
+The pod tolerates the startup taints, also the two by which the manager holds a new node. In a new cluster every node has one, and needs
+the manager to lose it.
 */}}
 {{- define "d7y.placement" -}}
 {{- $values := index . 1 -}}
 nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") $values.nodeSelector | toJson }}
-tolerations: {{ append $values.tolerations (dict "key" (first .).Values.warmUp.taint "operator" "Exists") | toJson }}
+{{- $tolerations := $values.tolerations }}
+{{- range list (first .).Values.warmUp.taint "startup-taint.cluster-autoscaler.kubernetes.io/d7y" "readiness.k8s.io/d7y" | uniq }}
+  {{- $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}
+{{- end }}
+tolerations: {{ toJson $tolerations }}
 {{- with $values.priorityClassName }}
 priorityClassName: {{ . }}
 {{- end }}
