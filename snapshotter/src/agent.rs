@@ -1,4 +1,4 @@
-//! The snapshotter's requests to the node's agent. Each connection has one request and one reply, in JSON.
+//! The requests of the snapshotter, the peer and the mounts to the node's agent. Each connection has one request and one reply, in JSON.
 
 use std::io;
 use std::time::Duration;
@@ -26,16 +26,32 @@ pub enum Request {
         image: String,
     },
     Report(Vec<SlowContainer>),
-    Volume(FailingVolume),
+    Volume(VolumeEvent),
+    /// The reply has the [`Needs`] of the containers that mount this volume.
+    VolumeNeeds {
+        namespace: String,
+        pod: String,
+        volume: String,
+    },
+    /// From `d7y-origin`. The reply has the Service's `address` and its TCP `ports`.
+    Service {
+        namespace: String,
+        name: String,
+    },
 }
 
-/// A running pod whose model volume fails.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct FailingVolume {
+/// An Event about a pod's model volume. The snapshotter of 0.3.0 reports only failures, without the last three fields.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct VolumeEvent {
     pub namespace: String,
     pub name: String,
     pub uid: String,
     pub message: String,
+    pub reason: Option<String>,
+    pub is_normal: bool,
+    /// Of a pod's Events with the same topic, only one is recorded in a while.
+    pub topic: String,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

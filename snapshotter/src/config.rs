@@ -128,12 +128,23 @@ pub struct MetricsConfig {
     pub listen: Option<SocketAddr>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct VolumesConfig {
     /// The kubelet's root directory, in which the CSI driver of model volumes registers. The first that exists is used. The Helm chart
     /// lists the usual ones. If the list is empty, there is no driver.
     pub kubelet_directories: Vec<PathBuf>,
+    /// URL of the node's EKS Pod Identity Agent, for volumes with `podIdentity`. In an IPv6 cluster, its host is `[fd00:ec2::23]`.
+    pub pod_identity_agent: String,
+}
+
+impl Default for VolumesConfig {
+    fn default() -> Self {
+        Self {
+            kubelet_directories: Vec::new(),
+            pod_identity_agent: "http://169.254.170.23/v1/credentials".to_owned(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]

@@ -32,6 +32,7 @@ const PARTIAL: &str = "partial";
 /// | `<root>/s/<snapshot id>/kept` | says that nobody knows whose the snapshot is, and that it is kept |
 /// | `<root>/s/<snapshot id>/rwlayer.img` | the writable disk of a container in a virtual machine |
 /// | `<root>/withheld/<image id>` | says that a private image's pull has not succeeded for the kubelet |
+/// | `<root>/volumes/<hash>` | the version of a pod's model volume |
 /// | `<root>/d/<mount id>` | metadata of merged disks |
 /// | `<root>/b/<mount id>` | bootstraps of mounted layers |
 /// | `<run>/fuse` | the FUSE mount |

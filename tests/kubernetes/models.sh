@@ -1,10 +1,12 @@
 #!/bin/bash
-# Model volumes under a real kubelet: credentials, Events, an upgrade, a reboot and an uninstall.
+# Model volumes under a real kubelet: credentials, Events, an upgrade, a history of faults, a reboot and an uninstall.
 export NODES=n1
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
 # shellcheck source=model-pods.sh
 source "$HERE/model-pods.sh"
+# shellcheck source=volume-history.sh
+source "$HERE/volume-history.sh"
 
 mounts() { cluster on n1 grep -c ' fuse.d7y ' /proc/mounts || true; }
 processes() { cluster on n1 pgrep -fc 'd7y mount --volume' || true; }
@@ -92,12 +94,23 @@ await_swarm n1
 has_model server org/open
 is "$(restarts server)" = 0
 
-step "After a reboot, the model loads while its hub is down"
+step "A pod keeps its model through a history of faults"
+begin_history
+run_history
+
+step "After a reboot, the model loads while its hub is down, and a pod whose volume fails can be deleted"
+model_pod bucket "$(from "$role/default'")" 'sleep inf'
+has_model bucket org/gated
+cluster on n1 sync
 echo 503 >repos/fault
 cluster reboot n1
-await has_volumes 1 2
 has_model server org/open
+await has '^FailedMount .*503' pod_events bucket
+kubectl delete pod bucket --timeout "${TIMEOUT}s" >/dev/null
 rm repos/fault
+has_model history org/gated-h-0
+kubectl delete pod history >/dev/null
+await has_volumes 1 2
 rolled_out
 
 step "An uninstall breaks no pod, and the last pod takes the rest with it"

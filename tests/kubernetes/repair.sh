@@ -80,10 +80,19 @@ await has '^taints:$' taints n2
 run_on_node fallback fallback '"nodeSelector": {"kubernetes.io/hostname": "n2"}'
 reads fallback fallback
 is "$(layers fallback | grep -vc /d7y/)" = 1
+# The driver of model volumes still answers. It lists this source, which is no model, and lets the pod go.
+volume='{"name": "model", "csi": {"driver": "d7y.io", "volumeAttributes": {"source": "oci://registry.test/busybox:1"}}}'
+kubectl create -f - >/dev/null <<END
+{apiVersion: v1, kind: Pod, metadata: {name: model}, spec: {nodeName: n2, volumes: [$volume],
+  containers: [{name: app, image: "registry.test/busybox:1", volumeMounts: [{name: model, mountPath: /model}]}]}}
+END
+await has 'rpc error.*oci://registry.test/busybox:1: ' kubectl get events --field-selector involvedObject.name=model
+kubectl delete pod model --timeout "${TIMEOUT}s" >/dev/null
 
 step "d7y returns when the fault ends"
 cluster on n2 sh -c "rm $drop_ins/broken.conf; systemctl daemon-reload"
 await_state n2 Ready
+await fails inactive cluster on n2 systemctl is-active d7y-volumes
 reads app app
 is "$(containers app)" = "$app"
 has '^No resources found' kubectl -n d7y get leases

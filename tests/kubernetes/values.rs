@@ -53,7 +53,13 @@ fn values_select_what_is_rendered() {
     let Some(program) = crate::tool("helm") else { return };
     let optional =
         ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
-    let table: [(&str, &[&str], &[&str]); 15] = [
+    let table: [(&str, &[&str], &[&str]); 17] = [
+        (
+            "node.tolerations[0].key=gpu,warmUp.taint=own",
+            &["\"readiness.k8s.io/d7y\",\"operator\":\"Exists"],
+            &[],
+        ),
+        ("node.peer.hub.endpoint=https://hub", &["requiresRepublish: true", "https://hub"], &["hubEndpoint"]),
         (GOSSIP, &["--gossip-secrets=", "key: index.key"], &["StatefulSet", "Deployment", "d7y-manager"]),
         (
             "gossip.enabled=true,gossip.layerTrust=listed,mode=mirror",

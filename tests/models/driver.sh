@@ -9,7 +9,7 @@ start_driver() {
         ln -s "$HOME/one.yaml" etc/upper/d7y/peer.yaml
         mount -t overlay etc -o "lowerdir=/etc,upperdir=$HOME/etc/upper,workdir=$HOME/etc/work" /etc
         echo "{rootDirectory: $HOME/snapshots, containerd: {socket: null}, peer: {socket: $HOME/one.sock},
-            volumes: {kubeletDirectories: [/none, $HOME/kubelet]}}" >snapshotter.yaml
+            volumes: {kubeletDirectories: [/none, $HOME/kubelet], podIdentityAgent: 'http://localhost:8101/v1/credentials'}}" >snapshotter.yaml
     fi
     d7y-snapshotter --config snapshotter.yaml >>snapshotter.log 2>&1 &
     # shellcheck disable=SC2034 # lab.sh uses it.
@@ -24,3 +24,9 @@ publish() {
 }
 
 unpublish() { python3 "$HERE/csi.py" "$DRIVER" unpublish "$HOME/pods/$1/mount" && is ! -e "pods/$1/mount"; }
+
+# start_agent: the pods' Events are then in the file `events`.
+start_agent() {
+    python3 "$HERE/agent.py" 2>agent.log &
+    await test -S /run/d7y-agent.sock
+}

@@ -6,6 +6,8 @@ DIRECTORY/ORG/NAME are the repositories. Files that end with .bin, .safetensors 
 The hub is at port 8100. A file NAME.claims beside NAME holds the sha256 that the hub states for it.
 Repositories named gated* need a token from the file DIRECTORY/tokens.
 Its storage, the buckets ORG and STS are at port 8101. The role NAMESPACE trusts that namespace's service accounts.
+If ORG/NAME is a link to one of ORG/NAME-*, those are its commits, and the link is its branch.
+DIRECTORY/keys, if it exists, has the S3 key ids instead of "store". Port 8101 is also an agent of EKS Pod Identity.
 While DIRECTORY/fault exists, both ports answer with the status in it.
 Until the Unix time in DIRECTORY/anonymous-reset, a GET of /resolve/ without a token gets 429.
 The variable FIRST_BYTE_MS delays each response, and PAGE_ENTRIES sets the length of a listing's pages.
@@ -15,6 +17,7 @@ Each request is logged to DIRECTORY/requests as: hub|storage|s3|sts METHOD PATH 
 import base64
 import contextlib
 import functools
+import glob
 import hashlib
 import json
 import os
@@ -82,6 +85,8 @@ class Origin(BaseHTTPRequestHandler):
             self.hub(unquote(path))
         elif "Action" in self.query:
             self.sts()
+        elif path == "/v1/credentials":
+            self.pod_identity()
         elif path.startswith("/stored/"):
             is_signed = self.query.get("Signature") == "good"
             self.file(TOP / unquote(path[8:]), {}) if is_signed else self.reply(403)
@@ -95,6 +100,9 @@ class Origin(BaseHTTPRequestHandler):
         _, name, verb, revision, rest = found.groups() if found else [None] * 5
         if not name or not (TOP / name).is_dir():
             return self.refuse(401 if name else 404, "RepoNotFound")
+        if (TOP / name).is_symlink():
+            commits = {hashlib.sha1(it.encode()).hexdigest(): it for it in glob.glob(f"{name}-*", root_dir=TOP)}
+            name = commits.get(revision, str(Path(name).with_name((TOP / name).readlink().name)))
         top, commit = TOP / name, hashlib.sha1(name.encode()).hexdigest()
         token = self.headers.get("Authorization", "").removeprefix("Bearer ")
         is_gated = "/gated" in name or (TOP / f"{name}.gated").exists()
@@ -145,11 +153,20 @@ class Origin(BaseHTTPRequestHandler):
             text = f"<{name}>{text}</{name}>"
         self.reply(200, text.encode())
 
+    def pod_identity(self) -> None:
+        self.kind = "sts"
+        claims = json.loads(base64.urlsafe_b64decode(self.headers["Authorization"].split(".")[1] + "=="))
+        if "pods.eks.amazonaws.com" not in claims["aud"]:
+            return self.reply(400)
+        end = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 3600))
+        self.json({"AccessKeyId": ROLE_KEY, "SecretAccessKey": "secret", "Token": ROLE_SESSION, "Expiration": end})
+
     def bucket(self, bucket, key):
         self.kind = "s3"
         login = self.query.get("X-Amz-Credential") or self.headers.get("Authorization", "").partition("Credential=")[2]
         session = self.query.get("X-Amz-Security-Token") or self.headers.get("X-Amz-Security-Token")
-        if (login.partition("/")[0], session) not in (("store", None), (ROLE_KEY, ROLE_SESSION)):
+        keys = (TOP / "keys").read_text().split() if (TOP / "keys").exists() else ["store"]
+        if (login.partition("/")[0], session) not in [*((key, None) for key in keys), (ROLE_KEY, ROLE_SESSION)]:
             self.reply(403, b"<Error><Code>InvalidAccessKeyId</Code></Error>")
         elif (TOP / bucket / key).is_file():
             self.file(TOP / bucket / key, {})

@@ -32,7 +32,7 @@ publish gated source=hf://org/gated complete=true +HF_TOKEN=hf_good
 shows '100 % .* team/gated'
 has_files gated org/gated
 refused '401 Unauthorized.*no nodePublishSecretRef' publish none source=hf://org/gated
-refused 'the attributes include and exclude leave none' publish none source=hf://org/open include='*.pt'
+refused 'is selected; check the attributes include and exclude' publish none source=hf://org/open include='*.pt'
 refused '401 Unauthorized' publish none source=hf://org/gated +HF_TOKEN=hf_wrong
 publish other source=hf://org/gated +HF_TOKEN=hf_other include='*.bin' exclude=model-2.bin
 is "$(ls pods/other/mount)" = model-1.bin

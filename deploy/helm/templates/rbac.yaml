@@ -63,6 +63,8 @@ rules:
   # To find the pods that a restart of the kubelet would end, their probes, and the namespaces that want complete images.
   - {apiGroups: [""], resources: [pods], verbs: [get, list]}
   - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  # For model volumes whose endpoint is a Service.
+  - {apiGroups: [""], resources: [services], verbs: [get]}
   {{- end }}
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---

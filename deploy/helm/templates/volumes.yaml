@@ -11,6 +11,10 @@ spec:
   attachRequired: false
   podInfoOnMount: true
   fsGroupPolicy: None
-  # For the attribute roleArn. The token has to outlast the download.
-  tokenRequests: [{audience: sts.amazonaws.com, expirationSeconds: 86400}]
+  # The kubelet then repeats its call at each sync of the pod, with the current Secret and tokens.
+  requiresRepublish: true
+  # For the attributes roleArn and podIdentity.
+  tokenRequests:
+    - {audience: sts.amazonaws.com, expirationSeconds: 86400}
+    - {audience: pods.eks.amazonaws.com, expirationSeconds: 86400}
 {{- end }}

@@ -6,7 +6,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
+
+use crate::request::{Failure, Reason, Version};
 
 pub const PROGRESS_ATTRIBUTE: &str = "trusted.d7y.volume";
 /// A server that is being restarted answers within this time.
@@ -16,21 +19,29 @@ const MAX_UNANSWERED: usize = 8;
 /// The kernel's limit for an attribute.
 const MAX_BYTES: usize = 64 << 10;
 
-static UNANSWERED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+/// By device number, so that a stopped server does not count against the mount that replaces it.
+static UNANSWERED: Mutex<Vec<(u32, u32)>> = Mutex::new(Vec::new());
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Progress {
     /// A hash of the files' names and versions.
     pub content: String,
+    /// The mounts of 0.3.0 have neither this nor a socket.
+    pub version: Option<Version>,
+    /// The path at which the mount takes new credentials.
+    pub socket: Option<PathBuf>,
     pub admission: Admission,
     pub files: u64,
     pub bytes: u64,
     pub present_bytes: u64,
+    /// The missing bytes of the files that a program will probably read.
+    pub likely_missing_bytes: u64,
     /// The time at which all files were on the node and verified, in milliseconds since 1970.
     pub complete_unix_ms: Option<u64>,
     /// The last failure of a file that is still missing.
     pub error: Option<String>,
+    pub error_reason: Reason,
     /// As transferred.
     pub origin_bytes: u64,
     pub seed_bytes: u64,
@@ -57,8 +68,11 @@ impl Progress {
     /// # Errors
     /// `TimedOut` if its server does not answer. Any other error says that no working volume is mounted there.
     pub fn of(mount: &Path) -> io::Result<Self> {
+        // With this flag, the kernel does not ask the server.
+        let device = statx(CWD, mount, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+        let device = (device.stx_dev_major, device.stx_dev_minor);
         let mut unanswered = UNANSWERED.lock();
-        if unanswered.iter().filter(|other| *other == mount).count() >= MAX_UNANSWERED {
+        if unanswered.iter().filter(|other| **other == device).count() >= MAX_UNANSWERED {
             return Err(io::ErrorKind::TimedOut.into());
         }
         let (path, (send, answer)) = (mount.to_owned(), mpsc::channel());
@@ -72,13 +86,17 @@ impl Progress {
                         .and_then(|bytes| Ok(serde_json::from_slice(&value[..bytes])?)),
                 );
                 let mut unanswered = UNANSWERED.lock();
-                let own = unanswered.iter().position(|other| *other == path);
+                let own = unanswered.iter().position(|other| *other == device);
                 own.map(|at| unanswered.swap_remove(at));
             })
             .map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?;
-        unanswered.push(mount.to_owned());
+        unanswered.push(device);
         drop(unanswered);
         answer.recv_timeout(ANSWER_TIMEOUT).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    pub fn failure(&self) -> Option<Failure> {
+        self.error.as_ref().map(|cause| Failure::new(self.error_reason, cause))
     }
 
     pub fn share(&self) -> f64 {

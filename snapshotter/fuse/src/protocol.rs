@@ -63,6 +63,7 @@ impl Capabilities {
     const INIT_EXT: u64 = 1 << 30;
     pub(crate) const PASSTHROUGH: u64 = 1 << 37;
     const HAS_RESEND: u64 = 1 << 39;
+    pub(crate) const ALLOW_IDMAP: u64 = 1 << 40;
 
     const WANTED: u64 = Self::ASYNC_READ
         | Self::DO_READDIRPLUS

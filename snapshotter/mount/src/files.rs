@@ -8,7 +8,9 @@ mod ahead;
 mod copy;
 mod locate;
 mod opens;
+mod order;
 mod rationing;
+mod readmission;
 mod volume;
 
 pub use opens::node_of;
@@ -20,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail};
 use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
@@ -29,7 +31,6 @@ use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
 use d7y_peer_core::{Detour, Detours, Stall};
 use d7y_proto::local::{self, GetFile, ReadFile, Reason};
 use d7y_types::ByteRange;
-use d7y_volume::Progress;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
@@ -38,8 +39,9 @@ use tokio::time::{sleep, timeout};
 
 use self::ahead::ReadAhead;
 use self::opens::Reads;
+use self::order::Order;
 use self::rationing::Rationing;
-use self::volume::Arrival;
+use self::volume::{Arrival, Volume};
 use super::plan::Plan;
 use super::redaction::Redactor;
 use d7y_sources::args::Choice;
@@ -66,6 +68,8 @@ const OWN_COPIES_BYTES: usize = 128 << 20;
 pub struct Policy {
     pub choice: Choice,
     pub redactor: Redactor,
+    /// The path at which a volume takes new credentials.
+    pub socket: Option<PathBuf>,
     pub verifies_first: bool,
     pub directory: PathBuf,
     pub planned: SystemTime,
@@ -84,10 +88,9 @@ pub struct Files {
     opens: Opens,
     ahead: Mutex<ReadAhead>,
     rationing: Mutex<Rationing>,
-    is_volume: bool,
     logged_lines: AtomicUsize,
-    /// Without the sums over the files.
-    progress: Mutex<Progress>,
+    volume: Volume,
+    order: watch::Sender<Order>,
     unwanted_pages: (mpsc::Sender<usize>, tokio::sync::Mutex<mpsc::Receiver<usize>>),
     own_copies: Semaphore,
     own_room: Semaphore,
@@ -113,6 +116,8 @@ struct Mounted {
 
 /// A file that its origin has given to this user in the version of the plan.
 struct Admitted {
+    /// It has the credentials.
+    source: Arc<Source>,
     located: Located,
     direct: DirectFile,
 }
@@ -152,7 +157,7 @@ struct NotYet;
 impl Admitted {
     fn new(source: &Arc<Source>, origin: &Origin, found: &Found, first: Download) -> Result<Arc<Self>> {
         let located = Located::new(source, found, first);
-        Ok(Arc::new(Self { direct: located.direct(origin)?, located }))
+        Ok(Arc::new(Self { direct: located.direct(origin)?, located, source: source.clone() }))
     }
 }
 
@@ -179,11 +184,13 @@ impl Files {
         opens: Opens,
         config: &Config,
     ) -> Result<Arc<Self>> {
-        let progress = Mutex::new(Progress { content: plan.content()?, ..Progress::default() });
-        let Plan { files, admitted, cache_bytes, is_volume, .. } = plan;
+        let volume = Volume::new(&plan, policy.socket.clone())?;
+        let Plan { files, admitted, cache_bytes, .. } = plan;
         let (tell, told) = mpsc::channel(files.len().max(1));
         let sizes = files.iter().map(|file| (file.path.as_path(), file.version.bytes.unwrap_or_default()));
         let all_bytes = sizes.clone().map(|(_, bytes)| bytes).fold(0, u64::saturating_add);
+        let order =
+            watch::Sender::new(if volume.exists { Order::new(sizes.clone()) } else { Order::default() });
         let ahead = Mutex::new(ReadAhead::new(sizes, cache_bytes));
         let mounted = |found| {
             let (located, state, detours, wanted, closed, opened, reads, arrival, said) = Default::default();
@@ -210,16 +217,16 @@ impl Files {
             opens,
             ahead,
             rationing: Mutex::new(Rationing::new(all_bytes, cache_bytes)),
-            is_volume,
             logged_lines: AtomicUsize::new(0),
-            progress,
+            volume,
+            order,
             unwanted_pages: (tell, told.into()),
             runtime: tokio::runtime::Handle::current(),
         }))
     }
 
     pub fn is_volume(&self) -> bool {
-        self.is_volume
+        self.volume.exists
     }
 
     /// Answers now, or from a task that ends with its read.
@@ -253,7 +260,7 @@ impl Files {
     ) -> Result<(), (ReadReply, anyhow::Error)> {
         let mut is_first = true;
         loop {
-            match self.fetch(number, range).await {
+            match self.fetch_until_renewed(number, range).await {
                 Ok(Got::Bytes(bytes)) if bytes.len() as u64 == range.length => reply.data(&bytes),
                 // The kernel would take a short answer for the end of the file.
                 Ok(Got::Bytes(_)) => {
@@ -392,10 +399,9 @@ impl Files {
                 Err(_) => anyhow!("no answer within {ANSWER_TIMEOUT:?}"),
             };
             let waited = self.waited_since(began);
-            ensure!(
-                waited.is_zero() || file.detours.lock().goes_on(miss, waited),
-                "{why}; its origin: {error:#}"
-            );
+            if !waited.is_zero() && !file.detours.lock().goes_on(miss, waited) {
+                return Err(error.context(format!("{why}; its origin")));
+            }
             sleep(RETRY_EVERY).await;
         }
     }
@@ -447,7 +453,7 @@ impl Files {
         let mut last = last.lock();
         if last.is_none_or(|last| last.elapsed() >= SAY_EVERY) {
             *last = Some(Instant::now());
-            let what = match self.is_volume {
+            let what = match self.is_volume() {
                 true if self.logged_lines.fetch_add(1, Ordering::Relaxed) >= MAX_VOLUME_LOG_LINES => return,
                 true => &self.policy.redactor.clean(what),
                 false => what,

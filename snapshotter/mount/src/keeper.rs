@@ -27,6 +27,8 @@ const ROLES: [(&str, Role); 4] = [
     ("server", Role::Server(Start::Fresh)),
     ("successor", Role::Server(Start::Attached)),
 ];
+/// At this byte, the file of the plan has a volume's newest credentials.
+pub const RENEWAL_AT: u64 = 1 << 31;
 /// From this byte on, the file of the plan is the servers' own.
 pub const FREE_FROM: u64 = 1 << 32;
 /// After so many servers in a row that have not lived this long, readers get errors rather than wait.
@@ -75,6 +77,11 @@ impl Place {
         self.run.join(format!("mount-{}.ledger", self.number.unwrap_or_default().1))
     }
 
+    /// The time tells it from the socket of an ending mount that had the same number.
+    pub fn socket(&self) -> PathBuf {
+        self.run.join(format!("volume-{}-{}.sock", self.number.unwrap_or_default().1, self.mounted))
+    }
+
     /// Those who have files open read on.
     fn unmount(&self) -> Result<()> {
         if ours_at(&self.directory)?.is_some_and(|found| Some(found.device) == self.number) {
@@ -87,13 +94,21 @@ impl Place {
 impl Mount {
     pub fn new(directory: &Path, socket: &Path, plan: Plan) -> Result<Self> {
         let run = socket.parent().unwrap_or(socket).to_owned();
-        let is_dead = rustix::fs::statfs(directory).is_err_and(|error| error == rustix::io::Errno::NOTCONN);
-        if is_dead && ours_at(&std::path::absolute(directory)?)?.is_some() {
-            mounts::unmount_lazy(directory)?;
-        }
-        [directory, &run].into_iter().try_for_each(|path| {
+        let create = |path: &Path| {
             fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))
-        })?;
+        };
+        create(&run)?;
+        if plan.volume.is_some() {
+            // An earlier mount stays until now, so that a container that starts meanwhile finds no empty directory.
+            mounts::unmount_lazy(directory)?;
+        } else {
+            let is_dead =
+                rustix::fs::statfs(directory).is_err_and(|error| error == rustix::io::Errno::NOTCONN);
+            if is_dead && ours_at(&std::path::absolute(directory)?)?.is_some() {
+                mounts::unmount_lazy(directory)?;
+            }
+            create(directory)?;
+        }
         let directory = directory.canonicalize()?;
         ensure!(directory.to_str().is_some(), "the directory's path is not UTF-8");
         ensure!(
@@ -153,7 +168,7 @@ impl Mount {
             },
         };
         // A container that restarts must find errors there, and not an empty model. The kubelet has the volume unmounted.
-        if self.plan.is_volume { ended } else { self.place.unmount().and(ended) }
+        if self.plan.volume.is_some() { ended } else { self.place.unmount().and(ended) }
     }
 
     async fn serve(&self, mut start: Start) -> Result<()> {

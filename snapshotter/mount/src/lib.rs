@@ -2,14 +2,17 @@
 //!
 //! The command lists the files and fixes their versions (`plan`), and mounts. A `keeper` process holds the kernel's connection and the plan,
 //! and starts the server again when that dies; readers wait meanwhile. The server shows the `tree`, and has `files` brought by the peer.
+//! A pod's `volume` gets its request from the CSI driver, answers with a `failure`, and takes a `renewal` of its credentials.
 
 #[macro_use]
 extern crate d7y_command;
 
+mod failure;
 mod files;
 mod keeper;
 mod plan;
 mod redaction;
+mod renewal;
 mod tree;
 mod volume;
 
@@ -19,17 +22,19 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use d7y_fuse::{FuseDevice, Opens, Session, SessionEnd, Start, mounts};
 use d7y_proto::local::Header;
+use d7y_volume::Request;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::files::{Files, Policy};
 use self::keeper::{Mount, Role};
 use self::plan::Plan;
 use self::redaction::Redactor;
+use self::renewal::Renewals;
 use self::tree::{Served, Tree};
-use d7y_sources::args::{Choice, Purpose, headers};
+use d7y_sources::args::{Choice, headers};
 use d7y_sources::{Source, room};
 
 /// Each copies from the store to the kernel.
@@ -58,7 +63,7 @@ pub struct Args {
     /// Run in the foreground, and unmount on SIGTERM or SIGINT. Otherwise, problems are logged to mount.log next to the peer's socket
     #[arg(short, long)]
     foreground: bool,
-    /// Mount a pod's volume, whose URL is in D7Y_VOLUME_SOURCE
+    /// Mount a pod's volume, whose request is on standard input
     #[arg(long, hide = true)]
     volume: bool,
     /// Another volume with the same credentials, which is bound instead if it has the same files
@@ -69,6 +74,11 @@ pub struct Args {
 }
 
 impl Args {
+    fn with_request(&self, request: &Request) -> Result<Self> {
+        let choice = volume::choice(&self.choice, request)?;
+        Ok(Self { url: request.access.location.source.clone(), choice, ..self.clone() })
+    }
+
     fn restrict(&self, mut config: d7y_peer::Config) -> d7y_peer::Config {
         if self.volume {
             config.origin = config.origin.for_tenant();
@@ -77,42 +87,44 @@ impl Args {
     }
 }
 
-pub fn run(mut args: Args) -> Result<ExitCode> {
-    if args.volume {
-        args.url = std::env::var("D7Y_VOLUME_SOURCE").context("--volume is internal to d7y's CSI driver")?;
-        args.choice.purpose = Purpose::Volume;
-    }
-    let args = &args;
+pub fn run(args: &Args) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let done = runtime.block_on(async {
         match Role::of_process() {
-            None if args.volume => mount_volume(args).await,
-            None => mount(args, headers(&args.choice.header).context("cannot mount")?).await,
-            Some(Role::Keeper(start)) => Mount::inherited()?.keep(start).await,
-            Some(Role::Server(start)) => serve(args, start).await,
+            None if args.volume => return mount_volume(args).await,
+            None => mount(args, headers(&args.choice.header).context("cannot mount")?, None).await?,
+            Some(Role::Keeper(start)) => Mount::inherited()?.keep(start).await?,
+            Some(Role::Server(start)) => serve(args, start).await?,
         }
+        Ok(ExitCode::SUCCESS)
     });
     runtime.shutdown_background();
-    done.map(|()| ExitCode::SUCCESS)
+    done
 }
 
-/// The error becomes an Event of the pod.
-async fn mount_volume(args: &Args) -> Result<()> {
-    let headers = headers(&args.choice.header)?;
-    let redactor = Redactor::new(&args.url, &headers);
-    let Ok(mounted) = tokio::time::timeout(volume::MOUNT_TIMEOUT, mount(args, headers)).await else {
-        bail!("timed out listing its files; check that the node reaches the origin");
+async fn mount_volume(args: &Args) -> Result<ExitCode> {
+    let request = volume::read_request()?;
+    let redactor = Redactor::of_volume(&request.access);
+    let mounting = async {
+        let (args, headers) = (args.with_request(&request)?, volume::headers(&request.access));
+        mount(&args, headers, Some(request)).await
     };
-    mounted.map_err(|error| anyhow!(redactor.clean(&format!("{error:#}"))))
+    let Err(error) = volume::while_awaited(mounting).await else { return Ok(ExitCode::SUCCESS) };
+    println!("{}", serde_json::to_string(&redactor.clean_failure(failure::of(&error)))?);
+    Ok(ExitCode::FAILURE)
 }
 
-async fn mount(args: &Args, headers: Vec<Header>) -> Result<()> {
+async fn mount(args: &Args, headers: Vec<Header>, volume: Option<Request>) -> Result<()> {
     ensure!(
         rustix::process::geteuid().is_root(),
         "only root can mount; use sudo, or download with `d7y get`"
     );
     let config = args.restrict(args.choice.peer.config()?);
-    let plan = Plan::new(&args.url, &args.choice, headers, &config).await.context("cannot mount")?;
+    let plan = Plan::new(&args.url, &args.choice, headers, &config).await;
+    let plan = match volume {
+        Some(request) => plan?.for_volume(request)?,
+        None => plan.context("cannot mount")?,
+    };
     let said = Tree::new(&plan.files)?;
     if volume::share(&args.share, &plan.content()?, &args.directory)? {
         return Ok(());
@@ -134,6 +146,10 @@ async fn mount(args: &Args, headers: Vec<Header>) -> Result<()> {
 
 async fn serve(args: &Args, start: Start) -> Result<()> {
     let Mount { device, place, plan, written } = Mount::inherited()?;
+    let args =
+        &plan.volume.as_ref().map_or_else(|| Ok(args.clone()), |request| args.with_request(request))?;
+    let renewals = plan.volume.as_ref().map(|request| Renewals::new(request, &args.choice, &place, &written));
+    let renewals = renewals.transpose()?;
     let opens = Opens::new(device.try_clone()?, written, keeper::FREE_FROM);
     // One for each file that is open, or was read in the last seconds.
     let most = getrlimit(Resource::Nofile).maximum;
@@ -143,7 +159,8 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     let source = Source::new(&args.url, &args.choice, plan.headers.clone(), &config)?;
     let policy = Policy {
         choice: args.choice.clone(),
-        redactor: Redactor::new(&args.url, &plan.headers),
+        redactor: plan.volume.as_ref().map(|it| Redactor::of_volume(&it.access)).unwrap_or_default(),
+        socket: renewals.as_ref().and_then(Renewals::socket),
         verifies_first: args.verify_first,
         directory: place.directory.clone(),
         planned: SystemTime::UNIX_EPOCH + Duration::from_secs(place.mounted.unsigned_abs()),
@@ -174,8 +191,12 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
         }
     };
     let prefetch = async {
-        if args.volume {
-            tokio::join!(files.keep_volume(start), keeper::replace_when_dead());
+        if let Some(renewals) = &renewals {
+            tokio::join!(
+                files.keep_volume(start),
+                renewals.serve(&files, &config),
+                keeper::replace_when_dead()
+            );
         } else if args.prefetch {
             files.prefetch().await;
         }

@@ -6,11 +6,13 @@ use anyhow::{Result, bail, ensure};
 use d7y_origin::TreeProtocol;
 use d7y_peer::Config;
 use d7y_proto::local::Header;
+use d7y_types::Sha256Digest;
+use d7y_volume::{Reason, Request, Version};
 use serde::{Deserialize, Serialize};
 
 use d7y_sources::args::{Choice, Purpose};
 use d7y_sources::found::Found;
-use d7y_sources::{Download, Source, pinned, room};
+use d7y_sources::{Download, Problem, Source, pinned, room};
 
 /// The origin is asked for so many of the largest files before they are mounted, and for others at their first read: all of a model, and
 /// not all of a data set.
@@ -28,7 +30,8 @@ pub struct Plan {
     pub config: Option<String>,
     /// The bytes that the peer's cache has room for.
     pub cache_bytes: u64,
-    pub is_volume: bool,
+    pub version: Version,
+    pub volume: Option<Request>,
 }
 
 impl Plan {
@@ -41,9 +44,9 @@ impl Plan {
         let source = Source::new(url, choice, headers.clone(), config)?;
         let files = pinned::files(&source, url, choice, config).await?;
         if let Some(Found { path, .. }) = files.iter().find(|file| file.is_archive) {
-            bail!(
-                "{path:?} is packed in a tar; build the model with `modctl build --raw`, or use --exclude, or `d7y get`"
-            );
+            let cause = format!("{path:?} is packed in a tar; build the model with `modctl build --raw`");
+            let message = format!("{cause}, or use --exclude, or `d7y get`");
+            bail!(Problem::with_message(Reason::Selection, cause, message));
         }
         let mut largest: Vec<_> =
             (0..files.len()).filter(|number| files[*number].version.bytes > Some(0)).collect();
@@ -59,18 +62,33 @@ impl Plan {
             _ => room::cache_bytes(config, &choice.application).await,
         };
         let admitted = largest.into_iter().zip(downloads).collect();
-        Ok(Self {
-            admitted,
-            files,
-            headers,
-            config: text,
-            cache_bytes,
-            is_volume: choice.purpose == Purpose::Volume,
-        })
+        let version =
+            Version { revision: files.first().and_then(|it| source.revision(it)), files: hash(&files) };
+        Ok(Self { admitted, files, headers, config: text, cache_bytes, version, volume: None })
+    }
+
+    /// Fails if the pod has had other files.
+    pub fn for_volume(self, request: Request) -> Result<Self> {
+        let is_pinned = |pin: &Version| pin.revision.is_some() || pin.files == self.version.files;
+        ensure!(
+            request.pin.as_ref().is_none_or(is_pinned),
+            Problem::new(Reason::Changed, "the files have changed since the pod started", "mount them again")
+        );
+        Ok(Self { volume: Some(request), ..self })
     }
 
     /// A hash of the files' names and versions.
     pub fn content(&self) -> Result<String> {
         Ok(blake3::hash(&serde_json::to_vec(&self.files)?).to_string())
     }
+}
+
+/// Unlike [`Plan::content`], it is the same whenever the origin lists the same bytes, and it depends on no URL.
+fn hash(files: &[Found]) -> String {
+    let fields = |Found { path, digest, version, .. }: &Found| {
+        let validator = if version.entity_tag.is_empty() { &version.modified } else { &version.entity_tag };
+        let validator = digest.map_or_else(|| validator.clone(), |digest| digest.to_hex());
+        [path.to_string_lossy().into_owned(), version.bytes.unwrap_or_default().to_string(), validator]
+    };
+    Sha256Digest::of_fields(files.iter().flat_map(fields)).to_hex()
 }

@@ -4,7 +4,8 @@
 use std::collections::HashSet;
 
 use d7y_origin::file_url;
-use d7y_proto::local::Header;
+use d7y_volume::{ACCOUNT_TOKEN, AUTHORIZATION, Access, Failure};
+use parking_lot::RwLock;
 use percent_encoding::percent_decode_str;
 
 /// An Event has 1,024 characters, and also names the volume and its source.
@@ -17,20 +18,30 @@ const MAX_SEARCHED_CHARS: usize = 16 << 10;
 const PART_CHARS: usize = 12;
 /// A shorter value, as in `?v=1`, would match ordinary text.
 const MIN_SECRET_CHARS: usize = 4;
+/// More than fit in the longest source. The oldest are forgotten, so that rotations do not fill the memory.
+const MAX_SECRETS: usize = 4096;
 const HIDDEN: &str = "[hidden]";
 
+#[derive(Default)]
 pub struct Redactor {
-    secrets: Vec<Vec<char>>,
+    secrets: RwLock<Vec<Vec<char>>>,
 }
 
 impl Redactor {
-    /// Knows the credentials in the source, the headers and this process's environment.
-    pub fn new(source: &str, headers: &[Header]) -> Self {
-        let is_secret = |name: &str| ["_TOKEN", "_SECRET", "_KEY"].iter().any(|end| name.ends_with(end));
-        let variables = std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_secret));
-        let mut secrets: Vec<_> = variables.filter_map(|(_, value)| value.into_string().ok()).collect();
+    pub fn of_volume(access: &Access) -> Self {
+        let redactor = Self::default();
+        redactor.learn(access);
+        redactor
+    }
+
+    /// Adds the credentials of `access`, and those in its source.
+    pub fn learn(&self, Access { location, credentials }: &Access) {
+        let is_secret =
+            |name: &str| ["_TOKEN", "_SECRET", "_KEY", ACCOUNT_TOKEN].iter().any(|end| name.ends_with(end));
+        let keys = credentials.iter().filter(|(name, _)| is_secret(name));
+        let (source, mut secrets) = (&location.source, Vec::from_iter(keys.map(|(_, value)| value.clone())));
         let login = file_url(source).ok().and_then(|(_, login)| login);
-        for value in headers.iter().map(|header| &header.value).chain(&login) {
+        for value in credentials.get(AUTHORIZATION).into_iter().chain(&login) {
             secrets.push(value.split_once(' ').map_or(value.as_str(), |(_scheme, rest)| rest).to_owned());
         }
         if let Ok(url) = url::Url::parse(source) {
@@ -42,7 +53,17 @@ impl Redactor {
             }
         }
         let secrets = secrets.iter().map(|secret| Vec::from_iter(secret.chars()));
-        Self { secrets: secrets.filter(|secret| secret.len() >= MIN_SECRET_CHARS).collect() }
+        let mut known = self.secrets.write();
+        for secret in secrets.filter(|secret| secret.len() >= MIN_SECRET_CHARS) {
+            known.retain(|other| *other != secret);
+            known.push(secret);
+        }
+        let excess = known.len().saturating_sub(MAX_SECRETS);
+        known.drain(..excess);
+    }
+
+    pub fn clean_failure(&self, failure: Failure) -> Failure {
+        Failure::new(failure.reason, self.clean(&failure.cause))
     }
 
     /// The message as one line.
@@ -55,8 +76,9 @@ impl Redactor {
 
     fn hide_secrets(&self, message: &str) -> String {
         let text: Vec<_> = message.chars().take(MAX_SEARCHED_CHARS).collect();
+        let secrets = self.secrets.read();
         let parts: HashSet<_> =
-            self.secrets.iter().flat_map(|secret| secret.windows(PART_CHARS.min(secret.len()))).collect();
+            secrets.iter().flat_map(|secret| secret.windows(PART_CHARS.min(secret.len()))).collect();
         let (mut shown, mut hidden_until) = (String::new(), 0);
         for (at, letter) in text.iter().enumerate() {
             let is_part = |end: &usize| text.get(at..*end).is_some_and(|part| parts.contains(part));
@@ -96,8 +118,11 @@ mod tests {
 
     #[test]
     fn redaction_hides_credentials_and_keeps_the_cause() {
-        let header = Header { name: "Authorization".into(), value: "Bearer 0123456789abcdefghij".into() };
-        let redactor = Redactor::new("https://me:p%40ssword@host/a?v=1&sig=s1gn%2Fed", &[header]);
+        let mut access = Access::default();
+        access.location.source = "https://me:p%40ssword@host/a?v=1&sig=s1gn%2Fed".into();
+        let redactor = Redactor::of_volume(&access);
+        access.credentials.insert(AUTHORIZATION.into(), "Bearer 0123456789abcdefghij".into());
+        redactor.learn(&access);
         for (message, expected) in [
             ("401 for hf://org/m@v1\ncheck\x1b it", "401 for hf://org/m@v1; check it"),
             ("bad \"Bearer 0123456789abcdefghij\"", "bad \"Bearer [hidden]\""),

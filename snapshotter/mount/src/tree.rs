@@ -11,8 +11,9 @@ use d7y_fuse::{
     Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, OpenReply,
     ReadReply, Timestamp,
 };
+use d7y_sources::Problem;
 use d7y_types::ByteRange;
-use d7y_volume::PROGRESS_ATTRIBUTE;
+use d7y_volume::{PROGRESS_ATTRIBUTE, Reason};
 
 use super::files::{Files, node_of};
 use d7y_sources::found::Found;
@@ -58,7 +59,11 @@ impl Tree {
                 |name: &OsStr| name.len() <= MAX_NAME_BYTES && !name.as_encoded_bytes().contains(&0);
             ensure!(
                 path.iter().all(is_name) && version.bytes < Some(1 << 44),
-                "{path:?} has an invalid name or is too large to mount; --exclude it"
+                Problem::new(
+                    Reason::Selection,
+                    format!("{path:?} has an invalid name or is too large to mount"),
+                    "--exclude it"
+                )
             );
             let mut parent = NodeId::ROOT;
             for name in path.parent().into_iter().flatten() {
@@ -67,7 +72,11 @@ impl Tree {
                 if let Some((_, known)) = entries.last().filter(|(last, _)| last == name) {
                     ensure!(
                         kind(*known) == FileKind::Directory,
-                        "{name:?} is both a file and the directory of {path:?}; leave out {path:?} with --exclude"
+                        Problem::new(
+                            Reason::Selection,
+                            format!("{name:?} is both a file and the directory of {path:?}"),
+                            &format!("leave out {path:?} with --exclude")
+                        )
                     );
                     parent = *known;
                 } else {
@@ -143,6 +152,10 @@ impl Filesystem for Served {
     }
 
     fn passes_through(&self) -> bool {
+        true
+    }
+
+    fn allows_id_mapping(&self) -> bool {
         true
     }
 

@@ -45,7 +45,7 @@ use crate::resolve::{ContainerdContent, Resolver};
 use crate::service::Snapshotter;
 use crate::snapshots::{Snapshots, unknown};
 use crate::vm::Guests;
-use crate::volumes::{self, Records};
+use crate::volumes;
 
 /// Requests of one connection at once: containerd sends all of a node's over one.
 const MAX_CONCURRENT_REQUESTS: u32 = 1024;
@@ -88,10 +88,7 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
     metrics::serve_views(&tasks, observability, Arc::new(registry), health.clone(), views);
     inform_peer(&parts, reporter, session, health);
     if !config.volumes.kubelet_directories.is_empty() {
-        let (records, directories) =
-            (Records::new(&config.run_directory), config.volumes.kubelet_directories.clone());
-        supervise(&tasks, "model volumes", volumes::serve(directories, records.clone()));
-        supervise(&tasks, "failing volumes", volumes::report_failures(records));
+        supervise(&tasks, "model volumes", volumes::serve(config.clone()));
     }
     let denied = containers.denied();
     serve_containerd(&tasks, sockets.snapshots, Snapshotter::new(&parts, puller, containers, images));

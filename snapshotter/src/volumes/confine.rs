@@ -18,7 +18,7 @@ use tokio::sync::OnceCell;
 
 /// The systemd slice of all volumes' processes.
 pub const SLICE: &str = "system-d7y_volumes.slice";
-/// Under this name, the snapshotter's program runs [`exec`].
+/// Under this name, the driver's program runs [`exec`].
 pub const CHILD_NAME: &str = "d7y-volume";
 /// The memory of one mount. Its listing and its buffers need a fraction of this.
 const MEMORY_BYTES: u64 = 1 << 30;

@@ -1,5 +1,6 @@
 //! The driver's gRPC services. One socket in the kubelet's directory of plugins serves both its registration and CSI.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,35 +16,89 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::publish::{MAX_ERROR_CHARS, Publisher, shortened};
-use super::record::Records;
+use super::converge::FAILURE_CODE;
+use super::publish::Publisher;
+use super::record::{Pins, Records};
 use super::request::MountRequest;
+use crate::config::Config;
 use crate::daemon::DAEMON;
 
 /// The kubelet sends the socket's escaped path as the HTTP authority. That is valid only as a user name, so the name has an `@`.
 const SOCKET: &str = "plugins_registry/d7y.io@csi.sock";
+/// The transient unit in which the node's agent runs [`stand_in`].
+pub const STAND_IN_UNIT: &str = "d7y-volumes.service";
+/// Two files in the run directory. A running snapshotter locks the first, and the process that serves the driver locks the second.
+const CLAIM_LOCK: &str = "volumes.claim";
+const DRIVER_LOCK: &str = "volumes.lock";
 /// The kubelet may create its directory later, or create it again.
 const CHECK_SOCKET_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 struct Driver {
     publisher: Arc<Publisher>,
+    identity_agent: String,
     socket: PathBuf,
 }
 
-/// Serves the kubelet that has one of these directories. It never returns. When it is dropped, the kubelet forgets the driver.
-pub(crate) async fn serve(kubelet_directories: Vec<PathBuf>, records: Records) {
-    let (publisher, mut has_warned) = (Arc::new(Publisher::new(records)), false);
+/// Serves the kubelet, and checks the volumes. It never returns. When it is dropped, the kubelet forgets the driver.
+pub(crate) async fn serve(config: Config) {
+    let _claim = lock(&config.run_directory.join(CLAIM_LOCK)).await;
+    drive(&config).await;
+}
+
+/// Does the same in place of a snapshotter that does not start, because the kubelet cannot delete a pod without the driver.
+/// Returns when the snapshotter runs.
+pub async fn stand_in(config: &Config) {
+    let claimed = async {
+        while try_lock(&config.run_directory.join(CLAIM_LOCK)).is_some() {
+            tokio::time::sleep(CHECK_SOCKET_EVERY).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = claimed => {}
+        () = drive(config) => {}
+    }
+}
+
+async fn drive(config: &Config) {
+    let _lock = lock(&config.run_directory.join(DRIVER_LOCK)).await;
+    let publisher =
+        Arc::new(Publisher::new(Records::new(&config.run_directory), Pins::new(&config.root_directory)));
+    let driver = |socket| Driver {
+        publisher: publisher.clone(),
+        identity_agent: config.volumes.pod_identity_agent.clone(),
+        socket,
+    };
+    let listening = async {
+        let mut has_warned = false;
+        loop {
+            let mut sockets =
+                config.volumes.kubelet_directories.iter().map(|directory| directory.join(SOCKET));
+            if let Some(socket) = sockets.find(|socket| socket.parent().is_some_and(Path::is_dir))
+                && let Err(error) = listen_at(driver(socket)).await
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::warn!("failed to offer model volumes to the kubelet: {error:#}");
+            }
+            tokio::time::sleep(CHECK_SOCKET_EVERY).await;
+        }
+    };
+    tokio::join!(listening, publisher.keep_checking());
+}
+
+async fn lock(path: &Path) -> File {
     loop {
-        let mut sockets = kubelet_directories.iter().map(|directory| directory.join(SOCKET));
-        if let Some(socket) = sockets.find(|socket| socket.parent().is_some_and(Path::is_dir))
-            && let Err(error) = listen_at(Driver { publisher: publisher.clone(), socket }).await
-            && !std::mem::replace(&mut has_warned, true)
-        {
-            tracing::warn!("failed to offer model volumes to the kubelet: {error:#}");
+        if let Some(file) = try_lock(path) {
+            return file;
         }
         tokio::time::sleep(CHECK_SOCKET_EVERY).await;
     }
+}
+
+fn try_lock(path: &Path) -> Option<File> {
+    std::fs::create_dir_all(path.parent()?).ok()?;
+    File::create(path).ok().filter(|file| file.try_lock().is_ok())
 }
 
 /// Returns when the socket has been deleted.
@@ -125,9 +180,12 @@ impl Node for Driver {
         if volume_capability.is_none_or(|capability| capability.block.is_some()) {
             return Err(Status::invalid_argument("a model volume needs the capability of a file system"));
         }
-        let request = MountRequest::parse(&volume_context, &secrets)
-            .map_err(|problem| Status::invalid_argument(shortened(&problem, MAX_ERROR_CHARS)))?;
-        self.publisher.publish(target, &request).await.map(|()| Response::new(Empty {}))
+        let request = MountRequest::parse(&volume_context, &secrets, &self.identity_agent);
+        self.publisher
+            .publish(target, request)
+            .await
+            .map_err(|problem| Status::new(FAILURE_CODE, problem))?;
+        Ok(Response::new(Empty {}))
     }
 
     async fn node_unpublish_volume(
@@ -135,7 +193,9 @@ impl Node for Driver {
         request: Request<UnpublishRequest>,
     ) -> Result<Response<Empty>, Status> {
         let UnpublishRequest { volume_id, target_path } = request.into_inner();
-        self.publisher.unpublish(target_of(&volume_id, &target_path)?).map(|()| Response::new(Empty {}))
+        let removed = self.publisher.unpublish(target_of(&volume_id, &target_path)?).await;
+        removed.map_err(|error| Status::new(FAILURE_CODE, format!("cannot remove the volume: {error}")))?;
+        Ok(Response::new(Empty {}))
     }
 
     async fn node_get_capabilities(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {

@@ -1,21 +1,25 @@
 //! Model volumes: the CSI driver `d7y.io` (`docs/adr/0060`).
 //!
-//! The kubelet's calls enter at `csi`. `request` turns a pod's attributes and Secret into a run of `d7y mount`, which checks the pod's
-//! access, and mounts the model or binds another pod's mount of it. That mount has its own processes, and reports its progress.
-//! `publish` waits for it, and keeps a `record` of each volume. `view` describes the volumes for people.
+//! The kubelet's calls enter at `csi`, and `request` checks a pod's attributes and Secret. `converge` decides what a volume needs, at each
+//! call and at regular checks, and `publish` carries that out. A mount has its own processes, which `process` starts and talks to.
+//! `record` stores the state of each volume. `wording` makes the texts of Events, `events` delivers them, and `view` serves `d7y status`.
 //! `quota` bounds the number of volumes, and `confine` the resources of each.
 
-pub(crate) mod confine;
+pub mod confine;
+mod converge;
 mod csi;
+mod events;
+mod process;
 mod publish;
 mod quota;
 mod record;
 mod request;
 mod view;
+mod wording;
 
 pub use confine::SLICE;
 pub(crate) use csi::serve;
+pub use csi::{STAND_IN_UNIT, stand_in};
 pub use record::{PodName, Records};
-pub use request::source_and_flags;
+pub use request::location_of;
 pub use view::VolumeView;
-pub(crate) use view::report_failures;

@@ -1,239 +1,270 @@
-//! Mounts and removes the volumes of pods.
+//! Carries out the steps that each volume's [`Converger`] chooses, for the kubelet's calls and at regular checks.
 
-use std::io;
-use std::path::Path;
-use std::process::Stdio;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
-use d7y_fuse::mounts;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Status;
+use d7y_fuse::{FuseDevice, Privileges, mounts};
+use d7y_volume::{Failure, Reason, Request};
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::confine;
+use super::converge::{ANSWER_WITHIN, CHECK_EVERY, Converger, Facts, Mount, Problem, Step};
+use super::events::Events;
+use super::process;
 use super::quota::Quota;
-use super::record::{Record, Records, unless_missing};
+use super::record::{Pins, Record, Records, unless_missing};
 use super::request::MountRequest;
-use d7y_volume::{Admission, Progress};
+use super::wording::{MAX_SOURCE_CHARS, Subject, shortened};
+use crate::agent;
 
-/// The kubelet gives up on a call after two minutes, and would then show no reason.
-const ANSWER_WITHIN: Duration = Duration::from_secs(100);
-const ADMISSION_POLL: Duration = Duration::from_millis(5);
-const DOWNLOAD_POLL: Duration = Duration::from_millis(200);
-/// The part of the command's standard error that is kept. It may quote an origin that the pod's author controls.
-const MAX_STDERR_BYTES: u64 = 64 << 10;
-/// A source and an error fit into an Event together.
-const MAX_SOURCE_CHARS: usize = 256;
-pub(super) const MAX_ERROR_CHARS: usize = 700;
-/// The snapshotter's own variables that the command needs to reach an origin.
-const INHERITED: [&str; 9] = [
-    "PATH",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "NO_PROXY",
-    "http_proxy",
-    "https_proxy",
-    "no_proxy",
-    "SSL_CERT_FILE",
-    "SSL_CERT_DIR",
-];
+/// The interval at which a call tells a running check to stop.
+const INTERRUPT_EVERY: Duration = Duration::from_millis(50);
+/// Only a person or a crash leaves more than one mount on a directory.
+const MAX_STACKED_MOUNTS: usize = 8;
 
 pub(super) struct Publisher {
     records: Records,
+    pins: Pins,
     quota: Quota,
+    events: Events,
+    slots: parking_lot::Mutex<HashMap<PathBuf, Arc<Slot>>>,
+    began: Instant,
+}
+
+/// One pass at a time changes a volume. A call interrupts a check.
+#[derive(Default)]
+struct Slot {
+    volume: Mutex<Volume>,
+    called: Notify,
+}
+
+#[derive(Default)]
+struct Volume {
+    converger: Converger,
+    /// The last valid one. Its credentials are only in memory.
+    request: Option<MountRequest>,
 }
 
 impl Publisher {
-    pub fn new(records: Records) -> Self {
-        Self { records, quota: Quota::default() }
+    pub fn new(records: Records, pins: Pins) -> Self {
+        let (quota, events, slots) = Default::default();
+        Self { records, pins, quota, events, slots, began: Instant::now() }
     }
 
-    /// After `FAILED_PRECONDITION` nothing of the volume is left. After `UNAVAILABLE` its download goes on.
-    pub async fn publish(&self, target: &Path, request: &MountRequest) -> Result<(), Status> {
+    /// The error is for the pod's Event.
+    pub async fn publish(&self, target: &Path, request: Result<MountRequest, String>) -> Result<(), String> {
+        let slot = self.slot(target);
+        let mut volume = slot.interrupt().await;
+        let wanted = request.as_ref().map(MountRequest::wanted).map_err(String::clone);
+        volume.converger.begin_call(wanted, self.began.elapsed());
+        volume.request = request.ok().or(volume.request.take());
+        let result = self.converge(target, &mut volume).await;
+        let source = volume.request.as_ref().map(shown_source).unwrap_or_default();
+        result.map_err(|problem| volume.subject(&source).refusal(&problem))
+    }
+
+    /// The mount's processes end by themselves when its last pod has gone.
+    pub async fn unpublish(&self, target: &Path) -> io::Result<()> {
+        let slot = self.slot(target);
+        let mut volume = slot.interrupt().await;
+        *volume = Volume::default();
+        self.events.forget(target);
+        self.pins.remove(target);
+        self.remove(target)
+    }
+
+    /// Never returns.
+    pub async fn keep_checking(self: &Arc<Self>) {
+        self.pins.remove_orphans();
+        let checking = async {
+            let mut checks = JoinSet::new();
+            loop {
+                while checks.try_join_next().is_some() {}
+                let targets: Vec<_> = self.records.all().into_iter().map(|record| record.target).collect();
+                self.slots
+                    .lock()
+                    .retain(|target, slot| Arc::strong_count(slot) > 1 || targets.contains(target));
+                for target in targets {
+                    checks.spawn(self.clone().check(target));
+                }
+                sleep(CHECK_EVERY).await;
+            }
+        };
+        tokio::join!(checking, self.events.deliver());
+    }
+
+    async fn check(self: Arc<Self>, target: PathBuf) {
+        let slot = self.slot(&target);
+        let Ok(mut volume) = slot.volume.try_lock() else { return };
+        volume.converger.begin_check();
+        tokio::select! {
+            () = slot.called.notified() => {}
+            _ = self.converge(&target, &mut volume) => {}
+        }
+    }
+
+    async fn converge(&self, target: &Path, volume: &mut Volume) -> Result<(), Problem> {
         let deadline = Instant::now() + ANSWER_WITHIN;
-        let mut record = self.records.of(target).unwrap_or_else(|| Record {
-            target: target.to_owned(),
-            pod: request.pod.clone(),
-            source: shortened(&request.shown_source(), MAX_SOURCE_CHARS),
-            identity: request.identity(),
-            asked_ms: now_ms(),
-            mounted_ms: None,
-            published_ms: None,
-        });
-        if !is_usable(&record, request).await {
-            (record.identity, record.published_ms) = (request.identity(), None);
-            if let Err(problem) = self.mount_in_turn(&mut record, request, deadline).await {
-                self.unpublish(target)?;
-                let problem = shortened(&problem, MAX_ERROR_CHARS);
-                return Err(Status::failed_precondition(format!("{}: {problem}", record.source)));
+        loop {
+            let (mount, record) = (process::state_of(target).await, self.records.of(target));
+            let facts = Facts {
+                mount,
+                identity: record.as_ref().filter(|it| it.mounted_ms.is_some()).map(|it| it.identity.clone()),
+                is_published: record.as_ref().is_some_and(|it| it.published_ms.is_some()),
+                is_pinned: self.pins.of(target).is_some(),
+            };
+            let step = volume.converger.next(&facts, self.began.elapsed());
+            let record = record.unwrap_or_else(|| volume.new_record(target));
+            for notice in volume.converger.take_notices() {
+                self.events.add(&record, volume.subject(&record.source), &notice);
+            }
+            match step {
+                Step::Done(result) => return result,
+                Step::Publish => self
+                    .records
+                    .save(&Record { published_ms: Some(now_ms()), ..record })
+                    .map_err(|error| Problem::Mount(process::failed(error)))?,
+                step => {
+                    if let Err(error) = self.carry_out(step, (&facts, record), volume, deadline).await {
+                        tracing::warn!(%error, target = %target.display(), "failed to update a model volume");
+                    }
+                }
             }
         }
-        if record.published_ms.is_none() {
-            if request.is_complete_wanted {
-                await_download(&record, deadline).await?;
+    }
+
+    async fn carry_out(
+        &self,
+        step: Step,
+        (facts, record): (&Facts, Record),
+        volume: &mut Volume,
+        deadline: Instant,
+    ) -> io::Result<()> {
+        let Volume { converger, request } = volume;
+        match (step, request, &facts.mount) {
+            (Step::Mount, Some(request), _) => {
+                let result = self.mount(record, request, deadline).await;
+                converger.note_mount(result, facts, self.began.elapsed());
             }
-            self.records.save(&Record { published_ms: Some(now_ms()), ..record })?;
+            (Step::Renew, Some(request), Mount::Live(progress)) => {
+                if let Some(socket) = &progress.socket
+                    && process::renew(socket, &request.access).await
+                {
+                    converger.note_renewal();
+                    self.records.save(&Record { identity: request.identity(), ..record })?;
+                }
+            }
+            (Step::Block, ..) => {
+                create_directory(&record.target)?;
+                drop(FuseDevice::mount(&record.target, Privileges::Files).map_err(io::Error::other)?);
+            }
+            (Step::Remove, ..) => self.remove(&record.target)?,
+            (Step::Pin(version), ..) => self.pins.save(&record.target, version)?,
+            (Step::AskForProbes, ..) => {
+                let (volume, pod) = (record.name(), record.pod);
+                let needs = agent::ask(&agent::Request::VolumeNeeds {
+                    namespace: pod.namespace,
+                    pod: pod.name,
+                    volume,
+                })
+                .await;
+                converger.note_probes(
+                    needs.ok().and_then(|it| it.probe_seconds).map(Duration::from_secs),
+                    self.began.elapsed(),
+                );
+            }
+            (Step::Wait(pause), ..) => sleep(pause).await,
+            (Step::Mount | Step::Renew | Step::Publish | Step::Done(_), ..) => {}
         }
         Ok(())
     }
 
-    /// The mount's processes end by themselves when its last pod has gone.
-    pub fn unpublish(&self, target: &Path) -> Result<(), Status> {
-        mounts::unmount_lazy(target).map_err(|error| Status::internal(error.to_string()))?;
-        std::fs::remove_dir(target).or_else(unless_missing)?;
-        Ok(self.records.remove(target)?)
-    }
-
-    async fn mount_in_turn(
-        &self,
-        record: &mut Record,
-        request: &MountRequest,
-        deadline: Instant,
-    ) -> Result<(), String> {
-        self.quota.admit(&self.records, record)?;
-        let _turn = timeout_at(deadline, self.quota.turn(record)).await.map_err(|_| Quota::busy_message())?;
-        let late = "timed out listing its files; check that the node reaches the origin";
-        timeout_at(deadline, self.mount(record, request)).await.map_err(|_| late)?
-    }
-
-    async fn mount(&self, record: &mut Record, request: &MountRequest) -> Result<(), String> {
-        let failed = |error: io::Error| format!("cannot mount the volume: {error}");
-        mounts::unmount_lazy(&record.target).map_err(|error| failed(io::Error::other(error)))?;
-        record.mounted_ms = None;
-        self.records.save(record).map_err(failed)?;
-        let mut others = self.records.all();
-        others.retain(|other| other.identity == record.identity && other.mounted_ms.is_some());
-        let mut child =
-            command(request, &record.target, &others).await.and_then(|mut it| it.spawn()).map_err(failed)?;
-        if let Some(mut input) = child.stdin.take() {
-            // A command that has ended says why on its standard error.
-            let _ = input.write_all(request.headers.as_bytes()).await;
-        }
-        let stderr = beginning_of(child.stderr.take().expect("it is piped")).await.map_err(failed)?;
-        let status = child.wait().await.map_err(failed)?;
-        if confine::was_killed(status) {
-            return Err(format!(
-                "its mount was killed, probably for lack of memory: {}",
-                confine::memory_limits()
-            ));
-        }
-        if !status.success() {
-            return Err(last_error(&stderr));
-        }
-        loop {
-            match progress_of(&record.target).await.map(|progress| progress.admission) {
-                Ok(Admission::Admitted) => break,
-                Ok(Admission::Refused(reason)) => return Err(reason),
-                Err(error) if error.kind() != io::ErrorKind::TimedOut => return Err(failed(error)),
-                Ok(Admission::Pending) | Err(_) => sleep(ADMISSION_POLL).await,
-            }
-        }
-        record.mounted_ms = Some(now_ms());
-        self.records.save(record).map_err(failed)
-    }
-}
-
-/// True if an earlier call's mount can stay. The kubelet asks again after each of its restarts, and while a pod waits.
-async fn is_usable(record: &Record, request: &MountRequest) -> bool {
-    let is_waiting = record.published_ms.is_none();
-    // A waiting pod's Secret may have been corrected, and its service account's token may have expired.
-    if record.mounted_ms.is_none() || (is_waiting && record.identity != request.identity()) {
-        return false;
-    }
-    match progress_of(&record.target).await {
-        Ok(progress) => !(is_waiting && request.web_identity.is_some() && progress.error.is_some()),
-        Err(error) => error.kind() == io::ErrorKind::TimedOut,
-    }
-}
-
-async fn await_download(record: &Record, deadline: Instant) -> Result<(), Status> {
-    loop {
-        let progress = progress_of(&record.target).await;
-        let state = match &progress {
-            Ok(Progress { complete_unix_ms: Some(_), .. }) => return Ok(()),
-            Ok(Progress { error: Some(error), .. }) => {
-                format!("the download fails, and is repeated: {error}")
-            }
-            Ok(progress) if Instant::now() >= deadline => format!("{} is downloaded", progress.summary()),
-            Err(error) if Instant::now() >= deadline => format!("its mount does not answer: {error}"),
-            _ => {
-                sleep(DOWNLOAD_POLL).await;
-                continue;
-            }
+    async fn mount(&self, record: Record, request: &MountRequest, deadline: Instant) -> Result<(), Failure> {
+        let (is_in_use, other) = (record.published_ms.is_some(), |cause| Failure::new(Reason::Other, cause));
+        let mut record = Record {
+            identity: request.identity(),
+            mounted_ms: record.mounted_ms.filter(|_| is_in_use),
+            ..record
         };
-        return Err(Status::unavailable(format!("waiting for all of {}: {state}", record.source)));
+        self.quota.admit(&self.records, &record).map_err(other)?;
+        if !is_in_use {
+            self.records.save(&record).map_err(process::failed)?;
+        }
+        let _turn =
+            timeout_at(deadline, self.quota.turn(&record)).await.map_err(|_| other(Quota::busy_message()))?;
+        create_directory(&record.target).map_err(process::failed)?;
+        let mut others = self.records.all();
+        others.retain(|it| {
+            it.identity == record.identity && it.mounted_ms.is_some() && it.target != record.target
+        });
+        let request =
+            Request { access: request.access.clone(), pin: self.pins.of(&record.target), is_in_use };
+        let stale = if is_in_use { record.sub_path_mounts() } else { Vec::new() };
+        let mounting = timeout_at(deadline, process::mount(&request, &record.target, &others));
+        mounting.await.map_err(|_| Failure::new(Reason::TimedOut, "timed out listing its files"))??;
+        // The kubelet binds a container's subPath again only if nothing is mounted there.
+        stale.iter().for_each(|path| drop(mounts::unmount_lazy(path)));
+        record.mounted_ms.get_or_insert_with(now_ms);
+        self.records.save(&record).map_err(process::failed)
+    }
+
+    fn remove(&self, target: &Path) -> io::Result<()> {
+        // First, so that no check mounts the volume again.
+        self.records.remove(target)?;
+        for _ in 0..MAX_STACKED_MOUNTS {
+            mounts::unmount_lazy(target).map_err(io::Error::other)?;
+            match fs::remove_dir(target) {
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
+                removed => return removed.or_else(unless_missing),
+            }
+        }
+        Err(io::ErrorKind::ResourceBusy.into())
+    }
+
+    fn slot(&self, target: &Path) -> Arc<Slot> {
+        self.slots.lock().entry(target.to_owned()).or_default().clone()
     }
 }
 
-async fn progress_of(target: &Path) -> io::Result<Progress> {
-    let target = target.to_owned();
-    tokio::task::spawn_blocking(move || Progress::of(&target)).await?
-}
-
-/// `d7y mount`, with none of the node's credentials in its environment. It may bind the mount of one of the `others`.
-async fn command(request: &MountRequest, target: &Path, others: &[Record]) -> io::Result<Command> {
-    let mut command = confine::command(&std::env::current_exe()?.with_file_name("d7y")).await?;
-    command.args(["mount", "--volume"]).args(&request.flags);
-    for other in others {
-        command.arg("--share").arg(&other.target);
+impl Slot {
+    async fn interrupt(&self) -> MutexGuard<'_, Volume> {
+        loop {
+            self.called.notify_waiters();
+            if let Ok(volume) = timeout(INTERRUPT_EVERY, self.volume.lock()).await {
+                return volume;
+            }
+        }
     }
-    command.args((!request.headers.is_empty()).then_some("--header=@-")).args(["--", "-"]).arg(target);
-    command.env_clear().envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-    // The source may hold a password or a signature, and systemd-run would expand a dollar sign in it.
-    command.env("HOME", "/proc/none").env("D7Y_VOLUME_SOURCE", &request.source).envs(&request.environment);
-    command.envs(request.web_identity.as_ref().map(|(_, token)| ("D7Y_WEB_IDENTITY_TOKEN", token)));
-    command
-        .current_dir("/")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
-    Ok(command)
 }
 
-/// Reads and discards the rest, so that the command does not block.
-async fn beginning_of(mut stderr: impl AsyncRead + Unpin) -> io::Result<String> {
-    let mut kept = Vec::new();
-    (&mut stderr).take(MAX_STDERR_BYTES).read_to_end(&mut kept).await?;
-    tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
-    Ok(String::from_utf8_lossy(&kept).into_owned())
-}
-
-/// Leaves out the middle of a long text, because an error ends with its cause or its advice.
-pub(super) fn shortened(text: &str, max_chars: usize) -> String {
-    let (chars, half) = (text.chars().count(), (max_chars - 1) / 2);
-    if chars <= max_chars {
-        return text.to_owned();
+impl Volume {
+    fn new_record(&self, target: &Path) -> Record {
+        let (pod, source) =
+            self.request.as_ref().map(|it| (it.pod.clone(), shown_source(it))).unwrap_or_default();
+        Record { target: target.to_owned(), pod, source, asked_ms: now_ms(), ..Record::default() }
     }
-    text.chars().take(half).chain(['…']).chain(text.chars().skip(chars - half)).collect()
+
+    fn subject<'a>(&self, source: &'a str) -> Subject<'a> {
+        Subject {
+            source,
+            lacks_credentials: self.request.as_ref().is_some_and(|it| it.access.credentials.is_empty()),
+        }
+    }
 }
 
-/// The command's last message, in one line.
-fn last_error(stderr: &str) -> String {
-    let message = stderr.rsplit_once("d7y: cannot mount: ").or_else(|| stderr.rsplit_once("d7y: "));
-    let lines = message.map_or(stderr, |(_, message)| message).lines().map(str::trim);
-    let lines = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>();
-    let text =
-        if lines.is_empty() { "d7y mount has ended without a message".to_owned() } else { lines.join("; ") };
-    // A pod has attributes and a Secret instead of flags and variables.
-    text.replace("--include and --exclude", "the attributes include and exclude")
-        .replace("; add -r", "")
-        .replace("none was given", "the volume has no nodePublishSecretRef")
+fn shown_source(request: &MountRequest) -> String {
+    shortened(&request.shown_source(), MAX_SOURCE_CHARS)
+}
+
+fn create_directory(target: &Path) -> io::Result<()> {
+    fs::create_dir(target)
+        .or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
 }
 
 fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn long_stderr_is_drained_and_not_kept() {
-        let mut stderr = tokio::io::repeat(b'x').take(10 * MAX_STDERR_BYTES);
-        let kept = beginning_of(&mut stderr).await.unwrap();
-        assert_eq!((kept.len() as u64, stderr.limit()), (MAX_STDERR_BYTES, 0));
-    }
 }

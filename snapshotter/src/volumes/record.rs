@@ -1,17 +1,29 @@
 //! One file for each volume that the kubelet has asked for and not removed. Like the mounts, they outlive the snapshotter but not a reboot.
+//! A second file, the pin, has the pod's version and outlives that too.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use d7y_fuse::mounts;
 use d7y_types::Sha256Digest;
 use d7y_types::volume::DRIVER;
+use d7y_volume::Version;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::place::write_whole;
 
 #[derive(Debug, Clone)]
 pub struct Records(PathBuf);
+
+pub(super) struct Pins(PathBuf);
+
+#[derive(Serialize, Deserialize)]
+struct Pin {
+    target: PathBuf,
+    version: Version,
+}
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -60,7 +72,7 @@ impl Records {
 
     /// The latest first. It leaves out a volume whose directory the kubelet has removed by itself.
     pub(super) fn all(&self) -> Vec<Record> {
-        let mut all: Vec<_> = entries(&self.0).filter_map(|file| read(&file.path())).collect();
+        let mut all: Vec<Record> = entries(&self.0).filter_map(|file| read(&file.path())).collect();
         all.retain(|record| record.target.parent().is_some_and(Path::exists));
         all.sort_by_key(|record| std::cmp::Reverse(record.asked_ms));
         all
@@ -80,15 +92,76 @@ impl Records {
     }
 
     fn path(&self, target: &Path) -> PathBuf {
-        self.0.join(Sha256Digest::of_fields([target.display().to_string()]).to_hex())
+        self.0.join(file_name(target))
     }
+}
+
+impl Record {
+    /// The volume's name in its pod.
+    pub fn name(&self) -> String {
+        self.target.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// The kubelet's binds for the containers that mount a `subPath` of the volume.
+    pub fn sub_path_mounts(&self) -> Vec<PathBuf> {
+        let directory = pod_directory(&self.target).map(|pod| pod.join("volume-subpaths").join(self.name()));
+        let found = directory.and_then(|directory| mounts::mount_points_below(&directory).ok());
+        found.into_iter().flatten().map(|mount| mount.path).collect()
+    }
+}
+
+impl Pins {
+    pub fn new(root_directory: &Path) -> Self {
+        Self(root_directory.join("volumes"))
+    }
+
+    pub fn of(&self, target: &Path) -> Option<Version> {
+        read::<Pin>(&self.0.join(file_name(target))).map(|pin| pin.version)
+    }
+
+    /// The pod does not wait for the disk, which its download keeps busy.
+    pub fn save(&self, target: &Path, version: Version) -> io::Result<()> {
+        let (directory, path) = (self.0.clone(), self.0.join(file_name(target)));
+        fs::create_dir_all(&directory)?;
+        write_whole(&path, &serde_json::to_vec(&Pin { target: target.to_owned(), version })?)?;
+        tokio::task::spawn_blocking(move || {
+            [path, directory].iter().try_for_each(|it| fs::File::open(it)?.sync_all())
+        });
+        Ok(())
+    }
+
+    /// A failing disk must not keep a pod. The file is then removed as an orphan.
+    pub fn remove(&self, target: &Path) {
+        let _ = fs::remove_file(self.0.join(file_name(target)));
+    }
+
+    /// Removes the pins of pods that have gone without a call to the driver.
+    pub fn remove_orphans(&self) {
+        // The kubelet's disk may not be mounted yet.
+        let has_gone = |pin: Pin| {
+            pod_directory(&pin.target)
+                .is_some_and(|pod| !pod.exists() && pod.parent().is_some_and(Path::exists))
+        };
+        for path in entries(&self.0).map(|file| file.path()).filter(|path| read(path).is_some_and(has_gone)) {
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+/// A target is `pods/UID/volumes/kubernetes.io~csi/NAME/mount`.
+fn pod_directory(target: &Path) -> Option<&Path> {
+    target.ancestors().nth(4)
+}
+
+fn file_name(target: &Path) -> String {
+    Sha256Digest::of_fields([target.display().to_string()]).to_hex()
 }
 
 pub(super) fn unless_missing(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
-fn read(path: &Path) -> Option<Record> {
+fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok().filter(|_| path.extension().is_none())?).ok()
 }
 
@@ -105,6 +178,18 @@ fn is_ours(volume: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn pins_go_with_their_pods() {
+        let top = tempfile::tempdir().unwrap();
+        fs::create_dir_all(top.path().join("pods/kept")).unwrap();
+        let pins = Pins::new(top.path());
+        let targets = ["pods/kept", "pods/gone", "unmounted/pod"]
+            .map(|pod| top.path().join(pod).join("volumes/csi/model/mount"));
+        targets.iter().for_each(|target| pins.save(target, Version::default()).unwrap());
+        pins.remove_orphans();
+        assert_eq!(targets.map(|target| pins.of(&target).is_some()), [true, false, true]);
+    }
 
     #[test]
     fn volumes_are_known_after_a_reboot() {

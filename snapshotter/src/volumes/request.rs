@@ -1,21 +1,26 @@
-//! Turns a volume's attributes and its Secret into the flags and the environment of `d7y mount`.
+//! Turns a volume's attributes and its Secret into the request for its mount.
 //!
-//! A pod's author writes both, and the command runs as root. So only the keys in these tables pass, and none of them names a file.
+//! A pod's author writes both, and the mount runs as root. So only the keys in these tables pass, and none of them names a file.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use d7y_types::{Sha256Digest, volume};
+use d7y_volume::{ACCOUNT_TOKEN, AUTHORIZATION, Access, Location};
 use serde_json::Value;
 
+use super::converge::Wanted;
 use super::record::PodName;
 
 /// The prefix of the attributes that the kubelet adds.
 const KUBELET: &str = "csi.storage.k8s.io/";
-/// The chart has the kubelet request a token of the pod's service account for this audience.
+/// The chart has the kubelet request a token of the pod's service account for each of these audiences.
 const STS_AUDIENCE: &str = "sts.amazonaws.com";
+const POD_IDENTITY_AUDIENCE: &str = "pods.eks.amazonaws.com";
 const COMMON_ATTRIBUTES: [&str; 4] = ["source", "complete", "include", "exclude"];
-/// The Secret's key for an HTTP origin. It is a header, and no variable.
-const AUTHORIZATION: &str = "Authorization";
+/// The attributes that stand for a variable of the store's client.
+const VARIABLES: [(&str, &str); 2] = [("roleArn", "AWS_ROLE_ARN"), ("stsEndpoint", "AWS_ENDPOINT_URL_STS")];
+/// The keys of a Secret that are no credentials. A running mount does not take new values.
+const SETTINGS: [&str; 3] = ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL"];
 /// Enough for a signed URL.
 const MAX_ATTRIBUTE_BYTES: usize = 8 << 10;
 /// A value of the Secret. The key of a Google service account has about 2.4 kB.
@@ -27,8 +32,8 @@ const MAX_SHOWN_CHARS: usize = 200;
 
 struct Origin {
     schemes: &'static [&'static str],
-    /// Its own attributes, each with its flag or variable.
-    attributes: &'static [(&'static str, &'static str)],
+    /// Beside [`COMMON_ATTRIBUTES`].
+    attributes: &'static [&'static str],
     /// The keys that a Secret must have.
     keys: &'static [&'static str],
     optional_keys: &'static [&'static str],
@@ -38,28 +43,19 @@ struct Origin {
 
 const OPEN: Origin =
     Origin { schemes: &[], attributes: &[], keys: &[], optional_keys: &[], needs_secret: false };
-const STORE: Origin = Origin {
-    attributes: &[("endpoint", "--storage-endpoint"), ("region", "--storage-region")],
-    needs_secret: true,
-    ..OPEN
-};
+const STORE: Origin = Origin { attributes: &["endpoint", "region"], needs_secret: true, ..OPEN };
 
 const ORIGINS: [Origin; 10] = [
-    Origin { schemes: &["hf"], attributes: &[("endpoint", "--hf-base-url")], keys: &["HF_TOKEN"], ..OPEN },
+    Origin { schemes: &["hf"], attributes: &["endpoint"], keys: &["HF_TOKEN"], ..OPEN },
     Origin {
         schemes: &["ms", "modelscope"],
-        attributes: &[("endpoint", "--ms-base-url")],
+        attributes: &["endpoint"],
         keys: &["MODELSCOPE_API_TOKEN"],
         ..OPEN
     },
     Origin {
         schemes: &["s3"],
-        attributes: &[
-            ("endpoint", "--storage-endpoint"),
-            ("region", "--storage-region"),
-            ("roleArn", "AWS_ROLE_ARN"),
-            ("stsEndpoint", "AWS_ENDPOINT_URL_STS"),
-        ],
+        attributes: &["endpoint", "region", "roleArn", "stsEndpoint", "podIdentity"],
         keys: &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
         optional_keys: &["AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL"],
         ..STORE
@@ -67,7 +63,7 @@ const ORIGINS: [Origin; 10] = [
     Origin { schemes: &["gs", "gcs"], attributes: &[], keys: &["GOOGLE_SERVICE_ACCOUNT_KEY"], ..STORE },
     Origin {
         schemes: &["abs", "az"],
-        attributes: &[("endpoint", "--storage-endpoint")],
+        attributes: &["endpoint"],
         keys: &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY"],
         ..STORE
     },
@@ -97,97 +93,109 @@ const ORIGINS: [Origin; 10] = [
 #[derive(Default)]
 pub(super) struct MountRequest {
     pub pod: PodName,
-    pub source: String,
+    pub access: Access,
     /// The pod waits for the complete model.
-    pub is_complete_wanted: bool,
-    pub flags: Vec<String>,
-    pub environment: BTreeMap<&'static str, String>,
-    /// The command's standard input.
-    pub headers: String,
-    /// The name and the token of the pod's service account, if the volume names a role.
-    pub web_identity: Option<(String, String)>,
+    is_complete_wanted: bool,
+    /// The pod's service account, if its token is the credential.
+    account: Option<String>,
 }
 
-/// The source of a volume with these attributes, and the flags of `d7y mount` that it gets, each as `--NAME=VALUE`.
-pub fn source_and_flags(attributes: &HashMap<String, String>) -> Result<(String, Vec<String>), String> {
-    MountRequest::without_credentials(attributes).map(|(request, _)| (request.source, request.flags))
+/// The files that a volume with these attributes names.
+pub fn location_of(attributes: &HashMap<String, String>) -> Result<Location, String> {
+    MountRequest::without_credentials(attributes).map(|(request, _)| request.access.location)
 }
 
 impl MountRequest {
-    fn without_credentials(attributes: &HashMap<String, String>) -> Result<(Self, &'static Origin), String> {
-        let value = |name: &str| attribute(attributes, name);
-        let of_kubelet = |name: &str| value(&format!("{KUBELET}{name}")).unwrap_or_default().to_owned();
-        let source =
-            value("source").ok_or("volumeAttributes needs a source, such as hf://ORG/NAME@REVISION")?;
-        let origin = origin_of(source)?;
-        origin.check_attributes(attributes)?;
-        check_login(source, origin)?;
-        let [namespace, name, uid] = ["pod.namespace", "pod.name", "pod.uid"].map(of_kubelet);
-        let mut request =
-            Self { pod: PodName { namespace, name, uid }, source: source.to_owned(), ..Self::default() };
-        request.is_complete_wanted = value("complete")
-            .map_or(Ok(false), str::parse)
-            .map_err(|_| r#"the attribute complete must be "true" or "false""#)?;
-        for name in ["include", "exclude"] {
-            let patterns = volume::patterns(value(name).unwrap_or_default());
-            if patterns.iter().filter(|pattern| pattern.contains(['*', '?', '[', '{'])).count() > MAX_GLOBS {
-                return Err(format!("the attribute {name} can have {MAX_GLOBS} patterns with wildcards"));
-            }
-            request.flags.extend(patterns.iter().map(|pattern| format!("--{name}={pattern}")));
-        }
-        for (setting, value) in
-            origin.attributes.iter().filter_map(|(name, setting)| Some((*setting, value(name)?)))
-        {
-            match setting.starts_with("--") {
-                true => request.flags.push(format!("{setting}={value}")),
-                false => drop(request.environment.insert(setting, value.to_owned())),
-            }
-        }
-        // Flags are visible in the process list, and systemd-run expands variables in them.
-        let has_login = value("endpoint").is_some_and(|endpoint| endpoint.contains('@'));
-        if has_login || request.flags.iter().any(|flag| flag.contains('$')) {
-            return Err("only the attribute source may contain a dollar sign or a login".to_owned());
-        }
-        Ok((request, origin))
-    }
-
     /// The error is a sentence for the pod's Event.
     pub fn parse(
         attributes: &HashMap<String, String>,
         secret: &HashMap<String, String>,
+        identity_agent: &str,
     ) -> Result<Self, String> {
         let (mut request, origin) = Self::without_credentials(attributes)?;
-        let of_kubelet =
-            |name: &str| attribute(attributes, &format!("{KUBELET}{name}")).unwrap_or_default().to_owned();
-        if attribute(attributes, "roleArn").is_none() {
-            request.add_secret(origin, secret)?;
-            return Ok(request);
-        }
+        let has_secret = secret.keys().any(|key| !key.starts_with(KUBELET));
+        let (name, audience) = match (attribute(attributes, "roleArn"), switch(attributes, "podIdentity")?) {
+            (None, false) => return request.add_secret(origin, secret).map(|()| request),
+            (Some(_), false) if !has_secret => ("roleArn", STS_AUDIENCE),
+            (None, true) if !has_secret => {
+                request.access.location.identity_agent = Some(identity_agent.to_owned());
+                ("podIdentity", POD_IDENTITY_AUDIENCE)
+            }
+            _ => return Err("give only one of roleArn, podIdentity and nodePublishSecretRef".to_owned()),
+        };
         // Since Kubernetes 1.35, a driver can have the tokens among the secrets.
-        let tokens = secret.get(&format!("{KUBELET}serviceAccount.tokens")).cloned();
-        let tokens: Value =
-            serde_json::from_str(&tokens.unwrap_or_else(|| of_kubelet("serviceAccount.tokens")))
-                .unwrap_or_default();
-        let token = tokens[STS_AUDIENCE]["token"].as_str();
-        let token = token
-            .ok_or("the kubelet sent no token for roleArn; check tokenRequests in the CSIDriver d7y.io")?;
-        if secret.keys().any(|key| !key.starts_with(KUBELET)) {
-            return Err("give either roleArn or nodePublishSecretRef".to_owned());
+        let key = format!("{KUBELET}serviceAccount.tokens");
+        let tokens = secret
+            .get(&key)
+            .or(attributes.get(&key))
+            .and_then(|text| serde_json::from_str::<Value>(text).ok());
+        let token = tokens.as_ref().and_then(|tokens| tokens[audience]["token"].as_str());
+        let token = token.ok_or(format!(
+            "the kubelet sent no token for {name}; check tokenRequests in the CSIDriver d7y.io"
+        ))?;
+        request.access.credentials.insert(ACCOUNT_TOKEN.to_owned(), token.to_owned());
+        Ok(Self { account: Some(of_kubelet(attributes, "serviceAccount.name")), ..request })
+    }
+
+    fn without_credentials(attributes: &HashMap<String, String>) -> Result<(Self, &'static Origin), String> {
+        let value = |name: &str| attribute(attributes, name).map(str::to_owned);
+        let source =
+            value("source").ok_or("volumeAttributes needs a source, such as hf://ORG/NAME@REVISION")?;
+        let origin = origin_of(&source)?;
+        origin.check_attributes(attributes)?;
+        check_login(&source, origin)?;
+        if value("endpoint").is_some_and(|endpoint| endpoint.contains('@')) {
+            return Err("only the attribute source may contain a login".to_owned());
         }
-        let account = format!("{}/{}", request.pod.namespace, of_kubelet("serviceAccount.name"));
-        Ok(Self { web_identity: Some((account, token.to_owned())), ..request })
+        let patterns = |name: &str| {
+            let patterns = volume::patterns(attribute(attributes, name).unwrap_or_default());
+            if patterns.iter().filter(|pattern| pattern.contains(['*', '?', '[', '{'])).count() > MAX_GLOBS {
+                return Err(format!("the attribute {name} can have {MAX_GLOBS} patterns with wildcards"));
+            }
+            Ok(patterns.into_iter().map(str::to_owned).collect())
+        };
+        let location = Location {
+            source,
+            include: patterns("include")?,
+            exclude: patterns("exclude")?,
+            endpoint: value("endpoint"),
+            region: value("region"),
+            variables: VARIABLES
+                .iter()
+                .filter_map(|(name, variable)| Some((variable.to_string(), value(name)?)))
+                .collect(),
+            identity_agent: None,
+        };
+        let [namespace, name, uid] =
+            ["pod.namespace", "pod.name", "pod.uid"].map(|key| of_kubelet(attributes, key));
+        let request = Self {
+            pod: PodName { namespace, name, uid },
+            access: Access { location, ..Access::default() },
+            is_complete_wanted: switch(attributes, "complete")?,
+            account: None,
+        };
+        Ok((request, origin))
+    }
+
+    pub fn wanted(&self) -> Wanted {
+        Wanted {
+            identity: self.identity(),
+            credentials: hash(&self.access),
+            is_complete_wanted: self.is_complete_wanted,
+        }
     }
 
     /// Equal for requests that name the same files with the same credentials. The pods of a service account have different tokens.
+    /// Each pod can change its mount's credentials, so a mount with credentials belongs to one namespace.
     pub fn identity(&self) -> String {
-        let account = self.web_identity.as_ref().map(|(account, _)| account);
-        let fields = format!("{:?}", (&self.source, &self.flags, &self.environment, &self.headers, account));
-        Sha256Digest::of_fields([fields]).to_hex()
+        let Access { location, credentials } = &self.access;
+        let namespace = (!credentials.is_empty()).then_some(&self.pod.namespace);
+        hash(&(location, namespace, &self.account, self.account.is_none().then_some(credentials)))
     }
 
     /// The source without a login, a query or a fragment, each of which may be a secret.
     pub fn shown_source(&self) -> String {
-        let (scheme, rest) = self.source.split_once("://").unwrap_or_default();
+        let (scheme, rest) = self.access.location.source.split_once("://").unwrap_or_default();
         let rest = rest.split(['?', '#']).next().unwrap_or_default();
         let host_end = rest.find('/').unwrap_or(rest.len());
         format!(
@@ -199,7 +207,8 @@ impl MountRequest {
     fn add_secret(&mut self, origin: &Origin, secret: &HashMap<String, String>) -> Result<(), String> {
         let keys = origin.keys.join(" and ");
         if secret.keys().all(|key| key.starts_with(KUBELET)) {
-            let or_role = if origin.schemes == ["s3"] { ", or the attribute roleArn" } else { "" };
+            let or_role =
+                if origin.schemes == ["s3"] { ", or the attribute roleArn or podIdentity" } else { "" };
             let problem = format!(
                 "this source needs a nodePublishSecretRef with {keys}{or_role}; the node's identity is not used"
             );
@@ -215,9 +224,10 @@ impl MountRequest {
                 Some(value) if value.len() > MAX_SECRET_BYTES => {
                     return Err(format!("{key} in the Secret has more than {MAX_SECRET_BYTES} bytes"));
                 }
-                Some(value) if *key != AUTHORIZATION => drop(self.environment.insert(key, value.to_owned())),
-                Some(value) if !value.contains(char::is_control) => {
-                    self.headers = format!("{key}: {value}\n")
+                Some(value) if *key != AUTHORIZATION || !value.contains(char::is_control) => {
+                    let Access { location, credentials } = &mut self.access;
+                    let place = if SETTINGS.contains(key) { &mut location.variables } else { credentials };
+                    place.insert(key.to_string(), value.to_owned());
                 }
                 None if origin.optional_keys.contains(key) => {}
                 _ => {
@@ -233,8 +243,7 @@ impl MountRequest {
 
 impl Origin {
     fn check_attributes(&self, attributes: &HashMap<String, String>) -> Result<(), String> {
-        let known: Vec<_> =
-            COMMON_ATTRIBUTES.into_iter().chain(self.attributes.iter().map(|(name, _)| *name)).collect();
+        let known: Vec<_> = COMMON_ATTRIBUTES.into_iter().chain(self.attributes.iter().copied()).collect();
         for (name, value) in attributes.iter().filter(|(name, _)| !name.starts_with(KUBELET)) {
             if !known.contains(&name.as_str()) {
                 let name = format!("{name:.MAX_SHOWN_CHARS$}");
@@ -250,6 +259,19 @@ impl Origin {
 
 fn attribute<'a>(attributes: &'a HashMap<String, String>, name: &str) -> Option<&'a str> {
     attributes.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
+fn of_kubelet(attributes: &HashMap<String, String>, name: &str) -> String {
+    attribute(attributes, &format!("{KUBELET}{name}")).unwrap_or_default().to_owned()
+}
+
+fn switch(attributes: &HashMap<String, String>, name: &str) -> Result<bool, String> {
+    let value = attribute(attributes, name).map_or(Ok(false), str::parse);
+    value.map_err(|_| format!(r#"the attribute {name} must be "true" or "false""#))
+}
+
+fn hash(value: &impl serde::Serialize) -> String {
+    Sha256Digest::of_fields([serde_json::to_string(value).expect("its maps have text as keys")]).to_hex()
 }
 
 /// Refuses a login that would be taken for a host, a bucket or a path, and so be shown in an Event.
@@ -282,15 +304,17 @@ mod tests {
             let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
             pairs.map(|(key, value)| (key.replace("k8s/", KUBELET), value.to_owned())).collect()
         };
-        MountRequest::parse(&map(attributes), &map(secret))
+        MountRequest::parse(&map(attributes), &map(secret), "http://agent.test")
     }
 
     #[test]
-    fn only_the_sources_own_keys_reach_the_command() {
+    fn only_the_sources_own_keys_reach_the_mount() {
         let secret = "HF_TOKEN=good\n LD_PRELOAD=/x HF_TOKEN_PATH=/etc/shadow AWS_ACCESS_KEY_ID=a";
         let request = parse("source=hf://org/m include=*.json,--peer endpoint=https://hub", secret).unwrap();
-        assert_eq!(request.flags, ["--include=*.json", "--include=--peer", "--hf-base-url=https://hub"]);
-        assert_eq!(Vec::from_iter(request.environment), [("HF_TOKEN", "good".to_owned())]);
+        let Access { location, credentials } = request.access;
+        assert_eq!(location.include, ["*.json", "--peer"]);
+        assert_eq!((location.endpoint.as_deref(), location.variables.len()), (Some("https://hub"), 0));
+        assert_eq!(Vec::from_iter(credentials), [("HF_TOKEN".to_owned(), "good".to_owned())]);
     }
 
     #[test]
@@ -303,7 +327,8 @@ mod tests {
             ("source=hf://org/m compete=true", "", "\"compete\" is no attribute"),
             ("source=hf://org/m roleArn=a", "", "\"roleArn\" is no attribute"),
             ("source=hf://org/m complete=yes", "", "must be \"true\" or \"false\""),
-            ("source=hf://org/m endpoint=https://hub/${HTTPS_PROXY}", "", "dollar sign"),
+            ("source=s3://b/m/ podIdentity=true", "", "no token for podIdentity"),
+            ("source=s3://b/m/ podIdentity=true roleArn=a", "", "only one of"),
             ("source=hf://org/m endpoint=https://user:secret@hub", "", "a login"),
             ("source=hf://org/m", "token=a", "no valid HF_TOKEN"),
             ("source=https://host/a", "Authorization=a\nHost:b", "no valid Authorization"),
@@ -334,6 +359,8 @@ mod tests {
         );
         assert_ne!(of_hub("", "HF_TOKEN=1"), of_hub("", "HF_TOKEN=2"));
         assert_ne!(of_hub("", "HF_TOKEN=1"), of_hub("", ""));
+        assert_ne!(of_hub("k8s/pod.namespace=a", "HF_TOKEN=1"), of_hub("", "HF_TOKEN=1"));
+        assert_eq!(of_hub("k8s/pod.namespace=a", ""), of_hub("", ""));
         let of_role = |namespace, token| {
             let tokens = format!(r#"k8s/serviceAccount.tokens={{"{STS_AUDIENCE}":{{"token":"{token}"}}}}"#);
             parse(&format!("source=s3://b/m/ roleArn=r k8s/pod.namespace={namespace} {tokens}"), "")

@@ -1,16 +1,10 @@
-//! The volumes as `d7y status`, `d7y why`, the console and a pod's Events show them.
+//! The volumes as `d7y status`, `d7y why` and the console show them.
 
-use std::time::Duration;
-
+use d7y_volume::Progress;
 use serde::{Deserialize, Serialize};
 
-use super::confine::memory_limits;
 use super::record::{PodName, Record, Records};
-use crate::agent::{self, FailingVolume, Request};
-use d7y_volume::Progress;
-
-/// The interval at which running pods' volumes are checked for failing downloads.
-const REPORT_EVERY: Duration = Duration::from_secs(15);
+use super::wording::named;
 
 /// One entry of `GET /volumes`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -43,40 +37,22 @@ impl Records {
 }
 
 impl VolumeView {
-    /// The download's state in a few words.
+    /// The download's state in a few words, and the commit.
     pub fn state(&self) -> String {
         let Some(progress) = &self.progress else {
             return if self.mounted_ms.is_some() { "the mount does not answer" } else { "listing its files" }
                 .to_owned();
         };
-        match (progress.complete_unix_ms.map(|at| at.saturating_sub(self.unix_ms)), &progress.error) {
-            (Some(0), _) => "complete from the start".to_owned(),
-            (Some(ms), _) => format!("complete after {:.1} s", ms as f64 / 1000.0),
-            (None, Some(error)) => format!("the download fails, and is repeated: {error}"),
-            (None, None) => "downloading".to_owned(),
-        }
-    }
-}
-
-/// Has the agent record an Event for each running pod whose volume has failed. It never returns.
-pub(crate) async fn report_failures(records: Records) {
-    loop {
-        tokio::time::sleep(REPORT_EVERY).await;
-        let records = records.clone();
-        let views = tokio::task::spawn_blocking(move || records.views()).await.unwrap_or_default();
-        let has_failed =
-            |view: &VolumeView| view.progress.as_ref().is_none_or(|progress| progress.error.is_some());
-        for view in views.into_iter().filter(|view| view.published_ms.is_some() && has_failed(view)) {
-            let mut message = format!("The volume {}: {}.", view.source, view.state());
-            if view.progress.is_none() {
-                message += &format!(
-                    " It may have run out of memory: {}. If this lasts, recreate the pod.",
-                    memory_limits()
-                );
-            }
-            let PodName { namespace, name, uid } = view.pod;
-            // A node need not have an agent.
-            let _ = agent::ask(&Request::Volume(FailingVolume { namespace, name, uid, message })).await;
+        let state =
+            match (progress.complete_unix_ms.map(|at| at.saturating_sub(self.unix_ms)), &progress.error) {
+                (Some(0), _) => "complete from the start".to_owned(),
+                (Some(ms), _) => format!("complete after {:.1} s", ms as f64 / 1000.0),
+                (None, Some(error)) => format!("the download fails, and is repeated: {error}"),
+                (None, None) => "downloading".to_owned(),
+            };
+        match progress.version.as_ref().and_then(|version| version.revision.as_ref()) {
+            Some(revision) => format!("{state}; {}", named(revision)),
+            None => state,
         }
     }
 }

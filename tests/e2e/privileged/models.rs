@@ -136,6 +136,16 @@ fn a_model_that_exceeds_the_cache_costs_one_copy() {
 }
 
 #[test]
+fn volumes_keep_their_version_take_new_credentials_and_are_repaired() {
+    check("volume-repairs", &[]);
+}
+
+#[test]
+fn volumes_work_with_services_pod_identity_user_namespaces_and_probes() {
+    check("volume-pods", &[]);
+}
+
+#[test]
 fn volumes_have_limits_without_systemd() {
     check("volume-limits", &[]);
 }

@@ -33,6 +33,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use d7y_command::printing;
 use d7y_installer::{cluster, containerd_command, doctor, kubernetes, mirror, node, setup};
 use d7y_mount as mount;
+use d7y_snapshotter::volumes::confine;
 use d7y_sources::{self as source, node_peer};
 
 #[derive(Parser, Debug)]
@@ -127,6 +128,10 @@ enum QuickCommand {
 
 pub fn main(version: &'static str) -> ExitCode {
     let mut words: Vec<_> = std::env::args_os().collect();
+    // This program starts the mounts while it stands in for the snapshotter's CSI driver.
+    if words.first().is_some_and(|program| program == confine::CHILD_NAME) {
+        return confine::exec(words.into_iter().skip(1)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     // A link of this name stands in for Dragonfly's command.
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
         words = dfget::words(words.into_iter().skip(1));
@@ -173,7 +178,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Crio(args) => mirror::of_one(mirror::Client::Crio, args),
         Command::Docker(args) => mirror::of_one(mirror::Client::Docker, args),
         Command::Podman(args) => mirror::of_one(mirror::Client::Podman, args),
-        Command::Mount(args) => mount::run(*args),
+        Command::Mount(args) => mount::run(&args),
         Command::Node(args) => node::run(&args),
         Command::Preheat(args) => preheat::run(&args),
         Command::Proxy(args) => proxy::run(&args),

@@ -5,6 +5,8 @@
 //! them. Looked at where the connection is made: after DNS, for each redirect and each token service alike. Private
 //! networks are not refused: that is where registries live.
 
+pub(super) mod services;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::io;
@@ -209,6 +211,18 @@ impl Connector {
         Ok(())
     }
 
+    fn connect(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
+        if self.reach.is_free(&uri) {
+            return self.unguarded(uri);
+        }
+        if let Err(refused) = self.check(&uri) {
+            return Box::pin(async move { Err(refused) });
+        }
+        let mut guarded = self.guarded.clone();
+        let connecting = redial(REDIAL, move || guarded.call(uri.clone()));
+        Box::pin(async move { Ok(connecting.await?) })
+    }
+
     /// Connects wherever the operator says.
     pub fn unguarded(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
         let mut free = self.free.clone();
@@ -278,15 +292,22 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        if self.reach.is_free(&uri) {
-            return self.unguarded(uri);
+        if !uri.host().is_some_and(services::is_service) {
+            return self.connect(uri);
         }
-        if let Err(refused) = self.check(&uri) {
-            return Box::pin(async move { Err(refused) });
-        }
-        let mut guarded = self.guarded.clone();
-        let connecting = redial(REDIAL, move || guarded.call(uri.clone()));
-        Box::pin(async move { Ok(connecting.await?) })
+        let mut this = self.clone();
+        Box::pin(async move {
+            // The operator may have given a host of the configuration its address in /etc/hosts.
+            let host = (uri.host().unwrap_or_default().to_owned(), 0);
+            let is_resolved = this.reach.is_free(&uri) && tokio::net::lookup_host(host).await.is_ok();
+            match if is_resolved { None } else { services::address_of(&uri).await } {
+                // With IPVS the address is also this machine's, but the kernel forwards the Service's own ports.
+                Some(address) if !is_refused(address.ip()) => {
+                    this.unguarded(format!("http://{address}").parse()?).await
+                }
+                _ => this.connect(uri).await,
+            }
+        })
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tower::Service;
 use url::Url;
 
+use crate::net::addresses::services::is_service;
 use crate::net::addresses::{Connector, Reach, leads_to};
 use crate::net::stranded::Lifetime;
 
@@ -97,13 +98,13 @@ impl Proxies {
         Self { reach, ..self }
     }
 
-    /// The proxy to a host, if there is one on the way. Never to this machine itself.
+    /// The proxy to a host, if there is one on the way. Never to this machine itself, or to a Service of its cluster.
     pub fn to(&self, scheme: &str, host: &str, port: Option<u16>) -> Option<&Proxy> {
         let proxy = if scheme == "https" { &self.https } else { &self.http }.as_ref()?;
         let host =
             host.trim_start_matches('[').trim_end_matches(']').trim_end_matches('.').to_ascii_lowercase();
         let address = host.parse::<IpAddr>().ok();
-        if host == "localhost" || address.is_some_and(|address| address.is_loopback()) {
+        if host == "localhost" || address.is_some_and(|address| address.is_loopback()) || is_service(&host) {
             return None;
         }
         let port = port.unwrap_or(if scheme == "https" { 443 } else { 80 });

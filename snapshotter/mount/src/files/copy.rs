@@ -15,6 +15,7 @@ use ring::digest::SHA256;
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, Copy, Files, LOCATE_TIMEOUT, Mounted, Mute, State, node_of};
+use crate::failure::Shared;
 
 /// A whole file's descriptor is held this long after its last open. It keeps the disk's room when the file is evicted, and the peer knows of no use meanwhile.
 const HOLD: Duration = Duration::from_secs(10);
@@ -40,7 +41,7 @@ impl Files {
                 {
                     state.changed().await?
                 }
-                Copy::Failed(why) => bail!("{why:#}"),
+                Copy::Failed(why) => bail!(Shared(why)),
                 Copy::Unknown | Copy::Coming => {}
             }
         }
@@ -78,6 +79,7 @@ impl Files {
     /// The one writer of a file's state, until that is `Unknown` again.
     async fn hold_copy(self: Arc<Self>, number: usize) {
         let file = &self.all[number];
+        let mut readmitted = self.volume.readmitted.subscribe();
         let mut brought = Box::pin(self.bring(number)).await;
         let is_of_store = brought.is_ok();
         if let Err(error) = &brought {
@@ -100,6 +102,7 @@ impl Files {
         let room = is_own.then(|| self.own_room.try_acquire_many(bytes).ok()).flatten();
         match copy {
             Copy::Whole(whole) if is_of_store => self.hold_stored(number, &whole).await,
+            Copy::Failed(_) => drop(timeout(stands, readmitted.changed()).await),
             _ => sleep(if room.is_some() { HOLD_OWN } else { stands }).await,
         }
         file.state.send_modify(|state| state.copy = Copy::Unknown);
@@ -108,7 +111,7 @@ impl Files {
     async fn hold_stored(&self, number: usize, whole: &Arc<File>) {
         loop {
             self.hold_while_open(number, whole).await;
-            if self.is_volume {
+            if self.is_volume() {
                 self.all[number].opened.notified().await;
                 continue;
             }
@@ -123,6 +126,11 @@ impl Files {
     async fn bring(&self, number: usize) -> Result<File> {
         let (file, mut bytes_done, mut reports) = (&self.all[number], 0, self.peer.file_reports());
         loop {
+            if !self.order.borrow().is_due(number) {
+                // The peer ends a download for which no client waits, and keeps its pieces.
+                reports = self.peer.file_reports();
+                self.order.subscribe().wait_for(|order| order.is_due(number)).await?;
+            }
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
             let priority = if file.detours.lock().wants_all() { Priority::Normal } else { Priority::Low };

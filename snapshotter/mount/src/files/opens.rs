@@ -56,6 +56,7 @@ impl Files {
     pub(super) fn note_read(self: &Arc<Self>, number: usize, range: ByteRange) {
         let now = Instant::now();
         self.all[number].reads.lock().last = Some(now);
+        self.order.send_if_modified(|order| order.note_read(number));
         let next = self.ahead.lock().read(number, range.length, now);
         next.into_iter().for_each(|next| self.want_all(next));
     }

@@ -36,6 +36,8 @@ pub enum Command {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
+    /// Serve the CSI driver of model volumes on this host until the snapshotter runs
+    VolumeDriver,
     /// Run a program on the host of this privileged pod
     OnHost {
         /// The program and its arguments
@@ -52,9 +54,18 @@ pub fn run(command: &Command) -> Result<ExitCode> {
         }
         Command::Uninstall(at) => runtime()?.block_on(uninstall::run(&at.open()?))?,
         Command::AsRoot { password_file, command } => as_root(password_file, command)?,
+        Command::VolumeDriver => runtime()?.block_on(volume_driver())?,
         Command::OnHost { command } => return Err(host::exec(command)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn volume_driver() -> Result<()> {
+    let config = crate::doctor::settings::snapshotter();
+    tokio::select! {
+        () = d7y_snapshotter::volumes::stand_in(&config) => Ok(()),
+        signal = d7y_command::signals::ended() => signal.map(drop),
+    }
 }
 
 /// The image has no shell that could redirect the password into `d7y login`.

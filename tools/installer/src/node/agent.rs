@@ -177,7 +177,9 @@ impl Service<'_> {
         let Agent { release, status, options, .. } = self.agent;
         let (node, leases) = tokio::try_join!(status.node(), leases::list(release))?;
         let facts = Facts {
-            installed_revision: installed_revision(&node),
+            // A new Node may have the label from its pool's template.
+            installed_revision: installed_revision(&node)
+                .filter(|it| !it.is_empty() || host::key_file().exists()),
             has_startup_taint: self.agent.has_startup_taint(&node),
             is_closed: taint(&node, CLOSED_TAINT).is_some(),
             is_broken: self.pulse.is_broken,
@@ -222,6 +224,9 @@ impl Service<'_> {
             Step::Rest(state, message, wait) => {
                 if !self.converger.has_inspection() {
                     self.installer.discard();
+                }
+                if state != State::Ready && self.agent.membership.owner(&host::key_file()) == Owner::Agent {
+                    host::keep_volume_driver().await;
                 }
                 status.report(state, &message).await;
                 self.rest(wait).await;

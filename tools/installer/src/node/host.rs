@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use d7y_chassis::durable::{self, Readers};
 use d7y_command::http;
+use d7y_snapshotter::volumes::STAND_IN_UNIT;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::process::Command;
@@ -331,6 +332,21 @@ pub async fn pulse() -> Pulse {
     }
     tokio::time::sleep(RESTART_TIME).await;
     once().await
+}
+
+/// Starts the CSI driver by itself while the snapshotter is down. Without it, no pod with a model volume could be deleted.
+pub async fn keep_volume_driver() {
+    if record().is_none_or(|record| record.stage == Stage::Removed) {
+        return;
+    }
+    let [snapshotter, stand_in] = unit_states(["d7y-snapshotter", STAND_IN_UNIT]).await;
+    if !["", "active", "reloading"].contains(&snapshotter.as_str()) && stand_in != "active" {
+        let unit = ["--quiet", "--collect", "--unit", STAND_IN_UNIT, "-pUMask=0077", "-pLimitCORE=0"];
+        let command =
+            ["-pEnvironmentFile=-/etc/d7y/containerd-proxy.env", "d7y", "kubernetes", "volume-driver"];
+        // The next check tries again.
+        let _ = output_of("systemd-run", &[&unit[..], &command].concat()).await;
+    }
 }
 
 /// Whether an administrator has stopped containerd, which `d7y setup` would start.

@@ -1,14 +1,15 @@
-//! Answers the snapshotter's questions about pods, and records its reports of slow reads as Events (`docs/adr/0059`).
+//! Answers the snapshotter's questions about pods and a volume's about Services, and records its reports of slow reads as Events (`docs/adr/0059`).
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use d7y_kubernetes::{Client, is_node_name};
-use d7y_snapshotter::agent::{self, COMPLETE_IMAGES, FailingVolume, Needs, Request, SOCKET, SlowContainer};
+use d7y_snapshotter::agent::{self, COMPLETE_IMAGES, Needs, Request, SOCKET, SlowContainer, VolumeEvent};
 use futures_util::stream::{self, StreamExt};
 use serde_json::{Value, json};
 use tokio::net::{UnixListener, UnixStream};
@@ -69,18 +70,41 @@ impl<'a> Pods<'a> {
                 needs(&namespace, &pod, &image)
             }
             Request::Report(containers) => self.record(&containers).await.map(|()| Needs::default())?,
-            Request::Volume(FailingVolume { namespace, name, uid, message }) => {
+            Request::Volume(VolumeEvent { namespace, name, uid, message, reason, is_normal, topic }) => {
                 ensure!(is_node_name(&namespace), "{namespace} is no namespace's name");
-                let key = (uid.clone(), "VolumeFailing");
+                let key = (format!("{uid} {topic}"), "Volume");
                 if self.is_new(&key) {
-                    self.recorded.borrow_mut().insert(key.clone(), Instant::now());
+                    self.recorded.borrow_mut().insert(key, Instant::now());
                     let pod = json!({ "metadata": { "namespace": namespace, "name": name, "uid": uid } });
-                    self.status.event_of(reference(&pod), "Warning", key.1, &message).await;
+                    let (kind, reason) = (if is_normal { "Normal" } else { "Warning" }, reason.as_deref());
+                    self.status
+                        .event_of(reference(&pod), kind, reason.unwrap_or("VolumeFailing"), &message)
+                        .await;
                 }
                 Needs::default()
             }
+            Request::VolumeNeeds { namespace, pod, volume } => {
+                let mounts_it =
+                    |container: &Value| items(&container["volumeMounts"]).any(|it| it["name"] == *volume);
+                let pod = self.find("pods", &namespace, &pod).await?;
+                Needs { probe_seconds: probe_seconds(&pod, mounts_it), ..Needs::default() }
+            }
+            Request::Service { namespace, name } => {
+                let service = self.find("services", &namespace, &name).await?;
+                return Ok(agent::send(&mut stream, &address_of(&service)).await?);
+            }
         };
         Ok(agent::send(&mut stream, &needs).await?)
+    }
+
+    /// Null if there is no such object.
+    async fn find(&self, kind: &str, namespace: &str, name: &str) -> Result<Value> {
+        ensure!(is_node_name(namespace) && is_node_name(name), "{namespace}/{name} is not a valid name");
+        Ok(self
+            .client
+            .find(&format!("/api/v1/namespaces/{namespace}/{kind}/{name}"))
+            .await?
+            .unwrap_or_default())
     }
 
     /// The snapshotter asks only about an incomplete image, so a pod that wants a complete one is about to wait.
@@ -147,19 +171,35 @@ fn bind() -> std::io::Result<UnixListener> {
 
 /// The kubelet adds `:latest` to an image without a tag.
 fn needs(namespace: &Value, pod: &Value, image: &str) -> Needs {
-    let containers = ["initContainers", "containers"].into_iter().flat_map(|kind| items(&pod["spec"][kind]));
-    let has_image = |container: &&Value| {
+    let has_image = |container: &Value| {
         container["image"] == image
             || image.strip_suffix(":latest").is_some_and(|name| container["image"] == name)
     };
-    let probe_seconds = containers.filter(has_image).filter_map(|container| {
+    Needs {
+        complete_images: annotation(namespace) == Some("true"),
+        probe_seconds: probe_seconds(pod, has_image),
+    }
+}
+
+/// The least time after its start at which a probe can kill one of these containers.
+fn probe_seconds(pod: &Value, is_meant: impl Fn(&Value) -> bool) -> Option<u64> {
+    let containers = ["initContainers", "containers"].into_iter().flat_map(|kind| items(&pod["spec"][kind]));
+    let seconds = containers.filter(|container| is_meant(container)).filter_map(|container| {
         // A liveness probe begins only after the startup probe has succeeded.
         let probe = container.get("startupProbe").or(container.get("livenessProbe"))?;
         let [delay, period, failures] = ["initialDelaySeconds", "periodSeconds", "failureThreshold"]
             .map(|key| probe[key].as_u64().unwrap_or(0));
         Some(delay + period * failures.saturating_sub(1))
     });
-    Needs { complete_images: annotation(namespace) == Some("true"), probe_seconds: probe_seconds.min() }
+    seconds.min()
+}
+
+/// Only the TCP ports count, because with IPVS all others lead to the node itself.
+fn address_of(service: &Value) -> Value {
+    let address = service["spec"]["clusterIP"].as_str().and_then(|text| text.parse::<IpAddr>().ok());
+    let ports =
+        items(&service["spec"]["ports"]).filter(|port| port["protocol"] == "TCP").map(|port| &port["port"]);
+    json!({ "address": address, "ports": Vec::from_iter(ports) })
 }
 
 fn annotation(object: &Value) -> Option<&str> {
@@ -206,6 +246,15 @@ fn event(slow: &SlowContainer) -> (&'static str, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_has_its_cluster_ip_and_tcp_ports() {
+        let ports = json!([{ "port": 9000, "protocol": "TCP" }, { "port": 22, "protocol": "UDP" }]);
+        for (ip, address) in [("10.96.0.7", json!("10.96.0.7")), ("None", Value::Null)] {
+            let service = json!({ "spec": { "clusterIP": ip, "ports": ports } });
+            assert_eq!(address_of(&service), json!({ "address": address, "ports": [9000] }));
+        }
+    }
 
     #[test]
     fn the_tightest_probe_of_the_images_containers_counts() {

@@ -291,6 +291,8 @@ impl Host {
             journal.apply(&edit)?;
         }
         if systemd::is_running() {
+            // It exists only while the snapshotter does not start.
+            let _ = systemctl(&["stop", d7y_snapshotter::volumes::STAND_IN_UNIT]);
             // After a failure, the limits of the empty slice stay until the next boot.
             let _ = systemctl(&["revert", "--no-reload", d7y_snapshotter::volumes::SLICE]);
             systemctl(&["daemon-reload"])?;

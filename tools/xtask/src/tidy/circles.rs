@@ -19,10 +19,12 @@ const LARGEST: &[(&str, usize)] = &[
     ("scheduler", 8),
     ("snapshotter", 2),
     ("snapshotter/fuse", 5),
+    ("snapshotter/mount", 3),
     ("tests/sim", 5),
     ("tools/bench", 12),
     ("tools/cli", 3),
     ("tools/installer", 5),
+    ("tools/sources", 2),
 ];
 const TABLE: &str = "LARGEST in tools/xtask/src/tidy/circles.rs";
 

@@ -70,7 +70,7 @@ const USES: &[(&str, &[&str])] = &[
         &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"],
     ),
     ("tools/command", &[]),
-    ("peer/sources", &["chassis", "command", "origin", "peer", "peer-client", "proto", "types"]),
+    ("tools/sources", &["chassis", "command", "origin", "peer", "peer-client", "proto", "types", "volume"]),
     (
         "snapshotter/mount",
         &[

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use d7y_origin::image::ImageName;
-use d7y_snapshotter::volumes::source_and_flags;
+use d7y_snapshotter::volumes::location_of;
+use d7y_volume::Location;
 use serde_json::Value;
 
 use super::pods::{shown, text};
@@ -17,25 +18,24 @@ pub fn of(attributes: &Value, command: &Choice) -> Result<(String, Choice), Stri
     if let Some(name) = attributes.iter().filter(|(_, value)| is_unrendered(value)).map(|it| it.0).min() {
         return Err(format!("the attribute {} is not rendered", shown(&name.as_str().into())));
     }
-    let (source, flags) = source_and_flags(&attributes)?;
+    let Location { source, include, exclude, endpoint, region, .. } = location_of(&attributes)?;
     let mut choice = unfiltered(command);
     // An artifact is preheated whole.
     if source.starts_with("oci://") {
         let name = source.parse::<ImageName>().map_err(|error| error.to_string())?;
         return Ok((format!("oci://{name}"), choice));
     }
-    for (flag, value) in flags.iter().filter_map(|flag| flag.split_once('=')) {
-        let pattern = || glob(value).map_err(|error| error.to_string());
-        match flag {
-            "--include" => choice.include.push(pattern()?),
-            "--exclude" => choice.exclude.push(pattern()?),
-            "--hf-base-url" => choice.hubs.hf_base_url = Some(value.to_owned()),
-            "--ms-base-url" => choice.hubs.ms_base_url = Some(value.to_owned()),
-            "--storage-endpoint" => choice.storage.endpoint = Some(value.to_owned()),
-            "--storage-region" => choice.storage.region = Some(value.to_owned()),
-            _ => return Err(format!("a preheat cannot apply the volume's {flag}")),
-        }
-    }
+    let globs = |patterns: Vec<String>| -> Result<Vec<_>, String> {
+        patterns.iter().map(|pattern| glob(pattern).map_err(|error| error.to_string())).collect()
+    };
+    (choice.include, choice.exclude) = (globs(include)?, globs(exclude)?);
+    let flag = match source.split(':').next().unwrap_or_default().to_ascii_lowercase().as_str() {
+        "hf" => &mut choice.hubs.hf_base_url,
+        "ms" | "modelscope" => &mut choice.hubs.ms_base_url,
+        _ => &mut choice.storage.endpoint,
+    };
+    *flag = endpoint.or(flag.take());
+    choice.storage.region = region.or(choice.storage.region);
     if let Some(endpoint) = choice.storage.endpoint.as_deref().filter(|it| !is_own_store(it, command)) {
         let endpoint = shown(&endpoint.into());
         return Err(format!(

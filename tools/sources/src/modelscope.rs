@@ -11,9 +11,10 @@ use http::header::COOKIE;
 use http::{HeaderMap, Method};
 use serde::Deserialize;
 
+use super::args::HubFlags;
 use super::download::Download;
 use super::found::{Found, below};
-use super::hub::{HubFlags, document, report_wait};
+use super::hub::{document, report_wait};
 use super::limits::ListingBudget;
 
 /// The hub cuts a longer listing off, and does not say so.

@@ -11,7 +11,8 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_origin::{Hub, Incoming, Permission, RepositoryName as Name, Resolved, read_bounded};
 use d7y_peer::Config;
 use d7y_proto::local::Header;
-use d7y_types::{FileVersion, Sha256Digest};
+use d7y_types::{FileVersion, Sha256Digest, is_commit};
+use d7y_volume::Reason;
 use http::{HeaderValue, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -24,39 +25,12 @@ use super::args::Choice;
 use super::download::Download;
 use super::found::{Found, agreed, below};
 use super::limits::ListingBudget;
+use super::problem::Problem;
 
 /// The description of a repository names all its files.
 const MAX_INFO_BYTES: usize = 64 << 20;
 const INFO_TIMEOUT: Duration = Duration::from_secs(120);
-
-// In place of what the peer's configuration and the environment say.
-#[derive(clap::Args, Debug, Clone)]
-pub struct HubFlags {
-    /// Hub URL for hf://. Default: the peer's hub.endpoint
-    #[arg(long, value_name = "URL")]
-    pub hf_base_url: Option<String>,
-    /// Hub URL for ms://. Default: the peer's hub.modelscopeEndpoint
-    #[arg(long, value_name = "URL")]
-    pub ms_base_url: Option<String>,
-    /// Token for ms://. Default: MODELSCOPE_API_TOKEN
-    #[arg(long, value_name = "TOKEN")]
-    pub ms_token: Option<String>,
-    /// Revision for an ms:// URL without @REVISION
-    #[arg(long, default_value = "master", value_name = "REVISION")]
-    pub ms_revision: String,
-    /// URL of the Hugging Face-compatible API for opencsg://
-    #[arg(long, default_value = "https://hub.opencsg.com/csg/", value_name = "URL")]
-    pub csg_base_url: String,
-    /// Token for opencsg://
-    #[arg(long, value_name = "TOKEN")]
-    pub csg_token: Option<String>,
-    /// Revision for an opencsg:// URL without @REVISION
-    #[arg(long, default_value = "main", value_name = "REVISION")]
-    pub csg_revision: String,
-    /// The hub is not the user's choice, and gets none of the user's tokens.
-    #[arg(skip)]
-    pub is_anonymous: bool,
-}
+const REDIRECT_ADVICE: &str = "if that is the hub, make it the endpoint, for example with --hf-base-url";
 
 pub struct Repository {
     hub: Hub,
@@ -67,8 +41,16 @@ pub struct Repository {
     budget: ListingBudget,
 }
 
+static LAST_WAIT: parking_lot::Mutex<Option<(StatusCode, Duration)>> = parking_lot::Mutex::new(None);
+
+/// The status and the length of this process's last pause for a hub. It explains a listing that has timed out.
+pub fn last_hub_wait() -> Option<(StatusCode, Duration)> {
+    *LAST_WAIT.lock()
+}
+
 /// Tells the user why the command pauses.
 pub fn report_wait(status: StatusCode, delay: Duration) {
+    *LAST_WAIT.lock() = Some((status, delay));
     eprintln!("d7y: the hub answers {status}; retrying in {:.1} s", delay.as_secs_f32());
 }
 
@@ -93,6 +75,7 @@ impl Repository {
         config: &Config,
     ) -> Result<Self> {
         let name = name.context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
+        let name = Name { revision: args.pinned.clone().unwrap_or(name.revision), ..name };
         let token = token.filter(|token| !token.trim().is_empty() && !args.hubs.is_anonymous);
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let authorization = authorization.context("the hub's token is more than one line")?;
@@ -196,13 +179,20 @@ impl Repository {
     /// A hub names the commit in every response for a file. A sign-in page, or a redirect to one, does not.
     fn check_file<B>(&self, answer: &Response<B>) -> Result<()> {
         self.check(answer)?;
-        ensure!(
-            answer.headers().contains_key("x-repo-commit"),
-            "the hub answers {} without X-Repo-Commit, so this may be a sign-in page and not the file; check the hub's endpoint and your token{}",
-            answer.status(),
-            redirect(answer).map(|redirect| format!("; {redirect}")).unwrap_or_default()
+        if answer.headers().contains_key("x-repo-commit") {
+            return Ok(());
+        }
+        let cause = format!(
+            "the hub answers {} without X-Repo-Commit, so this may be a sign-in page and not the file",
+            answer.status()
         );
-        Ok(())
+        let redirect =
+            redirect(answer).map(|redirect| format!("; {redirect}; {REDIRECT_ADVICE}")).unwrap_or_default();
+        bail!(Problem::new(
+            Reason::Endpoint,
+            cause,
+            &format!("check the hub's endpoint and your token{redirect}")
+        ))
     }
 
     fn check<B>(&self, answer: &Response<B>) -> Result<()> {
@@ -210,20 +200,32 @@ impl Repository {
         let said =
             answer.headers().get("x-error-message").map(|said| format!(": {said:?}")).unwrap_or_default();
         let said = format!("the hub answers {status} for {owner}/{repository}@{revision}{said}");
-        match status.as_u16() {
-            401 | 403 if self.authorization.is_some() => bail!(
-                "{said}; check the name; a private or gated repository needs HF_TOKEN with access, and the hub has refused the one given"
+        let (reason, advice) = match status.as_u16() {
+            401 | 403 if self.authorization.is_some() => (
+                Reason::Denied,
+                "check the name; a private or gated repository needs HF_TOKEN with access, and the hub has refused the one given",
             ),
-            401 | 403 => bail!(
-                "{said}; check the name; a private or gated repository needs HF_TOKEN, and none was given"
+            401 | 403 => (
+                Reason::Denied,
+                "check the name; a private or gated repository needs HF_TOKEN, and none was given",
             ),
-            404 => bail!("{said}; check the name, the revision and the path, and end a directory with /"),
-            429 => bail!(
-                "{said}; its rate limit is used up, so try again later or set HF_TOKEN for a higher one"
+            404 => {
+                (Reason::NotFound, "check the name, the revision and the path, and end a directory with /")
+            }
+            429 => (
+                Reason::RateLimited,
+                "its rate limit is used up, so try again later or set HF_TOKEN for a higher one",
             ),
-            code => ensure!(code < 400, said),
-        }
-        Ok(())
+            400.. => bail!(said),
+            _ => return Ok(()),
+        };
+        bail!(Problem::new(reason, said, advice))
+    }
+
+    /// The commit in a file's URL.
+    pub fn commit_of(&self, url: &str) -> Option<String> {
+        let name = Name::in_path(url.strip_prefix(self.hub.endpoint())?, "resolve")?;
+        Some(name.revision).filter(|revision| is_commit(revision))
     }
 
     fn file_url(&self, revision: &str, path: &str) -> String {
@@ -251,7 +253,8 @@ impl Repository {
 /// A hub's list of files.
 pub async fn document<T: DeserializeOwned>(answer: Response<Incoming>, budget: &ListingBudget) -> Result<T> {
     if let Some(redirect) = redirect(&answer) {
-        bail!("the hub answers {}; {redirect}", answer.status());
+        let cause = format!("the hub answers {}; {redirect}", answer.status());
+        bail!(Problem::new(Reason::Endpoint, cause, REDIRECT_ADVICE));
     }
     let limit = budget.page_limit(MAX_INFO_BYTES);
     let text = tokio::time::timeout(INFO_TIMEOUT, read_bounded(answer.into_body(), limit)).await;
@@ -270,9 +273,7 @@ fn redirect<B>(answer: &Response<B>) -> Option<String> {
     let url = location.to_str().ok().and_then(|location| Url::parse(location).ok());
     let server =
         url.map_or_else(|| "a path outside the endpoint".into(), |url| url.origin().ascii_serialization());
-    Some(format!(
-        "it redirects to {server}; if that is the hub, make it the endpoint, for example with --hf-base-url"
-    ))
+    Some(format!("it redirects to {server}"))
 }
 
 /// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.

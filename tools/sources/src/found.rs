@@ -7,9 +7,12 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use d7y_types::{FileVersion, Sha256Digest};
+use d7y_volume::Reason;
 use globset::{Glob, GlobSet};
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::problem::Problem;
 
 /// A listing without end ends here.
 pub const MOST_ENTRIES: usize = 100_000;
@@ -129,7 +132,14 @@ pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Resu
     files.retain(|_| {
         matches.next().is_some_and(|(included, excluded)| (included || include.is_empty()) && !excluded)
     });
-    ensure!(!files.is_empty(), "--include and --exclude leave none of the {listed} files");
+    if files.is_empty() {
+        let message = format!("--include and --exclude leave none of the {listed} files");
+        bail!(Problem::with_message(
+            Reason::Selection,
+            format!("none of the {listed} files is selected"),
+            message
+        ));
+    }
     // Checked only now, so that --exclude can leave out an object whose key has `..` in it.
     files.iter().filter(|file| !file.is_archive).try_for_each(|file| below(&file.path).map(drop))?;
     let mut paths = BTreeSet::new();

@@ -1,10 +1,12 @@
 //! The stores of Alibaba, Huawei and Tencent, by the API of S3 that they have (`docs/adr/0025`).
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
+use d7y_volume::Reason;
 use object_store::aws::AmazonS3Builder;
 use url::Url;
 
 use super::args::Storage;
+use super::problem::Problem;
 
 /// For an endpoint whose name tells no region.
 const ANY_REGION: &str = "us-east-1";
@@ -106,7 +108,10 @@ impl Vendor {
         ensure!(is_label, "a bucket name may contain only letters, digits, dots and hyphens");
         let [before, after] = self.host;
         let endpoint = endpoint.or_else(|| Some(format!("{before}{}{after}", region.as_ref()?)));
-        let endpoint = endpoint.with_context(|| format!("--storage-endpoint is missing\n{}", self.advice))?;
+        let endpoint = endpoint.ok_or_else(|| {
+            let message = format!("--storage-endpoint is missing\n{}", self.advice);
+            Problem::with_message(Reason::Endpoint, "the store has neither an endpoint nor a region", message)
+        })?;
         let url =
             Url::parse(&if endpoint.contains("://") { endpoint } else { format!("https://{endpoint}") }).ok();
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.path() == "/");

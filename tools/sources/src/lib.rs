@@ -17,6 +17,8 @@ mod located;
 mod modelscope;
 pub mod node_peer;
 pub mod pinned;
+mod pod_token;
+mod problem;
 pub mod room;
 mod s3;
 mod ssh;
@@ -25,19 +27,22 @@ pub mod typed;
 mod vendor;
 
 pub use download::{Download, pairs};
+pub use hub::last_hub_wait;
 pub use located::Located;
+pub use problem::Problem;
 pub use ssh::end_ssh;
 
 use std::ffi::OsString;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_origin::image::ImageName;
+use d7y_origin::image::{ImageName, Version};
 use d7y_origin::{FileAccess, Hub, Origin, OriginError, TreeProtocol, file_url};
 use d7y_peer::Config;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
+use d7y_volume::Reason;
 use globset::GlobSet;
 
 use self::args::{Choice, Purpose};
@@ -57,7 +62,8 @@ pub enum Source {
     Hub(Box<Repository>),
     Bucket(Box<Bucket>),
     ModelScope(Box<Model>),
-    Artifact(ImageName),
+    /// With the digest of its manifest, once it is listed.
+    Artifact(ImageName, OnceLock<String>),
 }
 
 impl Source {
@@ -87,9 +93,15 @@ impl Source {
             "ms" | "modelscope" => {
                 Self::ModelScope(Box::new(Model::new(name, &args.hubs, config, forwarder()?)?))
             }
-            "oci" => Self::Artifact(name.parse()?),
+            "oci" => {
+                let mut name: ImageName = name.parse()?;
+                if let Some(digest) = &args.pinned {
+                    name.version = Version::Digest(digest.parse()?);
+                }
+                Self::Artifact(name, OnceLock::new())
+            }
             scheme if SCHEMES.contains(&scheme) => {
-                Self::Bucket(Box::new(Bucket::new(scheme, name, &args.storage, forwarder()?)?))
+                Self::Bucket(Box::new(Bucket::new(scheme, name, &args.storage, forwarder()?, config)?))
             }
             _ => bail!(
                 "not a supported URL; it must begin with http://, https://, hf://, ms://, oci://, s3://, \
@@ -111,7 +123,7 @@ impl Source {
         match self {
             Self::Web(download) => Some(download.url.clone()),
             Self::Tree(top) => Some(top.url.clone()).filter(|url| !tree::is_directory(url)),
-            Self::List(..) | Self::Artifact(_) => None,
+            Self::List(..) | Self::Artifact(..) => None,
             Self::ModelScope(model) => model.file(),
             Self::Hub(repository) => repository.file(),
             Self::Bucket(bucket) => bucket.file(),
@@ -154,10 +166,10 @@ impl Source {
 
     /// The file of that name.
     pub async fn find(&self, name: String, url: &str, choice: &Choice) -> Result<Found> {
-        ensure!(
-            choice.include.is_empty() && choice.exclude.is_empty(),
-            "--include and --exclude apply only to directories; add -r"
-        );
+        if !(choice.include.is_empty() && choice.exclude.is_empty()) {
+            let message = "--include and --exclude apply only to directories; add -r".to_owned();
+            bail!(Problem::with_message(Reason::Selection, "the source is a single file", message));
+        }
         let found = match self {
             Self::ModelScope(model) => model.find().await?,
             _ => Found::new(name, self.file_name(url).unwrap_or_default().into()),
@@ -186,7 +198,16 @@ impl Source {
             Self::Hub(repository) => repository.list().await,
             Self::Bucket(bucket) => bucket.list(&ListingBudget::new(config)).await,
             Self::ModelScope(model) => model.list().await,
-            Self::Artifact(name) => artifact::list(name, &origin(config)?).await,
+            Self::Artifact(name, listed) => artifact::list(name, &origin(config)?, listed).await,
+        }
+    }
+
+    /// The commit or the digest to which this listed file belongs. As [`Choice::pinned`], it selects the same files again.
+    pub fn revision(&self, listed: &Found) -> Option<String> {
+        match self {
+            Self::Hub(repository) => repository.commit_of(&listed.name),
+            Self::Artifact(_, digest) => digest.get().cloned(),
+            _ => None,
         }
     }
 
@@ -199,7 +220,7 @@ impl Source {
             Self::Hub(repository) => repository.locate(found).await?,
             Self::Bucket(bucket) => bucket.locate(name).await?,
             Self::ModelScope(model) => model.locate(name).await?,
-            Self::Artifact(_) => {
+            Self::Artifact(..) => {
                 Download { version: Some(version.clone()), ..Download::new(name.clone(), Vec::new()) }
             }
         };
@@ -228,7 +249,7 @@ impl Source {
             Self::Hub(repository) => repository.hub().title(&name.parse().ok()?),
             Self::Bucket(bucket) => Some(format!("{}/{name}", bucket.url)),
             Self::ModelScope(model) => model.hub.title_at_modelscope(&name.parse().ok()?),
-            Self::Artifact(artifact) => Some(format!("oci://{artifact}/{}", path.display())),
+            Self::Artifact(artifact, _) => Some(format!("oci://{artifact}/{}", path.display())),
         }
     }
 

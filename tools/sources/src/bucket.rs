@@ -3,15 +3,16 @@
 //! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
 //! from there on it is a file like any other.
 
-use std::os::fd::IntoRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use d7y_origin::{Forwarder, Listing, SIGNED_FOR, StoreTransport};
+use d7y_peer::Config;
 use d7y_types::FileVersion;
+use d7y_volume::Reason;
 use http::Method;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
@@ -22,6 +23,8 @@ use super::args::Storage;
 use super::download::Download;
 use super::found::{Found, MOST_ENTRIES};
 use super::limits::ListingBudget;
+use super::pod_token::PodToken;
+use super::problem::Problem;
 use super::s3::{S3, exact_path};
 use super::vendor::Vendor;
 
@@ -34,6 +37,8 @@ pub struct Bucket {
     key: String,
     /// The way to tell this kind of store who one is.
     advice: &'static str,
+    /// The store reads it for as long as it lives.
+    _token: Option<PodToken>,
 }
 
 enum Store {
@@ -53,14 +58,25 @@ impl<S: PaginatedListStore + Signer> OtherStore for S {}
 
 impl Bucket {
     /// `name` is what follows one of [`SCHEMES`].
-    pub fn new(scheme: &str, name: &str, flags: &Storage, forwarder: Arc<Forwarder>) -> Result<Self> {
+    pub fn new(
+        scheme: &str,
+        name: &str,
+        flags: &Storage,
+        forwarder: Arc<Forwarder>,
+        config: &Config,
+    ) -> Result<Self> {
         let (bucket, key) = name.split_once('/').unwrap_or((name, ""));
         ensure!(!bucket.is_empty() && !bucket.contains([':', '@']), "write {scheme}://BUCKET/KEY");
         let (retry, transport) = (StoreTransport::retry(), StoreTransport(forwarder));
         // The three builders have the same methods, and no trait.
         macro_rules! configure {
             ($builder:expr, $($key:literal => $flag:ident),*) => {{
-                let builder = $builder.with_http_connector(transport.clone()).with_retry(retry);
+                let mut builder = $builder.with_http_connector(transport.clone()).with_retry(retry);
+                for (name, value) in &flags.variables {
+                    if let Ok(key) = name.to_ascii_lowercase().parse() {
+                        builder = builder.with_config(key, value);
+                    }
+                }
                 $(let builder = match &flags.$flag {
                     Some(value) => builder.with_config($key.parse()?, value),
                     None => builder,
@@ -68,9 +84,14 @@ impl Bucket {
                 builder
             }};
         }
+        let token = PodToken::of(flags)?;
+        let amazon = || {
+            let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+            token.iter().try_fold(builder, |builder, token| token.add_to(builder, config))
+        };
         let (store, advice) = match scheme {
             "s3" => (
-                S3::new(configure!(with_pod_token(AmazonS3Builder::from_env())?.with_bucket_name(bucket),
+                S3::new(configure!(amazon()?,
                     "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
                     "secret_access_key" => access_key_secret, "session_token" => session_token))
 .map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new(), transport }),
@@ -85,7 +106,8 @@ impl Bucket {
             ),
             "oss" | "obs" | "cos" => {
                 let vendor = Vendor::of(scheme);
-                let builder = configure!(vendor.builder(bucket, flags, |name| std::env::var(name).ok())?,);
+                let variable = |name: &str| flags.variables.get(name).cloned().or_else(|| std::env::var(name).ok());
+                let builder = configure!(vendor.builder(bucket, flags, variable)?,);
 (S3::new(builder).map(|s3| Store::Vendor(Box::new(s3))), vendor.advice)
             }
             _ => (
@@ -100,6 +122,7 @@ impl Bucket {
             url: format!("{scheme}://{bucket}"),
             key: key.to_owned(),
             advice,
+            _token: token,
         })
     }
 
@@ -203,16 +226,6 @@ impl Bucket {
     }
 }
 
-/// Adds the token of a pod's service account, which the driver of model volumes passes. object_store reads one only from a file.
-fn with_pod_token(builder: AmazonS3Builder) -> Result<AmazonS3Builder> {
-    let Ok(token) = std::env::var("D7Y_WEB_IDENTITY_TOKEN") else { return Ok(builder) };
-    // The file stays open for as long as the process runs.
-    let file = rustix::fs::memfd_create("token", rustix::fs::MemfdFlags::CLOEXEC)?.into_raw_fd();
-    let path = format!("/proc/self/fd/{file}");
-    std::fs::write(&path, token)?;
-    Ok(builder.with_config(AmazonS3ConfigKey::WebIdentityTokenFile, path))
-}
-
 enum Ready<'a> {
     S3(&'a S3),
     Other(&'a dyn OtherStore),
@@ -220,5 +233,5 @@ enum Ready<'a> {
 
 /// The crate's errors repeat their causes in their own text.
 fn advised(error: &impl std::fmt::Display, advice: &str) -> anyhow::Error {
-    anyhow::anyhow!("{error}\n{advice}")
+    Problem::with_message(Reason::Store, error, format!("{error}\n{advice}")).into()
 }

@@ -1,6 +1,7 @@
 //! `oci://REGISTRY/REPOSITORY[:TAG|@DIGEST]`: the files of an artifact, such as a ModelPack or what `oras push` makes.
 
 use std::path::{Component, Path};
+use std::sync::OnceLock;
 
 use anyhow::{Result, ensure};
 use d7y_origin::Origin;
@@ -11,9 +12,11 @@ use super::found::{Found, below};
 
 pub const CACHE_LAYER: &str = "application/vnd.d7y.cache.layer.v1.tar+zstd";
 
-pub async fn list(name: &ImageName, origin: &Origin) -> Result<Vec<Found>> {
+/// Sets `listed` to the digest of the manifest.
+pub async fn list(name: &ImageName, origin: &Origin, listed: &OnceLock<String>) -> Result<Vec<Found>> {
     let (digest, layers) = origin.artifact(name, &Platform::own()).await?;
     eprintln!("{name} is {digest}");
+    listed.get_or_init(|| digest.to_string());
     let named: Vec<_> = layers.iter().filter_map(|layer| Some((layer, layer.path()?))).collect();
     ensure!(
         !named.is_empty() || layers.is_empty(),

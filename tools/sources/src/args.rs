@@ -1,5 +1,6 @@
 //! The flags that say which files are meant, and how their origin is opened.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -11,7 +12,6 @@ use http::{HeaderName, HeaderValue};
 
 use super::checksums::Checksums;
 use super::found::Found;
-use super::hub::HubFlags;
 use super::typed;
 use crate::node_peer::NodePeer;
 
@@ -61,6 +61,9 @@ pub struct Choice {
     pub storage: Storage,
     #[arg(skip)]
     pub purpose: Purpose,
+    /// The commit or digest that takes the place of the URL's revision or tag.
+    #[arg(skip)]
+    pub pinned: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -72,6 +75,35 @@ pub enum Purpose {
     Preheat,
     /// The manager of f4b37489 takes no file that only its URL and length identify.
     PreheatAtOlderManager,
+}
+
+// In place of what the peer's configuration and the environment say.
+#[derive(clap::Args, Debug, Clone)]
+pub struct HubFlags {
+    /// Hub URL for hf://. Default: the peer's hub.endpoint
+    #[arg(long, value_name = "URL")]
+    pub hf_base_url: Option<String>,
+    /// Hub URL for ms://. Default: the peer's hub.modelscopeEndpoint
+    #[arg(long, value_name = "URL")]
+    pub ms_base_url: Option<String>,
+    /// Token for ms://. Default: MODELSCOPE_API_TOKEN
+    #[arg(long, value_name = "TOKEN")]
+    pub ms_token: Option<String>,
+    /// Revision for an ms:// URL without @REVISION
+    #[arg(long, default_value = "master", value_name = "REVISION")]
+    pub ms_revision: String,
+    /// URL of the Hugging Face-compatible API for opencsg://
+    #[arg(long, default_value = "https://hub.opencsg.com/csg/", value_name = "URL")]
+    pub csg_base_url: String,
+    /// Token for opencsg://
+    #[arg(long, value_name = "TOKEN")]
+    pub csg_token: Option<String>,
+    /// Revision for an opencsg:// URL without @REVISION
+    #[arg(long, default_value = "main", value_name = "REVISION")]
+    pub csg_revision: String,
+    /// The hub is not the user's choice, and gets none of the user's tokens.
+    #[arg(skip)]
+    pub is_anonymous: bool,
 }
 
 #[derive(clap::Args, Debug, Clone)]
@@ -111,6 +143,12 @@ pub struct Storage {
     /// Ignored; accepted for compatibility with dfget.
     #[arg(long = "storage-predefined-acl", hide = true)]
     _acl: Option<String>,
+    /// A volume's settings and keys, which count as environment variables.
+    #[arg(skip)]
+    pub variables: BTreeMap<String, String>,
+    /// The URL of the node's agent for EKS Pod Identity.
+    #[arg(skip)]
+    pub identity_agent: Option<String>,
 }
 
 impl Choice {

@@ -6,15 +6,17 @@ use anyhow::{Context, Result, ensure};
 use d7y_origin::{DATE_SETTLES_AFTER, FileIdentity, Origin, Sharing, Unshareable, entity_tag_of};
 use d7y_peer::Config;
 use d7y_types::FileVersion;
+use d7y_volume::Reason;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::args::{Choice, Purpose};
 use crate::found::{self, Found};
-use crate::{Download, Source, limits};
+use crate::{Download, Problem, Source, limits};
 
 /// Files about which the origin is asked at once.
 pub const SIDE_BY_SIDE: usize = 16;
-const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified that identifies its version, so two versions could mix; use `d7y get`";
+const NO_VALIDATOR: &str =
+    "the file's origin sends no ETag or Last-Modified that identifies its version, so two versions could mix";
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
@@ -80,7 +82,7 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
     // The URL of a hub's file names a commit.
     ensure!(
         identity.version.is_named() || download.digest.is_some() || matches!(source, Source::Hub(_)),
-        NO_VALIDATOR
+        unversioned(NO_VALIDATOR)
     );
     Ok(Download { version: Some(FileVersion { bytes: found.version.bytes, ..pin(identity) }), ..download })
 }
@@ -129,10 +131,14 @@ async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
     }
     if file.version.bytes.is_none() {
         let first = origin.open_url(&url, &access)?.next().await.transpose()?;
-        ensure!(first.is_none(), "the file's origin does not report its length; use `d7y get`");
+        ensure!(first.is_none(), unversioned("the file's origin does not report its length"));
         file.version.bytes = Some(0);
         return Ok(());
     }
-    ensure!(file.version.is_named() || is_vouched, NO_VALIDATOR);
+    ensure!(file.version.is_named() || is_vouched, unversioned(NO_VALIDATOR));
     Ok(())
+}
+
+fn unversioned(cause: &str) -> Problem {
+    Problem::new(Reason::Unversioned, cause, "use `d7y get`")
 }

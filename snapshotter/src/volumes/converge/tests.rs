@@ -1,0 +1,69 @@
+use super::*;
+
+fn live(progress: Progress, is_published: bool) -> Facts {
+    Facts {
+        mount: Mount::Live(progress.into()),
+        identity: Some(String::new()),
+        is_published,
+        is_pinned: true,
+    }
+}
+
+/// The seconds until a pod with probes of this many seconds may start, and whether it was told that it waits.
+fn start_of(probe_seconds: Option<u64>, megabytes: u64, per_second: u64) -> (u64, bool) {
+    let (mut converger, mut now) = (Converger::default(), Duration::ZERO);
+    converger.begin_call(Ok(Wanted::default()), now);
+    loop {
+        let likely_missing_bytes = megabytes.saturating_sub(now.as_secs() * per_second) * 1_000_000;
+        match converger.next(&live(Progress { likely_missing_bytes, ..Progress::default() }, false), now) {
+            Step::AskForProbes => converger.note_probes(probe_seconds.map(Duration::from_secs), now),
+            Step::Wait(pause) => now += pause,
+            Step::Done(Err(Problem::TooSlowForProbes { .. })) => {
+                converger.begin_call(Ok(Wanted::default()), now)
+            }
+            Step::Publish => return (now.as_secs(), !converger.take_notices().is_empty()),
+            step => panic!("{step:?}"),
+        }
+    }
+}
+
+#[test]
+fn probes_delay_a_pod_until_the_rest_arrives_in_time() {
+    for (probe_seconds, megabytes, per_second, expected) in [
+        (None, 15_000, 1, (0, false)),
+        (Some(20), 15, 1, (0, false)),
+        (Some(20), 72, 1, (57, true)),
+        (Some(600), 15_000, 100, (2, false)),
+        (Some(20), 15_000, 100, (135, true)),
+        (Some(20), 15_000, 0, (20, true)),
+        (Some(20), 15_000, 1, (600, true)),
+    ] {
+        assert_eq!(
+            start_of(probe_seconds, megabytes, per_second),
+            expected,
+            "{probe_seconds:?} {megabytes} {per_second}"
+        );
+    }
+}
+
+#[test]
+fn slow_reads_are_an_event() {
+    let mut converger = Converger::default();
+    for (waited_ms, expected) in [(60_000.0, None), (61_000.0, None), (69_000.0, Some(8)), (69_000.0, None)] {
+        converger.begin_check();
+        let step = converger.next(&live(Progress { waited_ms, ..Progress::default() }, true), Duration::ZERO);
+        assert_eq!(step, Step::Done(Ok(())));
+        assert_eq!(
+            converger.take_notices(),
+            Vec::from_iter(expected.map(Duration::from_secs).map(Notice::Slow))
+        );
+    }
+}
+
+#[test]
+fn invalid_secret_is_only_an_event_for_a_working_volume() {
+    let mut converger = Converger::default();
+    converger.begin_call(Err("no key".into()), Duration::ZERO);
+    assert_eq!(converger.next(&live(Progress::default(), true), Duration::ZERO), Step::Done(Ok(())));
+    assert_eq!(converger.take_notices(), [Notice::Failing(Problem::Invalid("no key".into()))]);
+}
