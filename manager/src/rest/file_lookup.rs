@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_origin::{FileAccess, Hub, Resolved, Sharing, file_url};
+use d7y_origin::{FileAccess, Hub, HubListing, Incoming, RepositoryName, Resolved, Sharing, file_url};
 use d7y_types::FileRef;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http::Method;
+use http::{Method, Response};
 use serde::Deserialize;
 use url::Url;
 
@@ -21,19 +21,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Each file costs a request to the hub within that time.
 const MAX_FILES: usize = 256;
 const REQUESTS_AT_ONCE: usize = 16;
-/// Of the hub's description of a repository.
-const MAX_LISTING_BYTES: usize = 4 << 20;
+/// Of one response of the hub.
+const MAX_PAGE_BYTES: usize = 4 << 20;
+const NO_LIST: &str = "`hub.endpoint` did not answer with a list of files";
 
-/// The hub's description of a repository at one revision.
 #[derive(Deserialize)]
-struct Repository {
+struct Revision {
     sha: String,
-    siblings: Vec<Sibling>,
-}
-
-#[derive(Deserialize)]
-struct Sibling {
-    rfilename: String,
 }
 
 /// The files that `name` means: an `http(s)://` URL of one file, or `hf://[datasets/]ORG/NAME[@REVISION]`.
@@ -65,38 +59,39 @@ async fn of_url(manager: &Manager, url: &str) -> Result<FileRef> {
 }
 
 async fn of_repository(manager: &Manager, name: &str) -> Result<Vec<FileRef>> {
-    let (name, revision) =
-        name.trim_end_matches('/').split_once('@').unwrap_or((name.trim_end_matches('/'), "main"));
-    let (kind, prefix, owner, repository) = match name.split('/').collect::<Vec<_>>()[..] {
-        [owner, repository] => ("models", None, owner, repository),
-        ["datasets", owner, repository] => ("datasets", Some("datasets"), owner, repository),
-        _ => bail!(
-            "name a whole repository as hf://ORG/NAME or hf://datasets/ORG/NAME, with an optional @REVISION"
-        ),
-    };
+    let name = name.trim_end_matches('/');
+    // A revision may have slashes, because the name has no path.
+    let (name, revision) = name.split_once('@').unwrap_or((name, "main"));
+    let name = RepositoryName::parse(name, revision).filter(|name| name.path.is_empty());
+    let name = name.context(
+        "name a whole repository as hf://ORG/NAME or hf://datasets/ORG/NAME, with an optional @REVISION",
+    )?;
     let hub = Hub::new(&manager.hub_endpoint, Arc::new(manager.origin.guarded_forwarder()?))?;
-    let listing = url_at(&hub, ["api", kind, owner, repository, "revision", revision])?;
-    let Repository { sha, siblings } = list(&hub, listing).await?;
-    ensure!(siblings.len() <= MAX_FILES, "the repository has more than {MAX_FILES} files");
-    let mut urls = Vec::new();
-    for Sibling { rfilename } in siblings {
-        let parts = prefix.into_iter().chain([owner, repository, "resolve", &sha]);
-        urls.push(url_at(&hub, parts.chain(rfilename.split('/')))?);
+    let url = name.api_url(hub.root(), &["revision", &name.revision], None);
+    let text = text_of(hub.ask(Method::GET, url, None).await?.1).await?;
+    let Revision { sha } = serde_json::from_slice(&text).ok().context(NO_LIST)?;
+    let (name, mut urls) = (name.at(&sha), Vec::new());
+    let mut listing = HubListing::new(&hub, &name, None).or_description(&name);
+    while let Some(answer) = listing.next_page().await? {
+        for file in
+            listing.entries(&text_of(answer).await?).ok().context(NO_LIST)?.iter().filter(|it| it.is_file())
+        {
+            ensure!(urls.len() < MAX_FILES, "the repository has more than {MAX_FILES} files");
+            urls.push(name.file_url(hub.root(), &sha, &file.path));
+        }
     }
     let resolving: Vec<_> = urls.into_iter().map(|url| resolve(&hub, url)).collect();
     let files: Vec<_> = stream::iter(resolving).buffered(REQUESTS_AT_ONCE).try_collect().await?;
     Ok(files.into_iter().flatten().collect())
 }
 
-async fn list(hub: &Hub, url: Url) -> Result<Repository> {
-    let (_, answer) = hub.ask(Method::GET, url, None).await?;
+async fn text_of(answer: Response<Incoming>) -> Result<axum::body::Bytes> {
     ensure!(
         answer.status().is_success(),
         "the hub answered {}; check the name and the revision",
         answer.status()
     );
-    let body = axum::body::to_bytes(axum::body::Body::new(answer.into_body()), MAX_LISTING_BYTES).await?;
-    serde_json::from_slice(&body).ok().context("`hub.endpoint` did not answer with a list of files")
+    Ok(axum::body::to_bytes(axum::body::Body::new(answer.into_body()), MAX_PAGE_BYTES).await?)
 }
 
 /// None for an empty file, which needs no preheat.
@@ -115,10 +110,4 @@ async fn resolve(hub: &Hub, url: Url) -> Result<Option<FileRef>> {
             Ok(None)
         }
     }
-}
-
-fn url_at<'a>(hub: &Hub, parts: impl IntoIterator<Item = &'a str>) -> Result<Url> {
-    let mut url = hub.url("/").context("`hub.endpoint` is not a URL")?;
-    url.path_segments_mut().ok().context("`hub.endpoint` is not an HTTP URL")?.pop_if_empty().extend(parts);
-    Ok(url)
 }

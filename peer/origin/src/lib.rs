@@ -40,6 +40,7 @@ pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFa
 pub use file::{DirectFile, FileStream, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
 pub use forward::Forwarder;
 pub use hub::name::RepositoryName;
+pub use hub::pages::{HubEntry, HubListing};
 pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use hyper::body::Incoming;

@@ -30,6 +30,7 @@ use super::problem::Problem;
 /// The description of a repository names all its files.
 const MAX_INFO_BYTES: usize = 64 << 20;
 const INFO_TIMEOUT: Duration = Duration::from_secs(120);
+const NO_HUB: &str = "the endpoint's response is not that of a model hub";
 const REDIRECT_ADVICE: &str = "if that is the hub, make it the endpoint, for example with --hf-base-url";
 
 pub struct Repository {
@@ -252,6 +253,10 @@ impl Repository {
 
 /// A hub's list of files.
 pub async fn document<T: DeserializeOwned>(answer: Response<Incoming>, budget: &ListingBudget) -> Result<T> {
+    serde_json::from_slice(&text_of(answer, budget).await?).context(NO_HUB)
+}
+
+async fn text_of(answer: Response<Incoming>, budget: &ListingBudget) -> Result<Vec<u8>> {
     if let Some(redirect) = redirect(&answer) {
         let cause = format!("the hub answers {}; {redirect}", answer.status());
         bail!(Problem::new(Reason::Endpoint, cause, REDIRECT_ADVICE));
@@ -263,7 +268,7 @@ pub async fn document<T: DeserializeOwned>(answer: Response<Incoming>, budget: &
         .map_err(|error| anyhow!("failed to read the hub's list of files: {error}"))?
         .with_context(|| format!("the hub's response has more than {limit} bytes"))?;
     budget.add_json_page(&text)?;
-    serde_json::from_slice(&text).context("the endpoint's response is not that of a model hub")
+    Ok(text)
 }
 
 /// Describes a redirect that leaves the hub's endpoint. It is not followed, because the token is for the endpoint only.

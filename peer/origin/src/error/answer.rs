@@ -216,7 +216,7 @@ impl ProtocolFault {
             Self::ContentRange => (Speaker::Storage, Answer::WrongRange),
             Self::ContentEncoding => (Speaker::Storage, Answer::Encoded),
             Self::IgnoresRange => (Speaker::Storage, Answer::IgnoresRange),
-            Self::Status(_) => (Speaker::Storage, Answer::OddStatus),
+            Self::Status(_) | Self::RepeatedPage => (Speaker::Storage, Answer::OddStatus),
         }
     }
 }

@@ -376,6 +376,8 @@ pub enum ProtocolFault {
     ContentEncoding,
     /// Ranges are ignored so often that the blob would be read over and over.
     IgnoresRange,
+    /// The pages of a listing form a loop.
+    RepeatedPage,
     /// A success status that fits no answer to the request.
     Status(StatusCode),
 }
@@ -394,6 +396,7 @@ impl fmt::Display for ProtocolFault {
             Self::IgnoresRange => {
                 "it ignores Range requests, and connections break before the download is complete"
             }
+            Self::RepeatedPage => "its list of files links to a page that it has already sent",
             Self::Status(status) => return write!(f, "{status} is not a valid status for this request"),
         })
     }

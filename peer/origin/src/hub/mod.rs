@@ -4,7 +4,7 @@
 //! URL goes to other peers; the user's token goes to the hub alone.
 
 pub(crate) mod name;
-mod pages;
+pub(crate) mod pages;
 mod retry;
 pub(crate) mod snapshot;
 

@@ -1,17 +1,23 @@
 //! The JSON documents of a hub's API, and the pages of its listings.
+//!
+//! [`HubListing`] is the one way to list a repository. Its caller reads each response, because a command, a peer and the manager have
+//! their own limits and their own words for a refusal.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
+use d7y_types::Sha256Digest;
 use http::header::LINK;
 use http::{HeaderMap, HeaderValue, Method, Response};
 use hyper::body::Incoming;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use url::Url;
 
 use super::Hub;
 use super::name::RepositoryName;
-use crate::error::{Detail, OriginError, Speaker, Wait};
+use crate::error::{Detail, OriginError, ProtocolFault, Speaker, Wait};
 use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 
 /// A page has 1,000 entries of some hundred bytes.
@@ -24,6 +30,120 @@ const ENTRY_BYTES: usize = 4 << 10;
 const SMALL_LISTING_BYTES: usize = 1 << 20;
 const LARGE_LISTINGS_AT_ONCE: usize = 4;
 static LARGE_LISTINGS: Semaphore = Semaphore::const_new(LARGE_LISTINGS_AT_ONCE);
+
+/// The pages of the hub's tree API, in turn.
+pub struct HubListing<'a> {
+    hub: &'a Hub,
+    authorization: Option<&'a HeaderValue>,
+    next: Option<Url>,
+    requested: HashSet<Sha256Digest>,
+    /// The URL to use if the hub has no tree API.
+    description: Option<Url>,
+    is_description: bool,
+}
+
+/// A file or a directory.
+#[derive(Debug, Deserialize)]
+pub struct HubEntry {
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    #[serde(alias = "rfilename")]
+    pub path: String,
+    pub size: Option<u64>,
+    lfs: Option<LargeFile>,
+}
+
+#[derive(Debug, Deserialize)]
+struct LargeFile {
+    oid: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Description {
+    siblings: Vec<HubEntry>,
+}
+
+impl<'a> HubListing<'a> {
+    /// Lists all that is below the name's path.
+    pub fn new(hub: &'a Hub, name: &RepositoryName, authorization: Option<&'a HeaderValue>) -> Self {
+        let parts = ["tree", &name.revision, name.path.trim_end_matches('/')];
+        let next = Some(name.api_url(hub.root(), &parts, Some("recursive=true&expand=false")));
+        Self { hub, authorization, next, requested: HashSet::new(), description: None, is_description: false }
+    }
+
+    /// Where the hub has no tree API, the only page is the repository's description. That of a large repository can be incomplete.
+    #[must_use]
+    pub fn or_description(self, name: &RepositoryName) -> Self {
+        let url = name.api_url(self.hub.root(), &["revision", &name.revision], Some("blobs=true"));
+        Self { description: Some(url), ..self }
+    }
+
+    pub fn is_description(&self) -> bool {
+        self.is_description
+    }
+
+    /// The response for the next page, with any status. `None` after the last.
+    ///
+    /// # Errors
+    /// No answer came, or its link is invalid.
+    pub async fn next_page(&mut self) -> Result<Option<Response<Incoming>>, OriginError> {
+        let Some(url) = self.next.take() else { return Ok(None) };
+        if !self.requested.insert(Sha256Digest::of_fields([url.to_string()])) {
+            return Err(OriginError::Protocol {
+                host: host_and_port(&url),
+                fault: ProtocolFault::RepeatedPage,
+            });
+        }
+        let (url, answer) = self.hub.ask(Method::GET, url, self.authorization).await?;
+        if let Some(description) = self.description.take().filter(|_| lacks_tree_api(&answer)) {
+            self.is_description = true;
+            return Ok(Some(self.hub.ask(Method::GET, description, self.authorization).await?.1));
+        }
+        self.next = self.page_after(&url, answer.headers())?;
+        Ok(Some(answer))
+    }
+
+    /// Parses the body of the last page.
+    ///
+    /// # Errors
+    /// It is no list of files.
+    pub fn entries(&self, text: &[u8]) -> serde_json::Result<Vec<HubEntry>> {
+        match self.is_description {
+            true => serde_json::from_slice(text).map(|Description { siblings }| siblings),
+            false => serde_json::from_slice(text),
+        }
+    }
+
+    /// A mirror may pass on a link to the hub behind it. Only the link's cursor is used then, so that the token goes to no other host.
+    fn page_after(&self, current: &Url, headers: &HeaderMap) -> Result<Option<Url>, OriginError> {
+        let Some(link) = next_link(headers) else { return Ok(None) };
+        let invalid = |_| OriginError::Url("the hub's link to the next page of files".into());
+        let link = current.join(link).map_err(invalid)?;
+        if self.hub.path_of(&link).is_some() {
+            return Ok(Some(link));
+        }
+        let mut url = current.clone();
+        url.set_query(link.query());
+        Ok(Some(url))
+    }
+}
+
+impl HubEntry {
+    pub fn is_file(&self) -> bool {
+        self.kind.as_deref() != Some("directory")
+    }
+
+    /// `None` for a file outside Git LFS, and where the hub hides the digest from a user without access.
+    pub fn digest(&self) -> Option<Sha256Digest> {
+        format!("sha256:{}", self.lfs.as_ref()?.oid.as_ref()?).parse().ok()
+    }
+}
+
+/// Hugging Face names the cause of its own 404 in a header.
+fn lacks_tree_api<B>(answer: &Response<B>) -> bool {
+    matches!(answer.status().as_u16(), 404 | 405 | 501)
+        && !["x-error-code", "x-error-message"].iter().any(|name| answer.headers().contains_key(*name))
+}
 
 /// The memory for all parsed documents of one listing. A pod's author can choose the hub, and so all that it sends.
 pub(super) struct ListingMemory {
@@ -55,23 +175,6 @@ impl ListingMemory {
 }
 
 impl Hub {
-    /// The URL of the page after this one, if its headers name one. A mirror may pass on a link to the hub behind it. Only the link's
-    /// cursor is used then, so that the token goes to no other host.
-    ///
-    /// # Errors
-    /// The link is no URL.
-    pub fn next_page(&self, current: &Url, headers: &HeaderMap) -> Result<Option<Url>, OriginError> {
-        let Some(link) = next_link(headers) else { return Ok(None) };
-        let invalid = |_| OriginError::Url("the hub's link to the next page of files".into());
-        let link = current.join(link).map_err(invalid)?;
-        if self.path_of(&link).is_some() {
-            return Ok(Some(link));
-        }
-        let mut url = current.clone();
-        url.set_query(link.query());
-        Ok(Some(url))
-    }
-
     /// All files and directories of a revision, as the hub describes them. `None` if it refuses, or lists more than `most`
     /// entries of a usual size.
     ///
@@ -102,35 +205,44 @@ impl Hub {
         most: usize,
         memory: &mut ListingMemory,
     ) -> Result<Option<Vec<Value>>, OriginError> {
-        let query = Some("recursive=true&expand=false");
-        let (mut url, mut entries) =
-            (name.api_url(self.root(), &["tree", &name.revision], query), Vec::new());
+        let (mut listing, mut entries) =
+            (HubListing::new(self, &name.at(&name.revision), authorization), Vec::new());
         // The bound also ends a listing of empty pages.
-        for _ in 0..most {
-            let Some((Value::Array(page), next)) = self.document(url, authorization, memory).await? else {
-                break;
+        for _ in 0..=most {
+            let answer = match listing.next_page().await {
+                Ok(Some(answer)) => answer,
+                Ok(None) => return Ok(Some(entries)),
+                Err(OriginError::Protocol { fault: ProtocolFault::RepeatedPage, .. }) => break,
+                Err(error) => return Err(error),
             };
-            entries.extend(page);
-            match next {
-                _ if entries.len() > most => break,
-                Some(next) => url = next,
-                None => return Ok(Some(entries)),
+            match self.read_json(answer, authorization, memory).await? {
+                Some(Value::Array(page)) if entries.len() + page.len() <= most => entries.extend(page),
+                _ => break,
             }
         }
         Ok(None)
     }
 
-    /// A document, and the URL of its next page. `None` for the hub's refusal, and for a body that is too large.
-    /// A maintenance page or a CDN's refusal is an error, because it says nothing about the repository.
     pub(super) async fn document(
         &self,
         url: Url,
         authorization: Option<&HeaderValue>,
         memory: &mut ListingMemory,
-    ) -> Result<Option<(Value, Option<Url>)>, OriginError> {
-        let (url, answer) = self.ask(Method::GET, url, authorization).await?;
+    ) -> Result<Option<Value>, OriginError> {
+        let (_, answer) = self.ask(Method::GET, url, authorization).await?;
+        self.read_json(answer, authorization, memory).await
+    }
+
+    /// `None` for the hub's refusal, and for a body that is too large.
+    /// A maintenance page or a CDN's refusal is an error, because it says nothing about the repository.
+    async fn read_json(
+        &self,
+        answer: Response<Incoming>,
+        authorization: Option<&HeaderValue>,
+        memory: &mut ListingMemory,
+    ) -> Result<Option<Value>, OriginError> {
         self.check_outage(&answer)?;
-        let (host, status) = (host_and_port(&url), answer.status());
+        let (host, status) = (host_and_port(self.root()), answer.status());
         match status.as_u16() {
             200 => {}
             401 | 404 => return Ok(None),
@@ -139,11 +251,10 @@ impl Hub {
             }
             _ => return Err(OriginError::NoFile { host, status }),
         }
-        let next = self.next_page(&url, answer.headers())?;
         match memory.read(answer.into_body()).await {
-            Ok(Some(text)) => serde_json::from_slice(&text)
-                .map(|document| Some((document, next)))
-                .map_err(|_| OriginError::NoFile { host, status }),
+            Ok(Some(text)) => {
+                serde_json::from_slice(&text).map(Some).map_err(|_| OriginError::NoFile { host, status })
+            }
             Ok(None) => Ok(None),
             Err(_) => Err(OriginError::Timeout { host, wait: Wait::Response }),
         }

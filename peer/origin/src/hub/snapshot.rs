@@ -250,7 +250,7 @@ impl Hub {
         let about = name.api_url(self.root(), &["revision", &name.revision], Some("expand=gated"));
         let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
         let may_be_public = match hub.in_time(Box::pin(hub.document(about, None, &mut memory))).await {
-            Ok(Some((description, _))) => !is_gated(&description),
+            Ok(Some(description)) => !is_gated(&description),
             Ok(None) => true,
             Err(error) => !error.is_outage(),
         };
@@ -276,7 +276,7 @@ impl Hub {
     ) -> Result<Option<(RepositoryName, SnapshotDocument)>, OriginError> {
         let url = name.api_url(self.root(), &["revision", &name.revision], None);
         let mut memory = ListingMemory::new(MAX_PARSED_BYTES);
-        let Some((description, _)) = self.document(url, token, &mut memory).await? else { return Ok(None) };
+        let Some(description) = self.document(url, token, &mut memory).await? else { return Ok(None) };
         let is_meant =
             |commit: &&str| is_commit(commit) && (*commit == name.revision || !is_commit(&name.revision));
         let commit = description["sha"]

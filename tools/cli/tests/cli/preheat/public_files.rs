@@ -30,10 +30,15 @@ fn answer(head: &str, storage: &str, downloads: &AtomicUsize) -> Vec<u8> {
     let weights = vec![7_u8; 200_000];
     let digest = Sha256Digest(Sha256::digest(&weights).into()).to_hex();
     let (is_head, path) = (head.starts_with("head "), head.split(' ').nth(1).unwrap_or_default());
-    let siblings = json!([{ "rfilename": "config.json" }, { "rfilename": "weights" }]);
+    // The siblings of a large repository are incomplete.
+    let siblings = json!([{ "rfilename": "config.json" }]);
+    let tree = json!([{ "type": "file", "path": "config.json" }, { "type": "file", "path": "weights" }]);
     let (mut status, mut headers, mut body) = match path.replace(COMMIT, "main").as_str() {
         "/api/models/org/model/revision/main" => {
             (200, String::new(), json!({ "sha": COMMIT, "siblings": siblings }).to_string().into_bytes())
+        }
+        "/api/models/org/model/tree/main?recursive=true&expand=false" => {
+            (200, String::new(), tree.to_string().into_bytes())
         }
         "/org/model/resolve/main/config.json" => (200, "etag: \"c\"\r\n".to_owned(), b"{}".to_vec()),
         "/org/model/resolve/main/weights" => {
