@@ -12,6 +12,8 @@ use crate::services::Services;
 /// The buffer has at most this part of the memory, and this part of what other programs leave.
 const PART_OF_ALL: u64 = 8;
 const PART_OF_SPARE: u64 = 4;
+/// The ranges of origins may take this part of the buffer's limit besides. Longer ranges cost an origin fewer requests.
+const PART_FOR_RANGES: u64 = 8;
 /// The host's memory that counts as taken. It is more than the kubelet's eviction thresholds, of which AKS has the highest with 750 MiB.
 const HOST_RESERVE_BYTES: u64 = 1 << 30;
 /// The interval between readings while the buffer holds pieces: a model's loader can allocate a gigabyte in a second.
@@ -31,7 +33,9 @@ pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
     loop {
         let buffered = store.buffer().disk_state().buffered_bytes;
         let limit = tokio::task::spawn_blocking(move || limit_bytes(Path::new("/"), buffered)).await;
-        store.buffer().set_limit(limit.unwrap_or(0));
+        let limit = limit.unwrap_or(0);
+        store.buffer().set_limit(limit);
+        d7y_origin::spare_for_ranges(limit / PART_FOR_RANGES);
         services.engine.uploads.free_cold_ranges();
         services.metrics.note_disk(&store.buffer().disk_state(), services.engine.uploads.disk_wait());
         if buffered > 0 {

@@ -16,8 +16,7 @@ pub const JOINED_PER_SERVER: usize = 64;
 
 /// A sample lasts this long, or two response times of the other side, within these limits.
 const SAMPLE_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
-/// On a slow connection it lasts until this many bytes have arrived, but not longer than [`SLOW_SAMPLE_TIME`]. Bytes arrive in bursts.
-const SAMPLE_BYTES: u64 = 1 << 20;
+/// On a slow connection it lasts until [`Limits::sample_bytes`] have arrived, but not longer than this.
 const SLOW_SAMPLE_TIME: Duration = Duration::from_secs(1);
 /// The samples that a trial gets. The first ones include handshakes and TCP's slow start.
 const TRIAL_SAMPLES: u8 = 3;
@@ -35,6 +34,8 @@ const GAIN: f64 = 1.2;
 const LINEAR: f64 = 0.7;
 /// Fewer connections have to keep this share of the rate in each sample, and the second share on average.
 const KEPT: (f64, f64) = (0.92, 0.98);
+/// The same for a computed number, which fails only if the rate of a connection was overestimated.
+const KEPT_BY_NEEDED: (f64, f64) = (0.7, 0.9);
 /// A trial of fewer connections waits this long for the others to end their requests.
 const DRAIN_FOR: Duration = Duration::from_secs(3);
 /// They have ended when the busy ones are at most this multiple of the new number.
@@ -43,11 +44,16 @@ const DRAINED: f64 = 1.1;
 const NEAR_PEAK: (f64, f64) = (0.8, 0.02);
 /// The connections that stay, as a multiple of those that carry the rate. The others wait for a response meanwhile.
 const HEADROOM: f64 = 1.5;
+/// The same for long requests, which seldom wait.
+const LEAN_HEADROOM: f64 = 1.12;
 /// This many parents fill most links, and a trial slows their trading for a moment. It pays only in a transfer that has lasted a while.
 const SWARM_PARENTS: usize = 3;
 const SWARM_TRIAL_AFTER: Duration = Duration::from_secs(1);
 /// The pause after a trial grows fourfold within these limits.
 const REST: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(128));
+/// With long requests, a limit that a trial has found stands for this long, unless each connection gets this share of its full rate again.
+const REST_AT_LIMIT: Duration = Duration::from_secs(32);
+const ROOM: f64 = 0.97;
 /// The time without trials after the other side has refused connections.
 const BACK_OFF: Duration = Duration::from_secs(60);
 /// Refusals within this time have the same cause.
@@ -60,12 +66,27 @@ pub struct Limits {
     pub least_bytes_per_second: f64,
     /// The connections that are tried after a single one, for each parent. On a full link, each further one delays the pieces that a node relays.
     pub first_step: usize,
+    /// The least bytes of a sample, because bytes arrive in bursts.
+    pub sample_bytes: u64,
+    /// Requests take seconds, and their bytes are used in order. Each spare connection then delays those bytes, or costs requests.
+    pub has_long_requests: bool,
 }
 
 impl Limits {
-    pub const ORIGIN: Self = Self { most: 64, least_bytes_per_second: 256e3, first_step: 4 };
-    pub const PARENTS: Self =
-        Self { most: 2 * JOINED_PER_PARENT, least_bytes_per_second: 2e6, first_step: 2 };
+    pub const ORIGIN: Self = Self {
+        most: 64,
+        least_bytes_per_second: 256e3,
+        first_step: 4,
+        sample_bytes: 256 << 10,
+        has_long_requests: true,
+    };
+    pub const PARENTS: Self = Self {
+        most: 2 * JOINED_PER_PARENT,
+        least_bytes_per_second: 2e6,
+        first_step: 2,
+        sample_bytes: 1 << 20,
+        has_long_requests: false,
+    };
 }
 
 /// Times are durations since any fixed moment.
@@ -80,6 +101,8 @@ pub struct Width {
     waited: Duration,
     last: Sample,
     peak_bytes_per_second: f64,
+    /// The bytes per second of a long request below the limit that the last trials have found.
+    full_rate_each: Option<f64>,
     phase: Phase,
     rest: Duration,
     backed_off: Option<Duration>,
@@ -105,6 +128,8 @@ enum Phase {
 enum Direction {
     Wider,
     Narrower,
+    /// Narrower in one step, to a number that is computed from the rates.
+    Needed,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -119,7 +144,19 @@ struct Trial {
     sum_of_gains: f64,
 }
 
+impl Sample {
+    /// The bytes per second of one busy connection.
+    fn each(self) -> f64 {
+        self.bytes_per_second / self.busy.max(f64::MIN_POSITIVE)
+    }
+}
+
 impl Trial {
+    fn new(direction: Direction, connections: usize, before: Sample, began: Duration) -> Self {
+        let (samples, best_gain, sum_of_gains) = Default::default();
+        Self { direction, began, connections, before, samples, best_gain, sum_of_gains }
+    }
+
     /// Adds a sample, and returns the mean rate of all as a multiple of the rate before the trial.
     fn count(&mut self, sample: Sample) -> f64 {
         let gain = sample.bytes_per_second / self.before.bytes_per_second;
@@ -141,6 +178,7 @@ impl Width {
             waited: now,
             last: Sample::default(),
             peak_bytes_per_second: 0.0,
+            full_rate_each: None,
             phase: Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider },
             rest: REST.0,
             backed_off: None,
@@ -154,12 +192,13 @@ impl Width {
         self.connections
     }
 
-    /// The connections that may follow at once, if a trial begins or ends.
+    /// The connections that may follow within a few samples.
     pub fn next_connections(&self) -> usize {
         match self.phase {
-            Phase::Trying(trial) if trial.direction == Direction::Narrower => trial.connections,
-            Phase::Trying(_) => self.limits.most,
-            Phase::Resting { .. } => (self.connections * 2).min(self.limits.most),
+            Phase::Trying(Trial { direction: Direction::Wider, .. }) if self.rest == REST.0 => {
+                self.limits.most
+            }
+            _ => self.connections,
         }
     }
 
@@ -170,7 +209,7 @@ impl Width {
 
     /// The recent rate of one busy connection; 0 before the first sample.
     pub fn bytes_per_second_each(&self) -> f64 {
-        self.last.bytes_per_second / self.last.busy.max(f64::MIN_POSITIVE)
+        self.last.each()
     }
 
     /// Divides the connections among the `parents` that are busy, and returns the number for each.
@@ -199,7 +238,8 @@ impl Width {
         }
         (self.bytes, self.waited) = (self.bytes + bytes, self.waited + waited);
         let elapsed = now.saturating_sub(self.began);
-        if elapsed < self.sample_time || (self.bytes < SAMPLE_BYTES && elapsed < SLOW_SAMPLE_TIME) {
+        if elapsed < self.sample_time || (self.bytes < self.limits.sample_bytes && elapsed < SLOW_SAMPLE_TIME)
+        {
             return;
         }
         let seconds = elapsed.as_secs_f64();
@@ -219,7 +259,9 @@ impl Width {
             Phase::Trying(trial) => self.judge_narrower(trial, now),
             Phase::Resting { since, until, bytes_per_second, next } => {
                 let has_dropped = now >= since + REST.0 && sample.bytes_per_second * 2.0 < bytes_per_second;
-                if has_dropped {
+                let has_room = now >= since + REST.0
+                    && self.full_rate_each.is_some_and(|full| sample.each() >= full * ROOM);
+                if has_dropped || has_room {
                     self.begin(Direction::Wider, now);
                 } else if now >= until {
                     self.begin(next, now);
@@ -239,6 +281,7 @@ impl Width {
             return;
         }
         (self.connections, self.backed_off) = (accepted.clamp(1, self.connections), Some(now));
+        self.full_rate_each = None;
         self.phase = Phase::Resting {
             since: now,
             until: now + BACK_OFF,
@@ -274,25 +317,20 @@ impl Width {
             Direction::Narrower if before.bytes_per_second < self.peak_bytes_per_second * NEAR_PEAK.0 => {
                 return;
             }
-            Direction::Narrower => connections / 2,
+            Direction::Narrower | Direction::Needed => connections / 2,
             Direction::Wider if is_slow && connections > 1 => return self.begin(Direction::Narrower, now),
             Direction::Wider if is_slow => return,
-            Direction::Wider if in_use >= self.limits.most => {
+            Direction::Wider
+                if connections >= self.limits.most
+                    || (in_use >= self.limits.most && !self.limits.has_long_requests) =>
+            {
+                self.full_rate_each = None;
                 return self.settle(connections, direction, now);
             }
             Direction::Wider if in_use == 1 => (self.limits.first_step * self.parents).min(self.limits.most),
             Direction::Wider => (in_use * if is_promising { 4 } else { 2 }).min(self.limits.most),
         };
-        let (samples, best_gain, sum_of_gains) = Default::default();
-        self.phase = Phase::Trying(Trial {
-            direction,
-            began: now,
-            connections,
-            before,
-            samples,
-            best_gain,
-            sum_of_gains,
-        });
+        self.phase = Phase::Trying(Trial::new(direction, connections, before, now));
     }
 
     fn judge_wider(&mut self, mut trial: Trial, now: Duration) {
@@ -304,6 +342,7 @@ impl Width {
                 self.phase = Phase::Trying(trial);
             }
             if now >= trial.began + UNUSED_FOR {
+                self.full_rate_each = None;
                 self.settle(trial.connections, Direction::Wider, now);
             }
             return;
@@ -311,11 +350,11 @@ impl Width {
         // Only the mean counts, because a stall is followed by a burst from the socket buffers.
         let gain = trial.count(self.last);
         self.phase = Phase::Trying(trial);
+        if self.limits.has_long_requests {
+            return self.judge_long_requests(trial, gain, spread, now);
+        }
         if gain >= GAIN && gain >= LINEAR * spread && spread >= CLEARLY_CHANGED {
-            self.rest = REST.0;
-            self.phase =
-                Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider };
-            return self.begin(Direction::Wider, now);
+            return self.widen_again(now);
         }
         if trial.samples == TRIAL_SAMPLES {
             let needed = (trial.before.busy * trial.best_gain * HEADROOM).ceil() as usize;
@@ -324,20 +363,58 @@ impl Width {
         }
     }
 
+    /// Widens while each connection keeps its rate, and then tries only as many as the limit needs.
+    fn judge_long_requests(&mut self, trial: Trial, gain: f64, spread: f64, now: Duration) {
+        let (earlier, is_over) =
+            (self.full_rate_each.filter(|_| self.rest == REST.0), trial.samples == TRIAL_SAMPLES);
+        let full_rate_each = trial.before.each().max(earlier.unwrap_or(0.0));
+        let reached = Sample { bytes_per_second: trial.before.bytes_per_second * gain, ..self.last };
+        let needed = (reached.bytes_per_second / full_rate_each * LEAN_HEADROOM).ceil() as usize;
+        // Requests begin at any moment, so earlier samples may have had only some of them.
+        let is_linear = spread >= CLEARLY_CHANGED && self.last.each() >= full_rate_each * LINEAR;
+        let are_all_needed = is_over && needed >= self.connections;
+        if gain >= GAIN && (is_linear || are_all_needed) && self.connections < self.limits.most {
+            self.full_rate_each = Some(full_rate_each);
+            self.widen_again(now);
+        } else if is_over && (gain >= GAIN || earlier.is_some()) {
+            self.full_rate_each = Some(full_rate_each);
+            self.phase = Phase::Trying(Trial::new(Direction::Needed, self.connections, reached, now));
+            self.connections = needed.max(trial.connections).min(self.connections);
+            self.rest = self.rest.max(REST_AT_LIMIT);
+        } else if is_over {
+            self.full_rate_each = None;
+            self.settle(trial.connections, Direction::Wider, now);
+        }
+    }
+
+    fn widen_again(&mut self, now: Duration) {
+        self.rest = REST.0;
+        self.phase = Phase::Resting { since: now, until: now, bytes_per_second: 0.0, next: Direction::Wider };
+        self.begin(Direction::Wider, now);
+    }
+
     fn judge_narrower(&mut self, mut trial: Trial, now: Duration) {
-        if self.last.busy > self.connections as f64 * DRAINED && now < trial.began + DRAIN_FOR {
+        let kept = if trial.direction == Direction::Needed { KEPT_BY_NEEDED } else { KEPT };
+        let has_fallen = self.limits.has_long_requests
+            && self.last.bytes_per_second < trial.before.bytes_per_second * kept.0;
+        if !has_fallen && self.last.busy > self.connections as f64 * DRAINED && now < trial.began + DRAIN_FOR
+        {
             return;
         }
         let (gain, mean) =
             (self.last.bytes_per_second / trial.before.bytes_per_second, trial.count(self.last));
         self.phase = Phase::Trying(trial);
         let is_over = trial.samples == TRIAL_SAMPLES;
-        if gain < KEPT.0 || (is_over && mean < KEPT.1) {
+        if gain < kept.0 || (is_over && mean < kept.1) {
+            if trial.direction == Direction::Needed {
+                // The rate of a connection was overestimated, so the limit is not known either.
+                (self.full_rate_each, self.rest) = (None, REST.0);
+            }
             self.settle(trial.connections, Direction::Narrower, now);
         } else if is_over {
             let rest = self.rest;
             self.settle(self.connections, Direction::Narrower, now);
-            if self.connections > 1 {
+            if self.connections > 1 && trial.direction == Direction::Narrower {
                 // A series of steps counts as one trial.
                 self.rest = rest;
                 self.begin(Direction::Narrower, now);
@@ -359,125 +436,4 @@ impl Width {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const STEP: Duration = Duration::from_millis(10);
-
-    /// Rates in MB/s: of one connection, of the link, and of the sender or reader.
-    #[derive(Clone, Copy)]
-    struct Network(f64, f64, f64);
-
-    struct Run {
-        width: Width,
-        now: Duration,
-    }
-
-    impl Run {
-        fn new() -> Self {
-            Self { width: Width::new(Limits::ORIGIN), now: Duration::from_secs(1000) }
-        }
-
-        /// Returns the mean rate in MB/s, and the mean number of busy connections.
-        fn pass(&mut self, seconds: u32, Network(each, link, reader): Network) -> (f64, f64) {
-            let (mut rates, mut busies) = (0.0, 0.0);
-            for _ in 0..seconds * 100 {
-                let connections = self.width.connections() as f64;
-                let network = link.min(each * connections);
-                let busy = if reader < network { reader / each } else { connections };
-                let rate = network.min(reader);
-                self.now += STEP;
-                self.width.record((rate * 1e4) as u64, STEP.mul_f64(busy), self.now);
-                (rates, busies) = (rates + rate, busies + busy);
-            }
-            (rates / f64::from(seconds * 100), busies / f64::from(seconds * 100))
-        }
-    }
-
-    #[test]
-    fn the_limit_is_reached_within_a_second_and_with_few_connections() {
-        for (limit, network, rate, most_busy) in [
-            ("each connection", Network(90.0, 9e3, 9e3), 64.0 * 90.0, 64.0),
-            ("each connection, then the link", Network(4.5, 156.0, 9e3), 156.0, 64.0),
-            ("a link of five flows", Network(600.0, 3e3, 9e3), 3e3, 10.0),
-            ("each connection, then the reader", Network(90.0, 3e3, 200.0), 200.0, 3.0),
-            ("the link", Network(90.0, 12.0, 9e3), 12.0, 1.1),
-            ("the reader", Network(900.0, 3e3, 140.0), 140.0, 1.0),
-        ] {
-            let mut run = Run::new();
-            run.pass(1, network);
-            let (got, busy) = run.pass(120, network);
-            assert!(got >= rate * 0.98 && busy <= most_busy, "{limit}: {got} MB/s over {busy} connections");
-        }
-    }
-
-    /// A range runs to its end, so the rate falls only a second after the number of connections.
-    #[test]
-    fn requests_that_are_still_running_do_not_speak_for_fewer_connections() {
-        let (mut width, mut now) = (Width::new(Limits::ORIGIN), Duration::ZERO);
-        let mut recent = std::collections::VecDeque::from([1; 100]);
-        let mut rates = Vec::new();
-        for _ in 0..6000 {
-            recent.pop_front();
-            recent.push_back(width.connections());
-            let busy = *recent.iter().max().unwrap() as f64;
-            let rate = (busy * 1.5).min(52.0);
-            now += STEP;
-            width.record((rate * 1e4) as u64, STEP.mul_f64(busy), now);
-            rates.push(rate);
-        }
-        let mean = rates[300..].iter().sum::<f64>() / 5700.0;
-        assert!(mean > 51.0, "{mean} MB/s");
-    }
-
-    #[test]
-    fn a_slow_beginning_and_a_burst_after_a_stall_are_no_gain() {
-        // The rate in MB/s and the busy connections of each sample, on a link of 12 MB/s.
-        for samples in [
-            [(3.3, 0.7), (12.0, 1.0), (12.0, 1.0), (12.0, 2.0), (12.0, 2.0), (12.0, 2.0)],
-            [(12.0, 1.0), (12.0, 1.0), (12.0, 1.0), (6.0, 2.0), (18.0, 2.0), (12.0, 2.0)],
-        ] {
-            let (mut width, mut now) = (Width::new(Limits::PARENTS), Duration::ZERO);
-            for (rate, busy) in samples.into_iter().flat_map(|sample| [sample; 20]) {
-                now += STEP;
-                width.record((rate * 1e4) as u64, STEP.mul_f64(busy), now);
-                assert!(width.connections() <= 2, "{samples:?}");
-            }
-            width.record(120_000, STEP * 2, now + STEP);
-            assert_eq!(width.connections(), 1, "{samples:?}");
-        }
-    }
-
-    #[test]
-    fn a_very_slow_link_gets_no_trial() {
-        assert_eq!(Run::new().pass(60, Network(90.0, 0.2, 9e3)).1, 1.0);
-    }
-
-    #[test]
-    fn the_width_follows_a_network_that_changes() {
-        let (mut run, flows, slow) = (Run::new(), Network(4.5, 156.0, 9e3), Network(90.0, 12.0, 9e3));
-        run.pass(60, flows);
-        run.pass(300, slow);
-        assert!(run.pass(60, slow).1 < 1.2);
-        run.pass(4, flows);
-        assert!(run.pass(10, flows).0 > 140.0);
-    }
-
-    #[test]
-    fn a_pause_keeps_what_has_worked() {
-        let (mut run, network) = (Run::new(), Network(90.0, 9e3, 9e3));
-        run.pass(2, network);
-        run.now += Duration::from_secs(3600);
-        assert_eq!(run.pass(1, network).1, 64.0);
-    }
-
-    #[test]
-    fn refusals_at_one_moment_count_once_and_stop_the_trials_for_a_minute() {
-        let (mut run, network) = (Run::new(), Network(90.0, 9e3, 9e3));
-        run.pass(2, network);
-        (0..10).for_each(|_| run.width.back_off(run.now));
-        assert_eq!(run.pass(59, network).1, 16.0);
-        run.pass(3, network);
-        assert_eq!(run.width.connections(), 64);
-    }
-}
+mod tests;

@@ -247,7 +247,8 @@ impl Transport {
                 patience.wait_for_reset(reset).await;
                 continue;
             }
-            if ask.if_paused == Paused::Leave || !patience.bears(until) {
+            let is_too_far = until > Instant::now() + self.max_retry_after;
+            if ask.if_paused == Paused::Leave || is_too_far || !patience.bears(until) {
                 let retry_after = Some(until.saturating_duration_since(Instant::now()));
                 let detail = Detail::default();
                 return Err(OriginError::RateLimited { host: host.name.clone(), retry_after, detail });

@@ -16,6 +16,7 @@ pub(crate) struct HostWidth {
     width: Mutex<Width>,
     began: Instant,
     downloads: AtomicUsize,
+    content_bytes: AtomicU64,
     /// The beginning and the length of the last [`QUOTA_PAUSE`].
     quota: Mutex<Option<(Instant, Duration)>>,
     /// Each range that is receiving bytes holds a clone.
@@ -32,13 +33,15 @@ pub(crate) struct Measured {
     pub bytes_per_second_each: f64,
     /// The downloads that use ranges; at least 1.
     pub downloads: usize,
+    /// The bytes of all downloads that have used ranges since the host last had none.
+    pub content_bytes: u64,
 }
 
 impl Default for HostWidth {
     fn default() -> Self {
         let width = Mutex::new(Width::new(Limits::ORIGIN));
-        let (downloads, quota, open_ranges, received) = Default::default();
-        Self { width, began: Instant::now(), downloads, quota, open_ranges, received }
+        let (downloads, content_bytes, quota, open_ranges, received) = Default::default();
+        Self { width, began: Instant::now(), downloads, content_bytes, quota, open_ranges, received }
     }
 }
 
@@ -57,6 +60,7 @@ impl HostWidth {
             bytes_per_second: width.bytes_per_second(),
             bytes_per_second_each: width.bytes_per_second_each(),
             downloads,
+            content_bytes: self.content_bytes.load(Ordering::Relaxed),
         }
     }
 
@@ -116,8 +120,10 @@ impl HostWidth {
         }
     }
 
-    pub fn add_download(&self) {
-        self.downloads.fetch_add(1, Ordering::Relaxed);
+    pub fn add_download(&self, bytes: u64) {
+        let is_first = self.downloads.fetch_add(1, Ordering::Relaxed) == 0;
+        let add = |before: u64| Some(if is_first { bytes } else { before.saturating_add(bytes) });
+        let _ = self.content_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
     pub fn remove_download(&self) {

@@ -15,16 +15,20 @@ mod widening;
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use self::share::Reservation;
+pub use self::share::spare_for_ranges;
 use self::widening::Widening;
 use crate::error::OriginError;
 use crate::net::Host;
@@ -33,6 +37,8 @@ use crate::net::Host;
 const SKIPPED_BYTES: usize = 256 << 10;
 /// A lead that is at most this far behind catches up sooner than a new request is answered.
 const NEAR_BYTES: u64 = 1 << 20;
+/// When a server has no connection for a retry, later ranges are given up. That may lose this part of the content in all.
+const LOST_PART: u64 = 100;
 /// A waiting lead is replaced when it is this far behind, or an eighth of the content if that is more. Falling back to it costs that
 /// much, and each lead that is dropped costs the contents of its socket buffers.
 const RENEW_BYTES: u64 = 256 << 20;
@@ -106,6 +112,8 @@ pub(crate) struct Ranged<R> {
     refused_at: Option<u64>,
     /// Consecutive. The lead reads up to the first.
     ranges: VecDeque<Section>,
+    /// The bytes of ranges that were given up for a retry.
+    lost_bytes: u64,
     widening: Widening,
     fetched: Option<Arc<dyn Fetched>>,
 }
@@ -123,9 +131,16 @@ struct Section {
     /// The length of the range bounds the queue.
     parts: mpsc::UnboundedReceiver<Result<Bytes, OriginError>>,
     is_retry: bool,
-    has_failed: Arc<OnceLock<()>>,
-    _task: JoinSet<()>,
-    memory: Option<SemaphorePermit<'static>>,
+    transfer: Arc<Transfer>,
+    task: JoinSet<()>,
+    memory: Option<Reservation>,
+}
+
+/// The state of a section's task.
+struct Transfer {
+    /// The bytes that the origin has yet to send.
+    coming_bytes: AtomicU64,
+    has_failed: AtomicBool,
 }
 
 impl<R: Response> Ranged<R> {
@@ -144,6 +159,7 @@ impl<R: Response> Ranged<R> {
             renewed: (position, Instant::now()),
             refused_at: None,
             ranges: VecDeque::new(),
+            lost_bytes: 0,
             fetched: fetched.filter(|_| size.is_some()),
             widening: Widening::new(size.map_or(0, |size| size.saturating_sub(position)), connections),
         };
@@ -182,26 +198,54 @@ impl<R: Response> Ranged<R> {
             }
             let (at, part) = match range.parts.recv().await {
                 Some(Ok(part)) => (range.rest.start, part),
-                Some(Err(error)) => break error.to_string(),
-                None => break "its task has ended".into(),
+                Some(Err(error)) => break Some(error),
+                None => break None,
             };
             range.rest.start += part.len() as u64;
             if range.rest.start > position {
                 return Some(part.slice((position - at) as usize..));
             }
         };
-        let failed = self.ranges.pop_front()?;
-        if failed.is_retry {
-            tracing::info!(error, "failed to download a range; continuing over one connection");
-            self.ranges.clear();
-            self.widening.note_failure();
-            return None;
-        }
-        // The others may have been too many for the server, and have ended by now.
-        while self.ranges.pop_back_if(|range| range.has_failed.get().is_some()).is_some() {}
-        let again = self.section(position, Run::Missing { end: failed.rest.end }, failed.memory);
-        self.ranges.push_front(Section { is_retry: true, ..again });
+        self.retry_first(error).await?;
         Box::pin(self.read_range()).await
+    }
+
+    /// Requests the rest of the first range again. `None` if it has failed twice, and the download continues on its lead.
+    async fn retry_first(&mut self, error: Option<OriginError>) -> Option<()> {
+        let (failed, is_full) = (self.ranges.pop_front()?, error.as_ref().is_some_and(is_full));
+        if failed.is_retry {
+            let may_wait = is_full && self.lead.offset() != self.position;
+            // A later range may have taken the server's last connection.
+            let Some(later) = self.ranges.iter_mut().find(|range| may_wait && !range.parts.is_closed())
+            else {
+                // Without a running range, a 429 is a limit on requests and not on connections.
+                if error.as_ref().is_some_and(is_bare_429)
+                    && self.ranges.iter().all(|range| range.parts.is_closed())
+                {
+                    self.widening.host().inspect(|host| host.width.note_quota());
+                }
+                let error = error.map_or_else(|| "its task has ended".into(), |error| error.to_string());
+                tracing::info!(error, "failed to download a range; continuing over one connection");
+                self.ranges.clear();
+                self.widening.note_failure();
+                return None;
+            };
+            later.task.join_next().await;
+        }
+        // The others may have been too many for the server. They are requested again in their turn, if that loses little.
+        while let Some(last) = self.ranges.back() {
+            if !last.transfer.has_failed.load(Relaxed) {
+                let received = last.rest.end - last.rest.start - last.transfer.coming_bytes.load(Relaxed);
+                if !is_full || failed.is_retry || self.lost_bytes + received > self.size / LOST_PART {
+                    break;
+                }
+                self.lost_bytes += received;
+            }
+            self.ranges.pop_back();
+        }
+        let again = self.section(self.position, Run::Missing { end: failed.rest.end }, failed.memory);
+        self.ranges.push_front(Section { is_retry: true, ..again });
+        Some(())
     }
 
     /// New bytes from the lead, or an empty part while it catches up.
@@ -233,24 +277,22 @@ impl<R: Response> Ranged<R> {
     fn request_ranges(&mut self) {
         let Some(share) = self.widening.share() else { return };
         let has_lead = self.lead.offset() == self.position;
-        let Some(plan) = share.plan(has_lead && self.ranges.is_empty(), self.size - self.position) else {
-            return;
-        };
+        let Some(plan) = share.plan(has_lead && self.ranges.is_empty()) else { return };
         // A failed range counts too, so that no later one takes the connection that its retry needs.
-        let is_running = |range: &&Section| !range.parts.is_closed() || range.has_failed.get().is_some();
+        let is_running =
+            |range: &&Section| !range.parts.is_closed() || range.transfer.has_failed.load(Relaxed);
         let running = self.ranges.iter().filter(is_running).count();
         for _ in running + usize::from(has_lead)..plan.connections {
-            let first = self.position + if has_lead { plan.range_bytes } else { 0 };
+            let first = self.position + if has_lead { plan.short_bytes } else { 0 };
             let start = self.ranges.back().map_or(first, |range| range.rest.end);
-            if start >= self.size {
+            let coming = self.ranges.iter().map(|range| range.transfer.coming_bytes.load(Relaxed)).sum();
+            let bytes = plan.range_bytes(coming, self.size.saturating_sub(start));
+            if start >= self.size || !plan.has_room(self.ranges.len(), start - self.position, bytes) {
                 return;
             }
-            // Runs that were fetched before can be much shorter than a range.
-            let queued = (start - self.position).div_ceil(plan.range_bytes).min(self.ranges.len() as u64);
-            let Some(mut memory) = plan.reserve(queued as usize) else { return };
-            let run = self.claim(start, plan.range_bytes);
+            let run = self.claim(start, bytes);
             let (Run::Missing { end } | Run::Fetched { end, .. }) = run;
-            let memory = memory.split((end - start) as usize).unwrap_or(memory);
+            let memory = plan.reserve(self.ranges.len(), end - start);
             self.ranges.push_back(self.section(start, run, Some(memory)));
         }
     }
@@ -260,24 +302,26 @@ impl<R: Response> Ranged<R> {
         self.fetched.as_ref().map_or(Run::Missing { end }, |fetched| fetched.claim(start..end))
     }
 
-    fn section(&self, start: u64, run: Run, memory: Option<SemaphorePermit<'static>>) -> Section {
+    fn section(&self, start: u64, run: Run, memory: Option<Reservation>) -> Section {
         let (end, fetched) = match run {
             Run::Missing { end } => (end, None),
             Run::Fetched { end, bytes } => (end, Some(bytes)),
         };
         let (response, host) = (self.lead.response.fork(start..end), self.widening.host());
         let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
-        let has_failed = Arc::new(OnceLock::new());
-        let failure = has_failed.clone();
+        let coming_bytes = AtomicU64::new(if fetched.is_some() { 0 } else { end - start });
+        let transfer = Arc::new(Transfer { coming_bytes, has_failed: false.into() });
+        let own = transfer.clone();
         task.spawn(async move {
             if let Some(bytes) = OptionFuture::from(fetched).await.flatten() {
                 return drop(send.send(Ok(bytes)));
             }
-            if let Err(error) = read_section(response, host, &send).await {
-                let _ = (failure.set(()), send.send(Err(error)));
+            if let Err(error) = read_section(response, host, &send, &own.coming_bytes).await {
+                own.has_failed.store(true, Relaxed);
+                let _ = send.send(Err(error));
             }
         });
-        Section { rest: start..end, parts, is_retry: false, has_failed, _task: task, memory }
+        Section { rest: start..end, parts, is_retry: false, transfer, task, memory }
     }
 
     /// Keeps a waiting lead alive and near. The old one stays until the new one has answered and the position has reached it.
@@ -313,6 +357,7 @@ async fn read_section(
     mut response: impl Response,
     host: Option<Arc<Host>>,
     send: &mpsc::UnboundedSender<Result<Bytes, OriginError>>,
+    coming_bytes: &AtomicU64,
 ) -> Result<(), OriginError> {
     let (width, mut open) = (host.as_ref().map(|host| &host.width), None);
     let error = loop {
@@ -326,20 +371,29 @@ async fn read_section(
             open.get_or_insert_with(|| width.open_range());
             width.record(part.len(), began.elapsed());
         }
+        coming_bytes.store(coming_bytes.load(Relaxed).saturating_sub(part.len() as u64), Relaxed);
         let _ = send.send(Ok(part));
     };
     drop(open);
-    match (width, &error) {
-        (Some(width), OriginError::Refused { status, .. }) if *status == 503 => width.note_full(),
-        (
-            Some(width),
-            OriginError::RateLimited { retry_after: None, .. }
-            | OriginError::FileRateLimited { retry_after: None, .. },
-        ) => width.note_full(),
-        (Some(width), _) => width.back_off(),
-        (None, _) => {}
+    match width {
+        Some(width) if is_full(&error) => width.note_full(),
+        Some(width) => width.back_off(),
+        None => {}
     }
     Err(error)
+}
+
+/// True for the answers of a server that limits its connections.
+fn is_full(error: &OriginError) -> bool {
+    matches!(error, OriginError::Refused { status, .. } if *status == 503) || is_bare_429(error)
+}
+
+fn is_bare_429(error: &OriginError) -> bool {
+    matches!(
+        error,
+        OriginError::RateLimited { retry_after: None, .. }
+            | OriginError::FileRateLimited { retry_after: None, .. }
+    )
 }
 
 impl<R: Response> Lead<R> {

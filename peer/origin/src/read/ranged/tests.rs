@@ -157,12 +157,13 @@ impl Fetched for EveryOther {
     }
 }
 
-/// Returns the rate in MB/s, the copies that the server has sent, and the number of requests.
+/// Returns the MB/s of a node that gets the bytes in order over an equal link, the copies that the server has sent, and the number of requests.
 async fn download(case: Case, files: u64) -> (f64, f64, u64) {
     let (began, size) = (Instant::now(), case.mib << 20);
     let host = Hosts::new(1).get("simulated");
     let server =
         Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)), open: Arc::default() });
+    let relayed_at = Mutex::new(began);
     let read = async |file| {
         let lead = Simulated {
             server: server.clone(),
@@ -176,6 +177,9 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
         let fetched = case.is_half_fetched.then(|| Arc::new(EveryOther) as _);
         let check = async |at: u64, part: Bytes| {
             assert!(part.first().is_none_or(|byte| u64::from(*byte) == at % PERIOD), "other bytes at {at}");
+            let mut relayed_at = relayed_at.lock();
+            *relayed_at = Instant::now().max(*relayed_at)
+                + Duration::from_secs_f64(part.len() as f64 / 1e6 / case.link);
             Ok(at + part.len() as u64)
         };
         assert_eq!(
@@ -188,12 +192,13 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
     };
     futures_util::future::join_all((0..files).map(read)).await;
     let ((requests, sent, _), all) = (*server.state.lock(), (size * files) as f64);
-    (all / 1e6 / began.elapsed().as_secs_f64(), sent as f64 / all, requests)
+    (all / 1e6 / (relayed_at.into_inner() - began).as_secs_f64(), sent as f64 / all, requests)
 }
 
 /// One test, because all downloads of a process share their memory.
 #[tokio::test(start_paused = true)]
 async fn ranges_fill_the_link_and_are_only_an_optimisation() {
+    spare_for_ranges(384 << 20);
     let cloud = Case {
         mib: 2048,
         each: 4.5,
@@ -208,8 +213,8 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         is_buffered: false,
     };
     for (what, case, files, least_rate, most_copies, most_requests) in [
-        ("one file", cloud, 1, 125.0, 1.01, 2800),
-        ("shards", Case { mib: 256, ..cloud }, 8, 125.0, 1.02, 2400),
+        ("one file", cloud, 1, 135.0, 1.01, 350),
+        ("shards", Case { mib: 256, ..cloud }, 8, 135.0, 1.02, 420),
         ("a slow link", Case { mib: 512, each: 90.0, link: 12.0, ..cloud }, 1, 11.7, 1.01, 40),
         (
             "a full queue",
@@ -229,10 +234,10 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         ),
         ("a short file", Case { mib: 16, ..cloud }, 1, 4.0, 1.0, 1),
         ("a link for one request", Case { mib: 256, expires: 0, ..cloud }, 1, 4.2, 1.0, 4),
-        ("a password that expires", Case { expires: 9, ..cloud }, 1, 4.5, 1.2, 4000),
+        ("a password that expires", Case { expires: 9, ..cloud }, 1, 4.5, 1.2, 400),
         ("the same after the send timeout", Case { link: 9.0, expires: 200, ..cloud }, 1, 4.5, 1.1, 600),
-        ("readers that were ahead", Case { mib: 256, is_half_fetched: true, ..cloud }, 1, 60.0, 0.53, 1000),
-        ("slow connections", Case { mib: 768, each: 1.5, link: 52.0, ..cloud }, 1, 38.0, 1.01, 1200),
+        ("readers that were ahead", Case { mib: 256, is_half_fetched: true, ..cloud }, 1, 60.0, 0.53, 200),
+        ("slow connections", Case { mib: 768, each: 1.5, link: 52.0, ..cloud }, 1, 43.0, 1.01, 270),
         ("small layers", Case { mib: 64, each: 8.4, ..cloud }, 3, 24.0, 1.0, 3),
         ("small and slow layers", Case { mib: 64, ..cloud }, 3, 95.0, 1.02, 250),
         ("four connections", Case { mib: 512, most_open: 4, ..cloud }, 1, 12.0, 1.02, 200),

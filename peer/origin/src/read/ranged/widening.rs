@@ -121,7 +121,7 @@ impl Widening {
             RangeStage::Probing(probe) => match probe.note_lead(part.len()) {
                 Some(Finding::Useful) => {
                     (self.stage, self.widened) =
-                        (RangeStage::Wide(Share::new(host, self.fixed)), Instant::now())
+                        (RangeStage::Wide(Share::new(host, self.fixed, size - lead.offset())), Instant::now())
                 }
                 Some(Finding::NoGain) => {
                     host.width.note_no_gain();
