@@ -125,7 +125,7 @@ impl Files {
 
     /// True while this peer's disk is slower than its downloads.
     pub fn waits_for_disk(&self) -> bool {
-        self.store.buffer().is_in_use()
+        self.store.buffer().is_far_behind()
     }
 
     fn note_saved(&self, task: TaskId) {

@@ -102,6 +102,11 @@ impl WriteBuffer {
         self.state.lock().is_in_use()
     }
 
+    /// True while pieces wait for a disk that is slower than the downloads. False after a stall of a fast disk.
+    pub fn is_far_behind(&self) -> bool {
+        self.state.lock().is_far_behind()
+    }
+
     /// Waits until [`Self::is_in_use`] is false.
     pub async fn drained(&self) {
         self.wait_until(|state| !state.is_in_use()).await;
@@ -232,7 +237,9 @@ impl BufferState {
     /// True when a new piece should wait in memory.
     pub fn wants_pieces(&self) -> bool {
         let is_busy = !self.writeback.has_room(self.most_dirty_bytes(), Instant::now());
-        self.limit_bytes > 0 && (self.is_frozen || is_busy || self.pieces.bytes() > 0)
+        // After a short stall, one thread could not write both the backlog and the new pieces.
+        let is_queued = self.pieces.bytes() > 0 && (self.is_far_behind() || self.saving_since().is_some());
+        self.limit_bytes > 0 && (self.is_frozen || is_busy || is_queued)
     }
 
     pub fn note_saving(&mut self, now: Instant) {
@@ -245,6 +252,14 @@ impl BufferState {
 
     fn is_in_use(&self) -> bool {
         self.pieces.bytes() > self.behind_bytes() / 2
+    }
+
+    fn is_far_behind(&self) -> bool {
+        let bytes = self.pieces.bytes();
+        self.is_in_use()
+            && (self.is_frozen
+                || bytes > self.limit_bytes / 4
+                || self.writeback.is_slow_for(bytes, Instant::now()))
     }
 
     fn behind_bytes(&self) -> u64 {
@@ -273,5 +288,44 @@ impl BufferState {
         let (saving_since, ahead_bytes) = (self.saving_since(), self.limit_bytes / 2);
         (!self.is_frozen && (has_room || is_first))
             .then(|| self.pieces.next_to_write(saving_since, ahead_bytes))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Weak;
+
+    use super::*;
+    use crate::buffer::Piece;
+
+    /// A buffer of 4 GiB that holds 64 MiB, after 100 steps at the disk's rate.
+    fn after_a_stall(disk_bytes_per_second: f64) -> BufferState {
+        let (mut state, mut now) =
+            (BufferState { limit_bytes: 4 << 30, ..Default::default() }, Instant::now());
+        for _ in 0..100 {
+            state.writeback.note(DirtyRange {
+                file: Weak::new(),
+                range: 0..32 << 20,
+                uncaches: false,
+                since: now,
+            });
+            let step = state.writeback.begin_step(now);
+            now += Duration::from_secs_f64(f64::from(32 << 20) / disk_bytes_per_second);
+            state.writeback.end_step(&step, now);
+        }
+        let piece = Piece::copy_of(None, Some(&vec![1; 1 << 20]));
+        state.pieces.add_task(0, &Arc::default());
+        (0..64).for_each(|number| assert!(state.pieces.insert(0, number, piece.clone(), false)));
+        state
+    }
+
+    #[test]
+    fn new_pieces_pass_the_backlog_only_of_a_fast_disk() {
+        for (rate, is_slow) in [(900e6, false), (125e6, true), (12.5e6, true)] {
+            let mut state = after_a_stall(rate);
+            assert_eq!([state.is_far_behind(), state.wants_pieces()], [is_slow; 2], "{rate}");
+            state.note_saving(Instant::now());
+            assert!(state.wants_pieces(), "a saved file's copy waits");
+        }
     }
 }

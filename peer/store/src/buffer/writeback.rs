@@ -28,6 +28,11 @@ const LEAST_STEP_BYTES: u64 = 256 << 10;
 const OVERDUE: Duration = Duration::from_millis(400);
 /// The rate is an average over about this much of the disk's busy time.
 const RATE_SECONDS: f64 = 1.0;
+/// The steps that show whether the disk is slow or has only stalled, and the time after which a stall counts as slow.
+const RECENT_STEPS: usize = 5;
+const LONGEST_STALL: Duration = Duration::from_secs(5);
+/// The default disks of the large clouds are slower than this.
+const SLOW_BYTES_PER_SECOND: f64 = 200e6;
 /// Until the first steps, the rate is taken for 32 MiB/s, with the weight of one step.
 const FIRST_GUESS: (f64, f64) = (1.6 * (1 << 20) as f64, 0.05);
 /// By default, the kernel has written a page after this time.
@@ -42,7 +47,8 @@ pub(super) struct Writeback {
     step_began: Option<Instant>,
     /// The bytes and the seconds of recent steps.
     measured: (f64, f64),
-    has_measured: bool,
+    /// The same for each of the last steps, the latest first.
+    recent: VecDeque<(f64, f64)>,
 }
 
 #[derive(Debug)]
@@ -63,8 +69,8 @@ pub(super) struct FlushStep {
 
 impl Default for Writeback {
     fn default() -> Self {
-        let ranges = VecDeque::new();
-        Self { ranges, dirty_bytes: 0, step_began: None, measured: FIRST_GUESS, has_measured: false }
+        let (ranges, recent) = Default::default();
+        Self { ranges, dirty_bytes: 0, step_began: None, measured: FIRST_GUESS, recent }
     }
 }
 
@@ -105,14 +111,25 @@ impl Writeback {
         // A short step shows the disk's latency, and not its rate.
         if step.bytes >= self.step_bytes() / 2 {
             let ((bytes, seconds), took) = (self.measured, (now - began).as_secs_f64().max(1e-5));
-            let weight = (-took / RATE_SECONDS).exp();
+            self.recent.truncate(RECENT_STEPS - 1);
+            self.recent.push_front((step.bytes as f64, took));
+            // Quick steps count as whole ones, so that the rate recovers after as many steps as it needs to fall.
+            let weight = (-took.max(STEP_TIME.as_secs_f64()) / RATE_SECONDS).exp();
             self.measured = (bytes * weight + step.bytes as f64, seconds * weight + took);
-            self.has_measured = true;
         }
     }
 
     pub fn bytes_per_second(&self) -> Option<u64> {
-        self.has_measured.then(|| self.bytes_in(Duration::from_secs(1)))
+        (!self.recent.is_empty()).then(|| self.bytes_in(Duration::from_secs(1)))
+    }
+
+    /// True for a slow disk, and for one that needs over a second for these bytes. Fast disks stall now and then, so the slowest of the last steps does not count.
+    pub fn is_slow_for(&self, bytes: u64, now: Instant) -> bool {
+        let slowest = self.recent.iter().min_by(|one, other| (one.0 / one.1).total_cmp(&(other.0 / other.1)));
+        let left_out = slowest.map_or((0.0, 0.0), |(bytes, seconds)| (-bytes, -seconds));
+        let others = self.recent.iter().fold(left_out, |sum, step| (sum.0 + step.0, sum.1 + step.1));
+        let has_hung = self.step_began.is_some_and(|began| now - began >= LONGEST_STALL);
+        has_hung || (self.recent.len() > 1 && others.0 / others.1 < SLOW_BYTES_PER_SECOND.max(bytes as f64))
     }
 
     fn allowance(&self, most: u64) -> u64 {
@@ -222,6 +239,34 @@ mod tests {
         let (mut writeback, mut now) = (Writeback::default(), Instant::now());
         let steps = [1e6, 12.5e6].map(|rate| saturate(&mut writeback, &mut now, rate).1);
         assert_eq!(steps, [LEAST_STEP_BYTES, STEP_BYTES.start]);
+    }
+
+    #[test]
+    fn one_stall_does_not_make_a_disk_slow() {
+        for (milliseconds, is_slow) in [
+            (&[3000][..], false),
+            (&[3000, 3], false),
+            (&[3, 3, 3, 3000], false),
+            (&[3000, 3, 3000], true),
+            (&[160, 160], true),
+            (&[160, 160, 3, 3, 3, 3], false),
+        ] {
+            let (mut writeback, mut now) = (Writeback::default(), Instant::now());
+            for took in milliseconds {
+                writeback.note(DirtyRange {
+                    file: Weak::new(),
+                    range: 0..32 << 20,
+                    uncaches: false,
+                    since: now,
+                });
+                let step = writeback.begin_step(now);
+                now += Duration::from_millis(*took);
+                writeback.end_step(&step, now);
+            }
+            assert_eq!(writeback.is_slow_for(400 << 20, now), is_slow, "{milliseconds:?}");
+            let _step = writeback.begin_step(now);
+            assert!(writeback.is_slow_for(0, now + LONGEST_STALL));
+        }
     }
 
     #[test]
