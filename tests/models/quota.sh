@@ -35,3 +35,4 @@ for pid in "${pids[@]}"; do wait "$pid"; done
 diff -r got repos/org/get
 is "$(grep -c ' 429 ' repos/requests)" -le 20
 is "$(sent_of /stored/org/get)" -le 21000000
+is "$(sent_of /stored/org/mount)" -le 21000000

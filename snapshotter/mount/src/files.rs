@@ -377,7 +377,11 @@ impl Files {
                 Err(error) => missed(&error),
             };
             waits_far_ahead = true;
-            if file.detours.lock().after(miss, range, began.elapsed()) == Detour::Wait {
+            // At the reset of a quota, every node would read the range beside the seed.
+            let waited = self.waited_since(began);
+            if (miss == Stall::AtWork && waited.is_zero())
+                || file.detours.lock().after(miss, range, waited) == Detour::Wait
+            {
                 continue;
             }
             if miss != Stall::AtWork {
@@ -386,6 +390,7 @@ impl Files {
             let direct = tokio::select! {
                 direct = timeout(ANSWER_TIMEOUT, admitted.direct.part(range)) => direct,
                 Some(got) = self.wait_at_peer(ask), if miss == Stall::AtWork => return Ok(got),
+                () = self.meets_quota(began), if miss == Stall::AtWork => continue,
             };
             let error = match direct {
                 Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes)),

@@ -58,6 +58,13 @@ impl Files {
         }
     }
 
+    /// Ends when a read that `began` then has to wait for the reset of a quota.
+    pub(super) async fn meets_quota(&self, began: Instant) {
+        while !self.waited_since(began).is_zero() {
+            sleep(RETRY_EVERY).await;
+        }
+    }
+
     /// The time that counts towards the deadline of a read. It begins again with the reset of a quota that the origin has announced.
     pub(super) fn waited_since(&self, began: Instant) -> Duration {
         let at_hub =
