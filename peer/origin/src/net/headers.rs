@@ -100,6 +100,15 @@ mod tests {
     }
 
     #[test]
+    fn a_reset_may_be_a_unix_time() {
+        let reset = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 1000;
+        let headers = [("x-ratelimit-remaining", 0), ("x-ratelimit-reset", reset)];
+        let headers =
+            headers.map(|(name, value)| (name.parse().unwrap(), value.into())).into_iter().collect();
+        assert!((1..=1001).contains(&super::retry_after(&headers).unwrap().as_secs()));
+    }
+
+    #[test]
     fn content_ranges() {
         let cases = [
             ("bytes 5-9/10", Some((5, 9, Some(10)))),

@@ -401,6 +401,22 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_quota_is_waited_out_for_two_windows() {
+        // A reset that lies too far ahead is retried until the time without progress ends.
+        for (reset_s, expected_s) in [(280, vec![280, 280, 30, 30, 30]), (86_400, vec![30, 30, 30])] {
+            let retry_after = Some(Duration::from_secs(reset_s));
+            let error = OriginError::FileRateLimited { host: "hub.example".into(), retry_after };
+            let (mut patience, mut waits) = (patience(), Vec::new());
+            while patience.begin("hub.example").and_then(|()| patience.back_off(error.clone())).is_ok() {
+                let began = Instant::now();
+                patience.due().await;
+                waits.push(began.elapsed().as_secs());
+            }
+            assert_eq!(waits, expected_s);
+        }
+    }
+
     #[test]
     fn one_delay() {
         let cases = [
