@@ -144,7 +144,7 @@ async fn a_seed_that_dies_midway_costs_the_origin_little_more_than_one_copy() {
     drop(rest);
     assert!(node.file(&wanted).await.unwrap() == content);
     let ratio = (of_seed + node.metric(FROM_ORIGIN).await) / BYTES as f64;
-    assert!((1.0..1.15).contains(&ratio), "{ratio:.2} copies");
+    assert!((1.0..=1.05).contains(&ratio), "{ratio:.2} copies");
 }
 
 /// One of them reads on, and the other one takes its word.
@@ -166,7 +166,7 @@ async fn nodes_whose_seed_dies_midway_read_the_rest_once() {
     assert!(one_has.unwrap() == content && two_has.unwrap() == content);
     let bytes = of_seed + one.metric(FROM_ORIGIN).await + two.metric(FROM_ORIGIN).await;
     let ratio = bytes / BYTES as f64;
-    assert!((1.0..1.15).contains(&ratio), "{ratio:.2} copies");
+    assert!((1.0..=1.05).contains(&ratio), "{ratio:.2} copies");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use d7y_chassis::HumanDuration;
 use d7y_peer::Config;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -169,8 +168,6 @@ impl Door {
         let set = |config: &mut Config| {
             (config.mirror, config.proxy, config.hub, config.s3) = (mirror, proxy, hub, s3);
             config.origin = loopback_origin();
-            // Requests are counted, however busy the machine is.
-            config.fetch.origin_fallback_after = HumanDuration::from_secs(120);
             change(config);
         };
         let cluster = Cluster::new();

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use d7y_bench::rig::places::Places;
-use d7y_chassis::HumanDuration;
 use d7y_origin::RegistryConfig;
 use d7y_peer::Config;
 use d7y_transfer::{Open, Opened};
@@ -125,8 +124,6 @@ impl Site {
                 [self.http.to_string(), self.https.to_string(), format!("localhost:{}", self.https.port())]
                     .map(known)
                     .into();
-            // Bytes are counted, however busy the machine is.
-            config.fetch.origin_fallback_after = HumanDuration::from_secs(120);
             change(config);
         };
         let peer = self.cluster.start_with(name, seeds, set).await;

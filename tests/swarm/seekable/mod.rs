@@ -4,7 +4,6 @@ mod nydus;
 
 use std::time::Duration;
 
-use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
@@ -21,13 +20,10 @@ use crate::tickets::{Bob, Tenants};
 use crate::{SOON, refused};
 use nydus::{Builder, files};
 
-/// Peers that never read the origin for lack of patience.
-async fn patient(cluster: &Cluster, scheduler: &Scheduler, role: Role, count: usize) -> Vec<Peer> {
+async fn members(cluster: &Cluster, scheduler: &Scheduler, role: Role, count: usize) -> Vec<Peer> {
     let mut peers = Vec::new();
     for number in 0..count {
-        let change = |config: &mut d7y_peer::Config| {
-            (config.role, config.fetch.origin_fallback_after) = (role, HumanDuration::from_secs(60))
-        };
+        let change = |config: &mut d7y_peer::Config| config.role = role;
         peers.push(
             join_with(cluster, scheduler.address, &format!("{role:?}{number}").to_lowercase(), change).await,
         );
@@ -69,8 +65,8 @@ async fn the_origin_is_asked_for_what_is_read_and_once_for_all_nodes() {
         let (registry, cluster, scheduler) =
             (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
         let image = builder.usual(&registry);
-        let _seeds = patient(&cluster, &scheduler, Role::Seed, seeds).await;
-        let nodes = patient(&cluster, &scheduler, Role::Node, 8).await;
+        let _seeds = members(&cluster, &scheduler, Role::Seed, seeds).await;
+        let nodes = members(&cluster, &scheduler, Role::Node, 8).await;
         image.read(&nodes[0], [7]).await.unwrap();
         // A seed goes on to fetch the rest once readers have been quiet for two seconds.
         let asked = if seeds == 0 { image.copies(&registry) } else { image.requests(&registry)[0] };
@@ -91,8 +87,8 @@ async fn another_peer_goes_on_where_a_killed_supplier_was() {
         let (registry, cluster, scheduler) =
             (FakeRegistry::start().await, Cluster::new(), Scheduler::start().await);
         let image = builder.usual(&registry);
-        let mut seeds = patient(&cluster, &scheduler, Role::Seed, seeds).await;
-        let nodes = patient(&cluster, &scheduler, Role::Node, 4).await;
+        let mut seeds = members(&cluster, &scheduler, Role::Seed, seeds).await;
+        let nodes = members(&cluster, &scheduler, Role::Node, 4).await;
         // One of its two blobs.
         join_all(nodes.iter().map(|node| image.read(node, (0..20).rev())))
             .await

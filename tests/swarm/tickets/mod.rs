@@ -62,7 +62,6 @@ impl Tenants {
     pub async fn without_login(&self, name: &str, seeds: &[&Peer], change: impl FnOnce(&mut Config)) -> Peer {
         let change = |config: &mut Config| {
             config.origin.docker_config = Some("/nonexistent".into());
-            config.fetch.origin_fallback_after = d7y_chassis::HumanDuration::from_secs(60);
             change(config);
         };
         self.cluster.start_with(name, seeds, change).await
