@@ -34,6 +34,7 @@ mod mirror;
 mod models;
 mod monitoring;
 mod preheat;
+mod quotas;
 mod registries;
 mod requests;
 mod secrets;
