@@ -45,6 +45,17 @@ pub fn what_is_here_is_given() {
         runtime.block_on(read(&here, PATIENCE)).unwrap();
         assert!(healthy(&address).starts_with("HTTP/1.1 "), "{}", healthy(&address));
     }
+    let config = place.path().join("for-the-cli.yaml");
+    let text =
+        format!("store: {{directory: {}/store}}\nobservability: {{listen: ['{address}']}}\n", disk.display());
+    std::fs::write(&config, text).unwrap();
+    for command in ["status", "doctor"] {
+        let mut d7y = Command::new("nsenter");
+        d7y.args(["--mount", "--target", &running.id().to_string()]);
+        d7y.arg(d7y_tests::built().daemon("d7y").unwrap()).args([command, "--peer"]).arg(&config);
+        let said = String::from_utf8(d7y.output().unwrap().stdout).unwrap();
+        assert!(said.contains(&format!("{}/store has taken no write", disk.display())), "{command}: {said}");
+    }
     drop(frozen);
     wait_for("the other layer", || runtime.block_on(read(&wanted, 5 * BRIEFLY)).is_ok());
 }

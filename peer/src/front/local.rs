@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use d7y_chassis::spans::{About, Spans};
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
 use d7y_proto::local::{
-    CheckAccess, DiskStatus, EnsureRange, GetStatus, ImageOpened, LayerOpened, LayerStatus, OpenImage,
-    OpenLayer, PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
+    CheckAccess, EnsureRange, GetStatus, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer,
+    PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
 };
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
@@ -18,6 +18,7 @@ use crate::front::answers::{done, done_or_refused, refuse};
 use crate::front::fd_store::FdStore;
 use crate::front::{get, holds, images, tasks};
 use crate::services::Services;
+use d7y_peer_engine::Asker;
 use d7y_peer_engine::access::logins::Logins;
 use d7y_peer_engine::access::proofs::Private;
 use d7y_peer_engine::access::user::Requester;
@@ -27,7 +28,6 @@ use d7y_peer_engine::fetch::{Brought, FetchError, Giver};
 use d7y_peer_engine::progress::Supply;
 use d7y_peer_engine::read::reader::assemble;
 use d7y_peer_engine::traces::Traces;
-use d7y_peer_engine::{Asker, Engine};
 
 /// One read of the kernel is at most 1 MiB.
 const MAX_RANGE_BYTES: u64 = 4 << 20;
@@ -334,7 +334,7 @@ impl LocalService {
                 .map(|it| it.task.0.to_vec())
                 .collect(),
             on_demand: !self.services.engine.completer.is_enabled(),
-            disk: Some(disk_status(engine)),
+            disk: Some(super::status::disk_status(engine)),
         }))
     }
 }
@@ -376,18 +376,6 @@ impl Read {
                 tracing::debug!(request_id, %layer, offset, bytes, ms, source, parent, "a read waited for image data to be downloaded")
             }
         }
-    }
-}
-
-fn disk_status(engine: &Engine) -> DiskStatus {
-    let disk = engine.cache.disk_state();
-    DiskStatus {
-        write_bytes_per_second: disk.write_bytes_per_second.unwrap_or(0),
-        buffered_bytes: disk.buffered_bytes,
-        buffer_limit_bytes: disk.limit_bytes,
-        behind_ms: disk.behind_for.as_millis() as u64,
-        discarded_bytes: disk.discarded_bytes,
-        upload_wait_ms: engine.uploads.disk_wait().as_millis() as u64,
     }
 }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use d7y_chassis::metrics::Views;
+use d7y_peer_engine::Engine;
+use d7y_proto::local::DiskStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -60,6 +62,53 @@ pub struct StoreView {
     pub kept_bytes: u64,
     pub limit_bytes: u64,
     pub evicted_layers: u64,
+    /// Absent in release 0.3.0.
+    pub disk: Option<DiskView>,
+}
+
+/// The speed of the store's disk, and its effect since the peer started. [`DiskStatus`] describes the fields.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskView {
+    pub write_bytes_per_second: u64,
+    pub buffered_bytes: u64,
+    pub buffer_limit_bytes: u64,
+    pub behind_ms: u64,
+    pub discarded_bytes: u64,
+    pub upload_wait_ms: u64,
+}
+
+impl DiskView {
+    /// True while the disk is a second behind, or has filled half of a smaller buffer.
+    pub fn is_behind(&self) -> bool {
+        let rate = self.write_bytes_per_second;
+        rate > 0 && self.buffered_bytes > rate.min(self.buffer_limit_bytes / 2)
+    }
+}
+
+impl From<DiskStatus> for DiskView {
+    fn from(disk: DiskStatus) -> Self {
+        Self {
+            write_bytes_per_second: disk.write_bytes_per_second,
+            buffered_bytes: disk.buffered_bytes,
+            buffer_limit_bytes: disk.buffer_limit_bytes,
+            behind_ms: disk.behind_ms,
+            discarded_bytes: disk.discarded_bytes,
+            upload_wait_ms: disk.upload_wait_ms,
+        }
+    }
+}
+
+pub(super) fn disk_status(engine: &Engine) -> DiskStatus {
+    let disk = engine.cache.disk_state();
+    DiskStatus {
+        write_bytes_per_second: disk.write_bytes_per_second.unwrap_or(0),
+        buffered_bytes: disk.buffered_bytes,
+        buffer_limit_bytes: disk.limit_bytes,
+        behind_ms: disk.behind_for.as_millis() as u64,
+        discarded_bytes: disk.discarded_bytes,
+        upload_wait_ms: engine.uploads.disk_wait().as_millis() as u64,
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -159,6 +208,7 @@ fn status(sources: &Sources) -> StatusView {
             kept_bytes: usage.kept_bytes,
             limit_bytes: usage.limit_bytes,
             evicted_layers: usage.evicted_layers,
+            disk: Some(disk_status(&services.engine).into()),
         },
         parents: parents
             .map(|parent| ParentView { address: parent.address.to_string(), role: role(parent.seed) })

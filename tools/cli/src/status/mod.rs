@@ -14,8 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 use d7y_chassis::recent::RecentEvent;
 use d7y_command::http;
 use d7y_command::output::Output;
-use d7y_installer::doctor::DEFAULT_PEER;
 use d7y_installer::doctor::settings::Settings;
+use d7y_installer::doctor::{DEFAULT_PEER, WriteProbe};
 use d7y_peer::status::StatusView;
 use d7y_snapshotter::report::images::ImageView;
 use d7y_snapshotter::report::left::LeftView;
@@ -70,6 +70,7 @@ struct Places {
     /// False on a host that only downloads files or serves the mirror, where the snapshotter's silence is no fault.
     expects_snapshotter: bool,
     containerd: Option<PathBuf>,
+    store: PathBuf,
     /// Whether these are the daemons that `d7y setup` installs and `d7y uninstall` removes.
     are_installed: bool,
 }
@@ -80,7 +81,7 @@ pub fn node(args: &NodeArgs) -> Result<ExitCode> {
     if args.watch {
         return runtime.block_on(watch(&places, args.common.output));
     }
-    let node = runtime.block_on(Node::look(&places));
+    let node = runtime.block_on(Node::look(&places, &mut WriteProbe::default()));
     match args.common.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&node)?),
         Output::Text => print!("{}", node.text()),
@@ -92,11 +93,11 @@ pub fn node(args: &NodeArgs) -> Result<ExitCode> {
 async fn watch(places: &Places, output: Output) -> Result<ExitCode> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut stdout = std::io::stdout();
-    let on_terminal = stdout.is_terminal();
+    let (on_terminal, mut probe) = (stdout.is_terminal(), WriteProbe::default());
     loop {
         let node = tokio::select! {
             _ = interrupted.recv() => return Ok(ExitCode::SUCCESS),
-            node = Node::look(places) => node,
+            node = Node::look(places, &mut probe) => node,
         };
         let frame = match output {
             Output::Json => serde_json::to_string(&node)? + "\n",
@@ -179,6 +180,7 @@ impl CommonArgs {
             peer: http::reachable(peer),
             snapshotter: snapshotter.map(http::reachable),
             containerd: settings.snapshotter.containerd.socket,
+            store: settings.peer.store.directory,
             are_installed: self.peer == Path::new(DEFAULT_PEER),
         })
     }

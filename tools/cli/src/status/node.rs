@@ -2,9 +2,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d7y_chassis::recent::RecentEvent;
 use d7y_command::table::{Table, amount, counted, percent, short};
+use d7y_installer::doctor::{WriteProbe, slow_disk};
 use d7y_installer::installed;
 use d7y_peer::Role;
-use d7y_peer::status::{LayerView, StatusView};
+use d7y_peer::status::{DiskView, LayerView, StatusView};
 use d7y_snapshotter::report::images::ImageView;
 use d7y_snapshotter::volumes::VolumeView;
 use serde::Serialize;
@@ -29,6 +30,8 @@ pub struct Node {
     pub events: Vec<DaemonEvent>,
     /// Why something is missing.
     pub faults: Vec<String>,
+    /// Present if the store's disk is frozen or slow.
+    pub disk_problem: Option<String>,
     /// An uninstall waits for the last container, so the manager, the schedulers and the seeds may be gone.
     pub uninstall_pending: bool,
 }
@@ -41,7 +44,7 @@ pub struct DaemonEvent {
 }
 
 impl Node {
-    pub async fn look(places: &Places) -> Self {
+    pub async fn look(places: &Places, probe: &mut WriteProbe) -> Self {
         let mut faults = Vec::new();
         let mut or_fault = |error: anyhow::Error| faults.push(format!("{error:#}"));
         let peer = places.peer_status().await.map_err(&mut or_fault).ok();
@@ -71,7 +74,9 @@ impl Node {
             Some(snapshotter) => volumes::at(snapshotter).await,
             None => Vec::new(),
         };
-        Self { peer, images, volumes, events, faults, uninstall_pending }
+        let disk_problem =
+            probe.problem(&places.store).await.or_else(|| speed_problem(&peer.as_ref()?.store.disk?));
+        Self { peer, images, volumes, events, faults, disk_problem, uninstall_pending }
     }
 
     pub fn is_whole(&self) -> bool {
@@ -91,6 +96,7 @@ impl Node {
                 if self.uninstall_pending { "uninstall pending".into() } else { place_in_cluster(peer) };
             text.push_str(&head(peer, &place));
         }
+        self.disk_problem.iter().for_each(|problem| text.push_str(&format!("warning: {problem}\n")));
         self.faults.iter().for_each(|fault| text.push_str(&format!("not reachable: {fault}\n")));
         match &self.images {
             Some(images) => text.push_str(&format!("\n{}", image_table(images))),
@@ -146,6 +152,14 @@ fn head(peer: &StatusView, place: &str) -> String {
         counted(peer.layers.len(), "layer"),
         store.evicted_layers
     )
+}
+
+fn speed_problem(disk: &DiskView) -> Option<String> {
+    slow_disk(disk).or_else(|| {
+        let (rate, waiting) = (amount(disk.write_bytes_per_second), amount(disk.buffered_bytes));
+        disk.is_behind()
+            .then(|| format!("the store's disk writes {rate}/s, and {waiting} waits for it in memory"))
+    })
 }
 
 fn place_in_cluster(peer: &StatusView) -> String {
@@ -219,6 +233,7 @@ mod tests {
                 volumes: Vec::new(),
                 events: events.into(),
                 faults: Vec::new(),
+                disk_problem: None,
                 uninstall_pending,
             }
             .text()

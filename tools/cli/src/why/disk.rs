@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use d7y_command::http;
 use d7y_command::table::amount;
+use d7y_peer::status::DiskView;
 use d7y_peer_client::{LocalClient, digest_from_wire};
 use d7y_proto::local::{DiskStatus, LayerStatus};
 use d7y_snapshotter::report::images::ImageView;
@@ -36,9 +37,7 @@ fn missing_bytes(layer: &LayerStatus) -> u64 {
 
 fn sentence(disk: &DiskStatus, missing_bytes: u64) -> Option<String> {
     let rate = disk.write_bytes_per_second;
-    // The disk is a second behind, or has filled half of a smaller buffer.
-    let is_behind = disk.buffered_bytes > rate.min(disk.buffer_limit_bytes / 2);
-    (is_behind && rate > 0 && missing_bytes > 0).then(|| {
+    (DiskView::from(*disk).is_behind() && missing_bytes > 0).then(|| {
         format!(
             "The rest of the image, about {}, waits for this node's disk, which needs {} s for it at {}/s.\n",
             amount(missing_bytes),

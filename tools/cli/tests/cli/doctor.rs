@@ -119,6 +119,30 @@ async fn gossip_members_schedulers_and_zone_are_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_names_a_slow_disk() {
+    for (buffered, behind_ms, expected) in [
+        (0, 0, None),
+        (500_000_000, 0, Some("waits for it in memory")),
+        (0, 40_000, Some("downloads were faster than the disk for 40s")),
+    ] {
+        let mut status = status_of_old_peer(None);
+        status["store"]["disk"] = serde_json::json!({
+            "writeBytesPerSecond": 125_000_000, "bufferedBytes": buffered, "bufferLimitBytes": 1 << 30,
+            "behindMs": behind_ms, "discardedBytes": 0, "uploadWaitMs": 0,
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let config = serde_json::json!({
+            "role": "seed", "observability": {"listen": [answering(status).await]},
+            "store": {"directory": directory.path()},
+        });
+        let text = d7y(["status", "--peer", &peer_file(&directory, &config.to_string())]).stdout;
+        let line = text.lines().find(|line| line.starts_with("warning: the store's disk writes 125"));
+        assert_eq!(line.is_some(), expected.is_some(), "{text}");
+        assert!(line.iter().zip(expected).all(|(line, end)| line.ends_with(end)), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_seed_is_asked_for_nothing_that_only_nodes_have() {
     let address = answering_peer(Some("schedulerConnected")).await;
     let directory = tempfile::tempdir().unwrap();

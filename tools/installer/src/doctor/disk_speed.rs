@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use d7y_command::table::amount;
+use d7y_peer::status::DiskView;
 use d7y_peer_client::LocalClient;
-use d7y_proto::local::{DiskStatus, GetStatus};
+use d7y_proto::local::GetStatus;
 
 use super::check::{Check, Mend};
 use super::settings::Settings;
@@ -25,10 +26,18 @@ pub async fn check(settings: &Settings) -> Option<Check> {
         &settings.peer_file,
         "d7y setup  # or raise the volume's throughput; for the chart, see docs/how-to/sizing.md",
     );
-    Some(to_check(&status.disk?, faster_disk))
+    Some(to_check(&status.disk?.into(), faster_disk))
 }
 
-fn to_check(disk: &DiskStatus, mend: Mend) -> Check {
+fn to_check(disk: &DiskView, mend: Mend) -> Check {
+    match slow_disk(disk) {
+        Some(problem) => Check::warning(NAME, problem, mend),
+        None => Check::ok(NAME, format!("{} has kept up since the peer started", subject(disk))),
+    }
+}
+
+/// The sentence for a disk that has been a limit.
+pub fn slow_disk(disk: &DiskView) -> Option<String> {
     let time = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
     let mut effects = Vec::new();
     if disk.behind_ms >= NOTICEABLE_MS {
@@ -40,18 +49,15 @@ fn to_check(disk: &DiskStatus, mend: Mend) -> Check {
     if disk.upload_wait_ms >= NOTICEABLE_MS {
         effects.push(format!("uploads to other peers waited {} for the disk", time(disk.upload_wait_ms)));
     }
-    let subject = match disk.write_bytes_per_second {
+    (!effects.is_empty())
+        .then(|| format!("{} has been a limit since the peer started: {}", subject(disk), effects.join("; ")))
+}
+
+fn subject(disk: &DiskView) -> String {
+    match disk.write_bytes_per_second {
         0 => "the store's disk".to_owned(),
         rate => format!("the store's disk writes {}/s, and", amount(rate)),
-    };
-    if effects.is_empty() {
-        return Check::ok(NAME, format!("{subject} has kept up since the peer started"));
     }
-    Check::warning(
-        NAME,
-        format!("{subject} has been a limit since the peer started: {}", effects.join("; ")),
-        mend,
-    )
 }
 
 #[cfg(test)]
@@ -70,7 +76,7 @@ mod tests {
             ((0, 0, 0, 30_000), Warning, "started: uploads to other peers waited 30s for the disk"),
             ((RATE, 30_000, 1, 0), Warning, "for 30s; 1 B was read from memory and not cached"),
         ] {
-            let disk = DiskStatus {
+            let disk = DiskView {
                 write_bytes_per_second,
                 behind_ms,
                 discarded_bytes,

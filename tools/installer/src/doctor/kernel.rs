@@ -11,7 +11,7 @@ use d7y_snapshotter::config::DriverChoice;
 use super::check::{Check, Mend};
 use super::machine::Machine;
 use super::settings::Settings;
-use super::system;
+use super::{storage, system};
 
 /// The file system must take whiteouts and give EROFS pages of its own.
 const ROOT_ELSEWHERE: &str = "rootDirectory: DIRECTORY ON EXT4, XFS OR BTRFS";
@@ -24,7 +24,10 @@ pub fn check(settings: &Settings, machine: &impl Machine, id_mapped: Option<&IdM
     let scratch = match Scratch::near(&settings.snapshotter.root_directory) {
         Ok(scratch) => scratch,
         Err(error) => {
-            let mend = settings.set_snapshotter("rootDirectory: DIRECTORY THAT ROOT CAN WRITE IN");
+            let mend = match error.downcast_ref().map(io::Error::kind) {
+                Some(io::ErrorKind::StorageFull) => storage::free_space(&settings.snapshotter.root_directory),
+                _ => settings.set_snapshotter("rootDirectory: DIRECTORY THAT ROOT CAN WRITE IN"),
+            };
             return vec![Check::failed("kernel", format!("cannot test mounts: {error:#}"), mend)];
         }
     };

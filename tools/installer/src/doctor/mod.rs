@@ -10,6 +10,7 @@ mod cluster;
 mod containerd;
 mod daemons;
 mod disk_speed;
+mod frozen;
 mod hosts;
 mod kata;
 mod kernel;
@@ -39,6 +40,8 @@ use args::DEFAULT_KUBELET;
 pub use args::{Args, DEFAULT_PEER, DEFAULT_SNAPSHOTTER};
 use check::{Check, Mend, State};
 pub use check::{IMAGES_AT_RISK, VERIFIERS};
+pub use disk_speed::slow_disk;
+pub use frozen::WriteProbe;
 use machine::{Machine, ThisMachine};
 use settings::Settings;
 
@@ -151,6 +154,11 @@ async fn examine(args: &Args, machine: &impl Machine) -> Vec<Check> {
         return checks;
     }
     checks.extend(secrets::check(&settings));
+    // Most of the other checks write, and would hang.
+    if let Some(frozen) = storage::frozen(&settings).await {
+        checks.push(frozen);
+        return checks;
+    }
     if settings.mounts() {
         let id_mapped = kernel::id_mapped_mounts(&settings.snapshotter, machine);
         checks.extend(kernel::check(&settings, machine, id_mapped.as_ref()));

@@ -8,6 +8,7 @@ use d7y_command::table::amount;
 use d7y_store::{RESERVE_BYTES, StoreError};
 
 use super::check::{Check, Mend};
+use super::frozen::WriteProbe;
 use super::machine::{Machine, Space};
 use super::settings::Settings;
 use crate::installed::Data;
@@ -23,7 +24,7 @@ pub fn check(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
     let existing = existing(directory);
     match machine.space(existing) {
         Ok(space) => {
-            checks.push(room("disk.store", existing, space, || lower_limit(settings, space)));
+            checks.push(room("disk.store", existing, space, || free_space(existing)));
             checks.push(limit(settings, space));
         }
         Err(error) => checks.push(unknown("disk.store", existing, &error)),
@@ -36,6 +37,35 @@ pub fn check(settings: &Settings, machine: &impl Machine) -> Vec<Check> {
         });
     }
     checks
+}
+
+/// Fails if the disk of the store or of the snapshots takes no writes.
+pub async fn frozen(settings: &Settings) -> Option<Check> {
+    let snapshots = settings.mounts().then_some(&settings.snapshotter.root_directory);
+    for directory in std::iter::once(&settings.peer.store.directory).chain(snapshots) {
+        if let Some(problem) = WriteProbe::default().problem(directory).await {
+            let mend = format!(
+                "fsfreeze --unfreeze {} || dmesg | tail  # unless a backup is still running",
+                mount_point(existing(directory))
+            );
+            let detail = format!("{problem}; the remaining checks were skipped");
+            return Some(Check::failed("disk.frozen", detail, Mend::run(mend)));
+        }
+    }
+    None
+}
+
+/// The advice for a full disk. The cache gives way by itself, so a lower `store.limit` would free nothing.
+pub fn free_space(directory: &Path) -> Mend {
+    Mend::run(format!(
+        "du -xh -d 3 {} | sort -h | tail  # then delete what is not needed, or enlarge the disk",
+        mount_point(existing(directory))
+    ))
+}
+
+/// As a shell's expression.
+fn mount_point(existing: &Path) -> String {
+    format!("$(findmnt -nT {} -o TARGET)", existing.display())
 }
 
 /// Warns if containerd has a data disk and d7y fills the system's disk. A third disk is the user's choice.
@@ -105,11 +135,10 @@ fn writable(settings: &Settings) -> Check {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Check::warning(NAME, detail, Mend::sudo()),
         io::ErrorKind::ReadOnlyFilesystem => {
-            let mend = format!("mount -o remount,rw $(findmnt -nT {} -o TARGET)", nearest.display());
+            let mend = format!("mount -o remount,rw {}", mount_point(nearest));
             Check::failed(NAME, detail, Mend::run(mend))
         }
-        // What is full has a line of its own.
-        io::ErrorKind::StorageFull => Check::failed(NAME, detail, Mend::run("crictl rmi --prune")),
+        io::ErrorKind::StorageFull => Check::failed(NAME, detail, free_space(nearest)),
         _ => {
             let mend = settings.set_peer("store.directory: DIRECTORY THAT THE PEER CAN WRITE IN");
             Check::failed(NAME, detail, mend)

@@ -148,7 +148,7 @@ const INSTALL: &str = "d7y containerd config --write --config DIR/config.toml --
      --socket DIR/snapshotter.sock --root DIR/root --snapshotter DIR/snapshotter.yaml && systemctl restart containerd";
 const START_PEER: &str = "systemctl start d7y-peer || journalctl -u d7y-peer -n 20";
 const START_SNAPSHOTTER: &str = "systemctl start d7y-snapshotter || journalctl -u d7y-snapshotter -n 20";
-const LOWER: &str = "set `store.limit: 50GiB` in DIR/peer.yaml; systemctl reload d7y-peer";
+const FREE: &str = "du -xh -d 3 $(findmnt -nT DIR -o TARGET) | sort -h | tail  # then delete what is not needed, or enlarge the disk";
 const PRUNE: &str = "crictl rmi --prune";
 
 fn old_kernel() -> FileBackedErofs {
@@ -381,12 +381,12 @@ const DISKS: &[Row] = &[
     Row {
         what: "a disk that is nearly full",
         broken: |node, _| node.machine.space.free_bytes = d7y_store::RESERVE_BYTES + 1,
-        bad: &[("disk.store", Warning, LOWER), ("disk.snapshots", Warning, PRUNE)],
+        bad: &[("disk.store", Warning, FREE), ("disk.snapshots", Warning, PRUNE)],
     },
     Row {
         what: "a disk that is full",
         broken: |node, _| node.machine.space.free_bytes = d7y_store::RESERVE_BYTES - 1,
-        bad: &[("disk.store", Failed, LOWER), ("disk.snapshots", Failed, PRUNE)],
+        bad: &[("disk.store", Failed, FREE), ("disk.snapshots", Failed, PRUNE)],
     },
     Row {
         what: "a disk with few inodes",
