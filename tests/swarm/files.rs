@@ -11,6 +11,7 @@ use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
 use d7y_peer_client::ClientError;
 use d7y_proto::local::{Change, File, FileProgress, GetFile, Header, ReadFile, Reason};
+use d7y_transfer::{Open, Opened};
 use d7y_types::LayerRef;
 use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
@@ -127,6 +128,30 @@ async fn a_large_file_is_passed_on_from_node_to_node() {
     for has in join_all(nodes.iter().map(|node| node.file(&wanted))).await {
         assert!(has.unwrap() == content);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_line_branches_at_a_node_and_not_at_the_seed() {
+    const BYTES: usize = 8 << 20;
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
+    let (rest, wanted, mut nodes) = (origin.withhold(BYTES / 2..BYTES), wanted(&file), Vec::new());
+    let shared = seed.get_part(&wanted, 1).await.file.unwrap();
+    // The third line begins behind the first node, whose address sorts before those that fill the first two lines.
+    for (name, others) in [("fork", 0), ("one", 58), ("two", 0)] {
+        let node = cluster.start(name, Role::Node, &[&seed]).await;
+        node.get_part(&wanted, BYTES as u64 / 4).await;
+        nodes.push(node);
+        for port in 1..=others {
+            let relay = Some(format!("127.0.0.9:{port}"));
+            let open = Open { relay, ..Open::new(d7y_proto::file_from_wire(shared.clone()).unwrap()) };
+            let mut stream = seed.opening("other", &open).await;
+            while !matches!(stream.next(SOON).await.unwrap(), Opened::Elsewhere(_) | Opened::Staged { .. }) {}
+        }
+    }
+    nodes[2].assert_metric("d7y_peer_received_bytes_total{source=\"seed\"}", 0.0).await;
+    drop(rest);
+    assert!(nodes[2].file(&wanted).await.unwrap() == content);
 }
 
 /// The second reader goes on where the first one's signed pieces end.

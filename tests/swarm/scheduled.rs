@@ -186,6 +186,27 @@ async fn a_large_layer_is_passed_on_from_node_to_node_while_it_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_layers_pieces_reach_a_crowd_through_a_line_that_branches() {
+    let (cluster, registry, layer) =
+        (Cluster::new(), FakeRegistry::start().await, TestLayer::noise(29, 300_000));
+    let reference = layer.push(&registry);
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    let mut nodes = Vec::new();
+    for number in 0..36 {
+        nodes.push(cluster.start(&format!("node{number}"), Role::Node, &[&seed]).await);
+    }
+    let rest = registry.withhold(reference.size as usize / 4..usize::MAX);
+    let opening = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
+    let looking = async {
+        join_all(nodes.iter().map(|node| node.wait_for_metric("d7y_peer_received_bytes_total", 1e5))).await;
+        drop(rest);
+    };
+    let (opened, ()) = tokio::join!(opening, looking);
+    opened.into_iter().for_each(|opened| drop(opened.unwrap()));
+    nodes[35].assert_reads(&reference, &layer).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_without_a_seed_read_the_origin_once() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(30, 50_000).await;
     let scheduler = Scheduler::start().await;

@@ -454,7 +454,7 @@ pub const STOCK_EVERY: Duration = Duration::from_millis(250);
 pub(crate) const RELAYED_FROM_BYTES: u64 = 8 << 20;
 /// Followers of one task that are remembered; later ones are served by its reader.
 pub(crate) const MOST_IN_LINE: usize = 16 << 10;
-/// Followers that stand one behind the other; the next one is served by the reader, and begins a new line.
+/// Followers that stand one behind the other; the next one begins a branch.
 pub(crate) const LONGEST_LINE: usize = 30;
 /// Peers that receive a task one from the other: a longer chain is a circle, or a lie.
 pub const LONGEST_CHAIN: usize = LONGEST_LINE + 2;

@@ -3,10 +3,13 @@
 //! Its pieces come one after the other, and all who want it want the same ones. Sent to each of them, they would take the reader's link
 //! as often as there are nodes, and leave no room for what comes from the origin. So each is sent to the one who came before it: for all
 //! of a file, and of a layer for its pieces alone, because a container waits for the index.
+//!
+//! A line that is too long branches. A follower that sends to two others halves their rate, but at that rate each of them can send to
+//! two more. So any number of followers get half of the link's rate, as long as no peer sends to three.
 
 mod zones;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,11 +29,19 @@ pub struct Newcomer<'a> {
 /// Those who came for one task.
 #[derive(Debug, Default)]
 pub struct Relay {
-    last: Option<(Arc<str>, u32)>,
+    /// The follower that came last, and the number of pieces that it had.
+    last: Option<(Place, u32)>,
+    /// The followers behind which no second line begins yet.
+    forks: BTreeSet<Place>,
+    /// The followers of a layer, including those that wait for its first piece to be lined up.
+    layer_followers: u64,
     /// By their addresses.
     known: HashSet<Arc<str>>,
     zoned: zones::Lines,
 }
+
+/// A follower's address, after the number of peers between it and the reader. The nearest one sorts first.
+type Place = (usize, Arc<str>);
 
 impl Relay {
     /// Notes that this peer reads the origin, and its zone if it has one. Other peers serve every follower that has a zone.
@@ -59,31 +70,53 @@ impl Relay {
         if self.zoned.has(asker.address) {
             return self.zoned.line_up(asker.address, asker.has, LONGEST_LINE);
         }
-        let is_first = self.known.len().is_multiple_of(LONGEST_LINE);
-        self.line_up(asker, file_bytes).filter(|_| !is_first)
+        // The first branch begins at the reader. Otherwise the first follower alone would get all of the file, and all others would then
+        // request the same pieces from it.
+        if self.known.len() == LONGEST_LINE && self.may_line_up(asker, file_bytes) {
+            self.last = None;
+        }
+        self.line_up(asker, file_bytes, LONGEST_LINE)
+    }
+
+    /// Counts a follower of a layer when it arrives, so that [`Self::of_layer`] knows the number of all that came before the first piece.
+    pub fn count_layer_follower(&mut self) {
+        self.layer_followers += 1;
     }
 
     /// The peer that gives this one a layer's pieces before there is an index; nothing for the first, which has them from the reader.
-    /// The line may be as long as it likes: when the index comes, all of them have all that there are.
-    pub fn of_layer(&mut self, asker: &str, layer_bytes: u64) -> Option<Arc<str>> {
+    ///
+    /// Each follower is a piece behind the one before it. So the line branches only if its end would get less than half of the layer.
+    pub fn of_layer(&mut self, asker: &str, layer_bytes: u64, piece_bytes: u32) -> Option<Arc<str>> {
         if self.zoned.has(asker) {
             self.zoned.serves_one = true;
             return self.zoned.line_up(asker, 0, MOST_IN_LINE);
         }
-        self.line_up(Newcomer { address: asker, has: 0 }, Some(layer_bytes))
+        let is_crowd = self.layer_followers.saturating_mul(piece_bytes.into()) > layer_bytes / 2;
+        let longest = if is_crowd { LONGEST_LINE } else { MOST_IN_LINE };
+        self.line_up(Newcomer { address: asker, has: 0 }, Some(layer_bytes), longest)
     }
 
-    /// Puts a peer at the end of the line, and says who stood there. Not who comes again, because the other one did not serve it, nor who
-    /// has more than the other one had.
-    fn line_up(&mut self, asker: Newcomer<'_>, bytes: Option<u64>) -> Option<Arc<str>> {
+    /// False for a peer that comes again, because the other one did not serve it, or that has more than the last one had.
+    fn may_line_up(&self, asker: Newcomer<'_>, bytes: Option<u64>) -> bool {
         let is_small = bytes.is_none_or(|bytes| bytes < RELAYED_FROM_BYTES);
         let has_more = self.last.as_ref().is_some_and(|(_, has)| asker.has > *has);
-        if is_small || has_more || self.known.len() >= MOST_IN_LINE || self.known.contains(asker.address) {
+        !(is_small || has_more || self.known.len() >= MOST_IN_LINE || self.known.contains(asker.address))
+    }
+
+    /// Puts a peer at the end of the line, or begins a branch if that has `longest` followers. Returns the peer before it.
+    fn line_up(&mut self, asker: Newcomer<'_>, bytes: Option<u64>, longest: usize) -> Option<Arc<str>> {
+        if !self.may_line_up(asker, bytes) {
             return None;
         }
-        let address: Arc<str> = asker.address.into();
-        self.known.insert(address.clone());
-        self.last.replace((address, asker.has)).map(|(address, _)| address)
+        let before = match self.last.take() {
+            Some(((depth, _), _)) if depth + 1 >= longest => self.forks.pop_first(),
+            last => last.map(|(place, _)| place),
+        };
+        let place: Place = (before.as_ref().map_or(0, |(depth, _)| depth + 1), asker.address.into());
+        self.known.insert(place.1.clone());
+        self.forks.insert(place.clone());
+        self.last = Some((place, asker.has));
+        before.map(|(_, address)| address)
     }
 }
 
@@ -109,20 +142,51 @@ mod tests {
         assert_eq!(relay.of_file(goes_on, LARGE), None, "the one before it has nothing for it");
     }
 
+    /// The followers of the reader, the most that any follower has, and the length of the longest line.
+    fn shape(followers: usize, mut line_up: impl FnMut(&str) -> Option<Arc<str>>) -> [usize; 3] {
+        let (mut served, mut children, mut lengths) = (0, vec![0; followers], Vec::new());
+        for number in 0..followers {
+            let before = line_up(&number.to_string()).map(|before| before.parse::<usize>().unwrap());
+            *before.map_or(&mut served, |before| &mut children[before]) += 1;
+            lengths.push(before.map_or(0, |before| lengths[before]) + 1);
+        }
+        [served, children.into_iter().max().unwrap(), lengths.into_iter().max().unwrap()]
+    }
+
     #[test]
-    fn no_more_than_some_stand_one_behind_the_other() {
-        let mut relay = Relay::default();
-        let served: Vec<_> =
-            (0..100).filter(|n| relay.of_file(new(&n.to_string()), LARGE).is_none()).collect();
-        assert_eq!(served, [0, 30, 60, 90]);
+    fn a_files_line_branches_and_no_peer_sends_to_three() {
+        for (followers, has_zone, expected) in [
+            (30, false, [1, 1, 30]),
+            (60, false, [2, 1, 30]),
+            (10_000, false, [2, 2, 30]),
+            (30, true, [1, 1, 30]),
+            (10_000, true, [1, 2, 30]),
+        ] {
+            let mut relay = Relay::default();
+            relay.reads_in(Some("a".into()));
+            let line_up = |address: &str| {
+                has_zone.then(|| relay.join(address, "a", LARGE, Moment::START));
+                relay.of_file(new(address), LARGE)
+            };
+            assert_eq!(shape(followers, line_up), expected, "{followers}, {has_zone}");
+        }
+    }
+
+    #[test]
+    fn a_layers_line_branches_only_if_its_end_would_get_less_than_half() {
+        for (followers, expected) in [(512, [1, 1, 512]), (513, [1, 2, 30])] {
+            let mut relay = Relay::default();
+            (0..followers).for_each(|_| relay.count_layer_follower());
+            assert_eq!(shape(followers, |address| relay.of_layer(address, 1 << 30, 1 << 20)), expected);
+        }
     }
 
     #[test]
     fn a_layers_pieces_come_from_the_one_before() {
         let mut relay = Relay::default();
-        let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, RELAYED_FROM_BYTES));
+        let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, RELAYED_FROM_BYTES, 1));
         assert_eq!(asked.each_ref().map(Option::as_deref), [None, Some("one"), None, Some("two")]);
-        assert_eq!(relay.of_layer("four", RELAYED_FROM_BYTES - 1), None);
+        assert_eq!(relay.of_layer("four", RELAYED_FROM_BYTES - 1, 1), None);
     }
 
     #[test]
@@ -143,7 +207,7 @@ mod tests {
         relay.reads_in(Some("a".into()));
         let before = ["b1", "b2", "a1", "a2"].map(|asker| {
             relay.join(asker, &asker[..1], LARGE, Moment::START);
-            relay.of_layer(asker, 1 << 30)
+            relay.of_layer(asker, 1 << 30, 1)
         });
         assert_eq!(before.each_ref().map(Option::as_deref), [None, Some("b1"), Some("b2"), Some("a1")]);
     }

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
-    GET_BATCH, Header, Kind, PART_BYTES, RECORD_BYTES, WireError, encode_numbers, encode_numbers_for, frame,
+    GET_BATCH, Header, Kind, PART_BYTES, RECORD_BYTES, WIDTH, WireError, encode_numbers, encode_numbers_for,
+    frame,
 };
 use crate::compression::decode;
 use crate::connection::send;
@@ -289,6 +290,11 @@ impl OpenStream {
         self.incoming.widen(width, Arc::new(address));
     }
 
+    /// The number for an [`Opening::Width`](crate::Opening::Width) to the peers that this one passes the pieces on to.
+    pub fn width(&self) -> u32 {
+        self.incoming.width() as u32
+    }
+
     /// The end at which the server's requests for the blob are answered, if it may make any.
     pub fn supply(&self) -> Option<Supply> {
         Some(Supply {
@@ -337,6 +343,8 @@ impl OpenStream {
             }
             if let (Kind::SupplyWanted, Some(supply)) = (header.kind, &self.supply) {
                 supply.send_replace((header.stream, SupplyRequest::parse(header, &payload).map_err(wire)?));
+            } else if (header.kind, header.number) == (Kind::Working, WIDTH) {
+                self.incoming.set_servers_width(header.stream as usize);
             } else if let Some(opened) = self.answers.answer(header, payload).map_err(wire)? {
                 return Ok(opened);
             }

@@ -24,6 +24,8 @@ pub(crate) const PART_BYTES: usize = 256 << 10;
 pub(crate) const SUPPLIED: u32 = 1;
 /// The number of a Working frame that says that the server is in another zone.
 pub(crate) const OTHER_ZONE: u32 = 2;
+/// The number of a Working frame that has the server's [`Width`](crate::Opening::Width) in the place of the stream.
+pub(crate) const WIDTH: u32 = 3;
 
 /// The stream of a server's Hello that asks for tickets, and of a Failed for want of one. Peers that know none do not look there.
 pub(crate) const TICKETS: u32 = 1;

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS,
+    Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WIDTH,
     WireError,
 };
 use crate::credit::cost;
@@ -33,6 +33,7 @@ pub(crate) async fn forward(
     lanes: &Lanes,
     stall: Duration,
 ) -> Result<(), WireError> {
+    lanes.set_keeps_up(true);
     let status = async {
         while send(next_status(&mut feed.status).await, coding, lanes, stall).await? {}
         Ok(())
@@ -51,7 +52,6 @@ async fn forward_pieces(
     lanes: &Lanes,
     stall: Duration,
 ) -> Result<(), WireError> {
-    lanes.set_keeps_up(true);
     let (mut first_piece, mut least_backlog) = (None, usize::MAX);
     while let Some(piece) = pieces.recv().await {
         if let Opening::Staged { frame, .. } = &piece {
@@ -93,6 +93,13 @@ async fn send(opening: Opening, coding: Coding, lanes: &Lanes, stall: Duration) 
         Opening::Working => say(Kind::Working, 0, &[]).await,
         Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
         Opening::OtherZone => say(Kind::Working, OTHER_ZONE, &[]).await,
+        Opening::Width(connections) => {
+            // Each relay that waited for a backlog of its own would add it to the delay of the line.
+            if connections > 0 {
+                lanes.set_keeps_up(false);
+            }
+            lanes.send(Lane::Demand, Header::new(Kind::Working, connections, WIDTH, 0), &[]).await
+        }
         Opening::Following(peers) => {
             let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
             say(Kind::Following, 0, &peers).await

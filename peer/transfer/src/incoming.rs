@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::Component;
+use d7y_width::{JOINED_PER_PARENT, Limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -46,6 +47,8 @@ pub(crate) struct Incoming {
     name: Option<(u32, Channel)>,
     joining: Option<Joining>,
     next_batch: u32,
+    /// The connections over which the server receives what it relays.
+    servers_width: usize,
     /// The end of the first connection, while the others deliver what the server has written to them.
     ended: Option<WireError>,
 }
@@ -89,6 +92,7 @@ impl Incoming {
             name,
             joining: None,
             next_batch: 0,
+            servers_width: 0,
             ended: None,
         }
     }
@@ -104,6 +108,19 @@ impl Incoming {
         self.only.iter_mut().for_each(|only| only.report_to(traffic.clone()));
         self.joining = self.name.map(|_| Joining { claim, address, not_before: Instant::now() });
         traffic
+    }
+
+    /// Joins at least this many connections while the stream is busy. A relay's own trials begin only when those of the relay before it
+    /// have succeeded, so a line would widen one peer at a time.
+    pub fn set_servers_width(&mut self, connections: usize) {
+        self.servers_width = connections.min(JOINED_PER_PARENT);
+    }
+
+    /// The connections that an ordered stream needs. It is 0 until more than those of a first trial are in use.
+    pub fn width(&self) -> usize {
+        let joined = self.members.iter().filter(|member| member.stay.is_some()).count();
+        let is_proven = self.next_batch > 0 && joined > Limits::PARENTS.first_step;
+        self.servers_width.max(if is_proven { joined } else { 0 })
     }
 
     /// Fails if no byte comes for `silence`. After an error, or when it is cancelled, the stream is of no more use.
@@ -146,7 +163,7 @@ impl Incoming {
     /// Joins and leaves connections as the width says.
     fn decide(&mut self) {
         let (Some(joining), Some(name)) = (&mut self.joining, self.name) else { return };
-        let Some(wanted) = joining.claim.decide() else { return };
+        let Some(wanted) = joining.claim.decide(self.servers_width) else { return };
         let wanted = if self.ended.is_some() { 0 } else { wanted };
         let mut staying: Vec<_> = self.members.iter_mut().filter(|member| member.stay.is_some()).collect();
         staying.iter_mut().skip(wanted).for_each(|member| member.stay = None);

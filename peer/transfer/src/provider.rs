@@ -55,6 +55,9 @@ pub enum Opening<F = Region> {
     Supplied,
     /// The server is not in the zone that the Open named.
     OtherZone,
+    /// The server needs this many connections to receive the task, so its client will too. 0 takes that back.
+    /// An [`OpenStream`](crate::OpenStream) follows it, and does not return it. Older clients take it for a sign of life.
+    Width(u32),
     /// The peer of which the server receives the task, the one of which that peer does, and so on.
     Following(Vec<String>),
     /// The first so many staged pieces are what the origin has, by this signature.

@@ -130,7 +130,8 @@ impl WidthShare {
     }
 
     /// The number of connections to join, if a decision is due. They carry all bulk data, so one alone would gain nothing.
-    pub fn decide(&mut self) -> Option<usize> {
+    /// A busy connection gets at least `least`.
+    pub fn decide(&mut self, least: usize) -> Option<usize> {
         let now = Instant::now();
         let elapsed = Some(now - self.decided).filter(|elapsed| *elapsed >= DECIDE_EVERY)?;
         self.decided = now;
@@ -141,7 +142,7 @@ impl WidthShare {
         };
         self.set_busy(until);
         let BusyParents { busy, began, .. } = &*self.width().0;
-        let share = self.width().lock().divide(busy.load(Ordering::Relaxed), began.elapsed());
+        let share = self.width().lock().divide(busy.load(Ordering::Relaxed), began.elapsed()).max(least);
         Some(if until.is_some() && share > 1 { share } else { 0 })
     }
 

@@ -51,6 +51,14 @@ fn main() -> ExitCode {
         print!("{nodes} nodes: {:.3} of the bound ({:.2?})", report.ratio(), report.makespan);
         print!("; copies: seeds {:.2}, origin {:.2}", copies(report.seed_bytes), copies(report.origin_bytes));
         print!(" in {} requests", report.origin_requests);
+        if !settings.is_seeded {
+            let least = f64::from(report.least_staged.unwrap_or(0)) / f64::from(settings.pieces);
+            print!(
+                "; table after {:.2?}, when each node had {:.0} % or more",
+                report.table_after,
+                least * 100.0
+            );
+        }
         print!(
             "; at most {} connections at a seed, and {} queued pieces",
             report.most_seed_connections, report.most_queued

@@ -125,6 +125,9 @@ pub struct Report {
     /// Until the last living node had all, and half of them.
     pub makespan: Duration,
     pub median: Duration,
+    /// Until the last peer had the table, and the fewest pieces that a node had by then.
+    pub table_after: Duration,
+    pub least_staged: Option<u32>,
     /// What the links allow at best.
     pub bound: Duration,
     /// The nodes whose client got a failure, and the time of the last one.

@@ -44,7 +44,7 @@ fn a_thousand_nodes_fill_their_links_from_one_seed() {
     check(&Settings::cloud(d7y_skip::size(100, 1000)), 0.7);
 }
 
-/// The line does not reach its last nodes before the seed has read the origin, so these fetch only afterwards.
+/// A long line brings its last nodes about half of the task while the seed reads the origin. They fetch the rest afterwards.
 #[test]
 fn a_thousand_nodes_cost_the_origin_one_copy() {
     check(&cold(Settings::cloud(d7y_skip::size(100, 1000))), 0.4);

@@ -3,12 +3,13 @@
 //! A zone's first follower stands behind the last one of the zone before it. If that peer later gets a follower of its own zone too,
 //! it sends everything twice. So the followers of other zones wait a moment, and are then lined up zone by zone.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_types::Moment;
 
+use super::Place;
 use crate::policy::{LINE_GATHERS, LINE_STEP, LONGEST_LINE, MOST_IN_LINE};
 
 #[derive(Debug, Default)]
@@ -31,7 +32,9 @@ pub(super) struct Lines {
 struct Line {
     /// The zone's number in the order of arrival.
     rank: usize,
-    first_and_last: Option<(Arc<str>, Arc<str>)>,
+    last: Option<Arc<str>>,
+    /// The followers behind which no second line begins yet.
+    forks: BTreeSet<Place>,
 }
 
 #[derive(Debug)]
@@ -59,7 +62,7 @@ impl Lines {
         if self.followers.len() < MOST_IN_LINE && !self.has(address) {
             let follower = Follower { zone: zone.into(), times: 0, before: None, depth: 0, has: 0 };
             self.followers.insert(address.into(), follower);
-            let new = Line { rank: self.zones.len(), first_and_last: None };
+            let new = Line { rank: self.zones.len(), last: None, forks: BTreeSet::new() };
             self.zones.entry(zone.into()).or_insert(new);
             let began = *self.began.get_or_insert(now);
             self.gathers_until = (now + LINE_GATHERS.start).min(began + LINE_GATHERS.end);
@@ -86,6 +89,9 @@ impl Lines {
         };
         let before = before.filter(|before| times > 1 || self.followers[before].has >= has);
         let depth = before.as_ref().map_or(0, |before| self.followers[before].depth + 1);
+        if times == 1 {
+            self.zones.get_mut(&zone)?.forks.insert((depth, address.into()));
+        }
         let follower = self.followers.get_mut(address)?;
         (follower.before, follower.depth, follower.has) = (before.clone(), depth, has);
         before
@@ -94,18 +100,16 @@ impl Lines {
     fn append(&mut self, address: Arc<str>, zone: &Arc<str>, longest: usize) -> Option<Arc<str>> {
         let fits = |before: &Arc<str>, longest: usize| self.followers[before].depth + 1 < longest;
         let line = self.zones.get_mut(zone)?;
-        let Some((first, last)) = &mut line.first_and_last else {
-            line.first_and_last = Some((address.clone(), address.clone()));
+        let Some(before) = line.last.replace(address.clone()) else {
             // Half of the length is left for the zone's own followers.
             let before = self.last.replace(address).filter(|before| fits(before, longest / 2));
             return before.filter(|_| self.serves_one || self.own_zone.as_ref() != Some(zone));
         };
-        let before = std::mem::replace(last, address.clone());
         if self.last.as_ref() == Some(&before) {
             self.last = Some(address);
         }
-        // A full line is followed by a new one, which begins in the same zone.
-        Some(if fits(&before, longest) { before } else { first.clone() })
+        // A full line branches in the same zone.
+        if fits(&before, longest) { Some(before) } else { line.forks.pop_first().map(|(_, fork)| fork) }
     }
 
     /// A follower comes again because the peer before it has failed. It takes that peer's place.

@@ -119,6 +119,8 @@ impl Upstream {
         let relay = self.relay(content, kind);
         // What has come of a file is of use before the rest.
         let index_only = relay.is_none() && !content.is_verbatim();
+        // Where the line branches, the parent would otherwise send its second follower on to its first.
+        let relay = relay.filter(|_| !reporter.is_placed_behind(&parent.address));
         let supplies = parent.seed && can_be_supplied(content);
         let open = Open { from, grant, relay, index_only, supplies, ..self.open_in_zone(content).await };
         let connected =
@@ -165,7 +167,8 @@ impl Upstream {
             enough.cancel();
             sealed
         };
-        let (sealed, ()) = tokio::join!(followed, self.take_pieces(named, from_relay, key, &enough));
+        let relay = self.connect_to_relay(named, staging.reference(), key);
+        let (sealed, ()) = tokio::join!(followed, self.take_pieces(relay, from_relay, reporter, &enough));
         let sealed = sealed?;
         let ready = self.take(parent, content, staging, sealed.clone()).await?;
         if is_free && (content.is_blob() || content.is_anonymous_at_hub()) {
@@ -239,6 +242,7 @@ impl Upstream {
                     return Err(gives_up("another peer sent data that this peer did not request").into());
                 }
                 Opened::Staged { number, record, frame } => {
+                    reporter.receives_over(stream.width());
                     let wire_bytes = stream.frame_wire_bytes();
                     self.rates.download.pay(wire_bytes).await;
                     self.rates.pay(staged.staging.reference().task(), wire_bytes as u64).await;
@@ -247,6 +251,7 @@ impl Upstream {
                     }
                 }
                 Opened::OtherZone => staged.is_from_other_zone = true,
+                Opened::Width(_) => {}
                 Opened::Working => {
                     self.tell(*task, Headway::Sign(Sign::Working)).await;
                     reporter.working();
@@ -276,6 +281,7 @@ impl Upstream {
                     let _ = relay.take().map(|relay| relay.send(address));
                 }
                 Opened::Elsewhere(address) => {
+                    reporter.placed_behind(&address);
                     return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
                 }
                 Opened::Failed { code, message } => {
@@ -322,27 +328,42 @@ impl Upstream {
         self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
     }
 
-    /// Takes a layer's pieces from the peer that is named, until there are enough or it has no more. What is wrong with it costs nothing
-    /// but them.
-    async fn take_pieces(
+    /// Waits until the parent names the peer that has a layer's pieces.
+    async fn connect_to_relay(
         &self,
         named: oneshot::Receiver<String>,
-        mut staged: Staged,
+        layer: &Content,
         key: Option<AccessKey>,
+    ) -> Option<OpenStream> {
+        let relay = named.await.ok()?;
+        let open = self.open_in_zone(layer).await;
+        let mut stream =
+            OpenStream::connect_with(&*relay, &self.identity, &open, key, PARENT_GREETS).await.ok()?;
+        stream.widen(&self.width, relay);
+        Some(stream)
+    }
+
+    /// Takes a layer's pieces from a relay, until there are enough or it has no more. A fault of the relay costs only those pieces.
+    async fn take_pieces(
+        &self,
+        relay: impl Future<Output = Option<OpenStream>>,
+        mut staged: Staged,
+        reporter: &Reporter,
         enough: &CancellationToken,
     ) {
-        let Some(Ok(relay)) = enough.run_until_cancelled(named).await else { return };
-        let open = self.open_in_zone(staged.staging.reference()).await;
-        let connecting = OpenStream::connect_with(&*relay, &self.identity, &open, key, PARENT_GREETS);
-        let Some(Ok(mut stream)) = enough.run_until_cancelled(connecting).await else { return };
-        stream.widen(&self.width, relay.clone());
-        enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged)).await;
+        let Some(Some(mut stream)) = enough.run_until_cancelled(relay).await else { return };
+        enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged, reporter)).await;
         // No piece may be written while the staging files are committed.
         let _ = staged.flush().await;
     }
 
     /// Ends when the relay has no more pieces, fails, or the store is full.
-    async fn receive_pieces(&self, stream: &mut OpenStream, staged: &mut Staged) -> Option<()> {
+    async fn receive_pieces(
+        &self,
+        stream: &mut OpenStream,
+        staged: &mut Staged,
+        reporter: &Reporter,
+    ) -> Option<()> {
         while !staged.is_full() {
             let answer = {
                 let mut receiving = std::pin::pin!(stream.next(SILENT_PARENT));
@@ -354,6 +375,7 @@ impl Upstream {
             };
             match answer {
                 Opened::Staged { number, record, frame } => {
+                    reporter.receives_over(stream.width());
                     let wire_bytes = stream.frame_wire_bytes();
                     self.rates.download.pay(wire_bytes).await;
                     staged.push(number, &record, frame, wire_bytes).ok()?;

@@ -170,6 +170,20 @@ impl Reporter {
         });
     }
 
+    /// Notes that a parent has sent this peer on to the relay at `address`.
+    pub fn placed_behind(&self, address: &str) {
+        self.progress.send_modify(|progress| progress.placed_behind = Some(address.into()));
+    }
+
+    pub fn is_placed_behind(&self, address: &str) -> bool {
+        self.progress.borrow().placed_behind.as_deref() == Some(address)
+    }
+
+    /// Sets [`Progress::width`].
+    pub fn receives_over(&self, width: u32) {
+        self.progress.send_if_modified(|progress| std::mem::replace(&mut progress.width, width) != width);
+    }
+
     /// Notes that this peer reads the origin, so that it lines its followers up by zone.
     pub fn reads_in(&self, zone: Option<Arc<str>>) {
         self.progress.borrow().relay.lock().reads_in(zone);

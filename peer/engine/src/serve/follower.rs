@@ -57,6 +57,8 @@ pub struct Follower<'a> {
     supplied: bool,
     /// The peers that this one follows, as it was told.
     chain: Arc<[String]>,
+    /// The [`Progress::width`] that it was told.
+    width: u32,
     closing: CancellationToken,
 }
 
@@ -89,6 +91,7 @@ impl<'a> Follower<'a> {
             known: 0,
             supplied: false,
             chain: Arc::default(),
+            width: 0,
             closing,
         }
     }
@@ -137,6 +140,10 @@ impl<'a> Follower<'a> {
                 if self.send.send(Opening::Supplied).await.is_err() {
                     return unavailable("the requesting peer disconnected");
                 }
+            }
+            // Only a follower that gets pieces here needs connections. If it has gone, the next wait notices that.
+            if self.staging.is_some() && std::mem::replace(&mut self.width, now.width) != now.width {
+                let _ = self.send.send(Opening::Width(now.width)).await;
             }
             let pieces = now.provenance.as_ref().filter(|_| now.staging.is_some() && now.staged_chunks > 0);
             let may_have = match self.pass.check_staged(pieces, &progress, self.send).await {

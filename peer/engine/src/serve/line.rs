@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use d7y_image::LARGE_CHUNK_BYTES;
 use d7y_peer_core::Newcomer;
 use d7y_transfer::{Feeder, Open, Opening};
 use tokio::sync::watch;
@@ -33,11 +34,12 @@ impl LinePlace {
         match (self, relay) {
             (Self::Behind(Some(before)), _) => (None, Some(before.clone())),
             (Self::Behind(None), _) => (now.head.take(), None),
-            (_, None) => (now.ahead.take(), None),
+            // A relay has a second follower where the line branches.
+            (_, None) => (now.ahead.take().or_else(|| (!now.reads_origin()).then(|| now.head.take())?), None),
             (_, Some(address)) => {
                 // Locked first, so that the first of the line is the one that is served here.
                 let mut line = now.relay.lock();
-                (now.head.take(), line.of_layer(address, layer_bytes))
+                (now.head.take(), line.of_layer(address, layer_bytes, LARGE_CHUNK_BYTES))
             }
         }
     }
@@ -76,8 +78,10 @@ pub(super) async fn join(
         let before = relay.of_file(Newcomer { address, has: open.from }, open.content.bytes());
         return before.map_or(LinePlace::Open, LinePlace::Elsewhere);
     }
+    relay.count_layer_follower();
+    let bytes = open.content.bytes().unwrap_or_default();
     match relay.has_zone(address) {
-        true => LinePlace::Behind(relay.of_layer(address, open.content.bytes().unwrap_or_default())),
+        true => LinePlace::Behind(relay.of_layer(address, bytes, LARGE_CHUNK_BYTES)),
         false => LinePlace::Open,
     }
 }

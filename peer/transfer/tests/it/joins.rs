@@ -213,6 +213,67 @@ async fn a_relayed_file_uses_joined_connections_only_when_it_falls_behind() {
     assert!(on_a_full_link < 0.001 && on_a_slow_flow > 0.85, "{on_a_full_link} {on_a_slow_flow}");
 }
 
+/// The seconds until the last of a line of followers has 100 pieces of 1 MiB, which reach the first server at 14 MB/s.
+async fn line(followers: usize, tells_width: bool) -> f64 {
+    const PIECES: u32 = 100;
+    let file = serde_json::json!({ "url": "http://origin.test/model", "version": d7y_types::FileVersion::default() });
+    let file = Open::new(serde_json::from_value::<d7y_types::FileRef>(file).unwrap());
+    let ((source, mut arrived), began) = (mpsc::unbounded_channel(), Instant::now());
+    tokio::spawn(async move {
+        for number in 0..PIECES {
+            sleep_until(began + Duration::from_millis(75) * number).await;
+            source.send(0).unwrap();
+        }
+    });
+    let mut servers = Vec::new();
+    for _ in 0..followers {
+        let (fake, server) = serving(Over::Memory, 16).await;
+        let (network, openings) = (Network::new(&server, 3.0, 16.0), fake.will_open());
+        servers.push(server);
+        let mut stream = OpenStream::connect(network.clone(), &me(), &file, PATIENCE).await.unwrap();
+        stream.widen(&ParentWidth::new(me()), network);
+        let (received, next) = mpsc::unbounded_channel();
+        let mut widths = std::mem::replace(&mut arrived, next);
+        tokio::spawn(async move {
+            let mut told = 0;
+            for number in 0..PIECES {
+                let width = widths.recv().await.unwrap();
+                if tells_width && std::mem::replace(&mut told, width) != width {
+                    openings.send(Opening::Width(width)).await.unwrap();
+                }
+                let frame = Region { length: FRAME_BYTES * 16, ..fake.region(0) };
+                openings.send(Opening::Staged { number, record: [0; 40], frame }).await.unwrap();
+            }
+            openings.closed().await;
+        });
+        tokio::spawn(async move {
+            for _ in 0..PIECES {
+                assert!(matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. }));
+                received.send(stream.width()).unwrap();
+            }
+        });
+    }
+    for _ in 0..PIECES {
+        arrived.recv().await.unwrap();
+    }
+    began.elapsed().as_secs_f64()
+}
+
+/// The pieces take 7.5 s to arrive, and the follower tries more connections and closes them again meanwhile.
+#[tokio::test(start_paused = true)]
+async fn connections_that_have_left_hold_up_no_piece() {
+    let seconds = line(1, false).await;
+    eprintln!("{seconds} s");
+    assert!(seconds < 10.5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_line_of_relays_widens_at_once() {
+    let (one_by_one, at_once) = (line(8, false).await, line(8, true).await);
+    eprintln!("{one_by_one} s and {at_once} s");
+    assert!(at_once < one_by_one);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_joined_connection_that_breaks_ends_the_others() {
     let (_, server) = serving(Over::Memory, CHUNKS).await;

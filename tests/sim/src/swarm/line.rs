@@ -23,6 +23,14 @@ impl Swarm {
             return;
         }
         self.peers[asker].process.is_in_line = true;
+        let has_zone = self.peers[asker].process.core.zone(TASK).is_some();
+        let process = &mut self.peers[reader].process;
+        if self.settings.reading == Reading::Container {
+            process.relay.count_layer_follower();
+            if process.staged == 0 && !has_zone {
+                return process.unlined.push(asker);
+            }
+        }
         self.to(reader, Duration::ZERO, Task::LineUp(asker));
     }
 
@@ -35,7 +43,7 @@ impl Swarm {
             return self.to(reader, wait, Task::LineUp(child));
         }
         let before = match self.settings.reading {
-            Reading::Container => relay.of_layer(&address, bytes),
+            Reading::Container => relay.of_layer(&address, bytes, self.settings.piece_bytes),
             Reading::Download => relay.of_file(Newcomer { address: &address, has: 0 }, Some(bytes)),
         };
         let parent = before.map_or(reader, |address| address.parse().expect("addresses are numbers"));
@@ -50,6 +58,7 @@ impl Swarm {
     pub(super) fn stage(&mut self, peer: usize, piece: u32) {
         let process = &mut self.peers[peer].process;
         process.staged += u32::from(piece == process.staged);
+        std::mem::take(&mut process.unlined).into_iter().for_each(|child| self.line_up(peer, child));
         self.pass_on(peer);
     }
 

@@ -85,7 +85,10 @@ impl Swarm {
     }
 
     pub(super) fn has_table(&mut self, peer: usize) {
-        (0..self.peers[peer].process.staged).for_each(|piece| self.keep(peer, piece));
+        let staged = self.peers[peer].process.staged;
+        (0..staged).for_each(|piece| self.keep(peer, piece));
+        self.tally.table_after = self.now.since(self.begins);
+        self.tally.least_staged = Some(self.tally.least_staged.map_or(staged, |least| least.min(staged)));
         self.peers[peer].has_table = true;
         if let Some(pipe) = self.peers[peer].process.line.take() {
             self.network.set_connections(pipe, 1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d7y_peer_core::{Event, LinkEvent, ParentId};
 use d7y_types::Role;
-use d7y_width::JOINED_PER_SERVER;
+use d7y_width::{JOINED_PER_SERVER, Limits};
 
 use super::Swarm;
 use super::line::LINE;
@@ -60,11 +60,19 @@ impl Swarm {
         let share = self.peers[child].process.parents_width.divide(busy, now.since_start());
         for (id, pipe) in pipes {
             let had = self.network.connections(pipe);
+            let share =
+                if id == LINE { share.max(self.width_of_relay(self.network.sender(pipe))) } else { share };
             let count = self.set_connections(pipe, if is_busy(self, pipe) { share } else { 1 });
             if count != had && id != LINE {
                 self.feed(child, Event::Link(id, LinkEvent::Connections(count as u32)));
             }
         }
+    }
+
+    /// The connections that a relay tells its followers to begin with.
+    fn width_of_relay(&self, relay: usize) -> usize {
+        let own = self.peers[relay].process.line.map(|pipe| self.network.connections(pipe));
+        own.filter(|own| *own > Limits::PARENTS.first_step).unwrap_or(0)
     }
 
     /// Closes the joined connections of a child that has all pieces, or has died.
