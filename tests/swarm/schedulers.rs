@@ -38,13 +38,12 @@ async fn scheduler_with(name: &str, change: impl FnOnce(&mut d7y_scheduler::Conf
     Scheduler::start_with(named).await
 }
 
-/// A node that trusts the other nodes' indexes, and never reads the origin out of impatience.
+/// A node that trusts the other nodes' indexes.
 async fn node(cluster: &Cluster, name: &str, schedulers: &[SocketAddr]) -> Peer {
     let list: Vec<_> = schedulers.iter().map(SocketAddr::to_string).collect();
     let change = |config: &mut Config| {
         config.scheduler.address = list.join(",");
         config.index_trust.signing_key = Secret::new(SEED_KEY);
-        config.fetch.origin_fallback_after = HumanDuration::from_secs(NEVER.as_secs());
     };
     join_with(cluster, schedulers[0], name, change).await
 }
