@@ -30,9 +30,9 @@ pub struct Newcomer<'a> {
 #[derive(Debug, Default)]
 pub struct Relay {
     /// The follower that came last, and the number of pieces that it had.
-    last: Option<(Place, u32)>,
+    last: Option<(LinePosition, u32)>,
     /// The followers behind which no second line begins yet.
-    forks: BTreeSet<Place>,
+    forks: BTreeSet<LinePosition>,
     /// The followers of a layer, including those that wait for its first piece to be lined up.
     layer_followers: u64,
     /// By their addresses.
@@ -41,7 +41,7 @@ pub struct Relay {
 }
 
 /// A follower's address, after the number of peers between it and the reader. The nearest one sorts first.
-type Place = (usize, Arc<str>);
+type LinePosition = (usize, Arc<str>);
 
 impl Relay {
     /// Notes that this peer reads the origin, and its zone if it has one. Other peers serve every follower that has a zone.
@@ -112,7 +112,7 @@ impl Relay {
             Some(((depth, _), _)) if depth + 1 >= longest => self.forks.pop_first(),
             last => last.map(|(place, _)| place),
         };
-        let place: Place = (before.as_ref().map_or(0, |(depth, _)| depth + 1), asker.address.into());
+        let place: LinePosition = (before.as_ref().map_or(0, |(depth, _)| depth + 1), asker.address.into());
         self.known.insert(place.1.clone());
         self.forks.insert(place.clone());
         self.last = Some((place, asker.has));

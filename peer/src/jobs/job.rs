@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use d7y_peer_core::is_preheat_over;
-use d7y_peer_core::policy::CLOCKS_DIFFER;
+use d7y_peer_core::policy::{CLOCKS_DIFFER, KEEP_IS_FRESH};
 use d7y_peer_engine::clock;
 use d7y_peer_engine::cluster::Cluster;
 use d7y_proto::scheduler::{EndPreheat, LayerProgress, Preheat, PreheatState};
@@ -17,10 +17,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::holdings::Holdings;
 use super::plan::JobPlan;
-
-/// A check does not begin a keep time again that began this recently. A busy disk may need longer for the write than a scheduler waits
-/// for the answer, so the repeated check must not write.
-const KEEP_IS_FRESH: Duration = Duration::from_secs(30);
 
 pub(super) struct Job {
     pub order: Preheat,

@@ -18,3 +18,6 @@ pub const PREHEAT_ROUNDS: usize = 3;
 pub const ROOM_COMES: Duration = Duration::from_secs(3);
 /// A preheated layer is built from its blob if that is at most this part of the store. A larger one cannot lie beside its layer.
 pub const PREHEATED_BLOB_PART: u64 = 2;
+/// A check does not begin a keep time again that began this recently. A busy disk may need longer for the write than a scheduler waits
+/// for the answer, so the repeated check must not write.
+pub const KEEP_IS_FRESH: Duration = Duration::from_secs(30);

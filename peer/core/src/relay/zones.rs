@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use d7y_types::Moment;
 
-use super::Place;
+use super::LinePosition;
 use crate::policy::{LINE_GATHERS, LINE_STEP, LONGEST_LINE, MOST_IN_LINE};
 
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ struct Line {
     rank: usize,
     last: Option<Arc<str>>,
     /// The followers behind which no second line begins yet.
-    forks: BTreeSet<Place>,
+    forks: BTreeSet<LinePosition>,
 }
 
 #[derive(Debug)]

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::share::Reservation;
+use self::share::RangeMemory;
 pub use self::share::spare_for_ranges;
 use self::widening::Widening;
 use crate::error::OriginError;
@@ -131,13 +131,13 @@ struct Section {
     /// The length of the range bounds the queue.
     parts: mpsc::UnboundedReceiver<Result<Bytes, OriginError>>,
     is_retry: bool,
-    transfer: Arc<Transfer>,
+    state: Arc<SectionState>,
     task: JoinSet<()>,
-    memory: Option<Reservation>,
+    memory: Option<RangeMemory>,
 }
 
 /// The state of a section's task.
-struct Transfer {
+struct SectionState {
     /// The bytes that the origin has yet to send.
     coming_bytes: AtomicU64,
     has_failed: AtomicBool,
@@ -234,8 +234,8 @@ impl<R: Response> Ranged<R> {
         }
         // The others may have been too many for the server. They are requested again in their turn, if that loses little.
         while let Some(last) = self.ranges.back() {
-            if !last.transfer.has_failed.load(Relaxed) {
-                let received = last.rest.end - last.rest.start - last.transfer.coming_bytes.load(Relaxed);
+            if !last.state.has_failed.load(Relaxed) {
+                let received = last.rest.end - last.rest.start - last.state.coming_bytes.load(Relaxed);
                 if !is_full || failed.is_retry || self.lost_bytes + received > self.size / LOST_PART {
                     break;
                 }
@@ -279,13 +279,12 @@ impl<R: Response> Ranged<R> {
         let has_lead = self.lead.offset() == self.position;
         let Some(plan) = share.plan(has_lead && self.ranges.is_empty()) else { return };
         // A failed range counts too, so that no later one takes the connection that its retry needs.
-        let is_running =
-            |range: &&Section| !range.parts.is_closed() || range.transfer.has_failed.load(Relaxed);
+        let is_running = |range: &&Section| !range.parts.is_closed() || range.state.has_failed.load(Relaxed);
         let running = self.ranges.iter().filter(is_running).count();
         for _ in running + usize::from(has_lead)..plan.connections {
             let first = self.position + if has_lead { plan.short_bytes } else { 0 };
             let start = self.ranges.back().map_or(first, |range| range.rest.end);
-            let coming = self.ranges.iter().map(|range| range.transfer.coming_bytes.load(Relaxed)).sum();
+            let coming = self.ranges.iter().map(|range| range.state.coming_bytes.load(Relaxed)).sum();
             let bytes = plan.range_bytes(coming, self.size.saturating_sub(start));
             if start >= self.size || !plan.has_room(self.ranges.len(), start - self.position, bytes) {
                 return;
@@ -302,7 +301,7 @@ impl<R: Response> Ranged<R> {
         self.fetched.as_ref().map_or(Run::Missing { end }, |fetched| fetched.claim(start..end))
     }
 
-    fn section(&self, start: u64, run: Run, memory: Option<Reservation>) -> Section {
+    fn section(&self, start: u64, run: Run, memory: Option<RangeMemory>) -> Section {
         let (end, fetched) = match run {
             Run::Missing { end } => (end, None),
             Run::Fetched { end, bytes } => (end, Some(bytes)),
@@ -310,8 +309,8 @@ impl<R: Response> Ranged<R> {
         let (response, host) = (self.lead.response.fork(start..end), self.widening.host());
         let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
         let coming_bytes = AtomicU64::new(if fetched.is_some() { 0 } else { end - start });
-        let transfer = Arc::new(Transfer { coming_bytes, has_failed: false.into() });
-        let own = transfer.clone();
+        let state = Arc::new(SectionState { coming_bytes, has_failed: false.into() });
+        let own = state.clone();
         task.spawn(async move {
             if let Some(bytes) = OptionFuture::from(fetched).await.flatten() {
                 return drop(send.send(Ok(bytes)));
@@ -321,7 +320,7 @@ impl<R: Response> Ranged<R> {
                 let _ = send.send(Err(error));
             }
         });
-        Section { rest: start..end, parts, is_retry: false, transfer, task, memory }
+        Section { rest: start..end, parts, is_retry: false, state, task, memory }
     }
 
     /// Keeps a waiting lead alive and near. The old one stays until the new one has answered and the position has reached it.

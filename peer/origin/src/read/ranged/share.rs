@@ -52,7 +52,7 @@ pub(super) struct Plan {
 }
 
 /// Memory for a range, until this is dropped.
-pub(super) struct Reservation(u64);
+pub(super) struct RangeMemory(u64);
 
 impl Share {
     /// The download has `rest_bytes` left.
@@ -138,14 +138,14 @@ impl Plan {
         }
     }
 
-    pub fn reserve(&self, queued: usize, bytes: u64) -> Reservation {
+    pub fn reserve(&self, queued: usize, bytes: u64) -> RangeMemory {
         let bytes = if queued == 0 || self.memory_bytes.is_none() { 0 } else { bytes };
         RESERVED_BYTES.fetch_add(bytes, Ordering::Relaxed);
-        Reservation(bytes)
+        RangeMemory(bytes)
     }
 }
 
-impl Drop for Reservation {
+impl Drop for RangeMemory {
     fn drop(&mut self) {
         RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
     }
