@@ -267,8 +267,9 @@ impl Converger {
         if let Some(step) = self.pin(facts, progress).or_else(|| self.renew(progress)) {
             return step;
         }
-        // The mount has not taken the new Secret. It is from an earlier release, or the Secret names another endpoint.
+        // The mount has not taken a Secret that names another endpoint. A mount of 0.3.0 stays, because a new one could have another version.
         if progress.error.is_some()
+            && (facts.is_pinned || progress.socket.is_some())
             && !self.has_wanted_identity(facts)
             && let Some(step) = self.replace(now)
         {

@@ -47,10 +47,11 @@ pub(crate) async fn serve(config: Config) {
 }
 
 /// Does the same in place of a snapshotter that does not start, because the kubelet cannot delete a pod without the driver.
-/// Returns when the snapshotter runs.
+/// Returns when the snapshotter runs, or when this program is replaced: after a rollback, the snapshotter would not claim the driver.
 pub async fn stand_in(config: &Config) {
     let claimed = async {
-        while try_lock(&config.run_directory.join(CLAIM_LOCK)).is_some() {
+        let is_installed = || std::env::current_exe().is_ok_and(|program| program.exists());
+        while is_installed() && try_lock(&config.run_directory.join(CLAIM_LOCK)).is_some() {
             tokio::time::sleep(CHECK_SOCKET_EVERY).await;
         }
     };

@@ -62,6 +62,11 @@ pub fn run(command: &Command) -> Result<ExitCode> {
 
 async fn volume_driver() -> Result<()> {
     let config = crate::doctor::settings::snapshotter();
+    // The agent starts this command again, and so finds a repaired file.
+    ensure!(
+        !config.volumes.kubelet_directories.is_empty(),
+        "cannot serve model volumes: snapshotter.yaml is invalid, or has no volumes.kubeletDirectories"
+    );
     tokio::select! {
         () = d7y_snapshotter::volumes::stand_in(&config) => Ok(()),
         signal = d7y_command::signals::ended() => signal.map(drop),

@@ -267,6 +267,8 @@ impl Host {
         }
         if systemd::is_running() {
             systemd::shut_down(&UNITS.map(|(unit, _, _)| unit))?;
+            // It exists only while the snapshotter does not start.
+            let _ = systemctl(&["stop", d7y_snapshotter::volumes::STAND_IN_UNIT]);
         }
         // A store in a custom path is kept. A later peer on it must not report the snapshotter as down.
         let _ = std::fs::remove_file(d7y_peer::snapshotter_marker(&self.settings.peer));
@@ -291,8 +293,6 @@ impl Host {
             journal.apply(&edit)?;
         }
         if systemd::is_running() {
-            // It exists only while the snapshotter does not start.
-            let _ = systemctl(&["stop", d7y_snapshotter::volumes::STAND_IN_UNIT]);
             // After a failure, the limits of the empty slice stay until the next boot.
             let _ = systemctl(&["revert", "--no-reload", d7y_snapshotter::volumes::SLICE]);
             systemctl(&["daemon-reload"])?;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 const AGENT_SOCKET: &str = "/run/d7y-agent.sock";
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_ANSWER_BYTES: u64 = 64 << 10;
-/// As long as the cluster's DNS lets clients keep an answer. An older one is used only while the agent does not answer.
+/// As long as the cluster's DNS lets clients keep an answer. An older one is used only while the agent does not answer, and never a local one.
 const FRESH_FOR: Duration = Duration::from_secs(30);
 const MAX_KNOWN: usize = 1024;
 
@@ -60,6 +60,9 @@ pub(super) async fn address_of(uri: &Uri) -> Option<SocketAddr> {
     if known.service.address.is_none() || known.asked.is_none_or(|at| at.elapsed() >= FRESH_FOR) {
         if let Ok(Ok(service)) = timeout(AGENT_TIMEOUT, ask_agent(&key.0, &key.1)).await {
             known.service = service;
+        } else {
+            // With IPVS, a port that the Service has dropped would lead to this machine.
+            known.service.address.take_if(|address| !matches!(super::is_local(*address), Ok(false)));
         }
         known.asked = Some(Instant::now());
     }
