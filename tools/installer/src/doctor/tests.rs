@@ -491,10 +491,9 @@ impl Row {
         let bad = report.checks.iter().filter(|check| check.state != State::Ok);
         let remedy = |check: &Check| check.mend.as_ref().map(ToString::to_string).unwrap_or_default();
         let found = bad.map(|check| (check.name, check.state, remedy(check))).collect();
-        let directory = format!("{}/", node.directory.path().display());
-        let expected = self.bad.iter();
-        let expected =
-            expected.map(|(name, state, mend)| (*name, *state, mend.replace("DIR/", &directory))).collect();
+        let at = node.directory.path().display();
+        let fill = |mend: &str| mend.replace("DIR/", &format!("{at}/")).replace("DIR ", &format!("{at} "));
+        let expected = self.bad.iter().map(|(name, state, mend)| (*name, *state, fill(mend))).collect();
         (report, found, expected)
     }
 }
