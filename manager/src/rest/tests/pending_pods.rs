@@ -185,7 +185,10 @@ impl FakeHub {
             let file = |at| json!({ "type": "file", "oid": commit, "size": 1, "path": format!("{at:0digits$}.bin") });
             Value::from_iter((0..count).map(file)).to_string().into_response()
         };
-        let endless = |page: String| ([("link", "<?cursor=1>; rel=next")], page).into_response();
+        // Each page has a new link, because a repeated one ends the listing at once.
+        let next =
+            format!("<?cursor={}>; rel=next", uri.query().unwrap_or_default().replace(['=', '&'], "-"));
+        let endless = |page: String| ([("link", next.clone())], page).into_response();
         match uri.path().split('/').skip(4).take(2).collect::<Vec<_>>()[..] {
             ["silent", _] => {
                 tokio::time::pause();
