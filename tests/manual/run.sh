@@ -3,7 +3,7 @@
 # usage: run.sh PAGE, such as run.sh docs/tutorial/first-model.md
 #
 # Each page has a function below, which says on which host a command runs and what must hold afterwards.
-# A command that the function does not know fails the test.
+# A command that the function does not know fails the test. So does output in a `console` block that the command has not printed (shown.py).
 export KUBERNETES=no NODES='' TIMEOUT=${TIMEOUT:-240}
 # shellcheck source=../kubernetes/steps.sh
 source "$(dirname "$0")/../kubernetes/steps.sh"
@@ -24,11 +24,14 @@ readme() {
     'd7y cluster join-token'*) create_token ;;
     './d7y setup node '*) set_up "$NODE" ;;
     'nerdctl '*)
-        # The exit status carries the result, because nerdctl can lose the last output of a container that exits.
-        push_image app:1 '["grep"," / overlay .*lowerdir=/run/d7y/","/proc/mounts"]'
-        await_node
-        enter "$NODE"
+        start_lazily app:1
         served_once app
+        ;;
+    'd7y why') enter "$NODE" ;;
+    'kubectl '* | 'helm '*)
+        # These hosts have no Kubernetes, so the command is only compared with the guide's.
+        step "not run, but in the guide: $1"
+        is -n "$(commands docs/how-to/kubernetes.md | grep -xF -- "$1")"
         ;;
     *) unknown ;;
     esac
@@ -48,16 +51,11 @@ first-cluster() {
         ;;
     'd7y cluster join-token'*) create_token ;;
     './d7y setup node '*) set_up "$NODE" ;;
-    'nerdctl '*)
-        push_image app:1.1 '["sleep","inf"]'
-        await_node
-        enter "$NODE"
-        CONTAINER=$(grep -xE '[0-9a-f]{64}' output)
-        # Read on the host, because `nerdctl exec` can lose the output of a process that ends at once.
-        CONTAINER_PID=$(cluster on "$NODE" nerdctl inspect --format '{{.State.Pid}}' "$CONTAINER")
-        has 'lowerdir=/run/d7y/' cluster on "$NODE" grep ' / overlay ' "/proc/$CONTAINER_PID/mounts"
+    'nerdctl '*) start_lazily app:1.1 ;;
+    'd7y status')
+        enter "$NODE" 'app:1\.1'
+        await doctor_prints_as_shown
         ;;
-    'd7y status') enter "$NODE" 'app:1\.1' ;;
     'd7y why'*) enter "$NODE" '^The start took at least ' 'app:1\.1' ;;
     'd7y login') enter_with_password "$FIRST" ;;
     'd7y preheat '*)
@@ -90,6 +88,7 @@ first-model() {
     'd7y task ls') enter "$ALONE" 'model\.safetensors' ;;
     'd7y get '*)
         enter "$ALONE"
+        opens_with docs/how-to/files.md "$1"
         is "$(ls share/programs/weights)" = model.safetensors
         cmp share/programs/weights/model.safetensors www/signed/weights
         ;;
@@ -108,14 +107,24 @@ create_token() {
     TOKEN=$(grep -x 'd7yj_.*' output)
 }
 
+# start_lazily NAME:TAG: the current line starts that image in the background, on d7y's layers.
+start_lazily() {
+    local pid
+    push_image "$1" '["sleep","inf"]'
+    await_node
+    enter "$NODE"
+    # Read on the host, because `nerdctl exec` can lose the output of a process that ends at once.
+    pid=$(cluster on "$NODE" nerdctl inspect --format '{{.State.Pid}}' "$(grep -xE '[0-9a-f]{64}' output)")
+    has 'lowerdir=/run/d7y/' cluster on "$NODE" grep ' / overlay ' "/proc/$pid/mounts"
+}
+
 # A reader takes longer to type the next command than the node takes to connect.
 await_node() { await has '^d7y_peer_scheduler_connected 1' metrics "$NODE"; }
 
-# enter HOST [PATTERN...]: runs the current line there, with its placeholders filled in. It must succeed and print each pattern.
+# enter HOST [PATTERN...]: runs the current line there, with its placeholders filled in. It must succeed, and print each pattern and what the page shows.
 # What it printed stays in the file `output`.
 enter() {
     local typed=${LINE//registry.example/registry.test} status=0 pattern
-    typed=${typed// IMAGE/ registry.test/app:1}
     typed=${typed//--token TOKEN/--token ${TOKEN:-}}
     prepare "$1"
     step "$1\$ $LINE"
@@ -125,6 +134,21 @@ enter() {
     sed 's/^/        /' output
     is "$status" = 0
     for pattern in "${@:2}"; do has "$pattern" cat output; done
+    printed_as_shown "$PAGE" "$NUMBER"
+}
+
+# printed_as_shown PAGE N: the file `output` has the lines that the page shows for its Nth command.
+printed_as_shown() { commands "$1" -v "output_of=$2" | python3 "$HERE/../manual/shown.py" output; }
+
+# opens_with GUIDE COMMAND: the guide's first command is this one, and shows what the file `output` has.
+opens_with() {
+    is "$(commands "$1" | sed -n 1p)" = "$2" && printed_as_shown "$1" 1
+}
+
+# The doctor runs under `await`, because a check can time out on a busy machine.
+doctor_prints_as_shown() {
+    cluster on "$NODE" d7y doctor &>output || true
+    opens_with docs/how-to/troubleshoot.md 'd7y doctor'
 }
 
 # enter_with_password HOST: runs the current line on a terminal, and types the password once the terminal hides it.
@@ -134,6 +158,9 @@ enter_with_password() {
         timeout "$TIMEOUT" cluster on "$1" script --echo always -qefc "$LINE" /dev/null | sed 's/^/        /'
 }
 
+# commands PAGE [OPTION...]
+commands() { awk "${@:2}" -f "$HERE/../manual/commands.awk" "$HERE/../../$1"; }
+
 unknown() {
     echo "$PAGE has a command that tests/manual/run.sh does not know: $LINE" >&2
     return 1
@@ -141,9 +168,11 @@ unknown() {
 
 PAGE=$1
 scenario=$(basename "${PAGE,,}" .md)
-mapfile -t lines < <(awk -f "$HERE/../manual/commands.awk" "$HERE/../../$PAGE")
+mapfile -t lines < <(commands "$PAGE")
 is "${#lines[@]}" -gt 0
+NUMBER=0
 for LINE in "${lines[@]}"; do
+    NUMBER=$((NUMBER + 1))
     command=$(sed -E 's/ +# .*//' <<<"$LINE")
     if [ -n "${NOT_RUN[$command]:-}" ]; then
         step "not run, because ${NOT_RUN[$command]}: $command"
