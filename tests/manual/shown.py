@@ -26,6 +26,8 @@ MASKS = [
     (r"(?<= in )\d+ layers?", "LAYERS"),
     (r", mostly waiting for layer ID|; TIME waiting for reads", ""),
     (r", already cached|(, SIZE from \w+)+", ", SOURCES"),
+    # The last column of `d7y status` may still count nerdctl's temporary snapshot.
+    (r"(SHARE \d+ \d+) [12]$", r"\1 CONTAINERS"),
 ]
 
 
