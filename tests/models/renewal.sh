@@ -23,10 +23,7 @@ export MODELSCOPE_API_TOKEN=ms_good
 check() {
     random "www/$1" $bytes
     "${@:2}" | cmp - "www/$1"
-    # A mount that reads the origin itself repeats the range of up to 1 MiB that each of the two expiries has cut off.
-    local repeated=0
-    [[ $1 != *-mount* ]] || repeated=$((2 << 20))
-    is "$(awk -v name="/$1\$" '$1 ~ name && $2 < 300 {n += $3} END {print n}' origin.log)" -le $((bytes * 105 / 100 + repeated))
+    is "$(awk -v name="/$1\$" '$1 ~ name && $2 < 300 {n += $3} END {print n}' origin.log)" -le $((bytes * 105 / 100))
 }
 get() { at "$1" get -o - "${@:2}"; }
 mounted() { at "$1" mount "$2" "m-${2##*/}" && cat "m-${2##*/}/${2##*/}"; }

@@ -356,7 +356,7 @@ impl Files {
     }
 
     async fn part(&self, file: &Mounted, range: ByteRange) -> Result<Got> {
-        let (began, mut waits_far_ahead) = (Instant::now(), false);
+        let (began, mut waits_far_ahead, mut kept) = (Instant::now(), false, Vec::new());
         loop {
             let admitted = self.locate(file).await?;
             let (download, url) = (admitted.located.download(), admitted.located.url());
@@ -388,7 +388,7 @@ impl Files {
                 self.say(file, &file.said[0], &format!("is read from its origin: {why}"));
             }
             let direct = tokio::select! {
-                direct = timeout(ANSWER_TIMEOUT, admitted.direct.part(range)) => direct,
+                direct = timeout(ANSWER_TIMEOUT, admitted.direct.resume_part(range, &mut kept)) => direct,
                 Some(got) = self.wait_at_peer(ask), if miss == Stall::AtWork => return Ok(got),
                 () = self.meets_quota(began), if miss == Stall::AtWork => continue,
             };

@@ -104,10 +104,34 @@ impl DirectFile {
     /// # Errors
     /// As [`Origin::read_file_part`].
     pub async fn part(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
+        self.resume_part(range, &mut Vec::new()).await
+    }
+
+    /// As [`Self::part`], for a caller that retries. `kept` is empty for the first attempt. It keeps the beginning of the range if the
+    /// origin refuses the URL or the future is dropped, and the next attempt requests only the rest.
+    ///
+    /// # Errors
+    /// As [`Origin::read_file_part`].
+    pub async fn resume_part(&self, range: ByteRange, kept: &mut Vec<u8>) -> Result<Vec<u8>, OriginError> {
         if let Some(blob) = self.file.blob() {
             return self.origin.read_part(&blob, range).await;
         }
-        let (mut parts, mut all) = (self.range(range), Vec::new());
+        let received = kept.len() as u64;
+        let rest = ByteRange::new(range.offset + received, range.length.saturating_sub(received));
+        if (received == 0 || !rest.is_empty())
+            && let Err(error) = self.append(rest, kept).await
+        {
+            // Other errors can mean that the response was wrong, or that the origin cannot resume it.
+            if !matches!(error, OriginError::NoAccess { .. }) {
+                kept.clear();
+            }
+            return Err(error);
+        }
+        Ok(std::mem::take(kept))
+    }
+
+    async fn append(&self, range: ByteRange, all: &mut Vec<u8>) -> Result<(), OriginError> {
+        let mut parts = self.range(range);
         while let Some((at, bytes)) = parts.try_next().await? {
             if at < range.offset {
                 let host = self.file.host().to_owned();
@@ -115,7 +139,7 @@ impl DirectFile {
             }
             all.extend_from_slice(&bytes);
         }
-        Ok(all)
+        Ok(())
     }
 
     fn read(&self, extent: Extent) -> Parts {

@@ -3,7 +3,9 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use d7y_origin::{FileAccess, FileStream, Origin, OriginConfig, RegistryConfig, file_url};
+use d7y_origin::{
+    DirectFile, FileAccess, FileStream, Origin, OriginConfig, RegistryConfig, SignedUrl, file_url,
+};
 use d7y_types::{ByteRange, FileRef, FileVersion};
 
 use crate::scripted::{Asked, MODIFIED, NOBODY, Reply, Script, Server, TAG};
@@ -458,4 +460,19 @@ fn a_url_that_is_refused_is_shown_without_its_secrets() {
         let said = everything(&file_url(url).unwrap_err());
         assert!(said.contains("files.example/a") && !said.contains("cret"), "{said}");
     }
+}
+
+#[tokio::test]
+async fn a_direct_part_resumes_after_a_refusal() {
+    let server = Server::start(|it| match it.number {
+        0 => file(it).cut(30_000),
+        1 => Reply::status(403),
+        _ => file(it),
+    });
+    let (url, range, mut kept) = (server.url("/file"), ByteRange::new(1000, 50_000), Vec::new());
+    let wanted = FileRef::new(url.clone(), version(Some(BYTES)));
+    let direct = DirectFile::new(&origin(), wanted, FileAccess::default(), SignedUrl::new(url, None));
+    assert!(direct.resume_part(range, &mut kept).await.is_err());
+    assert!(direct.resume_part(range, &mut kept).await.unwrap() == FILE[1000..51_000]);
+    assert_eq!(server.seen("range").last().unwrap(), "bytes=31000-50999");
 }
