@@ -54,7 +54,9 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         OriginError::Refused { status, .. } => status.is_server_error(),
         _ => false,
     };
-    OpenFailure { passing, ..OpenFailure::new(code, chain(error)) }
+    let is_rate_limited =
+        matches!(error, OriginError::RateLimited { .. } | OriginError::FileRateLimited { .. });
+    OpenFailure { passing, is_rate_limited, ..OpenFailure::new(code, chain(error)) }
 }
 
 pub(crate) fn no_room() -> OpenFailure {

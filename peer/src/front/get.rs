@@ -100,6 +100,9 @@ impl Reports {
             match self.download.wait(self.pace.interval()).await {
                 Ok(Some(whole)) => blocking(move || self.last(&whole)).await,
                 Ok(None) => blocking(move || Ok(self.so_far())).await,
+                Err(failure) if failure.is_rate_limited && self.options.reports_rate_limit => {
+                    Answer::failure(Reason::RateLimited, failure.message)
+                }
                 Err(failure) => refuse(&failure),
             }
         }

@@ -63,11 +63,13 @@ pub struct OpenFailure {
     pub message: String,
     /// The origin was reached and is sick: it may give the same a moment later.
     pub passing: bool,
+    /// The origin has answered this peer with 429, so it would refuse other clients on this host too.
+    pub is_rate_limited: bool,
 }
 
 impl OpenFailure {
     pub fn new(code: FailureCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), passing: false }
+        Self { code, message: message.into(), passing: false, is_rate_limited: false }
     }
 
     pub fn internal(error: &(dyn Error + 'static)) -> Self {

@@ -275,6 +275,25 @@ async fn get_waits_for_the_rate_window_and_retries_server_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn get_does_not_repeat_a_download_that_the_peer_gave_up_on_429() {
+    let origin = Scripted::start(|request| {
+        if request.method() == "HEAD" || request.header("range") == Some("bytes=0-0") {
+            request.file("ETag: \"1\"", b"file")
+        } else {
+            Message::new("429", "")
+        }
+    });
+    let one_attempt = |config: &mut Config| {
+        allow(&origin)(config);
+        config.origin.retry.attempts = std::num::NonZeroU32::MIN;
+    };
+    let (site, _node) = Site::with_node(one_attempt).await;
+    let said =
+        site.sh(None, &format!("! d7y get --peer node.yaml http://{}/a -o out 2>&1", origin.address)).await;
+    assert!(origin.methods().contains("GET") && !said.contains("directly from the origin"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn get_lists_one_directory_and_warns_without_the_tree_api() {
     let (hub, state) = Hub::new(4).start();
     let (site, _node) = Site::with_node(allow(&hub)).await;

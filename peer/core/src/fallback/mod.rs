@@ -62,6 +62,8 @@ pub enum PeerFailure {
     /// The bytes do not have the digest, or a response is not of the version that the origin named before.
     Mismatch,
     Denied,
+    /// The peer has given up after the origin's 429. A direct download would repeat its requests under the same quota.
+    RateLimited,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,9 +79,11 @@ impl WholeFile {
         match failure {
             _ if !self.may_use_origin => Fallback::Fail,
             PeerFailure::Peer => Fallback::Origin,
-            PeerFailure::Denied if self.is_blob => Fallback::Origin,
+            PeerFailure::Denied | PeerFailure::RateLimited if self.is_blob => Fallback::Origin,
             PeerFailure::Mismatch if self.has_digest => Fallback::InconsistentOrigin,
-            PeerFailure::Denied | PeerFailure::Mismatch | PeerFailure::File => Fallback::Fail,
+            PeerFailure::Denied | PeerFailure::Mismatch | PeerFailure::File | PeerFailure::RateLimited => {
+                Fallback::Fail
+            }
         }
     }
 }
@@ -91,12 +95,18 @@ mod tests {
     #[test]
     fn whole_file_falls_back_only_where_the_origin_may_answer_differently() {
         use Fallback::{Fail, InconsistentOrigin, Origin};
-        let failures = [PeerFailure::Peer, PeerFailure::File, PeerFailure::Mismatch, PeerFailure::Denied];
+        let failures = [
+            PeerFailure::Peer,
+            PeerFailure::File,
+            PeerFailure::Mismatch,
+            PeerFailure::Denied,
+            PeerFailure::RateLimited,
+        ];
         for ((may_use_origin, has_digest, is_blob), expected) in [
-            ((true, false, false), [Origin, Fail, Fail, Fail]),
-            ((true, true, false), [Origin, Fail, InconsistentOrigin, Fail]),
-            ((true, true, true), [Origin, Fail, InconsistentOrigin, Origin]),
-            ((false, true, true), [Fail; 4]),
+            ((true, false, false), [Origin, Fail, Fail, Fail, Fail]),
+            ((true, true, false), [Origin, Fail, InconsistentOrigin, Fail, Fail]),
+            ((true, true, true), [Origin, Fail, InconsistentOrigin, Origin, Origin]),
+            ((false, true, true), [Fail; 5]),
         ] {
             let file = WholeFile { may_use_origin, has_digest, is_blob };
             assert_eq!(failures.map(|failure| file.after(failure)), expected, "{file:?}");

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::Semaphore;
 
 use super::output::{self, Target};
-use super::{Args, Getter, unpack};
+use super::{Args, Getter, Throttled, unpack};
 use crate::node_peer;
 use crate::source::found::Found;
 use crate::source::{Source, room};
@@ -114,9 +114,10 @@ fn mebibytes(file: &Found) -> u32 {
     u32::try_from(file.version.bytes.unwrap_or_default() / MIB).unwrap_or(u32::MAX)
 }
 
-/// A 429 that names no time to wait.
+/// A 429 that names no time to wait, or one on which the peer has given up.
 fn is_throttled(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OriginError::FileRateLimited { retry_after: None, .. }))
+    error.is::<Throttled>()
+        || matches!(error.downcast_ref(), Some(OriginError::FileRateLimited { retry_after: None, .. }))
 }
 
 /// The place for many files: as the user names it, or under the name of what is asked for.

@@ -90,6 +90,11 @@ enum SlowDisk {
 /// Why the peer did not bring the file.
 struct Failed(PeerFailure, String);
 
+/// The peer's message after it has given up on the origin's 429.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Throttled(String);
+
 /// What all files of one call have in common.
 struct Getter<'a> {
     args: &'a Args,
@@ -288,6 +293,7 @@ impl<'a> Getter<'a> {
                 "the origin's responses to HEAD and GET describe different files".to_owned()
             }
             _ if failure == PeerFailure::Denied && !is_blob => return Err(self.source.denied(problem)),
+            _ if failure == PeerFailure::RateLimited => return Err(Throttled(problem).into()),
             _ => bail!("{problem}"),
         };
         let say_and_make = async || {
@@ -434,6 +440,9 @@ fn failed(error: ClientError) -> Failed {
         }
         ClientError::Refused { reason: Reason::NotFound, message } => Failed(PeerFailure::File, message),
         ClientError::Refused { reason: Reason::Misnamed, message } => Failed(PeerFailure::Mismatch, message),
+        ClientError::Refused { reason: Reason::RateLimited, message } => {
+            Failed(PeerFailure::RateLimited, message)
+        }
         ClientError::Refused { message, .. } => Failed(PeerFailure::Peer, message),
         other => Failed(PeerFailure::Peer, other.to_string()),
     }
@@ -445,7 +454,15 @@ fn wanted(args: &Args, file: GetFile) -> GetFile {
         Priority::Normal => local::Priority::Normal,
         Priority::Low => local::Priority::Low,
     };
-    GetFile { fresh: args.no_cache, rate: args.rate.as_u64(), priority: priority.into(), ..file }
+    // The peer reads a public file without the caller's headers, which may have a quota of their own.
+    let reports_rate_limit = file.headers.is_empty();
+    GetFile {
+        fresh: args.no_cache,
+        rate: args.rate.as_u64(),
+        priority: priority.into(),
+        reports_rate_limit,
+        ..file
+    }
 }
 
 /// A URL without what may be a secret in it.
