@@ -67,7 +67,7 @@ has_sent() { is "$(sent_of /stored/org/waiting)" -ge 3000000; }
 await has_sent
 kubectl label node n1 pool=later >/dev/null
 has_model waiting org/waiting
-is "$(sent_of /stored/org/waiting)" -lt 3300000
+is "$(sent_of /stored/org/waiting)" -le 3150000
 kubectl delete pod waiting >/dev/null
 kubectl delete deployment model --cascade=foreground >/dev/null
 await has_volumes 0 0

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
 
 use crate::daemon::Scheduler;
-use crate::rig::{Cluster, FROM_ORIGIN, Peer, assert_passed_on, fallback_after};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, assert_passed_on};
 use crate::scheduled::join_with;
 use crate::{SOON, blob_requests, refused};
 
@@ -371,7 +371,7 @@ async fn small_files_are_served_from_segments_and_never_damaged() {
     std::fs::write(segment, bytes).unwrap();
 
     let seed = cluster.start_with("seed", &[], with_origin(Role::Seed)).await;
-    let node = cluster.start_with("node", &[&seed], fallback_after(Duration::from_secs(60))).await;
+    let node = cluster.start_with("node", &[&seed], |_| {}).await;
     let as_a_mount = ReadFile { wanted: Some(wanted(&blobs[0])), length: 1024, ..ReadFile::default() };
     let (device, mut read) = (node.client.read_file(as_a_mount, SOON).await.unwrap().1.unwrap(), [0; 1024]);
     device.read_exact_at(&mut read, 0).unwrap();

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
 use crate::rig::{Cluster, FROM_ORIGIN, Peer, SEED_KEY, any, member, seed_keys, total, until};
-use crate::{NEVER, SOON, blob_requests};
+use crate::{SOON, blob_requests};
 
 const MEMBERS: &str = "d7y_peer_gossip_members";
 const SCHEDULING: &str = "d7y_peer_gossip_scheduling";
@@ -52,7 +52,6 @@ impl Site {
             config.gossip.layer_trust = Some(LayerTrust::Members);
             config.index_trust.signing_key = Secret::new(SEED_KEY);
             config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
-            config.fetch.origin_fallback_after = NEVER.into();
             change(config);
         };
         self.cluster.start_with(name, &[], configure).await

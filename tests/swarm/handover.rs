@@ -1,6 +1,5 @@
 //! The origin lease changes hands when its holder's way to the origin is what is sick.
 
-use d7y_chassis::HumanDuration;
 use d7y_chassis::config::ByteSize;
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
@@ -13,7 +12,7 @@ use crate::blob_requests;
 use crate::daemon::Scheduler;
 use crate::files::{content, wanted};
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, FROM_ORIGIN, Peer, total};
+use crate::rig::{Cluster, FROM_ORIGIN, Peer, default_fallback, total};
 use crate::scheduled::join_with;
 
 /// A tenth of a second's bytes: above the pace at which the origin's client tries another connection, and 27 s for the layer.
@@ -39,8 +38,8 @@ impl Site {
         let mut peers = Vec::new();
         for name in names[..seeds].iter().chain(&["node-0", "node-1", "node-2"]) {
             let configure = |config: &mut Config| {
-                // Who waited for it would come too late.
-                config.fetch.origin_fallback_after = HumanDuration::from_secs(60);
+                // With a lease a node waits four times as long, so a read within `SOON` has not waited for the fallback.
+                default_fallback(config);
                 config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
                 config.role = if name.starts_with("seed") { Role::Seed } else { Role::Node };
                 if *name == names[0] {

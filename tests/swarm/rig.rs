@@ -60,6 +60,11 @@ pub fn fallback_after(patience: Duration) -> impl Fn(&mut Config) + Copy {
     move |config| config.fetch.origin_fallback_after = patience.into()
 }
 
+/// Restores the fallback time of an installed peer, where a rig has changed it.
+pub fn default_fallback(config: &mut Config) {
+    config.fetch.origin_fallback_after = Config::default().fetch.origin_fallback_after;
+}
+
 /// Peers of one test, in one temporary directory.
 pub struct Cluster {
     pub directory: tempfile::TempDir,

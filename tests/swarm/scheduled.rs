@@ -11,7 +11,8 @@ use futures_util::future::{join_all, select_all};
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
 use crate::rig::{
-    Cluster, FROM_ORIGIN, Peer, SEED_KEY, assert_passed_on, fallback_after, seed_with, until_within,
+    Cluster, FROM_ORIGIN, Peer, SEED_KEY, assert_passed_on, default_fallback, fallback_after, seed_with,
+    until_within,
 };
 use crate::way::{Line, Way};
 use crate::{NEVER, SOON, blob_requests};
@@ -222,7 +223,7 @@ async fn nodes_that_do_not_trust_each_other_share_one_blob_unless_it_is_small() 
     for (files, requests) in [(10, 2), (30, 1)] {
         let (cluster, registry, layer, reference) = Cluster::new().with_layer(files, 50_000).await;
         let scheduler = Scheduler::start().await;
-        let nodes = join_nodes(&cluster, scheduler.address, 2, fallback_after(NEVER)).await;
+        let nodes = join_nodes(&cluster, scheduler.address, 2, default_fallback).await;
         join_all(nodes.iter().map(|node| node.assert_reads(&reference, &layer))).await;
         assert_eq!(blob_requests(&registry), requests, "a blob of {} bytes", reference.size);
     }

@@ -76,7 +76,7 @@ const FAULTS: &[Fault] = &[
         Answer::Refuse(StatusCode::TEMPORARY_REDIRECT, vec![(LOCATION, to)])
     }),
     fault("404", requests(1), |_| status(404)),
-    fault("connections refused for 5 s", Copies(1.2), |it| {
+    fault("connections refused for 5 s", Copies(1.05), |it| {
         when(it.earlier == 0, Answer::Outage(500_000, Duration::from_secs(5)))
     }),
     fault("two stalls of 3 s", Copies(1.3), |it| match it.earlier {

@@ -21,6 +21,8 @@ use crate::running::{PATIENCE, Running, get};
 
 /// For a peer that is to read the origin itself when its cluster fails it.
 pub const IMPATIENT: &str = "fetch.originFallbackAfter=2s";
+/// For a test of one copy, which has to hold with the default.
+pub const DEFAULT_FALLBACK: &str = "fetch.originFallbackAfter=10s";
 /// For a peer whose own retries are not to hide a fault of the registry.
 pub const ONE_ATTEMPT: &str = "origin.retry.attempts=1";
 

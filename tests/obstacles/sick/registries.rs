@@ -7,7 +7,8 @@ use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use futures_util::future::join_all;
 
 use super::cluster::{
-    FROM_ORIGIN, IMPATIENT, Knows, Layer, NOBODY, ONE_ATTEMPT, Peer, Scheduler, requests, until,
+    DEFAULT_FALLBACK, FROM_ORIGIN, IMPATIENT, Knows, Layer, NOBODY, ONE_ATTEMPT, Peer, Scheduler, requests,
+    until,
 };
 use crate::running::PATIENCE;
 
@@ -36,12 +37,12 @@ async fn c2_the_seed_rides_out_a_sick_registry_and_no_node_asks_it() {
     let (registry, scheduler) = (FakeRegistry::start_with(access, Ending::Orderly).await, Scheduler::start());
     let knows = Knows::Scheduler(&scheduler);
     let seed = Peer::seed("seed", knows, &[ONE_ATTEMPT, "origin.timeouts.idle=2s"]).await;
-    let nodes = join_all(["a", "b", "c", "d"].map(|name| Peer::node(name, knows, &[]))).await;
+    let nodes = join_all(["a", "b", "c", "d"].map(|name| Peer::node(name, knows, &[DEFAULT_FALLBACK]))).await;
     // From now on the seed has a token that was good.
     seed.pull(&Layer::push(&registry, 1)).await;
     let challenge = format!("Bearer realm=\"http://{}/token\",service=\"test\"", registry.host());
     let expired = Turn::Status(401, vec![("www-authenticate", challenge)], String::new());
-    let faults = [Turn::status(503), Turn::status(429), Turn::Cut(50_000), Turn::Stall(50_000), expired];
+    let faults = [Turn::status(503), Turn::status(429), Turn::Cut(10_000), Turn::Stall(10_000), expired];
     for (files, fault) in (10..).zip(faults) {
         let layer = Layer::push(&registry, files);
         let (asked, received) = (requests(&registry), seed.metric(FROM_ORIGIN));
@@ -49,7 +50,7 @@ async fn c2_the_seed_rides_out_a_sick_registry_and_no_node_asks_it() {
         join_all(nodes.iter().map(|node| node.pull(&layer))).await;
         assert_eq!(requests(&registry) - asked, 2, "{fault:?}: the fault, and one read for all");
         let (received, size) = (seed.metric(FROM_ORIGIN) - received, layer.reference.size);
-        assert!((size..=size * 6 / 5).contains(&received), "{fault:?}: {received} bytes for {size}");
+        assert!((size..=size * 105 / 100).contains(&received), "{fault:?}: {received} bytes for {size}");
         assert!(nodes.iter().all(|node| node.metric(FROM_ORIGIN) == 0), "{fault:?}");
     }
 }

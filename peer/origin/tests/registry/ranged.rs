@@ -42,7 +42,19 @@ async fn copies(origin: &Origin, download: BodyStream, what: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn what_one_request_would_deliver_arrives_at_about_one_copy() {
+async fn what_one_request_would_deliver_arrives_at_one_copy() {
+    // Requests 1 and 2 belong to the probe, so no range has begun.
+    check_faults(1.05, |number| vec![(1, number % 2 == 0), (2, number % 2 == 0)]).await;
+}
+
+/// The download falls back to its first response, which repeats what the ranges have brought (`docs/adr/0053`).
+#[tokio::test]
+async fn a_fault_after_ranges_have_begun_repeats_only_those_ranges() {
+    check_faults(1.25, |number| vec![(3 + number % 5, number % 2 == 1)]).await;
+}
+
+/// `starts` gives the cases for a fault's number: the first faulty request, and whether the content is a blob.
+async fn check_faults(most_copies: f64, starts: fn(usize) -> Vec<(usize, bool)>) {
     let faults: [(&str, Script); 12] = [
         ("none", served),
         ("401", |_| Reply::status(401)),
@@ -63,16 +75,16 @@ async fn what_one_request_would_deliver_arrives_at_about_one_copy() {
         let download = if is_blob { open_blob(&origin, &server).await } else { open_file(&origin, &server) };
         let what = format!("{what} from request {from} on, blob: {is_blob}");
         let copies = copies(&origin, download, &what).await;
-        assert!(copies < 1.25 && server.asked().len() > from, "{what}: {copies} copies");
+        let most = if what.starts_with("none") { 1.05 } else { most_copies };
+        assert!(copies <= most && server.asked().len() > from, "{what}: {copies} copies");
         assert_eq!(server.seen("range")[0], "-", "{what}");
     };
-    let cases = faults.into_iter().enumerate().flat_map(|(number, fault)| {
-        [
-            check(fault, 1, number % 2 == 0),
-            check(fault, 2, number % 2 == 0),
-            check(fault, 3 + number % 5, number % 2 == 1),
-        ]
-    });
+    let mut cases = Vec::new();
+    for (number, fault) in faults.into_iter().enumerate() {
+        for (from, is_blob) in starts(number) {
+            cases.push(check(fault, from, is_blob));
+        }
+    }
     join_all(cases).await;
 }
 
@@ -113,7 +125,7 @@ async fn ranges_go_to_the_storage_and_an_expired_url_is_renewed_at_the_registry(
     let signed = storage.url("/");
     let (registry, origin) =
         (Server::start(move |it| Reply::redirect(307, &format!("{signed}{}", it.number))), origin());
-    assert!(copies(&origin, open_blob(&origin, &registry).await, "expired").await < 1.25);
+    assert!(copies(&origin, open_blob(&origin, &registry).await, "expired").await <= 1.05);
     let requests = (registry.asked().len(), storage.asked().len());
     assert!(requests.0 > 1 && requests.0 + 4 <= requests.1, "{requests:?}");
 }
