@@ -179,7 +179,7 @@ impl Bucket {
                 files.push(Found { version, ..Found::new(object.key, path) });
             }
         }
-        Ok(files)
+        Ok(without_folders(files))
     }
 
     pub async fn locate(&self, key: &str) -> Result<Download> {
@@ -231,7 +231,37 @@ enum Ready<'a> {
     Other(&'a dyn OtherStore),
 }
 
+/// blobfuse makes an empty object `a` for a folder.
+fn without_folders(mut files: Vec<Found>) -> Vec<Found> {
+    files.sort_by(|one, other| one.path.cmp(&other.path));
+    files.dedup_by(|next, last| {
+        let is_folder =
+            last.version.bytes == Some(0) && next.path != last.path && next.path.starts_with(&last.path);
+        if is_folder {
+            std::mem::swap(next, last);
+        }
+        is_folder
+    });
+    files
+}
+
 /// The crate's errors repeat their causes in their own text.
 fn advised(error: &impl std::fmt::Display, advice: &str) -> anyhow::Error {
     Problem::with_message(Reason::Store, error, format!("{error}\n{advice}")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_object_with_others_below_it_is_a_folder() {
+        let listed = [("a", 0), ("a.txt", 0), ("a/b", 0), ("a/b/c", 1), ("d", 1), ("d/e", 0)];
+        let files = listed.map(|(key, bytes)| Found {
+            version: FileVersion { bytes: Some(bytes), ..FileVersion::default() },
+            ..Found::new(key.into(), key.into())
+        });
+        let kept: Vec<_> = without_folders(files.into()).into_iter().map(|file| file.name).collect();
+        assert_eq!(kept, ["a/b/c", "a.txt", "d", "d/e"]);
+    }
 }

@@ -136,8 +136,13 @@ impl Source {
         let is_missing = async {
             let url = bucket.locate(&bucket.file()?).await.ok()?.url;
             let found = origin(config).ok()?.find_file(&url, &FileAccess::default()).await;
-            // S3 answers 403 for a missing key if the caller may list only a prefix.
-            matches!(found, Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. })).then_some(())
+            match found {
+                // An empty object may stand for a folder.
+                Ok(version) => (version.bytes == Some(0)).then_some(()),
+                // S3 answers 403 for a missing key if the caller may list only a prefix.
+                Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. }) => Some(()),
+                Err(_) => None,
+            }
         };
         if is_missing.await.is_none() {
             return false;
