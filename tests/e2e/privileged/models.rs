@@ -151,6 +151,11 @@ fn volumes_have_limits_without_systemd() {
 }
 
 #[test]
+fn volumes_of_pending_pods_stay_within_the_managers_memory() {
+    check("pending-limits", &[]);
+}
+
+#[test]
 fn volumes_use_their_pods_credentials_and_survive_crashes() {
     check("volumes", &[]);
 }
