@@ -67,3 +67,28 @@ fn invalid_secret_is_only_an_event_for_a_working_volume() {
     assert_eq!(converger.next(&live(Progress::default(), true), Duration::ZERO), Step::Done(Ok(())));
     assert_eq!(converger.take_notices(), [Notice::Failing(Problem::Invalid("no key".into()))]);
 }
+
+/// A mount of 0.3.0 has neither a pin nor a socket, so its replacement could give a running pod other weights.
+#[test]
+fn failing_mount_of_0_3_0_is_not_replaced() {
+    for (is_pinned, socket, expected) in [
+        (false, None, Step::Done(Ok(()))),
+        (true, None, Step::Mount),
+        (false, Some("volume.sock"), Step::Mount),
+    ] {
+        let progress =
+            Progress { error: Some("403".into()), socket: socket.map(Into::into), ..Progress::default() };
+        let facts = Facts { is_pinned, ..live(progress, true) };
+        let mut converger = Converger::default();
+        converger.begin_call(Ok(Wanted { identity: "new".into(), ..Wanted::default() }), Duration::ZERO);
+        if socket.is_some() {
+            assert_eq!(converger.next(&facts, Duration::ZERO), Step::Renew);
+        }
+        assert_eq!(converger.next(&facts, Duration::ZERO), expected, "a call: {is_pinned} {socket:?}");
+        converger.begin_check();
+        if socket.is_some() {
+            assert_eq!(converger.next(&facts, REPLACE_PAUSE), Step::Renew);
+        }
+        assert_eq!(converger.next(&facts, REPLACE_PAUSE), expected, "a check: {is_pinned} {socket:?}");
+    }
+}
