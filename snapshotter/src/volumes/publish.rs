@@ -119,6 +119,11 @@ impl Publisher {
             };
             let step = volume.converger.next(&facts, self.began.elapsed());
             let record = record.unwrap_or_else(|| volume.new_record(target));
+            if facts.is_published && matches!(facts.mount, Mount::Live(_)) {
+                // The kubelet binds a container's subPath again only if nothing is mounted there.
+                // Each pass does this, because the pass that has replaced the mount may have been interrupted.
+                record.stale_sub_paths().iter().for_each(|path| drop(mounts::unmount_lazy(path)));
+            }
             for notice in volume.converger.take_notices() {
                 self.events.add(&record, volume.subject(&record.source), &notice);
             }
@@ -203,11 +208,8 @@ impl Publisher {
         });
         let request =
             Request { access: request.access.clone(), pin: self.pins.of(&record.target), is_in_use };
-        let stale = if is_in_use { record.sub_path_mounts() } else { Vec::new() };
         let mounting = timeout_at(deadline, process::mount(&request, &record.target, &others));
         mounting.await.map_err(|_| Failure::new(Reason::TimedOut, "timed out listing its files"))??;
-        // The kubelet binds a container's subPath again only if nothing is mounted there.
-        stale.iter().for_each(|path| drop(mounts::unmount_lazy(path)));
         record.mounted_ms.get_or_insert_with(now_ms);
         self.records.save(&record).map_err(process::failed)
     }

@@ -102,11 +102,14 @@ impl Record {
         self.target.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// The kubelet's binds for the containers that mount a `subPath` of the volume.
-    pub fn sub_path_mounts(&self) -> Vec<PathBuf> {
+    /// The kubelet's binds of a `subPath` that still lead to an earlier mount of the volume.
+    /// A bind keeps its file system's device number in use, so a new mount always has another one.
+    pub fn stale_sub_paths(&self) -> Vec<PathBuf> {
         let directory = pod_directory(&self.target).map(|pod| pod.join("volume-subpaths").join(self.name()));
-        let found = directory.and_then(|directory| mounts::mount_points_below(&directory).ok());
-        found.into_iter().flatten().map(|mount| mount.path).collect()
+        let Some(directory) = directory.filter(|it| it.exists()) else { return Vec::new() };
+        let Some(current) = devices_below(&self.target).into_values().next() else { return Vec::new() };
+        let binds = devices_below(&directory).into_iter();
+        binds.filter(|(_, device)| *device != current).map(|(path, _)| path).collect()
     }
 }
 
@@ -151,6 +154,16 @@ impl Pins {
 /// A target is `pods/UID/volumes/kubernetes.io~csi/NAME/mount`.
 fn pod_directory(target: &Path) -> Option<&Path> {
     target.ancestors().nth(4)
+}
+
+/// The device of the topmost mount at each mount point in the directory, beginning with the directory itself.
+fn devices_below(directory: &Path) -> BTreeMap<PathBuf, (u32, u32)> {
+    let mut devices = BTreeMap::new();
+    // The latest mount comes first.
+    for mount in mounts::mount_points_below(directory).unwrap_or_default() {
+        devices.entry(mount.path).or_insert(mount.device);
+    }
+    devices
 }
 
 fn file_name(target: &Path) -> String {

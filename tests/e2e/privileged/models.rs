@@ -141,6 +141,11 @@ fn volumes_keep_their_version_take_new_credentials_and_are_repaired() {
 }
 
 #[test]
+fn volumes_lose_the_sub_path_binds_of_a_replaced_mount() {
+    check("volume-sub-paths", &[]);
+}
+
+#[test]
 fn volumes_work_with_services_pod_identity_user_namespaces_and_probes() {
     check("volume-pods", &[]);
 }
