@@ -53,12 +53,7 @@ fn values_select_what_is_rendered() {
     let Some(program) = crate::tool("helm") else { return };
     let optional =
         ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
-    let table: [(&str, &[&str], &[&str]); 17] = [
-        (
-            "node.tolerations[0].key=gpu,warmUp.taint=own",
-            &["\"readiness.k8s.io/d7y\",\"operator\":\"Exists"],
-            &[],
-        ),
+    let table: [(&str, &[&str], &[&str]); 16] = [
         ("node.peer.hub.endpoint=https://hub", &["requiresRepublish: true", "https://hub"], &["hubEndpoint"]),
         (GOSSIP, &["--gossip-secrets=", "key: index.key"], &["StatefulSet", "Deployment", "d7y-manager"]),
         (
@@ -101,6 +96,31 @@ fn values_select_what_is_rendered() {
         let rendered = helm(&program, "template d7y", values).unwrap();
         present.iter().for_each(|text| assert!(rendered.contains(text), "{values} renders no {text}"));
         absent.iter().for_each(|text| assert!(!rendered.contains(text), "{values} renders {text}"));
+    }
+}
+
+/// An agent that cannot start on a held node never removes the taint.
+#[test]
+fn agent_with_custom_tolerations_tolerates_the_startup_taints() {
+    let Some(program) = crate::tool("helm") else { return };
+    let rendered = helm(&program, "template d7y", "node.tolerations[0].key=gpu,warmUp.taint=own").unwrap();
+    let [agent] = objects(&rendered, "DaemonSet")[..] else { panic!("expected one DaemonSet") };
+    let tolerations = field(agent, "tolerations");
+    assert!(tolerations.contains(r#"{"key":"gpu"}"#), "{tolerations}");
+    for taint in ["own", "readiness.k8s.io/d7y", "startup-taint.cluster-autoscaler.kubernetes.io/d7y"] {
+        let toleration = format!(r#"{{"key":"{taint}","operator":"Exists"}}"#);
+        assert!(tolerations.contains(&toleration), "{tolerations} lacks {taint}");
+    }
+}
+
+#[test]
+fn volume_driver_requests_tokens_for_roles_and_pod_identity() {
+    let Some(program) = crate::tool("helm") else { return };
+    let rendered = helm(&program, "template d7y", "").unwrap();
+    let [driver] = objects(&rendered, "CSIDriver")[..] else { panic!("expected one CSIDriver") };
+    let (_, requests) = driver.split_once("\n  tokenRequests:\n").expect("the driver requests tokens");
+    for audience in ["sts.amazonaws.com", "pods.eks.amazonaws.com"] {
+        assert!(requests.contains(&format!("- {{audience: {audience},")), "{requests} lacks {audience}");
     }
 }
 
