@@ -37,3 +37,8 @@ has_model() {
 }
 
 pod_events() { kubectl get events --field-selector "involvedObject.name=$1" -o 'custom-columns=:reason,:message'; }
+
+mounts() { cluster on n1 grep -c ' fuse.d7y ' /proc/mounts || true; }
+processes() { cluster on n1 pgrep -fc 'd7y mount --volume' || true; }
+# has_volumes MOUNTS PROCESSES: n1 has this many of each.
+has_volumes() { is "$(mounts) $(processes)" = "$1 $2"; }

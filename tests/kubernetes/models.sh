@@ -8,9 +8,6 @@ source "$HERE/model-pods.sh"
 # shellcheck source=volume-history.sh
 source "$HERE/volume-history.sh"
 
-mounts() { cluster on n1 grep -c ' fuse.d7y ' /proc/mounts || true; }
-processes() { cluster on n1 pgrep -fc 'd7y mount --volume' || true; }
-has_volumes() { is "$(mounts) $(processes)" = "$1 $2"; }
 restarts() { kubectl get pod "$1" -o 'jsonpath={.status.containerStatuses[0].restartCount}'; }
 in_agent() { kubectl -n d7y exec daemonset/d7y-node -- d7y "$@"; }
 
