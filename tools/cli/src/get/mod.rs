@@ -292,9 +292,7 @@ impl<'a> Getter<'a> {
             Fallback::InconsistentOrigin if direct::get_contradicts_head(&located, &self.config).await => {
                 "the origin's responses to HEAD and GET describe different files".to_owned()
             }
-            _ if failure == PeerFailure::Denied && !is_blob => return Err(self.source.denied(problem)),
-            _ if failure == PeerFailure::RateLimited => return Err(Throttled(problem).into()),
-            _ => bail!("{problem}"),
+            _ => return Err(self.error_of(Failed(failure, problem), is_blob)),
         };
         let say_and_make = async || {
             self.progress.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
@@ -307,6 +305,14 @@ impl<'a> Getter<'a> {
             Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
             _ => error,
         })
+    }
+
+    fn error_of(&self, Failed(failure, problem): Failed, is_blob: bool) -> anyhow::Error {
+        match failure {
+            PeerFailure::Denied if !is_blob => self.source.denied(problem),
+            PeerFailure::RateLimited => Throttled(problem).into(),
+            _ => anyhow::Error::msg(problem),
+        }
     }
 
     async fn ask_peer(
