@@ -282,12 +282,13 @@ impl Join {
         let joining = async {
             let greeted = greet(&*self.address, self.width.identity(), Component::Peer, JOIN_TIMEOUT).await;
             let (mut greeted, (number, channel)) = (greeted.ok()?.0, self.name);
-            let proof = channel.proof();
+            let (proof, asked) = (channel.proof(), Instant::now());
             send(&mut greeted.writer, &frame(Header::new(Kind::Join, number, JOINED, proof.len()), &proof))
                 .await
                 .ok()?;
             let mut reader = Metered::joined(greeted.reader, self.traffic.clone());
             let (answer, _) = reader.read_frame(JOIN_TIMEOUT).await.ok()?;
+            self.width.note_round_trip(asked.elapsed());
             ((answer.kind, answer.number) == (Kind::Join, JOINED)).then_some((reader, greeted.writer))
         };
         let Some((reader, mut writer)) = joining.await else { return drop(items.send(Item::Left)) };

@@ -27,6 +27,8 @@ pub(crate) const DECIDE_EVERY: Duration = Duration::from_millis(50);
 const BUSY_FOR: Duration = Duration::from_secs(2);
 /// No connection is joined before this many bytes have come. A short transfer ends before the handshakes would pay.
 const MIN_BYTES: u64 = 1 << 20;
+/// A new connection needs about this many round trips until it is of use. A sample lasts twice as long.
+const SLOW_START_ROUND_TRIPS: u32 = 4;
 
 /// The connections that a peer may have to its parents for bulk data. Clones share them.
 #[derive(Debug, Clone)]
@@ -81,6 +83,12 @@ impl ParentWidth {
 
     pub(crate) fn identity(&self) -> &Identity {
         &self.0.me
+    }
+
+    /// Lengthens the samples, so that a trial outlasts the slow start of its connections. A parent whose own download fills its link has
+    /// long round trips even when it is near.
+    pub(crate) fn note_round_trip(&self, time: Duration) {
+        self.lock().set_response_time(time * SLOW_START_ROUND_TRIPS);
     }
 
     fn lock(&self) -> MutexGuard<'_, Width> {

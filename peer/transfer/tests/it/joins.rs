@@ -26,6 +26,8 @@ struct Network {
     server: Endpoint,
     flow: f64,
     link: f64,
+    /// Delays the requests of joined connections, and paces their slow start.
+    round_trip: Duration,
     link_free: Arc<Mutex<Instant>>,
     /// One for each connection that was dialled.
     flows: Arc<Mutex<Vec<AbortHandle>>>,
@@ -40,6 +42,7 @@ impl Network {
             server: server.at(),
             flow,
             link,
+            round_trip: Duration::ZERO,
             link_free,
             flows: Arc::default(),
             joined_bytes: Arc::default(),
@@ -54,9 +57,22 @@ impl Network {
     ) -> std::io::Result<()> {
         let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
             (tokio::io::split(&mut near), tokio::io::split(far));
+        let round_trip = if is_joined { self.round_trip } else { Duration::ZERO };
+        let up = async {
+            let mut buffer = vec![0; 8 << 10];
+            while let bytes @ 1.. = from_client.read(&mut buffer).await? {
+                if !round_trip.is_zero() {
+                    tokio::time::sleep(round_trip).await;
+                }
+                to_server.write_all(&buffer[..bytes]).await?;
+            }
+            Ok(())
+        };
         let down = async {
-            let mut buffer = vec![0; 64 << 10];
+            let (mut buffer, mut window) = (vec![0; 64 << 10], 14_600.0);
             while let bytes @ 1.. = from_server.read(&mut buffer).await? {
+                let flow = self.flow.min(window / 1e6 / round_trip.as_secs_f64());
+                window += bytes as f64 * 0.7;
                 let (now, time) = (Instant::now(), |rate| Duration::from_secs_f64(bytes as f64 / 1e6 / rate));
                 let sent = {
                     let mut free = self.link_free.lock().unwrap();
@@ -65,7 +81,7 @@ impl Network {
                 };
                 // The clock's step is a millisecond, which short frames would pay each time.
                 if bytes > 1024 {
-                    sleep_until(sent.max(now + time(self.flow))).await;
+                    sleep_until(sent.max(now + time(flow))).await;
                 }
                 *self.joined_bytes.lock().unwrap() += if is_joined { bytes } else { 0 };
                 to_client.write_all(&buffer[..bytes]).await?;
@@ -74,7 +90,7 @@ impl Network {
         };
         tokio::select! {
             ended = down => ended,
-            ended = tokio::io::copy(&mut from_client, &mut to_server) => ended.map(drop),
+            ended = up => ended,
         }
     }
 
@@ -134,6 +150,21 @@ async fn requested_chunks_fill_the_link_and_a_demand_waits_behind_none() {
     numbers.sort_unstable();
     assert!(numbers.into_iter().eq(0..CHUNKS));
     while !matches!(fetching.event().await, Event::Connections(1)) {}
+}
+
+/// A seed that fills its link from the origin has such round trips, because the acknowledgements wait in the link's queue.
+#[tokio::test(start_paused = true)]
+async fn long_round_trips_do_not_keep_one_connection() {
+    let (_, server) = serving(Over::Memory, CHUNKS).await;
+    for millis in [60, 100, 150] {
+        let network =
+            Network { round_trip: Duration::from_millis(millis), ..Network::new(&server, 8.0, 40.0) };
+        let (began, mut fetching) = (Instant::now(), network.fetching().await);
+        for _ in 1..CHUNKS {
+            while !matches!(fetching.event().await, Event::Frame { .. }) {}
+        }
+        assert!(rate_since(began) > 16.0, "{millis} ms: {} MB/s", rate_since(began));
+    }
 }
 
 #[tokio::test(start_paused = true)]
