@@ -40,8 +40,8 @@ impl Subject<'_> {
             Notice::Slow(waited) => (
                 "SlowVolume",
                 format!(
-                    "reads waited for its download, {} s in all within {} s, and the pod's probes count that time. To download it \
-                     before the start, set the attribute complete",
+                    "reads waited for its download ({} s in the last {} s, summed over parallel reads), and the pod's probes count \
+                     that time. To download it before the start, set the attribute complete",
                     waited.as_secs(),
                     CHECK_EVERY.as_secs()
                 ),
