@@ -12,6 +12,7 @@ mod order;
 mod rationing;
 mod readmission;
 mod volume;
+mod waits;
 
 pub use opens::node_of;
 
@@ -241,9 +242,9 @@ impl Files {
         }
         let this = self.clone();
         self.runtime.spawn(async move {
-            let began = Instant::now();
+            this.begin_wait();
             let answered = this.answer(number, range, reply).await;
-            this.note_wait(began.elapsed(), answered.is_err());
+            this.end_wait(answered.is_err());
             if let Err((reply, error)) = answered {
                 let file = &this.all[number];
                 this.say(file, &file.said[1], &format!("cannot be read: {error:#}"));

@@ -90,7 +90,7 @@ fn the_command_tells_it(lab: &Lab, node: &D7yNode, wanted: &Wanted, id: &str, la
         let heading = shown.lines().nth(1).unwrap_or_default();
         ensure!(shown.starts_with("The start took at least "), "{shown}");
         ensure!(heading.contains(&key) && heading.contains(&image), "{shown}");
-        for part in [" reads waited for data, ", "The slowest reads:", " /data/"] {
+        for part in [" waited for data, ", "The slowest reads:", " /data/"] {
             ensure!(shown.contains(part), "d7y why {name} shows no {part:?}:\n{shown}");
         }
         let told = why(lab, node, &[name, "-o", "json"])?;

@@ -18,6 +18,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::waits::Waits;
 use super::{ANSWER_TIMEOUT, Files, Mounted, RETRY_EVERY};
 use crate::failure;
 use crate::plan::Plan;
@@ -32,8 +33,9 @@ pub struct Volume {
     /// False for a mount of the command.
     pub exists: bool,
     is_in_use: bool,
-    /// Without the sums over the files.
+    /// Without the sums over the files and over the waits.
     progress: Mutex<Progress>,
+    waits: Mutex<Waits>,
     /// The source with the newest credentials, unless those are the first.
     pub renewed: watch::Sender<Option<Arc<Source>>>,
     /// Signals that files have moved to new credentials.
@@ -68,6 +70,7 @@ impl Volume {
                 socket,
                 ..Progress::default()
             }),
+            waits: Mutex::default(),
             renewed: watch::Sender::default(),
             readmitted: watch::Sender::default(),
         })
@@ -108,6 +111,8 @@ impl Files {
 
     pub fn progress(&self) -> Progress {
         let mut progress = self.volume.progress.lock().clone();
+        let (reads, waited) = self.volume.waits.lock().totals(Instant::now().into_std());
+        (progress.waited_reads, progress.waited_ms) = (reads, waited.as_secs_f64() * 1000.0);
         for (number, file) in self.all.iter().enumerate() {
             let Arrival { bytes, received: [origin, seed, node], error } = &*file.arrival.lock();
             progress.files += 1;
@@ -127,11 +132,13 @@ impl Files {
         progress
     }
 
-    pub(super) fn note_wait(&self, waited: Duration, has_failed: bool) {
-        let mut progress = self.volume.progress.lock();
-        progress.waited_reads += 1;
-        progress.failed_reads += u64::from(has_failed);
-        progress.waited_ms += waited.as_secs_f64() * 1000.0;
+    pub(super) fn begin_wait(&self) {
+        self.volume.waits.lock().begin(Instant::now().into_std());
+    }
+
+    pub(super) fn end_wait(&self, has_failed: bool) {
+        self.volume.waits.lock().end(Instant::now().into_std());
+        self.volume.progress.lock().failed_reads += u64::from(has_failed);
     }
 
     async fn hold(&self, start: Start) -> Result<UnixStream, ClientError> {

@@ -51,7 +51,8 @@ pub fn explain(volume: &VolumeView) -> String {
     text + &match progress.waited_reads {
         0 => "No read of it had to wait.\n".to_owned(),
         reads => format!(
-            "{reads} reads of its pods waited for data, {} in total (reads overlap); {} failed.\n",
+            "{} of its pods waited for data, {} in total (reads overlap); {} failed.\n",
+            counted(reads as usize, "read"),
             seconds(progress.waited_ms as u64),
             progress.failed_reads
         ),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d7y_command::table::{aligned, amount, short};
+use d7y_command::table::{aligned, amount, counted, short};
 use d7y_snapshotter::report::why::{ReadsView, StartView, StepView, WaitView};
 
 const LIMIT: &str = "These times end at the mount, or at the last read that waited for data. The whole start may be much longer: d7y cannot see when the application is ready.";
@@ -124,8 +124,8 @@ fn reads(reads: &ReadsView, zero: f64) -> String {
         ]
     };
     format!(
-        "{} reads waited for data, {} in total (reads overlap); {} failed.\n{}\nThe slowest reads:\n{}",
-        reads.missed,
+        "{} waited for data, {} in total (reads overlap); {} failed.\n{}\nThe slowest reads:\n{}",
+        counted(reads.missed as usize, "read"),
         duration(reads.waited_ms),
         reads.failed,
         table(["SOURCE", "READS", "SIZE", "WAITED"], sources),
