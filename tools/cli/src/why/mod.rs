@@ -80,7 +80,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             return status::not_lazy(left, args.output, unknown);
         }
     };
-    let text = |start: &&StartView| report::text(start, &title(start, &names), &starts, SystemTime::now());
+    let (now, has_volumes) = (SystemTime::now(), !volumes.is_empty());
+    let text = |start: &&StartView| report::text(start, &title(start, &names), &starts, now, has_volumes);
     let of_volumes: Vec<_> = volumes.iter().map(StartView::from).collect();
     match args.output {
         Output::Json => {
@@ -90,7 +91,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             )
         }
         Output::Text => {
-            let texts = wanted.iter().map(text).chain(volumes.iter().map(status::volumes::explain));
+            // The kubelet mounts the volumes before it starts a container.
+            let texts = volumes.iter().map(status::volumes::explain).chain(wanted.iter().map(text));
             // The peer's socket is that of this host.
             let last = wanted.first().filter(|_| args.snapshotter.ip().is_loopback());
             let disk = last.and_then(|last| {

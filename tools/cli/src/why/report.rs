@@ -8,12 +8,12 @@ use d7y_snapshotter::report::why::{ReadsView, StartView, StepView, WaitView};
 const LIMIT: &str = "These times end at the mount, or at the last read that waited for data. The whole start may be much longer: d7y cannot see when the application is ready.";
 
 /// `all` are the remembered starts, among which an earlier container may have pulled the image.
-pub fn text(start: &StartView, title: &str, all: &[StartView], now: SystemTime) -> String {
+pub fn text(start: &StartView, title: &str, all: &[StartView], now: SystemTime, has_volumes: bool) -> String {
     let steps = &start.steps[steps_of_earlier_pull(start, all)..];
     let zero = steps.first().map_or(0.0, |first| first.at_ms);
     let ago = now.duration_since(UNIX_EPOCH + Duration::from_millis(start.unix_ms)).unwrap_or_default();
     let ago = humantime::format_duration(Duration::from_secs(ago.as_secs()));
-    let verdict = verdict(steps, &start.reads, zero);
+    let verdict = verdict(steps, &start.reads, zero, has_volumes);
     format!(
         "{verdict}\n{title}, {ago} ago\n{}\n{}\n{}\n{LIMIT}\n",
         start.rootfs.as_deref().map(virtual_machine).unwrap_or_default(),
@@ -47,7 +47,7 @@ fn steps_of_earlier_pull(start: &StartView, all: &[StartView]) -> usize {
     shared.max().filter(|shared| has_pull && *shared < start.steps.len()).unwrap_or(0)
 }
 
-fn verdict(steps: &[StepView], reads: &ReadsView, zero: f64) -> String {
+fn verdict(steps: &[StepView], reads: &ReadsView, zero: f64, has_volumes: bool) -> String {
     let (mut by_time, mut preparing, mut end) = (steps.iter().collect::<Vec<_>>(), 0.0, zero);
     by_time.sort_by(|a, b| a.at_ms.total_cmp(&b.at_ms));
     // Steps overlap, and each moment counts once.
@@ -74,7 +74,8 @@ fn verdict(steps: &[StepView], reads: &ReadsView, zero: f64) -> String {
     }
     let outside = (total - preparing - reading).max(0.0);
     parts.push(format!("{} outside d7y (runtime and application)", duration(outside)));
-    format!("The start took at least {}: {}.", duration(total), parts.join("; "))
+    let subject = if has_volumes { "Not counting its volumes, the start" } else { "The start" };
+    format!("{subject} took at least {}: {}.", duration(total), parts.join("; "))
 }
 
 fn step_table(steps: &[StepView], zero: f64) -> String {
@@ -172,7 +173,7 @@ mod tests {
     #[test]
     fn a_virtual_machine_shows_its_form() {
         let start = StartView { rootfs: Some("share".into()), ..start("default/6/kata", 1000, 2000.0) };
-        let text = text(&start, "kata (app)", &[], UNIX_EPOCH);
+        let text = text(&start, "kata (app)", &[], UNIX_EPOCH, false);
         let expected = "Runs in a virtual machine with `rootfs: share` (the host's files, by virtio-fs).";
         assert_eq!(text.lines().nth(2), Some(expected), "{text}");
     }
@@ -181,7 +182,7 @@ mod tests {
     fn the_verdict_comes_first_and_a_warm_start_has_no_pull() {
         let all = [start("default/9/warm", 5000, 6000.0), start("default/6/cold", 1000, 2000.0)];
         let [warm, cold] =
-            [0, 1].map(|at| text(&all[at], "web (app)", &all, UNIX_EPOCH + Duration::from_secs(11)));
+            [0, 1].map(|at| text(&all[at], "web (app)", &all, UNIX_EPOCH + Duration::from_secs(11), false));
         let expected = "\
 The start took at least 7.9 s: 2.0 s preparing the image, mostly waiting for layer 0123456789ab; 300 ms waiting for reads; 5.6 s outside d7y (runtime and application).
 web (app), 10s ago

@@ -50,6 +50,27 @@ async fn an_image_that_waits_for_the_disk_says_so() {
     why().check(0, &["about 3.0 GB, waits for this node's disk, which needs 24 s for it at 125.0 MB/s."]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_comes_before_the_start_that_it_delayed() {
+    let starts = serde_json::json!([{
+        "container": "default/9/web", "image": "app:1", "manifest": "sha256:00", "unixMs": 58_000, "steps": [],
+        "reads": {"missed": 0, "failed": 0, "waitedMs": 0.0, "bySource": [], "slowest": []},
+    }]);
+    let volumes = serde_json::json!([{
+        "pod": {"namespace": "team", "name": "web", "uid": "1"}, "source": "hf://org/m", "unixMs": 1_000,
+        "mountedMs": 100, "publishedMs": 57_000, "progress": {"waitedReads": 1, "waitedMs": 50_000.0},
+    }]);
+    let views =
+        Views::default().with("/starts", move || starts.clone()).with("/volumes", move || volumes.clone());
+    let address = snapshotter_with(views).await;
+    let parts = [
+        "The volume hf://org/m of team/web delayed the start by 57.0 s",
+        "\n1 read of its pods waited for data, 50.0 s in total",
+        "0 failed.\n\nNot counting its volumes, the start took at least 0 ms",
+    ];
+    d7y(["why", "web", "--snapshotter", &address, "--containerd", "/nonexistent"]).check(0, &parts);
+}
+
 mod privileged {
     use std::path::Path;
     use std::process::{Command, Stdio};
