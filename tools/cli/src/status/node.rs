@@ -105,7 +105,7 @@ impl Node {
         }
         text.push_str(&volumes::table(&self.volumes));
         if let Some(peer) = &self.peer {
-            text.push_str(&downloads(peer));
+            text.push_str(&downloads(&peer.layers, &self.volumes));
         }
         text + &self.event_list()
     }
@@ -196,13 +196,16 @@ fn image_table(images: &[Status]) -> String {
     table.text() + &images.iter().map(Status::warnings).collect::<String>()
 }
 
-fn downloads(peer: &StatusView) -> String {
+fn downloads(layers: &[LayerView], volumes: &[VolumeView]) -> String {
     let under_way = |layer: &&LayerView| {
         layer.chunks_present < layer.chunks && layer.quiet_ms.is_some_and(|quiet| quiet < UNDER_WAY_MS)
     };
-    let layers: Vec<_> = peer.layers.iter().filter(under_way).collect();
+    let layers: Vec<_> = layers.iter().filter(under_way).collect();
     if layers.is_empty() {
-        return "\nno downloads in progress\n".to_owned();
+        // The table of the volumes shows their downloads.
+        let has_more =
+            volumes.iter().filter_map(|it| it.progress.as_ref()).any(|it| it.complete_unix_ms.is_none());
+        return if has_more { String::new() } else { "\nno downloads in progress\n".to_owned() };
     }
     let mut table = Table::new(["DOWNLOADING", "PRESENT", "SIZE"]);
     for layer in layers {
@@ -214,6 +217,17 @@ fn downloads(peer: &StatusView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn downloads_are_not_denied_while_a_volume_downloads() {
+        for (complete_unix_ms, expected) in [(None, ""), (Some(1), "\nno downloads in progress\n")] {
+            let volume = serde_json::json!({
+                "pod": {"namespace": "team", "name": "web", "uid": "1"}, "source": "hf://org/m", "unixMs": 0,
+                "progress": {"completeUnixMs": complete_unix_ms},
+            });
+            assert_eq!(downloads(&[], &[serde_json::from_value(volume).unwrap()]), expected);
+        }
+    }
 
     #[test]
     fn pending_uninstall_replaces_the_warnings_about_the_cluster() {
