@@ -64,7 +64,7 @@ impl Publisher {
         volume.request = request.ok().or(volume.request.take());
         let result = self.converge(target, &mut volume).await;
         let source = volume.request.as_ref().map(shown_source).unwrap_or_default();
-        result.map_err(|problem| volume.subject(&source).refusal(&problem))
+        result.map_err(|problem| volume.subject(&source, self.pins.of(target).is_some()).refusal(&problem))
     }
 
     /// The mount's processes end by themselves when its last pod has gone.
@@ -125,7 +125,7 @@ impl Publisher {
                 record.stale_sub_paths().iter().for_each(|path| drop(mounts::unmount_lazy(path)));
             }
             for notice in volume.converger.take_notices() {
-                self.events.add(&record, volume.subject(&record.source), &notice);
+                self.events.add(&record, volume.subject(&record.source, facts.is_pinned), &notice);
             }
             match step {
                 Step::Done(result) => return result,
@@ -250,9 +250,10 @@ impl Volume {
         Record { target: target.to_owned(), pod, source, asked_ms: now_ms(), ..Record::default() }
     }
 
-    fn subject<'a>(&self, source: &'a str) -> Subject<'a> {
+    fn subject<'a>(&self, source: &'a str, is_pinned: bool) -> Subject<'a> {
         Subject {
             source,
+            is_pinned,
             lacks_credentials: self.request.as_ref().is_some_and(|it| it.access.credentials.is_empty()),
         }
     }

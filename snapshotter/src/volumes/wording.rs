@@ -15,6 +15,8 @@ const MAX_ERROR_CHARS: usize = 700;
 pub struct Subject<'a> {
     pub source: &'a str,
     pub lacks_credentials: bool,
+    /// The pod has had a version of the source.
+    pub is_pinned: bool,
 }
 
 impl Subject<'_> {
@@ -91,9 +93,11 @@ impl Subject<'_> {
             Reason::Denied => {
                 "check the name, and the Secret or the role; a corrected Secret is used within minutes"
             }
-            Reason::NotFound => {
+            Reason::NotFound if self.is_pinned => {
                 "check the name, the revision and the path; if the pod's own commit was deleted, recreate the pod"
             }
+            Reason::NotFound if self.source.starts_with("oci://") => "check the name and the tag",
+            Reason::NotFound => "check the name, the revision and the path, and end a directory with /",
             Reason::RateLimited => {
                 "the origin's rate limit is used up, and the mount is tried again; a token may raise the limit"
             }
@@ -131,8 +135,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn advice_for_a_missing_source_fits_the_pod() {
+        for (source, is_pinned, end) in [
+            ("hf://org/m/sub", false, "the path, and end a directory with /"),
+            ("hf://org/m/sub/", true, "commit was deleted, recreate the pod"),
+            ("oci://host/m:1", false, "404; check the name and the tag"),
+        ] {
+            let subject = Subject { source, lacks_credentials: true, is_pinned };
+            let text = subject.refusal(&Problem::Mount(Failure::new(Reason::NotFound, "404")));
+            assert!(text.ends_with(end), "{text}");
+        }
+    }
+
+    #[test]
     fn refusals_have_nothing_that_the_kubelet_would_take_for_a_format() {
-        let subject = Subject { source: "hf://org/m@refs%2Fpr%2F1", lacks_credentials: true };
+        let subject =
+            Subject { source: "hf://org/m@refs%2Fpr%2F1", lacks_credentials: true, is_pinned: false };
         for problem in [
             Problem::Incomplete { present_bytes: 1, bytes: 4 },
             Problem::Mount(Failure::new(Reason::Killed, "%s")),
