@@ -41,7 +41,7 @@ refused '401 Unauthorized' publish none source=hf://org/gated +HF_TOKEN=hf_good
 refused 'needs a nodePublishSecretRef' publish none source=s3://org/gated/ "endpoint=$STORE_URL"
 publish bucket source=s3://org/gated "+AWS_ENDPOINT_URL=$STORE_URL" +AWS_ACCESS_KEY_ID=store +AWS_SECRET_ACCESS_KEY=secret
 has_files bucket org/gated
-refused 403 publish none source=s3://org/gated/ "endpoint=$STORE_URL" +AWS_ACCESS_KEY_ID=other +AWS_SECRET_ACCESS_KEY=secret
+refused 'failed: 403 Forbidden.*check the Secret' publish none source=s3://org/gated/ "endpoint=$STORE_URL" +AWS_ACCESS_KEY_ID=other +AWS_SECRET_ACCESS_KEY=secret
 claims=$(printf '{"aud": ["sts.amazonaws.com"], "sub": "system:serviceaccount:team:default"}' | basenc --base64url -w0 | tr -d =)
 role=(source=s3://org/gated/ "endpoint=$STORE_URL" "stsEndpoint=$STORE_URL"
     "csi.storage.k8s.io/serviceAccount.tokens={\"sts.amazonaws.com\": {\"token\": \"e30.$claims.e30\"}}")

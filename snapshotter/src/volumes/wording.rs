@@ -91,7 +91,7 @@ impl Subject<'_> {
                 "check the name; a private or gated source needs credentials, and the volume has no nodePublishSecretRef"
             }
             Reason::Denied => {
-                "check the name, and the Secret or the role; a corrected Secret is used within minutes"
+                "check the Secret or the role, then check the name; a corrected Secret is used within minutes"
             }
             Reason::NotFound if self.is_pinned => {
                 "check the name, the revision and the path; if the pod's own commit was deleted, recreate the pod"

@@ -247,12 +247,43 @@ fn without_folders(mut files: Vec<Found>) -> Vec<Found> {
 
 /// The crate's errors repeat their causes in their own text.
 fn advised(error: &impl std::fmt::Display, advice: &str) -> anyhow::Error {
-    Problem::with_message(Reason::Store, error, format!("{error}\n{advice}")).into()
+    let text = error.to_string();
+    let (reason, cause) = failed_request(&text).unwrap_or_else(|| (Reason::Store, text.clone()));
+    Problem::with_message(reason, cause, format!("{text}\n{advice}")).into()
+}
+
+/// Leaves out the duration and the retries, which would make each attempt a new Event. The crate does not export the type of this
+/// error, so only its text has the status.
+fn failed_request(text: &str) -> Option<(Reason, String)> {
+    let (request, answer) = text.rsplit_once("Error performing ")?.1.split_once(" - ")?;
+    let (request, _duration) = request.rsplit_once(" in ")?;
+    let status = answer.strip_prefix("Server returned non-2xx status code: ");
+    let is_denied = status.is_some_and(|status| status.starts_with("401 ") || status.starts_with("403 "));
+    let answer = status.unwrap_or(answer).trim_end_matches([':', ' ']);
+    Some((if is_denied { Reason::Denied } else { Reason::Store }, format!("{request} failed: {answer}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_request_has_a_reason_and_no_duration() {
+        let request =
+            "Generic S3 error: Error performing list request: Error performing GET http://s/b in 5.31ms";
+        let status = " - Server returned non-2xx status code:";
+        let retries = ", after 2 retries, max_retries: 10, retry_timeout: 5s ";
+        for (rest, reason, cause) in [
+            (format!("{status} 403 Forbidden: AccessDenied"), Reason::Denied, "403 Forbidden: AccessDenied"),
+            (format!("{status} 401 Unauthorized: "), Reason::Denied, "401 Unauthorized"),
+            (format!("{status} 404 Not Found: NoSuchBucket"), Reason::Store, "404 Not Found: NoSuchBucket"),
+            (format!("{retries} - HTTP error: refused"), Reason::Store, "HTTP error: refused"),
+        ] {
+            let expected = (reason, format!("GET http://s/b failed: {cause}"));
+            assert_eq!(failed_request(&format!("{request}{rest}")), Some(expected));
+        }
+        assert_eq!(failed_request("Generic S3 error: Missing bucket name"), None);
+    }
 
     #[test]
     fn an_empty_object_with_others_below_it_is_a_folder() {
