@@ -25,6 +25,8 @@ pub struct DiskWaits {
     sample: Option<DiskSample>,
     /// The disk's bytes per second, and the moment until which it counts as slow.
     slow: Option<(f64, Moment)>,
+    /// The end of the last sample, if it was slow.
+    slow_sample_ended: Option<Moment>,
     reader_until: Moment,
 }
 
@@ -59,8 +61,13 @@ impl DiskWaits {
         let rate = sample.bytes as f64 / sample.waited.as_secs_f64();
         // Otherwise the link or the reader is the limit.
         let is_the_limit = sample.waited * 3 >= now.since(sample.began) * 2;
-        if is_the_limit {
-            self.slow = (rate < SLOW_DISK_BYTES_PER_SECOND).then_some((rate, now + SLOW_DISK_LASTS));
+        let is_slow = is_the_limit && rate < SLOW_DISK_BYTES_PER_SECOND;
+        // A fast disk that stalls once gives one slow sample, with a rate that says nothing.
+        let before = std::mem::replace(&mut self.slow_sample_ended, is_slow.then_some(now));
+        if is_slow && before.is_some_and(|ended| sample.began < ended + DISK_SAMPLE) {
+            self.slow = Some((rate, now + SLOW_DISK_LASTS));
+        } else if is_the_limit && !is_slow {
+            self.slow = None;
         }
     }
 
@@ -110,6 +117,19 @@ mod tests {
         }
         assert_eq!(waits.holding_up(now + SLOW_DISK_LASTS), None);
         waits.holding_up(now).is_some()
+    }
+
+    #[test]
+    fn single_stalls_do_not_make_a_disk_slow() {
+        let (mut waits, mut now) = (DiskWaits::default(), Moment::START);
+        for _ in 0..3 {
+            (0..8).for_each(|_| waits.begin_read(now));
+            now += Duration::from_millis(900);
+            waits.reader_waits(now);
+            (0..8).for_each(|_| waits.end_read(1_000_000, now));
+            assert_eq!(waits.holding_up(now), None);
+            now += Duration::from_secs(1);
+        }
     }
 
     #[test]

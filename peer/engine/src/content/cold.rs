@@ -56,6 +56,8 @@ struct ColdRange {
     piece_bytes: u64,
     /// `None` until it has arrived and is verified.
     data: Option<Bytes>,
+    /// Whether the page cache had the first piece that an upload would have waited for.
+    is_cached: Option<bool>,
     late_at: Instant,
     used_at: Instant,
     sent: HashSet<u32>,
@@ -138,6 +140,10 @@ impl ColdReads {
                 state.waits.note_spared(clock::now());
                 return Some((bytes, is_first));
             }
+            // The disk may have been slow for only a few evicted pages. A second probe would find the page that the first has read.
+            if *range.is_cached.get_or_insert_with(|| frame.is_cached()) {
+                return None;
+            }
             let late_at = range.late_at;
             if state.abandoned.contains_key(&task) || self.settled.wait_until(&mut state, late_at).timed_out()
             {
@@ -194,6 +200,7 @@ impl ColdReads {
                     bytes,
                     piece_bytes: first.bytes(),
                     data: None,
+                    is_cached: None,
                     late_at,
                     used_at,
                     sent,
