@@ -190,8 +190,6 @@ pub(crate) const REFUSALS: u32 = 2;
 pub(crate) const OWN_WORD: Duration = Duration::from_millis(250);
 /// The interval between checks that a task which another peer wanted still has followers.
 pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
-/// A hub's shared snapshot is built for this long without followers, which is the limit for one listing. Its callers leave after 5 s.
-pub const SNAPSHOT_OUTLASTS_CALLERS: Duration = Duration::from_secs(60);
 
 /// A node that is named for a task and refuses its table for this long is complained of: an honest one has told the scheduler by then.
 pub(crate) const DENIES_FOR: Duration = Duration::from_secs(3);

@@ -14,8 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::scripted::{Message, Scripted};
 use super::site::{Site, tool};
-use crate::SOON;
-use crate::rig::{seed_with, until};
+use crate::rig::seed_with;
 
 /// Branches and tags, and the digit that their commit repeats.
 const REVISIONS: [(&str, &str); 4] = [("main", "a"), ("v1", "b"), ("refs/pr/1", "c"), ("a/b", "d")];
@@ -292,27 +291,6 @@ async fn get_does_not_repeat_a_download_that_the_peer_gave_up_on_429() {
     let said =
         site.sh(None, &format!("! d7y get --peer node.yaml http://{}/a -o out 2>&1", origin.address)).await;
     assert!(origin.methods().contains("GET") && !said.contains("directly from the origin"), "{said}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_slow_snapshot_is_completed_after_its_caller_has_left() {
-    // The caller leaves after 5 s, and the peer cancels other downloads at most 10 s later.
-    let (state, delay) = (Mutex::new(Hub::new(1)), Mutex::new(Some(Duration::from_secs(17))));
-    let hub = Scripted::start(move |request| {
-        let delay = delay.lock().take_if(|_| request.path().contains("/tree/"));
-        if let Some(delay) = delay {
-            tokio::task::block_in_place(|| std::thread::sleep(delay));
-        }
-        state.lock().answer(request)
-    });
-    let (site, node) = Site::with_node(allow(&hub)).await;
-    site.sh(None, &format!("{} hf://org/model@{} -o out", get(&hub, "node"), "a".repeat(40))).await;
-    until("the node has the current and the kept snapshot", async || {
-        let tasks = node.client.tasks(SOON).await.unwrap();
-        tasks.iter().filter(|task| task.name.ends_with("(list of files)") && task.pieces_present > 0).count()
-            >= 2
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

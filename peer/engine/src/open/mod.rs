@@ -24,8 +24,7 @@ use std::time::{Duration, Instant};
 
 use d7y_chassis::quotas::Party;
 use d7y_chassis::tasks::Tasks;
-use d7y_origin::{FileAccess, Snapshot};
-use d7y_peer_core::policy::SNAPSHOT_OUTLASTS_CALLERS;
+use d7y_origin::FileAccess;
 use d7y_peer_core::{Headway, Kind, TaskEvent};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::{Layer, Store};
@@ -253,7 +252,7 @@ impl Opener {
             () = reporter.given_up() => {
                 Err(OpenFailure::new(FailureCode::Unavailable, "no peer or registry supplied the layer in time, so it is pulled without d7y"))
             }
-            () = deserted(&content, &reporter) => {
+            () = reporter.deserted() => {
                 is_cancelled = true;
                 let problem = "the download was cancelled because no client waits for it";
                 Err(OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) })
@@ -323,15 +322,6 @@ impl Opener {
             );
         }
     }
-}
-
-/// Returns when no client waits for an opening. A hub's shared snapshot first gets the time for a slow listing, because a cancelled
-/// listing begins again at its first page and would never end.
-async fn deserted(content: &Content, reporter: &Reporter) {
-    if matches!(content, Content::File(file) if Snapshot::is_document(file) && !file.is_private) {
-        tokio::time::sleep(SNAPSHOT_OUTLASTS_CALLERS).await;
-    }
-    reporter.deserted().await;
 }
 
 /// The state of the openings.
