@@ -1,6 +1,7 @@
 //! Downloads the files of a directory, a repository or a list.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::OriginError;
@@ -15,6 +16,8 @@ use crate::source::{Source, room};
 
 /// Files side by side, whatever `--jobs` says.
 const MAX_JOBS: u16 = 32;
+/// For a second, the peer answers with a file's last failure and does not ask the origin.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(1500);
 /// The unit in which files share the cache. Less than this in all is not checked.
 const MIB: u64 = 1 << 20;
 const NO_ROOM: &str = "They are downloaded a few at a time, and evict each other; a file that is too large comes directly from the origin.";
@@ -63,6 +66,9 @@ impl Getter<'_> {
         }
         // The other files may have had all connections that the origin allows. If it still refuses, they were not the cause.
         let mut may_retry = failed + throttled.len() < files.len();
+        if may_retry && throttled.iter().any(|(_, error)| error.is::<Throttled>()) {
+            tokio::time::sleep(THROTTLED_PAUSE).await;
+        }
         for (file, error) in throttled {
             if let Err(error) = if may_retry { self.get_into(file, directory).await } else { Err(error) } {
                 report(file, error);
