@@ -288,8 +288,10 @@ impl Join {
                 .ok()?;
             let mut reader = Metered::joined(greeted.reader, self.traffic.clone());
             let (answer, _) = reader.read_frame(JOIN_TIMEOUT).await.ok()?;
-            self.width.note_round_trip(asked.elapsed());
-            ((answer.kind, answer.number) == (Kind::Join, JOINED)).then_some((reader, greeted.writer))
+            ((answer.kind, answer.number) == (Kind::Join, JOINED)).then(|| {
+                self.width.note_round_trip(asked.elapsed());
+                (reader, greeted.writer)
+            })
         };
         let Some((reader, mut writer)) = joining.await else { return drop(items.send(Item::Left)) };
         let _ = items.send(Item::Joined);
