@@ -9,11 +9,11 @@ use std::process::Stdio;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::command::command;
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-pub use d7y_bench::rig::image::{Data, Files, noise};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::places::make_dir;
+use d7y_rig::command::command;
+use d7y_rig::image::{Content, Image, assemble, busybox};
+pub use d7y_rig::image::{Data, Files, noise};
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use rustix::fs::{XattrFlags, lsetxattr};
 use serde_json::Value;

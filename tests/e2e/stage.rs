@@ -6,16 +6,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_bench::dice::Dice;
-use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra, Peer};
-use d7y_bench::rig::command::tail;
-use d7y_bench::rig::host::Link;
-use d7y_bench::rig::image::{Data, Image};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::leftovers::mounts_below;
-use d7y_bench::rig::metrics::Samples;
-use d7y_bench::rig::service::Service;
+use d7y_rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra, Peer};
+use d7y_rig::command::tail;
+use d7y_rig::dice::Dice;
+use d7y_rig::host::Link;
+use d7y_rig::image::{Data, Image};
+use d7y_rig::lab::Lab;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::metrics::Samples;
+use d7y_rig::service::Service;
 
 /// Everything that a test waits for comes much sooner on an idle machine.
 pub const SOON: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
 //! The wall clock jumps under a peer that has layers.
 
-use d7y_bench::rig::clock::{Clock, library};
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer_client::LocalClient;
+use d7y_rig::clock::{Clock, library};
 use d7y_tests::tar::Tar;
 use d7y_types::{ByteRange, LayerRef};
 

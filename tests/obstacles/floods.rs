@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::task::Poll;
 
-use d7y_bench::rig::hostile;
 use d7y_identity::{ClusterConfig, Component, Identity, channel};
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer_client::LocalClient;
@@ -14,6 +13,7 @@ use d7y_proto::manager::DiscoverRequest;
 use d7y_proto::manager::manager_client::ManagerClient;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{Announce, PeerMessage, Role, peer_message};
+use d7y_rig::hostile;
 use d7y_transfer::{Open, OpenStream, Opened};
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt, stream};

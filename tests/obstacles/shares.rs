@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use d7y_bench::rig::hostile;
 use d7y_identity::{ClusterConfig, ClusterFile, Component, Host, HostKey, Identity, Stream};
+use d7y_rig::hostile;
 use d7y_transfer::{Open, OpenStream, Opened};
 use d7y_types::{Compression, Format, LayerRef, Sha256Digest};
 use futures_util::future::{join_all, select_all};

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use d7y_bench::rig::command::{command, output};
+use d7y_rig::command::{command, output};
 
 #[test]
 fn every_program_prints_its_commit() {

@@ -8,8 +8,8 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
-use d7y_bench::rig::command::run;
-use d7y_bench::rig::places::Places;
+use d7y_rig::command::run;
+use d7y_rig::places::Places;
 
 /// What `cargo xtask test` has built beforehand, as far as it is needed here. Features are those of all packages that are
 /// named, and of their tests where a test is: with any other selection all of d7y is compiled a second time.

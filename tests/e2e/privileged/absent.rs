@@ -1,12 +1,12 @@
 //! Whatever is not there at first, the rest waits for it or does without.
 
 use anyhow::{Context, Result};
-use d7y_bench::chaos::Process::{self, Containerd, Manager, Peer, Registry, Scheduler, Seed, Snapshotter};
-use d7y_bench::rig::client::{Started, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::output;
-use d7y_bench::rig::image::{Data, Files};
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::{Started, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::output;
+use d7y_rig::image::{Data, Files};
+use d7y_rig::lab::Lab;
+use d7y_suites::chaos::Process::{self, Containerd, Manager, Peer, Registry, Scheduler, Seed, Snapshotter};
 
 use super::cleanup::kill;
 use crate::stage::{UNLIMITED, dice, in_lab, node, printed, push, start, wait_until};

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{output, run};
-use d7y_bench::rig::compare::{self, Tree};
-use d7y_bench::rig::counter::{Answer, Rule};
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::leftovers::mounts_below;
-use d7y_bench::rig::node::Snapshotter;
+use d7y_rig::client::{Client, Ctr, Nerdctl, Started, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::{output, run};
+use d7y_rig::compare::{self, Tree};
+use d7y_rig::counter::{Answer, Rule};
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::node::Snapshotter;
 
 use crate::images::{STAY, noise, over_busybox};
 use crate::privileged::complete::for_second_layer;

@@ -1,7 +1,7 @@
 //! A short run of `cargo xtask chaos`: whichever process dies, no read fails.
 
 use anyhow::{Result, anyhow, ensure};
-use d7y_bench::chaos::{Fault, Plan, Process, Sizes, play};
+use d7y_suites::chaos::{Fault, Plan, Process, Sizes, play};
 
 use crate::stage::{SOON, in_lab};
 

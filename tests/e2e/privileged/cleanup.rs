@@ -3,12 +3,12 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::chaos::Process;
-use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::Cri;
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::output;
-use d7y_bench::rig::leftovers::mounts_below;
+use d7y_rig::client::Cri;
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::output;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::measure::drop_caches;
+use d7y_suites::chaos::Process;
 
 use crate::stage::{ctr, dice, in_lab, metric, node, printed, serving_data, start, wait_parked, wait_until};
 

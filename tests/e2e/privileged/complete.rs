@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Ctr, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::counter::{Answer, Rule};
-use d7y_bench::rig::image::Image;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::{Node, Snapshotter};
+use d7y_rig::client::{Client, Ctr, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::counter::{Answer, Rule};
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::node::{Node, Snapshotter};
 use http::StatusCode;
 use serde_json::Value;
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::Cluster;
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::host::Link;
+use d7y_rig::cluster::Cluster;
+use d7y_rig::command::{command, output, run};
+use d7y_rig::host::Link;
 
 use super::doctor::Found;
 use crate::images::Data;

@@ -3,17 +3,17 @@
 //! umoci unpacks.
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Cri, Ctr, Nerdctl, PAUSE, Started, VOLUME, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::output;
-use d7y_bench::rig::compare::{self, Tree};
-use d7y_bench::rig::disk::Disk;
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::leftovers::mounts_below;
-use d7y_bench::rig::metrics::Samples;
-use d7y_bench::rig::node::{Containerd, Snapshotter};
-use d7y_bench::rig::places::make_dir;
+use d7y_rig::client::{Cri, Ctr, Nerdctl, PAUSE, Started, VOLUME, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::output;
+use d7y_rig::compare::{self, Tree};
+use d7y_rig::disk::Disk;
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::metrics::Samples;
+use d7y_rig::node::{Containerd, Snapshotter};
+use d7y_rig::places::make_dir;
 
 use super::bad::stopping_in;
 use super::doctor::Found;

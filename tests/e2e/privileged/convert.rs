@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::Reference;
-use d7y_bench::rig::cluster::Cluster;
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::compare::{self, Tree};
-use d7y_bench::rig::image::{Content, Image, assemble};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::nydusd;
-use d7y_bench::rig::places::make_dir;
+use d7y_rig::client::Reference;
+use d7y_rig::cluster::Cluster;
+use d7y_rig::command::{command, output, run};
+use d7y_rig::compare::{self, Tree};
+use d7y_rig::image::{Content, Image, assemble};
+use d7y_rig::lab::Lab;
+use d7y_rig::nydusd;
+use d7y_rig::places::make_dir;
 
 use super::formats::{copy_image, d7y_image, lazily};
 use crate::images::{STAY, everything, portable};

@@ -3,9 +3,9 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::host::Link;
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::host::Link;
+use d7y_rig::measure::drop_caches;
 
 use crate::images::Data;
 use crate::reads::Readers;

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::daemon::Daemon;
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::places::make_dir;
-use d7y_bench::rig::registry::Second;
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::daemon::Daemon;
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
+use d7y_rig::registry::Second;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 

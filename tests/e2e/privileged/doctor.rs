@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::lab::Lab;
 
 use crate::stage::{UNLIMITED, in_lab, node};
 

@@ -1,8 +1,8 @@
 //! The kernel's EROFS and the full FUSE file system are each other's oracle.
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::command::command;
-use d7y_bench::rig::compare::{self, Tree};
+use d7y_rig::command::command;
+use d7y_rig::compare::{self, Tree};
 
 use crate::images::{Data, everything};
 use crate::stage::{in_lab, node, serving, start, wait_parked};

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::compare::{self, Tree};
-use d7y_bench::rig::image::Image;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Node;
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::compare::{self, Tree};
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Node;
 use serde_json::json;
 
 use super::containerds::on_containerd_2;

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Cri, Nerdctl, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::{output, run};
-use d7y_bench::rig::counter::Answer;
-use d7y_bench::rig::disk::Disk;
-use d7y_bench::rig::host::Link;
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Node;
-use d7y_bench::rig::registry::Second;
+use d7y_rig::client::{Client, Cri, Nerdctl, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::{output, run};
+use d7y_rig::counter::Answer;
+use d7y_rig::disk::Disk;
+use d7y_rig::host::Link;
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Node;
+use d7y_rig::registry::Second;
 use nix::sys::signal::Signal;
 
 use super::complete::{for_second_layer, not_found};

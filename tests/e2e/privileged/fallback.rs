@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::run;
-use d7y_bench::rig::counter::{Answer, Rule};
-use d7y_bench::rig::image::{Content, assemble, busybox};
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::run;
+use d7y_rig::counter::{Answer, Rule};
+use d7y_rig::image::{Content, assemble, busybox};
 use http::StatusCode;
 
 use crate::images::{Data, everything, tar, with_media_type};
@@ -103,7 +103,7 @@ fn a_cri_pulls_as_ever_from_a_registry_that_only_it_reaches() -> Result<()> {
 
 /// With nerdctl the peers know a host without its port, at which nobody listens; with a CRI they know the port, and take
 /// the plain registry for one with TLS.
-fn pulls_from_an_odd_port(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Result<()> {
+fn pulls_from_an_odd_port(lab: &d7y_rig::lab::Lab, client: &dyn Client) -> Result<()> {
     let data = Data::summing(lab, "data", 4, 100_000)?;
     let cluster = Cluster::with_registry_at(lab, ODD_PORT)?;
     let wanted = push(&cluster, &data.image)?;

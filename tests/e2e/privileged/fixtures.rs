@@ -5,12 +5,12 @@ use std::io::Read;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::Wanted;
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{output, run};
-use d7y_bench::rig::counter::{Answer, Asked};
-use d7y_bench::rig::image::{Content, Layout, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::Wanted;
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::{output, run};
+use d7y_rig::counter::{Answer, Asked};
+use d7y_rig::image::{Content, Layout, assemble, busybox};
+use d7y_rig::lab::Lab;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

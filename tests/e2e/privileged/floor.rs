@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, MIRROR};
-use d7y_bench::rig::command::run;
-use d7y_bench::rig::disk::Disk;
-use d7y_bench::rig::image::Content;
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::cluster::{Cluster, MIRROR};
+use d7y_rig::command::run;
+use d7y_rig::disk::Disk;
+use d7y_rig::image::Content;
+use d7y_rig::lab::Lab;
 
 use crate::images::{noise, over_busybox};
 use crate::stage::{UNLIMITED, in_lab, node, printed, push, start, wait_complete, warm};

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Ctr, Nerdctl, Reference, Wanted};
-use d7y_bench::rig::cluster::{Cluster, Extra};
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::compare;
-use d7y_bench::rig::convert::Converter;
-pub use d7y_bench::rig::convert::d7y_image;
-use d7y_bench::rig::counter::Answer;
-use d7y_bench::rig::image::{Content, Image, LayerBlob, Layout, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Snapshotter;
+use d7y_rig::client::{Client, Ctr, Nerdctl, Reference, Wanted};
+use d7y_rig::cluster::{Cluster, Extra};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::compare;
+use d7y_rig::convert::Converter;
+pub use d7y_rig::convert::d7y_image;
+use d7y_rig::counter::Answer;
+use d7y_rig::image::{Content, Image, LayerBlob, Layout, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Snapshotter;
 use serde_json::Value;
 
 use super::complete::not_found;

@@ -3,11 +3,11 @@
 use std::fs::{self, File};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::command::{command, run};
-use d7y_bench::rig::http;
-use d7y_bench::rig::places::make_dir;
+use d7y_rig::cluster::D7yNode;
+use d7y_rig::command::{command, run};
+use d7y_rig::http;
+use d7y_rig::measure::drop_caches;
+use d7y_rig::places::make_dir;
 
 use crate::images::Data;
 use crate::reads::Readers;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use d7y_bench::rig::client::Ctr;
-use d7y_bench::rig::cluster::Cluster;
-use d7y_bench::rig::counter::{Answer, Rule};
-use d7y_bench::rig::image::Image;
+use d7y_rig::client::Ctr;
+use d7y_rig::cluster::Cluster;
+use d7y_rig::counter::{Answer, Rule};
+use d7y_rig::image::Image;
 use http::StatusCode;
 
 use crate::images::{Data, Files};
@@ -91,10 +91,7 @@ fn a_read_that_nobody_can_serve_fails_at_its_deadline() -> Result<()> {
         Readers::start(&held.rootfs, data.files()).finish(SOON)?;
         let rootfs = held.rootfs.clone();
         held.end();
-        ensure!(
-            d7y_bench::rig::leftovers::mounts_below(&rootfs).is_empty(),
-            "the container's root stays mounted"
-        );
+        ensure!(d7y_rig::leftovers::mounts_below(&rootfs).is_empty(), "the container's root stays mounted");
         Ok(())
     })
 }

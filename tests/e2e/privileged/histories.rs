@@ -1,7 +1,7 @@
 //! A short run of `cargo xtask histories`: the same steps give the same results on d7y and on overlayfs.
 
 use anyhow::Result;
-use d7y_bench::histories::{Options, run};
+use d7y_suites::histories::{Options, run};
 
 use crate::stage::{in_lab, skipped};
 

@@ -1,7 +1,7 @@
 //! A short run of `cargo xtask inside`: a container sees the same file system on d7y as on overlayfs.
 
 use anyhow::Result;
-use d7y_bench::inside::{Options, missing, run};
+use d7y_suites::inside::{Options, missing, run};
 
 use crate::stage::in_lab;
 

@@ -1,11 +1,11 @@
 //! Any one of our processes may be killed: readers wait, none fails, nothing is lost.
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::cluster::Peer;
-use d7y_bench::rig::host::Link;
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::cluster::Peer;
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::measure::drop_caches;
 
 use crate::images::Data;
 use crate::reads::Readers;

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Client, Cri, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::{Client, Cri, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::lab::Lab;
+use d7y_rig::measure::drop_caches;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::images::{Data, Files};

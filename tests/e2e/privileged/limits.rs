@@ -4,12 +4,12 @@ use std::fs;
 use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, Peer};
-use d7y_bench::rig::command::{command, run};
-use d7y_bench::rig::host::Link;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::metrics::Samples;
-use d7y_bench::rig::service::Service;
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::command::{command, run};
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::metrics::Samples;
+use d7y_rig::service::Service;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -43,7 +43,7 @@ fn the_manager_sets_limits_and_a_host_takes_them_back() -> Result<()> {
         cluster.scheduler.restart_with(lab, &[])?;
         let (scheduler, mut node) = (&cluster.scheduler, cluster.peer(lab, "node", Link(None))?);
 
-        let metrics = || d7y_bench::rig::http::get(scheduler.address(), "/metrics");
+        let metrics = || d7y_rig::http::get(scheduler.address(), "/metrics");
         let has_budget = || Ok(metrics()?.contains(r#"budget_connections{host="budget.example"}"#));
         let shed = || anyhow::Ok(Samples::of(node.service.address())?.sum("d7y_peer_shed_priorities", &[]));
         wait_until("the scheduler has the budget", has_budget)?;

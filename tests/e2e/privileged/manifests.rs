@@ -3,11 +3,11 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Cri, Ctr, Nerdctl, Reference, VOLUME};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::convert::d7y_image;
-use d7y_bench::rig::node::Containerd;
+use d7y_rig::client::{Client, Cri, Ctr, Nerdctl, Reference, VOLUME};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::convert::d7y_image;
+use d7y_rig::node::Containerd;
 use serde_json::{Value, json};
 
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};

@@ -4,7 +4,7 @@
 //! those of `formats` and `erofs`, and those of `d7y-image`.
 
 use anyhow::{Result, ensure};
-use d7y_bench::matrix::{ImageFormat, Options, play};
+use d7y_suites::matrix::{ImageFormat, Options, play};
 
 use crate::stage::in_lab;
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, MIRROR};
-use d7y_bench::rig::command::run;
-use d7y_bench::rig::image::Image;
+use d7y_rig::cluster::{Cluster, D7yNode, MIRROR};
+use d7y_rig::command::run;
+use d7y_rig::image::Image;
 
 use crate::images::Data;
 use crate::stage::{in_lab, node, push};

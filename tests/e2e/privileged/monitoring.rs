@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::cluster::{Cluster, Peer};
-use d7y_bench::rig::command::output;
-use d7y_bench::rig::counter::Answer;
-use d7y_bench::rig::http;
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::command::output;
+use d7y_rig::counter::Answer;
+use d7y_rig::http;
+use d7y_rig::lab::Lab;
 use serde_json::Value;
 
 use super::complete::for_second_layer;
@@ -100,8 +100,8 @@ mod nightly {
     use std::net::SocketAddr;
     use std::os::unix::fs::FileExt;
 
-    use d7y_bench::rig::daemon::Daemon;
-    use d7y_bench::rig::service::Service;
+    use d7y_rig::daemon::Daemon;
+    use d7y_rig::service::Service;
     use nix::sys::signal::Signal;
     use serde_json::json;
 

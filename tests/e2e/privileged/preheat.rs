@@ -6,12 +6,12 @@
 //! After that registry, seed, scheduler and manager are killed for good, and each node starts both images all the same.
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::measure::drop_caches;
-use d7y_bench::preheats::{App, Fate, Fault, Process, Request, Step, Target, play};
-use d7y_bench::rig::client::{Client, Ctr, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::output;
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::{Client, Ctr, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::output;
+use d7y_rig::lab::Lab;
+use d7y_rig::measure::drop_caches;
+use d7y_suites::preheats::{App, Fate, Fault, Process, Request, Step, Target, play};
 
 use crate::images::{Data, Files};
 use crate::reads::Readers;

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::{Client, Wanted};
-use d7y_bench::rig::cluster::Cluster;
-use d7y_bench::rig::counter::{Answer, Asked, Traffic};
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::{Node, Snapshotter};
+use d7y_rig::client::{Client, Wanted};
+use d7y_rig::cluster::Cluster;
+use d7y_rig::counter::{Answer, Asked, Traffic};
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::{Node, Snapshotter};
 use http::header::{LOCATION, RETRY_AFTER};
 use http::{HeaderValue, StatusCode};
 use tokio::sync::Barrier;

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::service::Service;
+use d7y_rig::service::Service;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 

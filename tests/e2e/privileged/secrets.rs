@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::{Client, Cri};
-use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::counter::{Answer, Rule};
 use d7y_proto::cri::image_service_client::ImageServiceClient;
 use d7y_proto::cri::{AuthConfig, ImageRequest, ImageSpec, PullImageRequest};
+use d7y_rig::client::{Client, Cri};
+use d7y_rig::cluster::D7yNode;
+use d7y_rig::counter::{Answer, Rule};
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use tonic::transport::Endpoint;

@@ -1,8 +1,8 @@
 //! An ordinary image starts lazily on two nodes, its bytes taken from where they should come from.
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Ctr};
-use d7y_bench::rig::compare;
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::compare;
 
 use crate::images::everything;
 use crate::stage::{
@@ -20,7 +20,7 @@ fn a_cri_runs_everything_that_a_tar_can_hold() -> Result<()> {
     in_lab(|lab| runs_everything(lab, &Ctr))
 }
 
-fn runs_everything(lab: &d7y_bench::rig::lab::Lab, client: &dyn Client) -> Result<()> {
+fn runs_everything(lab: &d7y_rig::lab::Lab, client: &dyn Client) -> Result<()> {
     let image = everything(lab, "all")?;
     let expected = compare::unpacked(lab, &image)?;
     let (cluster, wanted) = serving(lab, &image)?;

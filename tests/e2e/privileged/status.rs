@@ -3,8 +3,8 @@
 use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::cluster::D7yNode;
+use d7y_rig::lab::Lab;
 
 use crate::images::Data;
 use crate::reads::Readers;

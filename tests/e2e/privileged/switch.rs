@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use d7y_bench::measure::drop_caches;
-use d7y_bench::rig::client::{Client, Cri, Wanted};
-use d7y_bench::rig::cluster::{D7yNode, Extra};
-use d7y_bench::rig::command::run;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::leftovers::mounts_below;
-use d7y_bench::rig::node::Containerd;
+use d7y_rig::client::{Client, Cri, Wanted};
+use d7y_rig::cluster::{D7yNode, Extra};
+use d7y_rig::command::run;
+use d7y_rig::lab::Lab;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::measure::drop_caches;
+use d7y_rig::node::Containerd;
 
 use super::complete::not_found;
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, pod_site, push_pause};

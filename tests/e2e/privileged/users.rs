@@ -5,12 +5,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::{CRI_NAMESPACE, Cri, Started, VOLUME, Wanted};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::command::output;
-use d7y_bench::rig::image::{Content, Image, assemble, busybox, noise};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Containerd;
+use d7y_rig::client::{CRI_NAMESPACE, Cri, Started, VOLUME, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::output;
+use d7y_rig::image::{Content, Image, assemble, busybox, noise};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Containerd;
 
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::fallback::prepares;

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::{Client, Cri};
-use d7y_bench::rig::cluster::{D7yNode, Extra};
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::{Client, Cri};
+use d7y_rig::cluster::{D7yNode, Extra};
+use d7y_rig::lab::Lab;
 
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::doctor::Found;

@@ -3,10 +3,10 @@
 use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::Wanted;
-use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::http;
-use d7y_bench::rig::lab::Lab;
+use d7y_rig::client::Wanted;
+use d7y_rig::cluster::D7yNode;
+use d7y_rig::http;
+use d7y_rig::lab::Lab;
 use serde_json::Value;
 
 use crate::images::Data;

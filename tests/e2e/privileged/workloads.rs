@@ -1,7 +1,7 @@
 //! A short run of `cargo xtask workloads`: programs and builds produce the same on d7y as on overlayfs.
 
 use anyhow::Result;
-use d7y_bench::inside::workloads::{Options, missing, run};
+use d7y_suites::inside::workloads::{Options, missing, run};
 
 use crate::stage::{in_lab, skipped};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use d7y_bench::rig::command::output;
+use d7y_rig::command::output;
 
 use super::facts::{CHOICE, Facts, check_edits};
 

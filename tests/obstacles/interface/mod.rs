@@ -14,7 +14,7 @@ mod rest;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use d7y_bench::rig::command::{command, output};
+use d7y_rig::command::{command, output};
 
 use crate::daemon::{MANAGER, PEER, SCHEDULER, SNAPSHOTTER};
 use facts::Facts;

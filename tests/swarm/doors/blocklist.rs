@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use d7y_bench::rig::places::Places;
 use d7y_origin::RegistryConfig;
 use d7y_origin::testing::FakeRegistry;
 use d7y_proto::dfdaemon::dfdaemon_download_client::DfdaemonDownloadClient;
 use d7y_proto::dfdaemon::{Download, DownloadTaskRequest};
+use d7y_rig::places::Places;
 use tonic::transport::Endpoint;
 
 use super::site::Site;

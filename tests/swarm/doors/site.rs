@@ -3,9 +3,9 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use d7y_bench::rig::places::Places;
 use d7y_origin::RegistryConfig;
 use d7y_peer::Config;
+use d7y_rig::places::Places;
 use d7y_transfer::{Open, Opened};
 use d7y_types::{Content, FailureCode, FileRef};
 use nix::sys::signal::{Signal, kill};

@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
-use d7y_bench::rig::places::Places;
 use d7y_identity::Component;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
+use d7y_rig::places::Places;
 
 use super::*;
 

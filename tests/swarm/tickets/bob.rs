@@ -141,7 +141,7 @@ impl Provider for Ear {
 
 /// As every Bind names it.
 pub fn pack_of(sealed: &[u8]) -> PackId {
-    d7y_bench::rig::hostile::pack_of(&LayerIndex::decode(sealed).unwrap())
+    d7y_rig::hostile::pack_of(&LayerIndex::decode(sealed).unwrap())
 }
 
 /// The key of a layer's blob of which these are the parts.

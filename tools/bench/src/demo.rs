@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::measure::{self, Measured, Moved, Run, drop_caches};
-use crate::own_disk::Reads;
-use crate::progress::while_at;
-use crate::rig::client::{self, Client, Ctr, Nerdctl, Reference, Wanted};
-use crate::rig::cluster::{Cluster, D7yNode, Extra, MIRROR, Peer};
-use crate::rig::command::shown;
-use crate::rig::compare::{self, Tree};
-use crate::rig::host::Link;
-use crate::rig::image::{self, Image, recipe};
-use crate::rig::interrupt;
-use crate::rig::lab::Lab;
-use crate::rig::leftovers::mounts_below;
-use crate::rig::manager::Manager;
-use crate::rig::node::{Node, Snapshotter};
-use crate::rig::places::Places;
-use crate::table::{Table, megabytes};
+use d7y_rig::client::{self, Client, Ctr, Nerdctl, Reference, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra, MIRROR, Peer};
+use d7y_rig::command::shown;
+use d7y_rig::compare::{self, Tree};
+use d7y_rig::host::Link;
+use d7y_rig::image::{self, Image, recipe};
+use d7y_rig::interrupt;
+use d7y_rig::lab::Lab;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::manager::Manager;
+use d7y_rig::measure::{self, Measured, Moved, Run, drop_caches};
+use d7y_rig::node::{Node, Snapshotter};
+use d7y_rig::own_disk::Reads;
+use d7y_rig::places::Places;
+use d7y_rig::progress::{step, step_of};
+use d7y_rig::table::{Table, megabytes};
 
 /// How long a preheat may take, on any link that somebody would choose.
 const PREHEATED: Duration = Duration::from_secs(3600);
@@ -414,18 +414,4 @@ fn table(rows: &[Row<'_>], reads: &[Option<Reads>]) -> Table {
         ]);
     }
     table
-}
-
-/// Says what is done, now and then that it still is, and how long it took.
-pub fn step<T>(title: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    step_of(title, || "still at it".to_owned(), work)
-}
-
-/// The same where something says how far it is.
-fn step_of<T>(title: &str, far: impl Fn() -> String + Send, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    println!("==> {title}");
-    let start = Instant::now();
-    let result = while_at(far, work).with_context(|| title.to_owned())?;
-    println!("    {:.1} s", start.elapsed().as_secs_f64());
-    Ok(result)
 }

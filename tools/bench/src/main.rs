@@ -8,11 +8,12 @@ use d7y_bench::bench::{
     boot, cloud, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout,
     scheduler, sick, spread, stages, volume,
 };
-use d7y_bench::inside::workloads;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::places::Places;
-use d7y_bench::rig::{flows, interrupt};
-use d7y_bench::{chaos, demo, histories, inside, matrix, preheats, upgrade};
+use d7y_bench::demo;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
+use d7y_rig::{flows, interrupt};
+use d7y_suites::inside::workloads;
+use d7y_suites::{chaos, histories, inside, matrix, preheats, upgrade};
 
 #[derive(Parser, Debug)]
 #[command(about = "Starts d7y clusters on this machine and measures them")]

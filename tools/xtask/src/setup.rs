@@ -42,7 +42,7 @@ pub const CARGO_DENY: &str = "0.19.0";
 /// The linter of GitHub's workflows, from conda-forge.
 const ACTIONLINT: &str = "1.7.12";
 /// The Go modules that tools are built from, each with a `go.sum` that pins its dependencies.
-const GO_MODULES: &str = "tools/bench/go";
+const GO_MODULES: &str = "tests/rig/go";
 
 /// Links `target/tools` to the cached tools of exactly these versions. Hold the result while installing.
 ///

@@ -4,15 +4,15 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::Wanted;
-use d7y_bench::rig::client::vm::{DISK, SHARE, Snapshots};
-use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::command::command;
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::metrics::Samples;
-use d7y_bench::rig::node::Containerd;
-use d7y_bench::rig::usage::memory_of;
+use d7y_rig::client::Wanted;
+use d7y_rig::client::vm::{DISK, SHARE, Snapshots};
+use d7y_rig::cluster::D7yNode;
+use d7y_rig::command::command;
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::metrics::Samples;
+use d7y_rig::node::Containerd;
+use d7y_rig::usage::memory_of;
 use serde_json::Value;
 
 use super::qemu::{self, Guest, Walk};

@@ -5,13 +5,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::Wanted;
-use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, RUNTIMES, SHARE, Snapshots, mounted_disk};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, run};
-use d7y_bench::rig::host::Link;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Containerd;
+use d7y_rig::client::Wanted;
+use d7y_rig::client::vm::{DISK, LAYER_DISK, RUNTIMES, SHARE, Snapshots, mounted_disk};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::{command, run};
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Containerd;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{major, minor};
 

@@ -5,15 +5,15 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
-use d7y_bench::rig::client::{Cri, Ctr, Started};
-use d7y_bench::rig::cluster::{Cluster, D7yNode};
-use d7y_bench::rig::command::{command, run};
-use d7y_bench::rig::compare::{self, Tree};
-use d7y_bench::rig::image::Content;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::leftovers::mounts_below;
-use d7y_bench::rig::node::Containerd;
+use d7y_rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk, option};
+use d7y_rig::client::{Cri, Ctr, Started};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::{command, run};
+use d7y_rig::compare::{self, Tree};
+use d7y_rig::image::Content;
+use d7y_rig::lab::Lab;
+use d7y_rig::leftovers::mounts_below;
+use d7y_rig::node::Containerd;
 
 use super::{RUNC, ambiguous_inodes, disk_files, merges, shared_root, vm_node};
 use crate::images::{Data, everything, over_busybox};

@@ -5,16 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::Ctr;
-use d7y_bench::rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk};
-use d7y_bench::rig::cluster::D7yNode;
-use d7y_bench::rig::command::{command, output, run};
-use d7y_bench::rig::compare::{self, Kind};
-use d7y_bench::rig::host::Link;
-use d7y_bench::rig::image::{Content, Image};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Containerd;
-use d7y_bench::rig::places::make_dir;
+use d7y_rig::client::Ctr;
+use d7y_rig::client::vm::{DISK, LAYER_DISK, Mount, SHARE, Snapshots, mounted_disk};
+use d7y_rig::cluster::D7yNode;
+use d7y_rig::command::{command, output, run};
+use d7y_rig::compare::{self, Kind};
+use d7y_rig::host::Link;
+use d7y_rig::image::{Content, Image};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Containerd;
+use d7y_rig::places::make_dir;
 
 use super::qemu::{self, Guest};
 use super::{HIDDEN, VISIBLE, disk_files, image_with_secrets, shared_root, small_files, vm_node};

@@ -16,11 +16,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use d7y_bench::rig::client::vm::{self, Mount};
-use d7y_bench::rig::cluster::{Cluster, D7yNode, Extra};
-use d7y_bench::rig::image::{Content, Image, assemble, busybox};
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::node::Containerd;
+use d7y_rig::client::vm::{self, Mount};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Containerd;
 
 use crate::images::{Files, STAY, noise};
 use crate::stage::{UNLIMITED, metric, options};

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_bench::rig::command::{command, run};
-use d7y_bench::rig::daemon::Daemon;
-use d7y_bench::rig::image::busybox;
-use d7y_bench::rig::lab::Lab;
-use d7y_bench::rig::places::make_dir;
+use d7y_rig::command::{command, run};
+use d7y_rig::daemon::Daemon;
+use d7y_rig::image::busybox;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 
 use crate::stage::SOON;
 

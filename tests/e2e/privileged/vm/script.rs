@@ -4,9 +4,9 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use d7y_bench::rig::client::{CRI_NAMESPACE, Client, Ctr};
-use d7y_bench::rig::cluster::Cluster;
-use d7y_bench::rig::image::{Content, assemble, busybox};
+use d7y_rig::client::{CRI_NAMESPACE, Client, Ctr};
+use d7y_rig::cluster::Cluster;
+use d7y_rig::image::{Content, assemble, busybox};
 
 use crate::images::STAY;
 use crate::stage::{UNLIMITED, in_lab, node, push};

@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::figures::{Figures, Samples};
 use super::scenario;
-use crate::rig::places::Places;
+use d7y_rig::places::Places;
 
 pub(super) const PULL: &str = "s until the pull";
 pub(super) const OUTPUT: &str = "s until the first output";

@@ -4,8 +4,8 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::{Results, median};
-use crate::rig::places::Places;
-use crate::table::Table;
+use d7y_rig::places::Places;
+use d7y_rig::table::Table;
 
 /// A column's title with its unit, and one value. NaN stands for a figure that does not apply.
 pub(super) type Figure = (&'static str, f64);

@@ -18,14 +18,14 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use super::Figures;
 use super::sick::stock::{Layer, REPOSITORY, Stocked};
-use crate::demo::step;
-use crate::rig::cluster::{Cluster, Peer};
-use crate::rig::config::TRANSFER_PORT;
-use crate::rig::host::{Host, Link};
-use crate::rig::image::Files;
-use crate::rig::lab::Lab;
-use crate::rig::service::cluster_secret;
-use crate::rig::{hostile, usage};
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::config::TRANSFER_PORT;
+use d7y_rig::host::{Host, Link};
+use d7y_rig::image::Files;
+use d7y_rig::lab::Lab;
+use d7y_rig::progress::step;
+use d7y_rig::service::cluster_secret;
+use d7y_rig::{hostile, usage};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 const NAME: &str = "hostile";

@@ -6,15 +6,15 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::figures::{Figures, Samples};
-use crate::demo::step;
-use crate::measure::FIRST_OUTPUT;
-use crate::rig::client::{self, Client, Started};
-use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::host::Link;
-use crate::rig::image::{Content, Image, assemble, busybox, obtain, recipe};
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
-use crate::rig::usage::{self, Memory, memory_of};
+use d7y_rig::client::{self, Client, Started};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::host::Link;
+use d7y_rig::image::{Content, Image, assemble, busybox, obtain, recipe};
+use d7y_rig::lab::Lab;
+use d7y_rig::measure::FIRST_OUTPUT;
+use d7y_rig::places::Places;
+use d7y_rig::progress::step;
+use d7y_rig::usage::{self, Memory, memory_of};
 
 /// All of the image's data has to be on the node.
 const COMPLETE: Duration = Duration::from_secs(600);

@@ -21,8 +21,8 @@ use rustix::time::{ClockId, clock_gettime};
 use super::figures::{Figures, Samples};
 use super::image::Discard;
 use super::rollout::images;
-use crate::rig::places::Places;
-use crate::rig::usage;
+use d7y_rig::places::Places;
+use d7y_rig::usage;
 
 /// The rows of the two builds, with their numbers of workers. Below four workers, one thread inflates.
 pub(super) const SERIAL: (&str, usize) = ("2 workers", 2);

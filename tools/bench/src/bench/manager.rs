@@ -27,11 +27,11 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Request, Response, Status};
 
 use super::{Figures, percentile};
-use crate::rig::command::{self, command};
-use crate::rig::daemon::Daemon;
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
-use crate::rig::{http, usage};
+use d7y_rig::command::{self, command};
+use d7y_rig::daemon::Daemon;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
+use d7y_rig::{http, usage};
 
 const PASSWORD: &str = "of the bench";
 const SOON: Duration = Duration::from_secs(60);

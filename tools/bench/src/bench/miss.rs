@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::{Figures, percentile};
-use crate::demo::step;
-use crate::dice::Dice;
-use crate::rig::client::{Client, Ctr};
-use crate::rig::cluster::{Cluster, Extra};
-use crate::rig::daemon::Daemon;
-use crate::rig::host::Link;
-use crate::rig::image::{Data, Files};
-use crate::rig::jobs::Jobs;
-use crate::rig::lab::Lab;
-use crate::rig::metrics::Samples;
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::cluster::{Cluster, Extra};
+use d7y_rig::daemon::Daemon;
+use d7y_rig::dice::Dice;
+use d7y_rig::host::Link;
+use d7y_rig::image::{Data, Files};
+use d7y_rig::jobs::Jobs;
+use d7y_rig::lab::Lab;
+use d7y_rig::metrics::Samples;
+use d7y_rig::progress::step;
 
 /// So large that what the kernel reads ahead in one file is nothing of the next.
 const FILE_BYTES: usize = 256 << 10;

@@ -10,11 +10,11 @@ use serde_json::json;
 
 use super::Figures;
 use super::figures::Figure;
-use crate::demo::step;
-use crate::rig::cluster::{Cluster, Peer};
-use crate::rig::command::{command, run as succeed};
-use crate::rig::host::Link;
-use crate::rig::lab::Lab;
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::command::{command, run as succeed};
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::progress::step;
 
 const LOADER: &str = include_str!("../../images/load.py");
 

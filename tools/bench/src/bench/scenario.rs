@@ -5,8 +5,8 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::rig::command::command;
-use crate::rig::places::Places;
+use d7y_rig::command::command;
+use d7y_rig::places::Places;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/kubernetes");
 

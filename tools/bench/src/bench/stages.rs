@@ -10,8 +10,8 @@ use ring::digest::{SHA256, digest};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::figures::{Figures, Samples};
-use crate::rig::image::noise;
-use crate::rig::places::{Places, make_dir};
+use d7y_rig::image::noise;
+use d7y_rig::places::{Places, make_dir};
 
 /// The rate at which a stage needs a whole core.
 pub(super) const RATE: &str = "GB/s on one core";

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::cloud::{COPIES, Limits, SECONDS};
 use super::figures::{Figures, Samples};
 use super::scenario;
-use crate::rig::places::Places;
+use d7y_rig::places::Places;
 
 /// The time divided by that of the model's bytes on the node's link.
 pub(super) const OF_LINK: &str = "of the link's time";

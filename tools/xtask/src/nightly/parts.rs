@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn formats_are_those_of_the_matrix() {
-        let source = read("tools/bench/src/matrix/formats.rs");
+        let source = read("tests/suites/src/matrix/formats.rs");
         let variants = source.split_once("pub enum ImageFormat {").unwrap().1.split_once('}').unwrap().0;
         let variants = variants.lines().map(str::trim).filter(|line| !line.starts_with("//"));
         let variants = variants.filter_map(|line| Some(line.strip_suffix(',')?.to_lowercase()));

@@ -7,11 +7,11 @@ use anyhow::Result;
 
 use super::site::{Site, compare, write_random};
 use crate::bench::figures::Figure;
-use crate::rig::cluster::{Cluster, Peer};
-use crate::rig::command::{command, run};
-use crate::rig::host::Host;
-use crate::rig::lab::Lab;
-use crate::rig::places::make_dir;
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::command::{command, run};
+use d7y_rig::host::Host;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 
 /// aria2 allows at most 16 connections for a file. Four files at once can fill the link.
 const ARIA2: &str = "--no-conf --quiet -Z -j4 -x16 -s16 -k1M --file-allocation=none -d";

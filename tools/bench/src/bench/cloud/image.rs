@@ -8,14 +8,14 @@ use anyhow::{Context, Result, ensure};
 
 use super::site::{Site, compare, write_random};
 use crate::bench::figures::Figure;
-use crate::rig::client::{Client, Cri, Ctr, Reference, Started, Wanted};
-use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::command::{command, run};
-use crate::rig::image::{Content, Image, assemble, busybox};
-use crate::rig::lab::Lab;
-use crate::rig::metrics::Samples;
-use crate::rig::node::{Containerd, Node, Snapshotter};
-use crate::rig::places::make_dir;
+use d7y_rig::client::{Client, Cri, Ctr, Reference, Started, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::{command, run};
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+use d7y_rig::metrics::Samples;
+use d7y_rig::node::{Containerd, Node, Snapshotter};
+use d7y_rig::places::make_dir;
 
 const REPOSITORY: &str = "app";
 const WEIGHTS: &str = "weights";

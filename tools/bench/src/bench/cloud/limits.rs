@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::rig::host::Link;
+use d7y_rig::host::Link;
 
 /// Bytes per second of one connection to an object store.
 const ORIGIN_CONNECTION: u32 = 90_000_000;

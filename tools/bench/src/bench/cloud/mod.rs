@@ -18,9 +18,9 @@ pub(super) use self::limits::Limits;
 use self::site::Site;
 pub use self::site::{COPIES, CPU_BUSY, MEGABYTES, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};
-use crate::demo::step;
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
+use d7y_rig::progress::step;
 
 /// Measure models and images on a cloud's network, beside aria2 and containerd with parallel ranges
 ///

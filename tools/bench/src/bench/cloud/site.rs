@@ -10,12 +10,12 @@ use anyhow::{Context, Result, ensure};
 
 use super::limits::Limits;
 use crate::bench::figures::Figure;
-use crate::rig::cluster::{Cluster, Peer};
-use crate::rig::config::TRANSFER_PORT;
-use crate::rig::flows;
-use crate::rig::host::{Host, Link};
-use crate::rig::lab::Lab;
-use crate::rig::usage::Ticks;
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::config::TRANSFER_PORT;
+use d7y_rig::flows;
+use d7y_rig::host::{Host, Link};
+use d7y_rig::lab::Lab;
+use d7y_rig::usage::Ticks;
 
 /// The size of the content.
 pub const MEGABYTES: &str = "MB";

@@ -16,10 +16,10 @@ use super::cloud::image::Weights;
 use super::cloud::site::Site;
 use super::cloud::{Limits, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};
-use crate::demo::step;
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
-use crate::rig::slow_disk::DiskLimits;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
+use d7y_rig::progress::step;
+use d7y_rig::slow_disk::DiskLimits;
 
 const LINK_MBIT: u32 = 10_000;
 /// The bytes per second of AWS's gp3.

@@ -12,13 +12,13 @@ use crate::bench::cloud::image::Weights;
 use crate::bench::cloud::site::Site;
 use crate::bench::figures::Figure;
 use crate::bench::percentile;
-use crate::rig::client::Started;
-use crate::rig::cluster::{Cluster, D7yNode, Peer, SEED};
-use crate::rig::command::{command, output, run};
-use crate::rig::group::{Group, Share};
-use crate::rig::host::Host;
-use crate::rig::node::{Node, Snapshotter};
-use crate::rig::slow_disk::{DiskLimits, SlowDisk};
+use d7y_rig::client::Started;
+use d7y_rig::cluster::{Cluster, D7yNode, Peer, SEED};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::group::{Group, Share};
+use d7y_rig::host::Host;
+use d7y_rig::node::{Node, Snapshotter};
+use d7y_rig::slow_disk::{DiskLimits, SlowDisk};
 
 pub const FSYNC_P99: &str = "fsync p99, ms";
 /// The bytes that have reached a node's disk when its client is done, divided by the content's. It is the mean of the nodes.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use serde_json::json;
 
-use crate::rig::daemon::Daemon;
-use crate::rig::host::{Host, Link};
-use crate::rig::lab::Lab;
+use d7y_rig::daemon::Daemon;
+use d7y_rig::host::{Host, Link};
+use d7y_rig::lab::Lab;
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Dragonfly's scheduler looks for new seeds every 30 s.

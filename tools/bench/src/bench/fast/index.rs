@@ -8,11 +8,11 @@ use anyhow::Result;
 use d7y_types::{Compression, LayerRef};
 
 use super::recorder::{Recorder, Step};
-use crate::rig::cluster::Cluster;
-use crate::rig::command::command;
-use crate::rig::host::Link;
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
+use d7y_rig::cluster::Cluster;
+use d7y_rig::command::command;
+use d7y_rig::host::Link;
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
 
 const DECODE: &str = "largest layer, igzip -d or zstd -d";
 /// The settings of a peer that knows no other.
@@ -31,7 +31,7 @@ pub fn round(lab: &Lab, reference: &str, recorder: &mut Recorder) -> Result<()> 
     let mut decode = command("sh", ["-c", r#"exec "$0" -dc <"$1" >/dev/null"#, program]);
     decode.arg(&blob);
     recorder
-        .time(Step { name: DECODE, baseline: None, bytes }, &[], || crate::rig::command::run(&mut decode))?;
+        .time(Step { name: DECODE, baseline: None, bytes }, &[], || d7y_rig::command::run(&mut decode))?;
 
     let mut seed = cluster.peer(lab, "builder", Link(None))?;
     seed.service.restart_with(

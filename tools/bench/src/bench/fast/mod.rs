@@ -16,8 +16,8 @@ use clap::ValueEnum;
 use self::recorder::Recorder;
 use super::Results;
 use super::figures::Samples;
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
 
 /// Measure a large file and the indexing of a large layer on unlimited links, beside curl and igzip; needs curl, nginx, openssl and igzip
 #[derive(clap::Args, Debug)]

@@ -10,9 +10,9 @@ use serde::Serialize;
 
 use crate::bench::figures::Samples;
 use crate::bench::median;
-use crate::rig::daemon::Daemon;
-use crate::rig::usage;
-use crate::table::Table;
+use d7y_rig::daemon::Daemon;
+use d7y_rig::table::Table;
+use d7y_rig::usage;
 
 /// Threads are read this often. A thread that ends loses at most this much of its time.
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);

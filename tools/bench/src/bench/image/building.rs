@@ -13,11 +13,11 @@ use nix::unistd::Pid;
 use ring::digest::{self, SHA256};
 
 use super::{Pair, in_turns, megabytes, seconds};
-use crate::rig::command::{command, output, run};
-use crate::rig::convert::d7y_image;
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
-use crate::rig::registry::Registry;
+use d7y_rig::command::{command, output, run};
+use d7y_rig::convert::d7y_image;
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::registry::Registry;
 
 const BUFFER_BYTES: usize = 64 << 10;
 

@@ -3,12 +3,12 @@
 use anyhow::Result;
 
 use super::{Options, Pair, in_turns, seconds};
-use crate::rig::client::Reference;
-use crate::rig::command::{command, output, run};
-use crate::rig::convert::d7y_image;
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
-use crate::rig::registry::Registry;
+use d7y_rig::client::Reference;
+use d7y_rig::command::{command, output, run};
+use d7y_rig::convert::d7y_image;
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::registry::Registry;
 
 /// With mkfs.erofs, the blob's URL, and a file. The digests are the blob's and the new diff id; the tar's is not checked.
 const ONE_LAYER: &str = r#"set -o pipefail

@@ -9,13 +9,13 @@ use anyhow::Result;
 
 use super::{Pair, in_turns, megabytes, seconds};
 use crate::bench::kernels::{Files, Reads, random, read_all};
-use crate::dice::Dice;
-use crate::measure::drop_caches;
-use crate::rig::client::Ctr;
-use crate::rig::cluster::{Cluster, Extra};
-use crate::rig::host::Link;
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
+use d7y_rig::client::Ctr;
+use d7y_rig::cluster::{Cluster, Extra};
+use d7y_rig::dice::Dice;
+use d7y_rig::host::Link;
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::measure::drop_caches;
 
 const READERS: u64 = 4;
 const READ_BYTES: u64 = 128 << 10;

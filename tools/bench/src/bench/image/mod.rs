@@ -16,11 +16,11 @@ use clap::builder::PossibleValuesParser;
 pub(super) use self::building::Discard;
 use super::figures::Figure;
 use super::{Figures, median, seconds};
-use crate::demo::step;
-use crate::rig::image::obtain_tagged;
-use crate::rig::image::recipe::REAL;
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
+use d7y_rig::image::obtain_tagged;
+use d7y_rig::image::recipe::REAL;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
+use d7y_rig::progress::step;
 
 /// Measure how layers are indexed, converted and fetched, on images of Debian packages
 #[derive(clap::Args, Debug)]

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use super::{Pair, megabytes, touched};
-use crate::measure::{self, Run};
-use crate::own_disk::Had;
-use crate::rig::client;
-use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::host::Link;
-use crate::rig::image::Image;
-use crate::rig::jobs::Jobs;
-use crate::rig::lab::Lab;
+use d7y_rig::client;
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::host::Link;
+use d7y_rig::image::Image;
+use d7y_rig::jobs::Jobs;
+use d7y_rig::lab::Lab;
+use d7y_rig::measure::{self, Run};
+use d7y_rig::own_disk::Had;
 
 const LINK: Link = Link(Some(500));
 const PATIENCE: Duration = Duration::from_secs(300);

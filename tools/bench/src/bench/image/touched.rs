@@ -7,9 +7,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use nix::sys::stat::{major, minor};
 
-use crate::rig::command::{command, output, run};
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
+use d7y_rig::command::{command, output, run};
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
 
 /// In a directory with `lower`; in namespaces of its own, with which the application's daemons and these mounts end.
 const START: &str = "mkdir upper work root

@@ -5,14 +5,14 @@ use std::collections::HashSet;
 use anyhow::{Result, ensure};
 
 use super::{Pair, megabytes};
-use crate::rig::client::{Ctr, Wanted};
-use crate::rig::cluster::{Cluster, Extra};
-use crate::rig::compare::{Kind, Tree};
-use crate::rig::host::Link;
-use crate::rig::image::recipe::OUTDATED;
-use crate::rig::image::{Image, obtain_tagged};
-use crate::rig::lab::Lab;
-use crate::rig::node::Snapshotter;
+use d7y_rig::client::{Ctr, Wanted};
+use d7y_rig::cluster::{Cluster, Extra};
+use d7y_rig::compare::{Kind, Tree};
+use d7y_rig::host::Link;
+use d7y_rig::image::recipe::OUTDATED;
+use d7y_rig::image::{Image, obtain_tagged};
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Snapshotter;
 
 /// Nothing for an image without an earlier version.
 pub fn measure(lab: &Lab, new: &Image) -> Result<Vec<Pair>> {

@@ -19,16 +19,16 @@ use tonic::Streaming;
 
 use crate::bench::figures::Figures;
 use crate::bench::scheduler::{CONNECTING, allow_descriptors, session};
-use crate::rig::client::{Reference, block_on};
-use crate::rig::cluster::start_scheduler;
-use crate::rig::config::SCHEDULER_PORT;
-use crate::rig::host::Link;
-use crate::rig::image::{Content, assemble};
-use crate::rig::jobs::Jobs;
-use crate::rig::lab::Lab;
-use crate::rig::manager::{Manager, Member};
-use crate::rig::registry::Registry;
-use crate::rig::service::cluster_secret;
+use d7y_rig::client::{Reference, block_on};
+use d7y_rig::cluster::start_scheduler;
+use d7y_rig::config::SCHEDULER_PORT;
+use d7y_rig::host::Link;
+use d7y_rig::image::{Content, assemble};
+use d7y_rig::jobs::Jobs;
+use d7y_rig::lab::Lab;
+use d7y_rig::manager::{Manager, Member};
+use d7y_rig::registry::Registry;
+use d7y_rig::service::cluster_secret;
 
 const LAYERS: u32 = 5;
 const ROUNDS: usize = 3;

@@ -19,9 +19,9 @@ use self::section::{LAYOUT, Measured, Run, Section, Sizes};
 use self::sources::Sources;
 use super::figures::Samples;
 use super::{boot, fast, idle, indexing, rollout, spread, stages, volume};
-use crate::rig::command::{command, output};
-use crate::rig::interrupt;
-use crate::rig::places::{Places, make_dir};
+use d7y_rig::command::{command, output};
+use d7y_rig::interrupt;
+use d7y_rig::places::{Places, make_dir};
 
 /// Run all benchmarks of docs/explanation/performance.md, and write that page, benchmarks.md and the charts
 ///

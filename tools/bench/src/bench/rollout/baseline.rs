@@ -5,7 +5,7 @@ use anyhow::Result;
 use super::rows::{PLAIN, PLAIN_REBUILT, PLAIN_SLOW, PLAIN_WARM, Row, TUNED, TUNED_SLOW};
 use super::stage::{Stage, Start};
 use crate::bench::figures::Figures;
-use crate::rig::image::Image;
+use d7y_rig::image::Image;
 
 const TUNING: &str = r#"[plugins."io.containerd.transfer.v1.local"]
   max_concurrent_downloads = 10

@@ -6,13 +6,13 @@ use anyhow::{Context, Result, ensure};
 
 use super::stage::{Stage, Start};
 use crate::bench::figures::Figures;
-use crate::rig::cluster::Extra;
-use crate::rig::command::{command, run, tail};
-use crate::rig::convert::{Converter, d7y_image};
-use crate::rig::image::{Image, cached_layout};
-use crate::rig::lab::Lab;
-use crate::rig::manager::Member;
-use crate::rig::registry::Registry;
+use d7y_rig::cluster::Extra;
+use d7y_rig::command::{command, run, tail};
+use d7y_rig::convert::{Converter, d7y_image};
+use d7y_rig::image::{Image, cached_layout};
+use d7y_rig::lab::Lab;
+use d7y_rig::manager::Member;
+use d7y_rig::registry::Registry;
 
 /// An image that is ready for a lazy first start.
 pub struct LazyImage {

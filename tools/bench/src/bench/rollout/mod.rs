@@ -22,11 +22,11 @@ use self::lazy::LazyImage;
 use self::rows::Row;
 use self::stage::{Network, Stage};
 use super::figures::{Figures, Samples};
-use crate::rig::command::{command, run as succeed};
-use crate::rig::host::Link;
-use crate::rig::image::{Image, cuda_layout, jvm_layout, obtain, recipe};
-use crate::rig::lab::Lab;
-use crate::rig::places::{Places, make_dir};
+use d7y_rig::command::{command, run as succeed};
+use d7y_rig::host::Link;
+use d7y_rig::image::{Image, cuda_layout, jvm_layout, obtain, recipe};
+use d7y_rig::lab::Lab;
+use d7y_rig::places::{Places, make_dir};
 
 const LAYOUTS: &str = "converted-layouts";
 

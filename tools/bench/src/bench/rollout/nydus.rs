@@ -11,9 +11,9 @@ use serde_json::json;
 use super::rows::{NYDUS, SECONDS};
 use super::stage::{Stage, Start};
 use crate::bench::figures::Figures;
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
-use crate::rig::node::Snapshotter;
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::node::Snapshotter;
 
 const READY: Duration = Duration::from_secs(30);
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use crate::rig::client::Reference;
-use crate::rig::host::{Host, Link};
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
-use crate::rig::places::make_dir;
+use d7y_rig::client::Reference;
+use d7y_rig::host::{Host, Link};
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 
 pub const PUBLIC: &str = "app";
 pub const PRIVATE: &str = "private";

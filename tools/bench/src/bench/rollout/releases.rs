@@ -10,10 +10,10 @@ use super::origin::PUBLIC;
 use super::rows::{self, Row};
 use super::stage::{Network, Stage, Start, TIMEOUT};
 use crate::bench::figures::{Figures, RATIO};
-use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::command::run;
-use crate::rig::image::{Content, Image, assemble, busybox, noise};
-use crate::rig::lab::Lab;
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::command::run;
+use d7y_rig::image::{Content, Image, assemble, busybox, noise};
+use d7y_rig::lab::Lab;
 
 /// The time between a push and the start of a followed tag, and between two runs of the schedule.
 const MINUTE: Duration = Duration::from_secs(60);

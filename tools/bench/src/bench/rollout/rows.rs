@@ -1,7 +1,7 @@
 //! The rows of `bench rollout`: which starts each compares, and which rows can share a cluster.
 
 use crate::bench::figures::{RATIO, Samples};
-use crate::table::Table;
+use d7y_rig::table::Table;
 
 /// The column of a start's time.
 pub const SECONDS: &str = "s";

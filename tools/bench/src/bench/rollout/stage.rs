@@ -8,16 +8,16 @@ use anyhow::{Context, Result, ensure};
 use super::origin::{LOGIN, Origin, PRIVATE, PUBLIC};
 use super::rows::SECONDS;
 use crate::bench::figures::{Figure, Figures};
-use crate::rig::client::{Client, Cri, Ctr, Started, Wanted};
-use crate::rig::cluster::{Cluster, D7yNode, Extra};
-use crate::rig::daemon::Daemon;
-use crate::rig::delay::{add_round_trip, add_round_trip_to};
-use crate::rig::host::{Host, Link};
-use crate::rig::image::Image;
-use crate::rig::lab::Lab;
-use crate::rig::manager::Manager;
-use crate::rig::node::{Containerd, Node, Snapshotter};
-use crate::rig::usage;
+use d7y_rig::client::{Client, Cri, Ctr, Started, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode, Extra};
+use d7y_rig::daemon::Daemon;
+use d7y_rig::delay::{add_round_trip, add_round_trip_to};
+use d7y_rig::host::{Host, Link};
+use d7y_rig::image::Image;
+use d7y_rig::lab::Lab;
+use d7y_rig::manager::Manager;
+use d7y_rig::node::{Containerd, Node, Snapshotter};
+use d7y_rig::usage;
 
 /// For one start or download. The CUDA image needs nine minutes at 100 Mbit/s.
 pub const TIMEOUT: Duration = Duration::from_secs(1800);

@@ -19,15 +19,15 @@ use tokio::time::Instant;
 
 use super::figures::Figure;
 use super::{Figures, percentile};
-use crate::dice::Dice;
-use crate::rig::client::block_on;
-use crate::rig::cluster::start_scheduler;
-use crate::rig::config::SCHEDULER_PORT;
-use crate::rig::host::Link;
-use crate::rig::lab::Lab;
-use crate::rig::metrics::Samples;
-use crate::rig::service::{Service, cluster_secret};
-use crate::rig::usage;
+use d7y_rig::client::block_on;
+use d7y_rig::cluster::start_scheduler;
+use d7y_rig::config::SCHEDULER_PORT;
+use d7y_rig::dice::Dice;
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::metrics::Samples;
+use d7y_rig::service::{Service, cluster_secret};
+use d7y_rig::usage;
 use session::{Outcome, Script, Session};
 
 /// The number of handshakes that are under way at a time.

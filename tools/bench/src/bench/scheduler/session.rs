@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::dice::Dice;
+use d7y_rig::dice::Dice;
 
 /// The scheduler limits the connections of one address, so each session has its own, as each node does.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);

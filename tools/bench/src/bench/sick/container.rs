@@ -11,8 +11,8 @@ use d7y_types::ByteRange;
 use futures_util::future::try_join_all;
 
 use super::stock::Layer;
-use crate::dice::Dice;
-use crate::rig::client::block_on;
+use d7y_rig::client::block_on;
+use d7y_rig::dice::Dice;
 
 /// Of one read: the kernel's read-ahead in a served mount.
 const READ_BYTES: usize = 128 << 10;

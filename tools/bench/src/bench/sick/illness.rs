@@ -17,9 +17,9 @@ use serde::Serialize;
 
 use super::site::{Needs, Site};
 use super::stock::Stock;
-use crate::rig::counter::{Answer, Asked, Rule};
-use crate::rig::host::Link;
-use crate::rig::lie::Lie;
+use d7y_rig::counter::{Answer, Asked, Rule};
+use d7y_rig::host::Link;
+use d7y_rig::lie::Lie;
 
 const DRIP: Link = Link(Some(1));
 /// The byte of a reply that is wrong: past the head of the gzip stream, so that only the digest tells.

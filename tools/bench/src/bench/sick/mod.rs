@@ -16,11 +16,11 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
 use super::Results;
-use crate::demo::step;
-use crate::rig::host::Link;
-use crate::rig::lab::Lab;
-use crate::rig::lie::Lie;
-use crate::rig::places::Places;
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::lie::Lie;
+use d7y_rig::places::Places;
+use d7y_rig::progress::step;
 use illness::{Illness, When};
 use report::{Row, Start};
 use site::{Shape, Site};

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::container::Container;
 use super::illness::{Illness, When};
 use crate::bench::percentile;
-use crate::table::Table;
+use d7y_rig::table::Table;
 
 const MOST_COPIES: f64 = 1.2;
 /// A start may take so many healthy ones, and [`DETECTION_SECONDS`].

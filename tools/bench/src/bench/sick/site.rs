@@ -9,12 +9,12 @@ use nix::sys::signal::Signal;
 
 use super::container::{Asking, Container};
 use super::stock::{Layer, REPOSITORY, Stock, Stocked};
-use crate::dice::Dice;
-use crate::rig::cluster::{Cluster, Peer};
-use crate::rig::group::{Group, Share};
-use crate::rig::host::Link;
-use crate::rig::lab::Lab;
-use crate::rig::metrics::Samples;
+use d7y_rig::cluster::{Cluster, Peer};
+use d7y_rig::dice::Dice;
+use d7y_rig::group::{Group, Share};
+use d7y_rig::host::Link;
+use d7y_rig::lab::Lab;
+use d7y_rig::metrics::Samples;
 
 /// Scheduler and seeds decide otherwise while they are new (`settle`, `NEW_SEEDS`).
 const NEW: Duration = Duration::from_secs(3);

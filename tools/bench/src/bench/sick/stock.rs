@@ -6,10 +6,10 @@ use anyhow::{Context, Result};
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Compression, Format, LayerRef, Sha256Digest};
 
-use crate::rig::cluster::SEED;
-use crate::rig::image::{Content, Files, Image, assemble};
-use crate::rig::lab::Lab;
-use crate::rig::places::make_dir;
+use d7y_rig::cluster::SEED;
+use d7y_rig::image::{Content, Files, Image, assemble};
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 
 pub const REPOSITORY: &str = "sick";
 const LAYERS: u32 = 6;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::rig::image::{self, Image, recipe};
-use crate::rig::lab::Lab;
-use crate::rig::places::make_dir;
+use d7y_rig::image::{self, Image, recipe};
+use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]

@@ -13,11 +13,11 @@ use anyhow::{Result, ensure};
 
 use super::Results;
 use super::figures::Samples;
-use crate::demo::step;
-use crate::rig::lab::Lab;
-use crate::rig::places::Places;
-use crate::rig::swarm::Shape;
 use content::{Content, Kind};
+use d7y_rig::lab::Lab;
+use d7y_rig::places::Places;
+use d7y_rig::progress::step;
+use d7y_rig::swarm::Shape;
 use site::{Midway, Plan, Site};
 
 /// Measure how soon many nodes have an image or a file that all fetch at once

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::content::Kind;
 use crate::bench::figures::{RATIO, Samples};
 use crate::bench::median;
-use crate::table::Table;
+use d7y_rig::table::Table;
 
 /// Above this mean share of busy cores, bursts of work have to wait, and the time says little about the swarm.
 const CPU_LIMITED: f64 = 0.75;

@@ -8,15 +8,15 @@ use anyhow::{Context, Result};
 
 use super::content::{Content, Form, Kind};
 use super::report::{Run, Sample};
-use crate::rig::cluster::{MIRROR, Peer};
-use crate::rig::command::{command, run as succeed};
-use crate::rig::host::Link;
-use crate::rig::image::Image;
-use crate::rig::jobs::Jobs;
-use crate::rig::lab::Lab;
-use crate::rig::service::Service;
-use crate::rig::swarm::{Layout, Shape, Swarm};
-use crate::rig::usage::Ticks;
+use d7y_rig::cluster::{MIRROR, Peer};
+use d7y_rig::command::{command, run as succeed};
+use d7y_rig::host::Link;
+use d7y_rig::image::Image;
+use d7y_rig::jobs::Jobs;
+use d7y_rig::lab::Lab;
+use d7y_rig::service::Service;
+use d7y_rig::swarm::{Layout, Shape, Swarm};
+use d7y_rig::usage::Ticks;
 
 /// A rollout fails after this multiple of its least time, plus `TIMEOUT`.
 const TIMEOUT_FACTOR: u32 = 10;

@@ -1,0 +1,35 @@
+//! Preheats through the manager, as a release does them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::log::{Log, ViolationKind};
+use super::stock::Stocked;
+use d7y_rig::dice::Dice;
+use d7y_rig::jobs::Jobs;
+
+/// A job that takes longer hangs: reads, leases and retries add up to less.
+const LONGEST: Duration = Duration::from_secs(120);
+
+/// The longest time between two jobs.
+const REST: Duration = Duration::from_secs(1);
+
+/// One job after the other until the end.
+pub struct Preheater {
+    pub jobs: Jobs,
+    pub images: Arc<Vec<Stocked>>,
+    pub log: Arc<Log>,
+    pub dice: Dice,
+}
+
+impl Preheater {
+    pub fn run(mut self) {
+        for image in self.images.iter().cycle().take_while(|_| !self.log.is_stopping()) {
+            match self.jobs.preheat(&image.wanted.reference, Instant::now() + LONGEST) {
+                Ok(()) => self.log.preheated(),
+                Err(error) => self.log.violation(ViolationKind::Preheat, format!("{error:#}")),
+            }
+            std::thread::sleep(self.dice.pause(REST));
+        }
+    }
+}
