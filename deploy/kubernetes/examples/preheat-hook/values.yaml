@@ -1,6 +1,6 @@
 # The application's image.
 image: registry.example/app:1
 # The image from which d7y was installed.
-d7yImage: registry.example/d7y:0.3.0
+d7yImage: registry.example/d7y:0.4.0
 # Labels of the nodes that run the application. Only those are preheated.
 nodeSelector: {}
