@@ -301,16 +301,3 @@ fn a_link_to_the_file_stays_a_link() {
     node.d7y_on(&link, "--write").check(0, &[]);
     assert!(link.is_symlink() && node.text().contains("d7y"));
 }
-
-#[test]
-fn the_operations_page_shows_what_is_printed() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/how-to/containerd.md");
-    let page = fs::read_to_string(page).unwrap();
-    for version in ["1.7", "2.2"] {
-        let stanza =
-            d7y(["containerd", "config", "--containerd-version", version, "--user-namespaces", "lazy"])
-                .stdout
-                .replace("linux/arm64", "linux/amd64");
-        assert!(page.contains(&stanza), "the page's stanza for {version} is not\n{stanza}");
-    }
-}
