@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # A volume whose origin exceeds a limit fails with that limit's name, while each process has 512 MiB. A large model still works.
+# In a debug build on x86-64, the mount's peak in those cases is 130 MiB by `time -f %M`, and 205 MiB for a hub's listing that just fits.
 LIMIT=600
 . "$(dirname "$0")/lab.sh"
 . "$HERE/driver.sh"
