@@ -18,6 +18,22 @@
 //! | [`layers`] | `Layers` | Mounts layers, and answers their reads. |
 //! | [`resolve`] | `Resolver` | Reads containerd's content store. |
 //! | [`meta`] | `Store` | Stores the snapshots' metadata before each reply. |
+//!
+//! # A pull and a start
+//!
+//! `service.rs` passes each Prepare to `pull` or `container`.
+//!
+//! 1. On Kubernetes, the kubelet's pull enters `pods`, which passes it to containerd and can delay the answer.
+//! 2. For a layer, `pull` has `resolve` find its image, announces that to the peer, and waits for some data. `meta` stores the
+//!    snapshot.
+//! 3. `images` has the peer keep and complete the layer, and gives its blob to containerd. It tells the peer of each added or removed
+//!    layer, and the peer reports stalled layers and a lack of space.
+//! 4. For a container, `container` verifies the layers' diff IDs, has `layers` mount them, and checks access to a private image.
+//!    `snapshots` makes the overlay. If the layers are not ready soon, Prepare returns a placeholder, and Mounts does this.
+//! 5. `prefetch` records or replays the access trace. `layers` keeps the timeline, which `report` shows for `d7y why`.
+//!
+//! The snapshotter rewrites the index's file metadata, so the kernel parses only what this node produced. It also corrects directories
+//! and whiteouts that overlayfs would show wrongly, so images with different lower layers mount such a layer separately.
 
 pub mod agent;
 pub mod config;

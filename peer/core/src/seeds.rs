@@ -8,7 +8,7 @@ use d7y_types::{Moment, TaskId};
 
 use crate::plan::Parent;
 
-/// The seeds as one peer knows them. They are named by address and ranked by peer id (docs/reference/rendezvous.md).
+/// The seeds as one peer knows them. They are named by address and ranked by peer id (`d7y_types::rendezvous`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seeds {
     /// Without this peer.

@@ -21,6 +21,34 @@
 //!
 //! [`progress`] is the state of an opening, which `open`, `content` and `pipeline` write and the groups above them watch.
 //! `content` and `pipeline` also report each piece that they store to the queue of the fetch loop.
+//!
+//! # A container's read
+//!
+//! 1. overlayfs passes the read to the layer's EROFS mount. On a page cache miss, EROFS reads from the snapshotter through FUSE.
+//! 2. If the chunks are not on disk, the snapshotter requests them from `peer/src/front/local.rs`.
+//! 3. `fetch/downloader` copies those that another layer on the node has.
+//! 4. `fetch` requests the rest from the least busy peer, preferring nodes to seeds. It never waits for the scheduler or DNS, and asks
+//!    another peer if one is slow.
+//! 5. `pipeline` verifies and writes each chunk. If the disk is behind (`docs/adr/0063`) or the write fails, the container gets the
+//!    data from memory.
+//!
+//! # `d7y get`
+//!
+//! 1. `peer/src/front/get.rs` asks the origin for the file's version, with the caller's credentials.
+//! 2. `read` starts the download, and the endpoint sends the command progress reports.
+//! 3. `open` gets the file's index from a parent, or has `content` read the origin. Piece hashes are signed as they arrive
+//!    (`docs/adr/0009`), so that another peer can resume that download.
+//! 4. `fetch` requests the missing pieces, and `pipeline` keeps each one that matches its hash.
+//! 5. The command copies the pieces from the store, or reads ranges from the peer's memory if the disk is slow. If the caller gave a
+//!    digest, it succeeds only when the whole file has matched.
+//!
+//! # A seed indexes a layer
+//!
+//! 1. `serve` gets a node's request.
+//! 2. `open` joins or starts the layer's opening, and the core orders a read of the origin.
+//! 3. `content` streams the blob into the builder in `proto/image`.
+//! 4. `pipeline` writes the chunks, and `serve` sends them to waiting nodes meanwhile.
+//! 5. When the layer's digests have matched, `content` commits the signed index, and `serve` sends it.
 
 pub mod access;
 mod background;

@@ -324,7 +324,14 @@ impl FileRef {
         }
     }
 
-    /// What says which file is meant. Its digest does, wherever it is read.
+    /// What says which file is meant. Its digest does, wherever it is read. Stores and other releases depend on these fields.
+    ///
+    /// - In `file://`, `hdfs://` and `ftp://` URLs, every byte except letters, digits and `-._~` is escaped.
+    /// - The ignored parameters are those that the URL has. The parameters of common signed URLs are always ignored.
+    /// - Files of a hub have its endpoint as their tag, so that a digest from one hub gives no access to content from elsewhere.
+    /// - If a file is read with HTTP headers, its tag ends with a newline, `headers ` and a keyed hash of those headers.
+    /// - After a redirect, the ETag is followed by ` via ` and 16 hex digits of a hash of the final path and query. For origins other than
+    ///   HTTP, that field holds the file's version.
     fn description(&self) -> Vec<String> {
         let of = "d7y file 1".to_owned();
         if let Some(digest) = self.digest {
@@ -414,20 +421,16 @@ mod tests {
         FileRef::new(url.into(), FileVersion { entity_tag: "\"1\"".into(), ..FileVersion::default() })
     }
 
-    /// docs/reference/tasks.md: the JSON of a content, and its task.
+    /// Each line has a task's ID, and the JSON with which one peer requests that task from another.
     #[test]
-    fn the_published_vectors_hold() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/tasks.md");
-        let page = std::fs::read_to_string(page).unwrap();
-        let rows = page.lines().filter_map(|line| line.strip_prefix("| `{"));
-        let mut seen = 0;
+    fn the_vectors_hold() {
+        let rows: Vec<_> = include_str!("task-ids.txt").lines().collect();
+        assert_eq!(rows.len(), 6);
         for row in rows {
-            let (json, task) = row.split_once("` | `").unwrap();
-            let content: Content = serde_json::from_str(&format!("{{{json}")).unwrap();
-            assert_eq!(content.task().to_string(), task.trim_end_matches("` |"), "{json}");
-            seen += 1;
+            let (task, json) = row.split_once(' ').unwrap();
+            let content: Content = serde_json::from_str(json).unwrap();
+            assert_eq!(content.task().to_string(), task, "{json}");
         }
-        assert!(seen >= 4, "{seen}");
     }
 
     #[test]

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_layer_with_a_table_of_contents_has_the_published_name_at_any_port() {
+    fn a_layer_with_a_table_of_contents_has_the_same_name_at_any_port() {
         let [digest, diff_id, toc] = [1, 2, 3].map(|byte| Sha256Digest([byte; 32]));
         for registry in ["registry.example", "registry.example:5000"] {
             let (format, compression) = (Format::Estargz { toc }, Compression::Gzip);
@@ -87,7 +87,8 @@ mod tests {
                 compression,
                 format,
             };
-            assert!(include_str!("../../../docs/reference/tasks.md").contains(&layer.task().to_hex()));
+            let expected = "14c1c1614190c30d87026670a15fb3ef1cade081b8c8bc12ad076eb3f33e0daa";
+            assert_eq!(layer.task().to_hex(), expected);
             assert_eq!(layer.without_toc().task(), digest);
         }
     }

@@ -1,8 +1,8 @@
 //! Rendezvous hashing: every party that knows the same members picks the same owner of a task, and a member that comes or
 //! goes moves only the tasks that it wins or had won. Scheduler, peers and manager have no other way to choose by hash.
 //!
-//! The function is published with its vectors (`docs/reference/rendezvous.md`) and never changes: members of different versions
-//! have to agree.
+//! The method is that of Thaler and Ravishankar (1998). A member's name is its peer ID in UTF-8, or its configured `host:port` until
+//! the ID is known. The function never changes, because members of different versions have to agree. The tests have its vectors.
 
 use std::cmp::Reverse;
 
@@ -57,7 +57,33 @@ pub fn mix(value: u64) -> u64 {
 mod tests {
     use super::*;
 
-    const VECTORS: &str = include_str!("../../../docs/reference/rendezvous.md");
+    /// A name, a task, the name's hash and its score for that task.
+    const VECTORS: [(&str, &str, u64, u64); 4] = [
+        (
+            "seed-1",
+            "sha256:0000000000000000000000000000000000000000000000000000000000000000",
+            0x1ef7_6164_73fd_a114,
+            0xd213_25aa_4de1_e0a9,
+        ),
+        (
+            "seed-2",
+            "sha256:0000000000000000000000000000000000000000000000000000000000000000",
+            0xa46b_373b_dc04_b597,
+            0x2192_d9e0_970a_d17c,
+        ),
+        (
+            "node-1.example",
+            "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
+            0xdcc5_b2be_66af_0331,
+            0xa099_a3e0_b0df_9cba,
+        ),
+        (
+            "10.0.0.5:4000",
+            "sha256:33c0cf59142a4f803fd977d84b9c5cf3a8433ad227183a85fff3d3601d720b66",
+            0xe7e5_38b1_67df_ec11,
+            0xdfb1_2ffc_b773_4d70,
+        ),
+    ];
 
     fn task(number: u64) -> Sha256Digest {
         let mut raw = [0; 32];
@@ -72,19 +98,13 @@ mod tests {
     }
 
     #[test]
-    fn published_vectors_hold() {
+    fn vectors_hold() {
         assert_eq!(mix(0), 0xe220_a839_7b1d_cdaf, "first output of SplitMix64 seeded with 0");
-        let rows = VECTORS.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix("` |"));
-        let mut count = 0;
-        for row in rows {
-            let cells: Vec<_> = row.split("` | `").collect();
-            let [name, task, hash, score] = cells[..] else { panic!("{row}") };
+        for (name, task, hash, score) in VECTORS {
             let found = NameHash::of(name);
-            assert_eq!(format!("{:016x}", found.raw()), hash, "{name}");
-            assert_eq!(format!("{:016x}", found.score(&task.parse().unwrap())), score, "{name} {task}");
-            count += 1;
+            assert_eq!(found.raw(), hash, "{name}");
+            assert_eq!(found.score(&task.parse().unwrap()), score, "{name} {task}");
         }
-        assert_eq!(count, 4);
     }
 
     #[test]

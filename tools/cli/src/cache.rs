@@ -1,6 +1,10 @@
 //! `d7y cache push|pull`: directories that one node makes and all want, such as compiled kernels (`docs/reference/formats/cache.md`).
 //!
 //! A directory is an artifact in a registry, which says who may write and read it; its layers come through the swarm.
+//! The manifest has an empty config of type `application/vnd.d7y.cache.config.v1+json`. Each layer is a zstd tar of regular files with
+//! mode and time, sorted by path.
+//! The files are split into layers of 4 MiB on average, or more in a directory over 800 MiB. The boundaries depend on the files' paths
+//! and sizes, so adding a file usually changes only one layer.
 
 use std::fs::{self, File};
 use std::io::Read;

@@ -1,6 +1,17 @@
-//! The choice of a scheduler for a task, an image or an origin host (`docs/reference/rendezvous.md`).
+//! The choice of a scheduler for a task, an image or an origin host, by rendezvous hashing.
 //!
 //! The order depends only on what the schedulers say about themselves, so peers with the same sessions agree on it.
+//!
+//! The *name* is the scheduler's `name`, or its `host:port` if it reports none. The first scheduler is the task's *owner*, and the
+//! second its *standby*. Two rules (`docs/adr/0045`) come before the score.
+//! Other data has another key in place of the task ID:
+//!
+//! | Data | Key |
+//! |---|---|
+//! | An image's access trace | its manifest's digest |
+//! | A repository's access trace | `d7y-repo`, then 24 bytes of a hash of its name |
+//! | An origin budget | the *hash* of its host as 8 little-endian bytes, then 24 zero bytes |
+//! | Traffic statistics | all zeros |
 
 use std::cmp::Reverse;
 

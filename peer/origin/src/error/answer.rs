@@ -1,4 +1,4 @@
-//! The verdict on each answer of a registry. [`TABLE`] states it, once for all requests; docs/reference/registry-responses.md shows it.
+//! The verdict on each answer of a registry. [`TABLE`] states it, once for all requests.
 //!
 //! A mirror is left at its first failure, whatever that was: the verdicts are those on the last host that can be asked. Should that one not
 //! be reached, [`Route`](crate::registry::route::Route) comes back to the mirrors.
@@ -224,23 +224,6 @@ impl ProtocolFault {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// docs/reference/registry-responses.md has a line for each row, and no other.
-    #[test]
-    fn the_table_stands_in_the_documentation() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/registry-responses.md");
-        let page = std::fs::read_to_string(page).unwrap();
-        let shown = page.lines().filter(|line| line.starts_with("| ") && line.contains(" `"));
-        let rows = TABLE.iter().map(|Row { speakers, answer, verdict, why }| {
-            let who = if speakers.len() == ALL.len() {
-                "all".to_owned()
-            } else {
-                speakers.iter().map(|speaker| format!("{speaker:?}")).collect::<Vec<_>>().join(", ")
-            };
-            format!("| {who} | `{answer:?}` | `{verdict:?}` | {why} |")
-        });
-        assert_eq!(shown.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
-    }
 
     #[test]
     fn no_answer_has_two_verdicts() {
