@@ -146,7 +146,10 @@ impl<R> Cluster<R> {
 }
 
 /// Starts a scheduler that is named after its host.
-pub(crate) fn start_scheduler(
+///
+/// # Errors
+/// It does not come up.
+pub fn start_scheduler(
     lab: &Lab,
     host: Host,
     manager: Option<&Manager>,

@@ -36,7 +36,7 @@ pub fn step_of<T>(
 }
 
 /// Does the work. While it goes on, what `far` says is printed now and then, under its title.
-fn while_at<T>(far: impl Fn() -> String + Send, work: impl FnOnce() -> T) -> T {
+pub fn while_at<T>(far: impl Fn() -> String + Send, work: impl FnOnce() -> T) -> T {
     let every = if std::io::stdout().is_terminal() { ON_TERMINAL } else { IN_A_LOG };
     // A closed standard output ends nothing.
     beat(every, move |after| drop(writeln!(std::io::stdout(), "    {} s: {}", after.as_secs(), far())), work)

@@ -133,7 +133,7 @@ pub(super) fn host_key(host: &Host) -> PathBuf {
     host.dir.join("cluster.secret")
 }
 
-pub(crate) fn cluster_secret(lab: &Lab) -> PathBuf {
+pub fn cluster_secret(lab: &Lab) -> PathBuf {
     lab.dir().join("cluster.secret")
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
@@ -20,7 +20,7 @@ use d7y_rig::measure::{self, Measured, Moved, Run, drop_caches};
 use d7y_rig::node::{Node, Snapshotter};
 use d7y_rig::own_disk::Reads;
 use d7y_rig::places::Places;
-use d7y_rig::progress::{step, step_of};
+use d7y_rig::progress::{step, step_of, while_at};
 use d7y_rig::table::{Table, megabytes};
 
 /// How long a preheat may take, on any link that somebody would choose.

@@ -164,7 +164,10 @@ async fn connect(socket: &Path) -> Result<Containerd> {
 }
 
 /// Runs to the end on a thread of its own, because the caller may be inside a runtime.
-pub(crate) fn block_on<T: Send>(work: impl Future<Output = Result<T>> + Send) -> Result<T> {
+///
+/// # Errors
+/// The runtime cannot be created, or the work fails.
+pub fn block_on<T: Send>(work: impl Future<Output = Result<T>> + Send) -> Result<T> {
     let run = || tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work);
     std::thread::scope(|scope| {
         scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn violation_is_printed_when_it_occurs() {
-        let printed = d7y_rig::command::stderr_of(|| {
+        let printed = crate::stderr_of(|| {
             Log::default().violation(ViolationKind::WrongByte, "data/0001 at 0".to_owned());
         });
         assert_eq!(printed, "VIOLATION WrongByte: data/0001 at 0\n");

@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn difference_is_printed_when_it_is_found() {
-        let printed = d7y_rig::command::stderr_of(|| {
+        let printed = crate::stderr_of(|| {
             let image = Image {
                 layout: "random0".into(),
                 tag: String::new(),
