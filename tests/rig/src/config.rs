@@ -87,9 +87,13 @@ state = "{dir}/state"
 
     /// Says to the CRI plugin how the registry is spoken to.
     pub fn write_hosts(&self, registry: &str) -> Result<()> {
+        self.write_server(registry, &format!("http://{registry}"))
+    }
+
+    pub(crate) fn write_server(&self, registry: &str, url: &str) -> Result<()> {
         let dir = self.hosts().join(registry);
         make_dir(&dir)?;
-        let server = format!("\"http://{registry}\"");
+        let server = format!("{url:?}");
         // 1.6 refuses a file without hosts.
         let text = format!("server = {server}\n[host.{server}]\n  capabilities = [\"pull\", \"resolve\"]\n");
         std::fs::write(dir.join("hosts.toml"), text).context("cannot write containerd's hosts.toml")

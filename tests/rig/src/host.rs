@@ -170,7 +170,7 @@ impl Host {
         })
     }
 
-    fn namespace_path(&self) -> PathBuf {
+    pub(crate) fn namespace_path(&self) -> PathBuf {
         PathBuf::from("/run/netns").join(&self.namespace)
     }
 }

@@ -217,6 +217,15 @@ impl Node {
         config::Containerd { dir: &dir, build: &self.build, registry: None }.write_hosts(registry)
     }
 
+    /// Has the CRI plugin pull a registry's images from a mirror, and from nowhere else.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn use_mirror(&self, registry: &str, mirror: &str) -> Result<()> {
+        let dir = self.host.dir.join("containerd");
+        config::Containerd { dir: &dir, build: &self.build, registry: None }.write_server(registry, mirror)
+    }
+
     /// Waits for a run of containerd's garbage collector.
     ///
     /// # Errors

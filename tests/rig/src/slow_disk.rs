@@ -62,6 +62,15 @@ impl SlowDisk {
         self.devices.written_bytes()
     }
 
+    /// The space that files take, including data that is not written yet.
+    ///
+    /// # Errors
+    /// The disk is gone.
+    pub fn used_bytes(&self) -> Result<u64> {
+        let stat = rustix::fs::statvfs(&self.mount_point)?;
+        Ok((stat.f_blocks - stat.f_bfree) * stat.f_frsize)
+    }
+
     /// Writes the disk's files and drops them from the page cache.
     ///
     /// # Errors

@@ -1,10 +1,13 @@
 //! What daemons cost: processor time and peak memory, from /proc.
 
+use std::collections::HashMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Result};
 
 use super::daemon::Daemon;
+use super::host::Host;
 
 /// The kernel reports processor time in ticks of this many per second (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -28,6 +31,55 @@ pub fn of<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> Usage {
         sum.peak_memory_bytes += peak_bytes(&read("status"));
     }
     sum
+}
+
+/// Follows all processes in the network namespaces of some hosts, including those that end.
+pub struct Meter {
+    namespaces: Vec<u64>,
+    /// Each process's CPU ticks when the meter was started, and at its last sample.
+    ticks: HashMap<u32, (f64, f64)>,
+    peak_memory_bytes: Vec<u64>,
+}
+
+impl Meter {
+    /// # Errors
+    /// A host is gone, or there is no /proc.
+    pub fn start(hosts: &[Host]) -> Result<Self> {
+        let namespaces = hosts.iter().map(|host| Ok(fs::metadata(host.namespace_path())?.ino()));
+        let (namespaces, peak_memory_bytes) = (namespaces.collect::<Result<_>>()?, vec![0; hosts.len()]);
+        let mut meter = Self { namespaces, ticks: HashMap::new(), peak_memory_bytes };
+        meter.sample()?;
+        meter.ticks.values_mut().for_each(|(first, last)| *first = *last);
+        Ok(meter)
+    }
+
+    /// The meter misses what a process uses between its last sample and its end.
+    ///
+    /// # Errors
+    /// There is no /proc.
+    pub fn sample(&mut self) -> Result<()> {
+        let mut memory = vec![0; self.namespaces.len()];
+        for pid in fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok()) {
+            let namespace = fs::metadata(format!("/proc/{pid}/ns/net")).map(|it| it.ino()).ok();
+            let Some(host) = self.namespaces.iter().position(|it| Some(*it) == namespace) else { continue };
+            let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+            let (_, last) = self.ticks.entry(pid).or_default();
+            *last = last.max(times(&read("stat")).take(2).sum());
+            memory[host] += size(&read("status"), "VmRSS:");
+        }
+        self.peak_memory_bytes.iter_mut().zip(memory).for_each(|(peak, now)| *peak = now.max(*peak));
+        Ok(())
+    }
+
+    /// The mean of the hosts. A host's memory is the largest sum of its processes' resident memory in one sample.
+    pub fn per_host(&self) -> Usage {
+        let ticks: f64 = self.ticks.values().map(|(first, last)| last - first).sum();
+        let hosts = self.namespaces.len().max(1);
+        Usage {
+            cpu_seconds: ticks / TICKS_PER_SECOND / hosts as f64,
+            peak_memory_bytes: self.peak_memory_bytes.iter().sum::<u64>() / hosts as u64,
+        }
+    }
 }
 
 /// Lowers the peak memory of this process to its current memory.
@@ -89,10 +141,14 @@ fn memory(rollup: &str) -> Memory {
     Memory { rss_bytes: size(rollup, "Rss:"), pss_bytes: size(rollup, "Pss:") }
 }
 
-/// Fields 14 to 17 of `/proc/PID/stat`.
 fn cpu_ticks(stat: &str) -> f64 {
+    times(stat).sum()
+}
+
+/// Fields 14 to 17 of `/proc/PID/stat`: the user and system time of the process, and then of its ended children.
+fn times(stat: &str) -> impl Iterator<Item = f64> {
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    fields.split_whitespace().skip(11).take(4).filter_map(|field| field.parse::<f64>().ok()).sum()
+    fields.split_whitespace().skip(11).take(4).filter_map(|field| field.parse().ok())
 }
 
 fn peak_bytes(status: &str) -> u64 {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use d7y_bench::bench::{
-    boot, cloud, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout,
+    boot, cloud, compare, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout,
     scheduler, sick, spread, stages, volume,
 };
 use d7y_bench::demo;
@@ -22,6 +22,7 @@ enum Command {
     Boot(boot::Options),
     Chaos(chaos::Options),
     Cloud(cloud::Options),
+    Compare(compare::Options),
     Disks(disks::Options),
     Fast(fast::Options),
     Flood(flood::Options),
@@ -69,6 +70,9 @@ fn main() -> ExitCode {
         Command::Boot(options) => boot::run(&options).map(drop),
         Command::Chaos(options) => chaos::run(&options),
         Command::Cloud(options) => Places::find().and_then(|places| cloud::run(&places, &options)).map(drop),
+        Command::Compare(options) => {
+            Places::find().and_then(|places| compare::run(&places, &options)).map(drop)
+        }
         Command::Disks(options) => Places::find().and_then(|places| disks::run(places, &options)).map(drop),
         Command::Fast(options) => fast::run(&options).map(drop),
         Command::Flood(options) => flood::run(&options),

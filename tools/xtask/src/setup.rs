@@ -19,6 +19,7 @@ const RUNC: &str = "1.3.3";
 const BUILDKIT: &str = "github.com/moby/buildkit@v0.26.0";
 
 const NYDUS: &str = "nydus-rs@2.2.0";
+const DRAGONFLY_CLIENT: &str = "dragonfly-client@1.5.10";
 /// A test suite for file systems. Debian and conda-forge do not have it.
 const PJDFSTEST: &str = "pjdfstest@0.2.2";
 /// The clients of hubs and of S3, the loaders of models, the fuzzer of the manager's API, and the linters.
@@ -127,10 +128,14 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         _ => {}
     }
     if command == "cloud"
-        || args.first().is_some_and(|bench| ["cloud", "disks", "report"].contains(&bench.as_str()))
+        || args.first().is_some_and(|bench| ["cloud", "compare", "disks", "report"].contains(&bench.as_str()))
     {
         packages::ensure(&["aria2", "curl", "isal", "nginx", "python3"])?;
         containerd();
+    }
+    if args.first().is_some_and(|bench| ["compare", "report"].contains(&bench.as_str())) {
+        nydus_as_baseline();
+        dragonfly()?;
     }
     if ["histories", "inside", "matrix", "workloads"].contains(&command) {
         containerd();
@@ -356,6 +361,40 @@ fn nydus_as_baseline() {
         without: "Nydus cannot be measured",
     }
     .ensure(Priority::Normal);
+}
+
+/// Builds Dragonfly's scheduler, dfdaemon and dfget into `target/tools/dragonfly/bin`, for the benchmarks.
+fn dragonfly() -> Result<()> {
+    let root = run::tools_dir().join("dragonfly");
+    if !root.join("bin/dfdaemon").exists() {
+        // Its database has C++ code with generated bindings.
+        packages::ensure(&["g++", "libclang-dev"])?;
+        let mut install = run::cargo();
+        install.args([
+            "install",
+            "--quiet",
+            "--locked",
+            DRAGONFLY_CLIENT,
+            "--bin",
+            "dfdaemon",
+            "--bin",
+            "dfget",
+        ]);
+        install.arg("--root").arg(&root).env_remove("CARGO_TARGET_DIR");
+        run::step("cargo install dragonfly-client", || run::to_end(&mut install))?;
+    }
+    if !root.join("bin/scheduler").exists() {
+        let scheduler = GoTool {
+            name: "dragonfly",
+            version: "2.5.1",
+            module: "d7y.io/dragonfly/v2",
+            packages: &["cmd/scheduler"],
+            linked: Linked::Nothing,
+            without: "Dragonfly cannot be measured",
+        };
+        run::step("go build dragonfly", || run::to_end(&mut scheduler.build(&root.join("bin"))))?;
+    }
+    Ok(())
 }
 
 /// Uses the machine's OpenSSL.

@@ -2,7 +2,9 @@
 
 pub mod boot;
 pub mod cloud;
+pub mod compare;
 pub mod disks;
+mod dragonfly;
 pub mod fast;
 pub mod figures;
 pub mod flood;
@@ -13,6 +15,7 @@ mod kernels;
 pub mod manager;
 pub mod miss;
 pub mod models;
+mod nydus;
 pub mod report;
 pub mod rollout;
 mod scenario;

@@ -14,7 +14,7 @@ use d7y_rig::lab::Lab;
 use d7y_rig::places::make_dir;
 
 /// aria2 allows at most 16 connections for a file. Four files at once can fill the link.
-const ARIA2: &str = "--no-conf --quiet -Z -j4 -x16 -s16 -k1M --file-allocation=none -d";
+pub const ARIA2: &str = "--no-conf --quiet -Z -j4 -x16 -s16 -k1M --file-allocation=none -d";
 const GRACE: Duration = Duration::from_secs(10);
 
 /// A directory of files at the origin.

@@ -1,12 +1,11 @@
 //! The rows of `bench cloud` that start an image whose program reads all of its weights.
 
-use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::site::{Site, compare, write_random};
+use super::site::{REPOSITORY, Site, compare, publish, write_random};
 use crate::bench::figures::Figure;
 use d7y_rig::client::{Client, Cri, Ctr, Reference, Started, Wanted};
 use d7y_rig::cluster::{Cluster, D7yNode, Extra};
@@ -15,12 +14,11 @@ use d7y_rig::image::{Content, Image, assemble, busybox};
 use d7y_rig::lab::Lab;
 use d7y_rig::metrics::Samples;
 use d7y_rig::node::{Containerd, Node, Snapshotter};
-use d7y_rig::places::make_dir;
 
-const REPOSITORY: &str = "app";
 const WEIGHTS: &str = "weights";
 const READY: &str = "ready";
-const RANGES: &str = r#"[plugins."io.containerd.transfer.v1.local"]
+/// containerd's settings for ten parallel ranges.
+pub const RANGES: &str = r#"[plugins."io.containerd.transfer.v1.local"]
   max_concurrent_downloads = 10
   concurrent_layer_fetch_buffer = 16777216
 "#;
@@ -37,7 +35,6 @@ pub struct Weights {
 }
 
 impl Weights {
-    /// Also lays the image out below `v2`, so that a web server is its registry.
     pub fn make(stock: &Lab, bytes: u64) -> Result<Self> {
         let containerd = stock.places.containerd_2().context("containerd 2 is not built; it needs Go")?;
         run(&mut command("igzip", ["--version"])).context("containerd needs igzip, from the package isal")?;
@@ -46,14 +43,7 @@ impl Weights {
         let script =
             format!("busybox dd if=/{WEIGHTS} of=/dev/null bs=8M && echo {READY} && exec sleep 3600");
         let image = assemble(stock, "v1", &["sh", "-c", &script], &[Content::StoredTree(&tree)])?;
-        let repository = stock.dir().join("v2").join(REPOSITORY);
-        let manifests = [&image.tag, &image.digest].map(|name| ("manifests", name, &image.digest));
-        let config = image.id()?;
-        let blobs = [&config, &image.layers[0].0].map(|digest| ("blobs", digest, digest));
-        for (kind, name, digest) in manifests.into_iter().chain(blobs) {
-            make_dir(repository.join(kind))?;
-            symlink(image.blob(digest), repository.join(kind).join(name))?;
-        }
+        publish(stock, &image)?;
         Ok(Self { image, original: tree.join(WEIGHTS), containerd })
     }
 

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -12,9 +13,12 @@ use super::limits::Limits;
 use crate::bench::figures::Figure;
 use d7y_rig::cluster::{Cluster, Peer};
 use d7y_rig::config::TRANSFER_PORT;
+use d7y_rig::daemon::Daemon;
 use d7y_rig::flows;
 use d7y_rig::host::{Host, Link};
+use d7y_rig::image::Image;
 use d7y_rig::lab::Lab;
+use d7y_rig::places::make_dir;
 use d7y_rig::usage::Ticks;
 
 /// The size of the content.
@@ -27,6 +31,9 @@ pub const SHARE: &str = "share of the link";
 pub const COPIES: &str = "copies from the origin";
 /// The share of the time in which the machine's cores were busy.
 pub const CPU_BUSY: &str = "CPU busy";
+
+/// The repository of all images.
+pub const REPOSITORY: &str = "app";
 
 /// The default of the usual cloud images. BBR would also stay below a pacing limit.
 const CONGESTION_CONTROL: &str = "cubic";
@@ -82,9 +89,14 @@ impl<'a> Site<'a> {
 
     /// Limits each connection to the peer, and waits until the scheduler knows it.
     pub fn limit(&self, peer: &Peer) -> Result<()> {
-        peer.host.use_congestion_control(CONGESTION_CONTROL)?;
-        flows::limit_each(peer.service.daemon.pid(), TRANSFER_PORT, self.limits.flow())?;
+        self.limit_flows(&peer.host, &peer.service.daemon, TRANSFER_PORT)?;
         peer.wait_connected()
+    }
+
+    /// Limits each connection to a daemon's port.
+    pub fn limit_flows(&self, host: &Host, daemon: &Daemon, port: u16) -> Result<()> {
+        host.use_congestion_control(CONGESTION_CONTROL)?;
+        flows::limit_each(daemon.pid(), port, self.limits.flow())
     }
 
     /// Calls `start` with the name and the link of each node that fetches at once.
@@ -128,9 +140,31 @@ impl<'a> Site<'a> {
         ])
     }
 
-    fn requests(&self) -> Result<usize> {
+    /// The bytes that the origin has sent, with headers.
+    pub fn origin_bytes(&self) -> Result<u64> {
+        self.origin.sent_bytes()
+    }
+
+    /// The number of requests that the origin has answered.
+    pub fn requests(&self) -> Result<usize> {
         Ok(fs::read_to_string(self.origin.dir.join("access.log"))?.lines().count())
     }
+}
+
+/// Lays an image out below the stock's `v2`, so that a web server is its registry.
+pub fn publish(stock: &Lab, image: &Image) -> Result<()> {
+    let (repository, config) = (stock.dir().join("v2").join(REPOSITORY), image.id()?);
+    let manifests = [&image.tag, &image.digest].map(|name| ("manifests", name, &image.digest));
+    let blobs = image.layers.iter().map(|(digest, _)| digest).chain([&config]);
+    for (kind, name, digest) in manifests.into_iter().chain(blobs.map(|digest| ("blobs", digest, digest))) {
+        make_dir(repository.join(kind))?;
+        let link = repository.join(kind).join(name);
+        // Releases share layers.
+        if !link.exists() {
+            symlink(image.blob(digest), link)?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes bytes that neither compress nor repeat.

@@ -14,8 +14,8 @@ use d7y_peer_client::LocalClient;
 use d7y_proto::local::{self, GetFile};
 
 use super::Options;
-use super::dragonfly::Dragonfly;
 use super::recorder::{Recorder, Step};
+use crate::bench::dragonfly::{Dfdaemon, Dragonfly, Settings};
 use d7y_rig::client::block_on;
 use d7y_rig::cluster::{Cluster, MIRROR, Peer};
 use d7y_rig::command::{command, run};
@@ -53,7 +53,7 @@ struct Site<'a> {
     nodes: [Peer; 2],
     web: Host,
     nginx: Daemon,
-    dragonfly: Option<Dragonfly>,
+    dragonfly: Option<Dfdaemon>,
     source: PathBuf,
     output: PathBuf,
     bytes: u64,
@@ -80,9 +80,14 @@ pub fn round(
     ];
     nodes[0].service.restart_with(lab, &settings.map(|setting| format!("--set={setting}")))?;
     nodes.iter().chain([&cluster.seed]).try_for_each(Peer::wait_connected)?;
-    let start = |programs| Dragonfly::start(lab, programs, &cluster.registry.name());
+    let start = |programs| {
+        let settings =
+            Settings { programs, registry: &cluster.registry.name(), shared_urls: ".*", prefetch: false };
+        let (dragonfly, _seed) = Dragonfly::start(lab, settings, lab.host("dfseed", Link(None))?)?;
+        dragonfly.node(lab, lab.host("dfnode", Link(None))?).inspect(|_| dragonfly.wait_for_seed())
+    };
     let dragonfly = options.dragonfly.as_deref().filter(|_| lab.is_plaintext).map(start).transpose()?;
-    let mut clients = nodes.iter().map(|node| &node.host).chain(dragonfly.iter().map(|other| &other.node));
+    let mut clients = nodes.iter().map(|node| &node.host).chain(dragonfly.iter().map(|other| &other.host));
     round_trip.map_or(Ok(()), |delay| clients.try_for_each(|host| add_round_trip(host, delay)))?;
     let (nginx, source, output) = (nginx(lab, &web)?, web.dir.join("source"), lab.dir().join("output"));
     let site = Site { lab, cluster, nodes, web, nginx, dragonfly, source, output, bytes: options.mib << 20 };
@@ -106,7 +111,7 @@ impl Site<'_> {
         time(CURL, &mut self.curl(&first.host, &["-k", &format!("https://{}/{path}", self.web.address)]))?;
         let mut both = |names: [&'static str; 2], args: &[&str]| {
             time(names[0], &mut self.curl(&first.host, args))?;
-            self.dragonfly.iter().try_for_each(|other| time(names[1], &mut self.curl(&other.node, args)))
+            self.dragonfly.iter().try_for_each(|other| time(names[1], &mut self.curl(&other.host, args)))
         };
         match way {
             Way::Get => self.get(&url, recorder),

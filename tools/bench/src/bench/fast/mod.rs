@@ -2,7 +2,6 @@
 //!
 //! Each round has a new cluster, and measures the baseline and d7y one after the other. [`Recorder`] takes the times.
 
-mod dragonfly;
 mod file;
 mod index;
 mod recorder;

@@ -1,4 +1,4 @@
-//! An SVG bar chart of times relative to a baseline, with a line from the lowest to the highest round.
+//! SVG bar charts of times: relative to a baseline, or in seconds.
 
 use crate::bench::figures::Spread;
 
@@ -13,6 +13,60 @@ pub struct Bar {
     pub ratio: Spread,
 }
 
+/// Rows that share a scale.
+pub struct Group {
+    pub title: &'static str,
+    pub rows: Vec<Timed>,
+}
+
+pub struct Timed {
+    pub label: &'static str,
+    /// Whether the row is d7y's.
+    pub is_own: bool,
+    pub cold: f64,
+    /// `None` for a system without a seed.
+    pub preheated: Option<f64>,
+}
+
+/// Each row has a dark bar for the cold seed, and a light one for the preheated seed.
+pub fn seconds(groups: &[Group]) -> String {
+    const LABELS: f64 = 260.0;
+    const BAR: f64 = 12.0;
+    let (mut parts, mut top) = (Vec::new(), ROW);
+    for Group { title, rows } in groups {
+        let longest = rows.iter().map(|row| row.cold.max(row.preheated.unwrap_or(0.0))).fold(0.1, f64::max);
+        parts.push(format!(r#"<text x="8" y="{}" font-weight="bold">{title}</text>"#, top + ROW));
+        top += ROW + 10.0;
+        for &Timed { label, is_own, cold, preheated } in rows {
+            let colours = if is_own { ["#1f5fa8", "#8db8e8"] } else { ["#6b6b6b", "#bfbfbf"] };
+            let (end, baseline) = (LABELS - 8.0, top + if preheated.is_some() { 17.0 } else { 11.0 });
+            parts.push(format!(r#"<text x="{end}" y="{baseline}" text-anchor="end">{label}</text>"#));
+            for (seconds, colour) in [cold].into_iter().chain(preheated).zip(colours) {
+                let length = seconds / longest * (WIDTH - LABELS - RIGHT);
+                let (x, y) = (LABELS + length + 5.0, top + 10.0);
+                parts.push(format!(
+                    r#"<rect x="{LABELS}" y="{top}" width="{length:.0}" height="{BAR}" fill="{colour}"/>
+<text x="{x:.0}" y="{y}" font-size="11">{seconds:.1} s</text>"#
+                ));
+                top += BAR;
+            }
+            top += 6.0;
+        }
+    }
+    let title = "Seconds until the last of eight nodes is ready. Dark bars have a cold seed or none, and light bars a preheated seed.";
+    format!(
+        r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{}" font-family="sans-serif" font-size="13">
+<rect width="100%" height="100%" fill="white"/>
+<text x="8" y="20" font-size="12">{title}</text>
+{}
+</svg>
+"#,
+        top + 6.0,
+        parts.join("\n")
+    )
+}
+
+/// Each bar has a line from the lowest to the highest round.
 pub fn svg(baseline_name: &str, bars: &[Bar]) -> String {
     let unit = (WIDTH - LEFT - RIGHT) / bars.iter().map(|bar| bar.ratio.highest).fold(1.0, f64::max);
     let (height, baseline) = (ROW * (bars.len() + 2) as f64, LEFT + unit);

@@ -1,10 +1,11 @@
-//! Runs the benchmarks of the manual's two performance pages, and writes those pages with their charts.
+//! Runs the benchmarks of the manual's performance pages, and writes those pages with their charts.
 //!
 //! Each [`Section`] keeps its results in a file of its own. Each [`page`] is written from all files that exist. For a section without
 //! a file, [`sources`] takes the figures from the pages as they are.
 
 mod chart;
 mod cloud;
+mod comparison;
 mod markdown;
 mod page;
 mod section;
@@ -18,12 +19,12 @@ use clap::{Parser, ValueEnum};
 use self::section::{LAYOUT, Measured, Run, Section, Sizes};
 use self::sources::Sources;
 use super::figures::Samples;
-use super::{boot, fast, idle, indexing, rollout, spread, stages, volume};
+use super::{boot, compare, fast, idle, indexing, rollout, spread, stages, volume};
 use d7y_rig::command::{command, output};
 use d7y_rig::interrupt;
 use d7y_rig::places::{Places, make_dir};
 
-/// Run all benchmarks of docs/explanation/performance.md, and write that page, benchmarks.md and the charts
+/// Run all benchmarks of docs/explanation/performance.md, and write that page, comparison.md, benchmarks.md and the charts
 ///
 /// Each section keeps its results in target/bench/report, and the pages are written from all that are there. A section without results
 /// keeps the figures and the commit that the pages already have. Use an idle machine with 40 GB of free disk.
@@ -51,6 +52,7 @@ pub struct Options {
 enum Bench {
     Boot(boot::Options),
     Cloud(super::cloud::Options),
+    Compare(compare::Options),
     Fast(fast::Options),
     Idle(idle::Options),
     Indexing(indexing::Options),
@@ -108,6 +110,7 @@ fn bench<'a>(words: impl Iterator<Item = &'a str>) -> Result<Samples> {
     match Bench::try_parse_from(words)? {
         Bench::Boot(options) => boot::run(&options),
         Bench::Cloud(options) => super::cloud::run(&Places::find()?, &options),
+        Bench::Compare(options) => compare::run(&Places::find()?, &options),
         Bench::Fast(options) => fast::run(&options),
         Bench::Idle(options) => idle::run(&options),
         Bench::Indexing(options) => indexing::run(&options),

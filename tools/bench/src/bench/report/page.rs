@@ -1,13 +1,13 @@
-//! The performance pages, as a function of their [`Sources`]. Their fixed text is in `performance.md` and `benchmarks.md`.
+//! The performance pages, as a function of their [`Sources`]. Their fixed text is in the Markdown files of this folder.
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
 use super::chart::{Bar, svg};
-use super::cloud;
 use super::markdown::{cells, table};
 use super::section::{CLUSTERS, LAYOUT, RATES, Section};
 use super::sources::{IMAGE_SIZE, MISSING, Sources};
+use super::{cloud, comparison};
 use crate::bench::boot;
 use crate::bench::cloud::Row;
 use crate::bench::figures::{RATIO, Samples, Spread};
@@ -15,13 +15,16 @@ use crate::bench::indexing::{ALL, BUSIEST, HASH, PARALLEL, PEAK, SERIAL};
 use crate::bench::rollout::rows::{self, SECONDS};
 
 /// Relative to the manual's directory.
-pub const PAGES: [&str; 2] = ["explanation/performance.md", "explanation/benchmarks.md"];
-const TEMPLATES: [&str; 2] = [include_str!("performance.md"), include_str!("benchmarks.md")];
+pub const PAGES: [&str; 3] =
+    ["explanation/performance.md", "explanation/benchmarks.md", "explanation/comparison.md"];
+const TEMPLATES: [&str; 3] =
+    [include_str!("performance.md"), include_str!("benchmarks.md"), include_str!("comparison.md")];
 /// Of each page.
 const MAX_BYTES: usize = 10_000;
 /// Smaller differences are within the noise of a machine that runs a whole cluster.
 const SLOWER_FROM: f64 = 1.05;
 const STARTS_CHART: &str = "starts.svg";
+const COMPARISON_CHART: &str = "comparison.svg";
 const FILES_CHART: &str = "files.svg";
 
 /// Each start of d7y with its baseline, and their names on the page.
@@ -71,7 +74,7 @@ const DAEMONS: [(&str, &str); 5] = [
 ///
 /// # Errors
 /// A page would be too long.
-pub fn texts(sources: Sources<'_>) -> Result<[String; 2]> {
+pub fn texts(sources: Sources<'_>) -> Result<[String; 3]> {
     let large = sources.table(Section::LargeImage, "A large image", starts);
     let files = sources.table(Section::Files, "Files", files);
     let chart = |table: &str, name, title| match table.ends_with(MISSING) {
@@ -110,12 +113,22 @@ pub fn texts(sources: Sources<'_>) -> Result<[String; 2]> {
         ("slower", slower(sources)),
         ("method", method(sources)),
     ];
+    let compared = comparison::WORKS.map(|(work, name, heading)| {
+        (name, sources.table(Section::Comparison, heading, |samples| comparison::results(samples, work)))
+    });
     let fill = |page: String, (name, part): &(&str, String)| page.replace(&format!("@{name}@"), part);
-    let texts = TEMPLATES.map(|template| parts.iter().fold(template.to_owned(), fill));
+    let texts = TEMPLATES
+        .map(|template| without_missing(&parts.iter().chain(&compared).fold(template.to_owned(), fill)));
     for (name, text) in PAGES.iter().zip(&texts) {
         ensure!(text.len() <= MAX_BYTES, "{name} would have {} bytes, more than {MAX_BYTES}", text.len());
     }
     Ok(texts)
+}
+
+/// Leaves out each heading whose figures have not been measured, with its text.
+fn without_missing(page: &str) -> String {
+    let parts: Vec<_> = page.split("\n#").filter(|part| !part.contains(MISSING)).collect();
+    parts.join("\n#")
 }
 
 /// The name and the SVG of each chart that has results.
@@ -136,6 +149,7 @@ pub fn charts(sources: Sources<'_>) -> Vec<(&'static str, String)> {
         .into_iter()
         .filter(|(.., bars)| !bars.is_empty())
         .map(|(name, baseline, bars)| (name, svg(baseline, &bars)))
+        .chain(comparison::chart(sources.samples(Section::Comparison, 0)).map(|svg| (COMPARISON_CHART, svg)))
         .collect()
 }
 

@@ -21,6 +21,8 @@ pub enum Section {
     // It runs first, because memory that other sections leave in this process would count in its peak.
     /// The CPU time and memory for indexing the CUDA image's largest layer
     Indexing,
+    /// Eight nodes, beside Dragonfly and Nydus
+    Comparison,
     /// A model on the cloud network, beside aria2
     CloudFiles,
     /// The same on eight nodes at once
@@ -102,6 +104,7 @@ impl Section {
             |(nodes, rate)| format!("spread --nodes {nodes} --rate {rate} --mib {}", spread_mib * 8 / nodes);
         let commands = match self {
             Self::Indexing => vec![format!("indexing --image {cuda}")],
+            Self::Comparison => vec!["compare".into()],
             Self::CloudFiles => vec![format!("cloud --rows aria2,{models} --shard-mib {shard_mib}")],
             Self::CloudNodes => {
                 vec![format!(

@@ -2,9 +2,9 @@ use super::super::section::{Measured, Run, Sizes};
 use super::*;
 use crate::bench::cloud::{COPIES, CPU_BUSY, MEGABYTES, SHARE};
 use crate::bench::stages::{RATE, STAGES};
-use crate::bench::volume;
+use crate::bench::{compare, volume};
 
-/// Both pages, written without earlier ones.
+/// All pages, written without earlier ones.
 fn text(measured: &[Measured]) -> Result<String> {
     Ok(texts(Sources::new(measured, ""))?.concat())
 }
@@ -52,12 +52,17 @@ fn page_has_medians_with_their_spread_and_only_fair_comparisons_as_slower() -> R
         "\n\n- With the large image: a first warm start (1.20 times a warm start).\n# Benchmarks",
         "| large-image | `rollout --image LAYOUT --nydus --rounds 3` | d7y 1.2.3 (abc) |\n| files | `fast ",
         "--rounds 3` | another commit |\n",
-        MISSING,
         STARTS_CHART,
     ] {
         assert!(page.contains(part), "{part:?} is not in {page}");
     }
-    assert!(!page.contains('@') && !page.contains(FILES_CHART), "{page}");
+    assert!(
+        !page.contains('@')
+            && !page.contains(MISSING)
+            && !page.contains("A JVM job")
+            && !page.contains(FILES_CHART),
+        "{page}"
+    );
     assert_eq!(
         charts(Sources::new(&measured, "")).iter().map(|(name, _)| *name).collect::<Vec<_>>(),
         [STARTS_CHART]
@@ -126,6 +131,35 @@ fn cloud_rounds(rows: &[(Row, &str)]) -> Samples {
     samples
 }
 
+/// Each row takes 20 s with a cold seed, and 5 s with a preheated one.
+fn comparison_round() -> Samples {
+    let mut samples = Samples::new();
+    for (system, _) in comparison::SYSTEMS {
+        let seeds = if system.has_seed() { &comparison::SEEDS[..] } else { &comparison::SEEDS[..1] };
+        for (work, ((seed, _), seconds)) in
+            system.works().iter().flat_map(|work| seeds.iter().zip([20.0, 5.0]).map(move |it| (work, it)))
+        {
+            let costs = [compare::ORIGIN, compare::REQUESTS, compare::CPU, compare::MEMORY, compare::DISK];
+            let figures =
+                costs.into_iter().zip([1.0, 2.0, 3.0, 4.0, 5.0]).chain([(SECONDS, seconds), (CPU_BUSY, 0.5)]);
+            samples.add(compare::row(*work, system, *seed), &Vec::from_iter(figures));
+        }
+    }
+    samples
+}
+
+#[test]
+fn comparison_has_a_row_and_a_bar_for_each_seed() -> Result<()> {
+    let measured = [section(Section::Comparison, &comparison_round())];
+    let (page, chart) = (text(&measured)?, charts(Sources::new(&measured, "")).remove(0).1);
+    for row in ["| aria2 | None | 20.0 |", "| dfget | Preheated | 5.0 | - | - | 1 | 2 | 3.0 | 4 | 5 | 0.50 |"]
+    {
+        assert!(page.contains(row), "{row:?} is not in {page}");
+    }
+    assert_eq!([">20.0 s<", ">5.0 s<"].map(|value| chart.matches(value).count()), [16, 13]);
+    Ok(())
+}
+
 /// All sections, with d7y slower than each baseline.
 fn all_slower() -> Vec<Measured> {
     let mut all = slow_starts(&STARTS);
@@ -148,6 +182,7 @@ fn all_slower() -> Vec<Measured> {
             }
             Section::SmallLayers => slow_starts(&[&STARTS[..4], &STARTS[6..11]].concat()),
             Section::Indexing => indexing_rounds(),
+            Section::Comparison => comparison_round(),
             Section::CloudFiles => cloud_rounds(&cloud::ROWS[..6]),
             Section::CloudNodes => cloud_rounds(&cloud::ROWS[1..6]),
             Section::CloudImage => cloud_rounds(&cloud::ROWS[6..]),
@@ -192,7 +227,8 @@ fn any_one_section_is_rewritten_and_the_others_keep_their_figures_and_commits() 
 #[test]
 fn page_fits_even_if_d7y_is_always_slower() -> Result<()> {
     let page = text(&all_slower())?;
-    assert!(!page.contains(MISSING), "{page}");
+    let headings = |text: &str| text.lines().filter(|line| line.starts_with('#')).count();
+    assert_eq!(headings(&page), headings(&TEMPLATES.concat()), "{page}");
     assert!(page.contains("| Python, 500 Mbit/s | New node | 120.0 | 60.0 | 2.00 | - | - |"), "{page}");
     for part in
         ["| CUDA | New node |", "| First start in the cluster | tuned pull |", "A file takes up to 2.00"]

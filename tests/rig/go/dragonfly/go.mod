@@ -1,0 +1,5 @@
+module d7y.io/tools/dragonfly
+
+go 1.26.0
+
+require d7y.io/dragonfly/v2 v2.5.1

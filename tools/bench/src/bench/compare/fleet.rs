@@ -1,0 +1,160 @@
+//! The seed and the nodes of one lab of `bench compare`: their disks, their daemons' limits, and the measurement of one row.
+
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use d7y_rig::cluster::{Cluster, Peer, SEED};
+use d7y_rig::group::{Group, Share};
+use d7y_rig::host::Host;
+use d7y_rig::slow_disk::{DiskLimits, SlowDisk};
+use d7y_rig::usage::Meter;
+
+use crate::bench::cloud::site::Site;
+use crate::bench::cloud::{CPU_BUSY, SECONDS};
+use crate::bench::dragonfly::{Dfdaemon, Dragonfly, PIECE_PORT, Settings};
+use crate::bench::figures::Figure;
+
+pub const ORIGIN: &str = "origin MB";
+pub const REQUESTS: &str = "requests";
+pub const CPU: &str = "node CPU s";
+pub const MEMORY: &str = "node memory MB";
+pub const DISK: &str = "node disk MB";
+/// The prefix of the nodes' names.
+pub const NODE: &str = "node";
+
+/// The bytes and operations per second of AWS's gp3. Operations are not slowed, because small content needs as much metadata as large.
+const DISK_RATE: u64 = 125_000_000;
+const DISK_OPERATIONS: u32 = 3000;
+const HOST_MEMORY: u64 = 32 << 30;
+const SAMPLE_EVERY: Duration = Duration::from_millis(200);
+/// Transfers have ended when the hosts receive less than `IDLE_BYTES` each in this time. It exceeds d7y's pause before a background download.
+const IDLE: Duration = Duration::from_secs(5);
+const IDLE_BYTES: u64 = 64 << 10;
+const TIMEOUT: Duration = Duration::from_secs(1800);
+
+pub struct Fleet<'a> {
+    pub site: &'a Site<'a>,
+    seed_disk: SlowDisk,
+    node_disks: Vec<SlowDisk>,
+    limits: DiskLimits,
+    memory_bytes: u64,
+}
+
+impl<'a> Fleet<'a> {
+    /// Mounts the disks. They have their limits only while the nodes are timed.
+    pub fn new(site: &'a Site<'a>, slowdown: u32) -> Result<Self> {
+        let memory_bytes = HOST_MEMORY / u64::from(slowdown);
+        let limits = DiskLimits {
+            bytes_per_second: DISK_RATE / u64::from(slowdown),
+            operations_per_second: DISK_OPERATIONS,
+            dirty_bytes: memory_bytes / 5,
+        };
+        let disk = |name: &str| SlowDisk::mount(site.lab, name, "");
+        let node_disks = site.nodes(NODE, |name, _| disk(name))?;
+        Ok(Self { site, seed_disk: disk(SEED)?, node_disks, limits, memory_bytes })
+    }
+
+    /// Starts d7y's scheduler and seed.
+    pub fn d7y(&self) -> Result<Cluster<()>> {
+        let mut cluster = self.site.cluster()?;
+        self.confine(&mut cluster.seed).map(|()| cluster)
+    }
+
+    /// Restarts a peer of d7y with a host's memory as its limit, because its buffers would otherwise follow this machine's.
+    pub fn confine(&self, peer: &mut Peer) -> Result<()> {
+        let group = Group::new(self.site.lab, &peer.host.name, Share::MemoryBytes(self.memory_bytes))?;
+        peer.service.confine(self.site.lab, group)?;
+        self.site.limit(peer)
+    }
+
+    /// Starts Dragonfly, and returns its seed and its nodes.
+    pub fn dragonfly(&self, prefetch: bool) -> Result<(Dfdaemon, Vec<Dfdaemon>)> {
+        let (site, lab) = (self.site, self.site.lab);
+        let programs = lab.places.tools.join("dragonfly/bin");
+        ensure!(programs.join("dfdaemon").exists(), "Dragonfly is not built; run cargo xtask bench compare");
+        let settings = Settings {
+            programs: &programs,
+            registry: &site.origin(),
+            shared_urls: "blobs/sha256.*",
+            prefetch,
+        };
+        let (cluster, seed) = Dragonfly::start(lab, settings, lab.host(SEED, site.link())?)?;
+        let nodes = site.nodes(NODE, |name, link| cluster.node(lab, lab.host(name, link)?))?;
+        for Dfdaemon { host, daemon, .. } in nodes.iter().chain([&seed]) {
+            site.limit_flows(host, daemon, PIECE_PORT)?;
+        }
+        cluster.wait_for_seed();
+        Ok((seed, nodes))
+    }
+
+    /// Times `work` on all nodes at once, and returns its results too. `work` gets the node's index in `hosts`.
+    /// The costs also include the background transfers that follow, for which the disks have no limits.
+    pub fn measure<T: Send>(
+        &self,
+        hosts: &[Host],
+        work: impl Fn(usize) -> Result<T> + Sync,
+    ) -> Result<(Vec<Figure>, Vec<T>)> {
+        let (site, mut results) = (self.site, Vec::new());
+        nix::unistd::sync();
+        let (sent, requests, used) = (site.origin_bytes()?, site.requests()?, self.used_bytes()?);
+        self.limit_disks(Some(self.limits))?;
+        let (timed, meter) = metered(hosts, || {
+            let keep = |result| {
+                results.push(result);
+                Ok(())
+            };
+            let timed = site.measure(&Vec::from_iter(0..hosts.len()), 1, |at| work(*at), keep);
+            self.limit_disks(None)?;
+            timed.and_then(|timed| wait_idle(hosts).map(|()| timed))
+        })?;
+        let mut figures = timed;
+        figures.retain(|(title, _)| [SECONDS, CPU_BUSY].contains(title));
+        figures.extend([
+            (ORIGIN, (site.origin_bytes()? - sent) as f64 / 1e6),
+            (REQUESTS, (site.requests()? - requests) as f64),
+            (CPU, meter.per_host().cpu_seconds),
+            (MEMORY, meter.per_host().peak_memory_bytes as f64 / 1e6),
+            (DISK, self.used_bytes()?.saturating_sub(used) as f64 / 1e6 / hosts.len() as f64),
+        ]);
+        Ok((figures, results))
+    }
+
+    fn limit_disks(&self, limits: Option<DiskLimits>) -> Result<()> {
+        self.node_disks.iter().chain([&self.seed_disk]).try_for_each(|disk| disk.limit(limits))
+    }
+
+    fn used_bytes(&self) -> Result<u64> {
+        self.node_disks.iter().map(SlowDisk::used_bytes).sum()
+    }
+}
+
+/// Waits until the hosts receive nothing but heartbeats.
+pub fn wait_idle(hosts: &[Host]) -> Result<()> {
+    let received = || hosts.iter().map(Host::received_bytes).sum::<Result<u64>>();
+    let (began, mut quiet) = (Instant::now(), (Instant::now(), received()?));
+    while quiet.0.elapsed() < IDLE {
+        ensure!(began.elapsed() < TIMEOUT, "the transfers have not ended after {TIMEOUT:?}");
+        std::thread::sleep(SAMPLE_EVERY);
+        let now = received()?;
+        if now - quiet.1 > IDLE_BYTES * hosts.len() as u64 {
+            quiet = (Instant::now(), now);
+        }
+    }
+    Ok(())
+}
+
+fn metered<T>(hosts: &[Host], work: impl FnOnce() -> Result<T>) -> Result<(T, Meter)> {
+    let (mut meter, (working, ended)) = (Meter::start(hosts)?, channel::<()>());
+    std::thread::scope(|scope| {
+        let sampler = scope.spawn(move || {
+            while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(SAMPLE_EVERY) {
+                meter.sample()?;
+            }
+            anyhow::Ok(meter)
+        });
+        let result = work();
+        drop(working);
+        Ok((result?, sampler.join().expect("sampling does not panic")?))
+    })
+}
