@@ -6,6 +6,8 @@
 //! The peers' stores hold a part of the images, so that the next one is always missing. The main thread kills (or
 //! what else [`Fault`] names), starts again, and looks whether all is well by itself: a fresh container on each node, and a preheat from its order to its
 //! end.
+//!
+//! `--slow-disks --fault kill,full` puts the peers' stores on the disks of `cargo xtask bench disks`, and fills them.
 
 mod fault;
 mod log;

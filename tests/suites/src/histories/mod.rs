@@ -2,6 +2,17 @@
 //!
 //! `search` generates a history of `Step`s from a seed. The `Model` says which steps are possible and what d7y has promised
 //! for each. `play` runs the history on a new `Site`, with an `Operator` for each node and the images of the `Stock`.
+//!
+//! Histories are operations on images, and faults. They have one d7y node, gzip images for one platform, and no manager,
+//! kubelet or Docker. They check that:
+//!
+//! - An operation that succeeds gives the same images and files on both.
+//! - After a fault, an operation on an incomplete image may fail, but must name the cause, and succeed once the faults have
+//!   ended.
+//! - A complete image works without the registry and the seed, except for an export from `k8s.io`.
+//! - Nothing is left when all containers and images are removed.
+//!
+//! A difference prints its seed and steps for `--replay`; a race may need several runs.
 
 mod model;
 mod operator;

@@ -2,6 +2,14 @@
 //!
 //! Each seed is one round, with its own `image` and its own `Site`. On each node `probe.py` runs in a `Container` and performs
 //! steps: system calls and real programs. `steps` chooses them, and the `Ledger` compares the replies.
+//!
+//! The suite runs random system calls as three users, with restarts and memory reclaim, and pjdfstest, archivers and
+//! copiers. It compares results, attributes and file identity, but not directory sizes, block counts, holes, or times other
+//! than the modification time.
+//!
+//! A difference prints its seed and steps for `--replay`; a race may need several runs.
+//!
+//! `ledger.rs` lists the accepted differences, and `docs/reference/limitations.md` must name each one.
 
 mod container;
 mod copiers;

@@ -2,6 +2,14 @@
 //!
 //! `step` generates the [`Step`]s from a seed. `play` runs them on a new `Site`, and checks each result. They use only
 //! commands that users have, so `D7Y_BIN_DIR` can name the programs of a release.
+//!
+//! The suite plays random preheats, pulls, removals and faults on a manager, a scheduler, a seed and three nodes with small
+//! caches. A finding prints its steps and its seed. It checks that:
+//!
+//! - After exit 0, `d7y task ls` on the required peers lists every layer, and their daemons run.
+//! - That content stays until it is removed, or containerd's images or other downloads need the space.
+//! - A request that fits succeeds, unless a daemon stays dead or the manager loses its database.
+//! - Two preheated images finally run without the seed, while the registry refuses all layers.
 
 mod play;
 mod site;

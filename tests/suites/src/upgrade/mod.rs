@@ -3,6 +3,8 @@
 //! The cluster starts with the older programs. `Site` replaces each daemon in the order that `order` chooses, and keeps
 //! its configuration file and its data. `Workload` reads files in running containers while the daemon is down and after it is
 //! back, starts a new image, preheats with both CLIs, and counts what the registry has served.
+//!
+//! The suite leaves out private images and database servers, and covers systemd and the kubelet only with `--kubernetes`.
 
 mod order;
 mod site;

@@ -2,6 +2,17 @@
 //!
 //! `tools.sh` and `Dockerfile` define the workloads, and a `Worker` runs them on one node. The overlayfs node gives the expected
 //! results. Each driver's node must give the same, first on an incomplete image and then on the complete one.
+//!
+//! The suite compares contents, modes, owners, links and extended attributes, but no times. A workload that fails on
+//! overlayfs is an error. `inside/ledger.rs` lists the accepted differences.
+//!
+//! - `tools.sh` runs npm, pnpm, pip, uv, dpkg, cargo, go, make, ccache and git offline. The tools are mounted from the host,
+//!   and the script's header describes the variants.
+//! - Each target of the `Dockerfile` is built with Docker 26, and with nerdctl and buildkitd 0.26. A build also differs if
+//!   it reads or downloads its whole base image.
+//!
+//! To add a workload, write it in one of these files and name it in `WORKLOADS`. CI runs `npm`, `git`, `docker:run` and
+//! `docker:link_run`.
 
 mod worker;
 
