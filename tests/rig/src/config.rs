@@ -87,16 +87,18 @@ state = "{dir}/state"
 
     /// Says to the CRI plugin how the registry is spoken to.
     pub fn write_hosts(&self, registry: &str) -> Result<()> {
-        self.write_server(registry, &format!("http://{registry}"))
+        self.write_server(registry, &format!("http://{registry}"), "")
     }
 
-    pub(crate) fn write_server(&self, registry: &str, url: &str) -> Result<()> {
+    /// `settings` has further lines of TOML for the host.
+    pub(crate) fn write_server(&self, registry: &str, url: &str, settings: &str) -> Result<()> {
         let dir = self.hosts().join(registry);
         make_dir(&dir)?;
         let server = format!("{url:?}");
         // 1.6 refuses a file without hosts.
         let text = format!("server = {server}\n[host.{server}]\n  capabilities = [\"pull\", \"resolve\"]\n");
-        std::fs::write(dir.join("hosts.toml"), text).context("cannot write containerd's hosts.toml")
+        std::fs::write(dir.join("hosts.toml"), text + settings)
+            .context("cannot write containerd's hosts.toml")
     }
 }
 

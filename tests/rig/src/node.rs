@@ -217,13 +217,16 @@ impl Node {
         config::Containerd { dir: &dir, build: &self.build, registry: None }.write_hosts(registry)
     }
 
-    /// Has the CRI plugin pull a registry's images from a mirror, and from nowhere else.
+    /// Has the CRI plugin pull a registry's images through Dragonfly's mirror, and from nowhere else.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn use_mirror(&self, registry: &str, mirror: &str) -> Result<()> {
+    pub fn use_dragonfly(&self, registry: &str, mirror: &str) -> Result<()> {
         let dir = self.host.dir.join("containerd");
-        config::Containerd { dir: &dir, build: &self.build, registry: None }.write_server(registry, mirror)
+        // Without this header, dfdaemon expects the registry to speak HTTPS.
+        let header = format!("  [host.{mirror:?}.header]\n  X-Dragonfly-Registry = \"http://{registry}\"\n");
+        config::Containerd { dir: &dir, build: &self.build, registry: None }
+            .write_server(registry, mirror, &header)
     }
 
     /// Waits for a run of containerd's garbage collector.

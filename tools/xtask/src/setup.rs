@@ -367,8 +367,8 @@ fn nydus_as_baseline() {
 fn dragonfly() -> Result<()> {
     let root = run::tools_dir().join("dragonfly");
     if !root.join("bin/dfdaemon").exists() {
-        // Its database has C++ code with generated bindings.
-        packages::ensure(&["g++", "libclang-dev"])?;
+        // Its database has C++ code with generated bindings, and its API imports the standard protobuf types.
+        packages::ensure(&["libclang-dev", "libprotobuf-dev"])?;
         let mut install = run::cargo();
         install.args([
             "install",

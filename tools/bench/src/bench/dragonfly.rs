@@ -20,6 +20,8 @@ pub const PROXY: &str = "http://127.0.0.1:4001";
 pub const PIECE_PORT: u16 = 4005;
 const PROXY_PORT: u16 = 4001;
 const SCHEDULER_PORT: u16 = 8002;
+/// For each file. The default is 8, and Dragonfly's guide advises more on fast links.
+const PIECES_AT_ONCE: u32 = 16;
 const READY: Duration = Duration::from_secs(60);
 /// The scheduler looks for new seeds every 30 s, and does not report when it has found one.
 const SEED_KNOWN_AFTER: Duration = Duration::from_secs(32);
@@ -77,7 +79,11 @@ impl<'a> Dragonfly<'a> {
         let config = json!({
             "host": {"hostname": host.name, "ip": host.address},
             "server": {"pluginDir": dir, "cacheDir": dir.join("cache")},
-            "download": {"server": {"socketPath": dir.join("dfdaemon.sock")}},
+            "download": {
+                "server": {"socketPath": dir.join("dfdaemon.sock")},
+                "concurrentPieceCount": PIECES_AT_ONCE,
+                "backToSourceConcurrentPieceCount": PIECES_AT_ONCE,
+            },
             "storage": {"dir": dir.join("store")},
             "gc": {"policy": {"diskHighThresholdPercent": 99}},
             "seedPeer": {"enable": is_seed},

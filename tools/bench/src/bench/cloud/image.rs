@@ -17,15 +17,17 @@ use d7y_rig::node::{Containerd, Node, Snapshotter};
 
 const WEIGHTS: &str = "weights";
 const READY: &str = "ready";
-/// containerd's settings for ten parallel ranges.
-pub const RANGES: &str = r#"[plugins."io.containerd.transfer.v1.local"]
-  max_concurrent_downloads = 10
-  concurrent_layer_fetch_buffer = 16777216
-"#;
+const RANGE_BYTES: u32 = 16 << 20;
 const TRACES: &str = "d7y_scheduler_traces";
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// A trace is sent at most 2 s after the last new read.
 const RECORDED: Duration = Duration::from_secs(4);
+
+/// containerd's settings for ten parallel ranges of this size.
+pub fn ten_ranges(bytes: u32) -> String {
+    let plugin = r#"[plugins."io.containerd.transfer.v1.local"]"#;
+    format!("{plugin}\n  max_concurrent_downloads = 10\n  concurrent_layer_fetch_buffer = {bytes}\n")
+}
 
 /// An image of one gzip layer, with a shell and a file that does not compress.
 pub struct Weights {
@@ -49,7 +51,7 @@ impl Weights {
 
     pub fn with_containerd(&self, site: &Site<'_>) -> Result<Vec<Figure>> {
         let mut nodes = self.plain_nodes(site)?;
-        nodes.iter_mut().try_for_each(|node| node.restart_with(site.lab, RANGES))?;
+        nodes.iter_mut().try_for_each(|node| node.restart_with(site.lab, &ten_ranges(RANGE_BYTES)))?;
         Ok(self.start(site, &Vec::from_iter(&nodes), Snapshotter::Overlayfs, || Ok(()))?.0)
     }
 

@@ -17,6 +17,7 @@ use crate::bench::figures::Figure;
 
 pub const ORIGIN: &str = "origin MB";
 pub const REQUESTS: &str = "requests";
+pub const SEED_CPU: &str = "seed CPU s";
 pub const CPU: &str = "node CPU s";
 pub const MEMORY: &str = "node memory MB";
 pub const DISK: &str = "node disk MB";
@@ -93,11 +94,14 @@ impl<'a> Fleet<'a> {
     pub fn measure<T: Send>(
         &self,
         hosts: &[Host],
+        seed: Option<&Host>,
         work: impl Fn(usize) -> Result<T> + Sync,
     ) -> Result<(Vec<Figure>, Vec<T>)> {
         let (site, mut results) = (self.site, Vec::new());
         nix::unistd::sync();
         let (sent, requests, used) = (site.origin_bytes()?, site.requests()?, self.used_bytes()?);
+        let seed = Vec::from_iter(seed.cloned());
+        let mut seed_meter = Meter::start(&seed)?;
         self.limit_disks(Some(self.limits))?;
         let (timed, meter) = metered(hosts, || {
             let keep = |result| {
@@ -106,13 +110,15 @@ impl<'a> Fleet<'a> {
             };
             let timed = site.measure(&Vec::from_iter(0..hosts.len()), 1, |at| work(*at), keep);
             self.limit_disks(None)?;
-            timed.and_then(|timed| wait_idle(hosts).map(|()| timed))
+            timed.and_then(|timed| wait_idle(&[hosts, &seed].concat()).map(|()| timed))
         })?;
+        seed_meter.sample()?;
         let mut figures = timed;
         figures.retain(|(title, _)| [SECONDS, CPU_BUSY].contains(title));
         figures.extend([
             (ORIGIN, (site.origin_bytes()? - sent) as f64 / 1e6),
             (REQUESTS, (site.requests()? - requests) as f64),
+            (SEED_CPU, seed_meter.per_host().cpu_seconds),
             (CPU, meter.per_host().cpu_seconds),
             (MEMORY, meter.per_host().peak_memory_bytes as f64 / 1e6),
             (DISK, self.used_bytes()?.saturating_sub(used) as f64 / 1e6 / hosts.len() as f64),

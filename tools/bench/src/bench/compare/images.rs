@@ -9,17 +9,19 @@ use d7y_rig::command::run;
 use d7y_rig::host::Host;
 use d7y_rig::image::Image;
 use d7y_rig::node::{Containerd, Node, Snapshotter};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::fleet::{Fleet, NODE, wait_idle};
 use super::releases::{Release, Releases};
 use super::{Seed, System};
-use crate::bench::cloud::image::RANGES;
+use crate::bench::cloud::image::ten_ranges;
 use crate::bench::cloud::site::REPOSITORY;
 use crate::bench::dragonfly::PROXY;
 use crate::bench::figures::Figure;
 use crate::bench::nydus;
 
+/// The usual 16 MiB would leave the scaled layers with only two ranges.
+const RANGE_BYTES: u32 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Returns the figures of both releases.
@@ -29,7 +31,8 @@ pub fn measure(
     system: System,
     seed: Seed,
 ) -> Result<Vec<Vec<Figure>>> {
-    let is_converted = matches!(system, System::Nydus | System::NydusOnDemand | System::D7yConverted);
+    let is_converted =
+        matches!(system, System::Nydus | System::NydusOnDemand | System::NydusAlone | System::D7yConverted);
     let rollout = Rollout {
         fleet,
         releases: if is_converted { &releases.converted } else { &releases.original },
@@ -41,6 +44,7 @@ pub fn measure(
         System::Dragonfly => rollout.with_dragonfly(Snapshotter::Overlayfs, true),
         System::Nydus => rollout.with_dragonfly(Snapshotter::Nydus, true),
         System::NydusOnDemand => rollout.with_dragonfly(Snapshotter::Nydus, false),
+        System::NydusAlone => rollout.with_nydus_alone(),
         _ => rollout.with_d7y(),
     }
 }
@@ -54,30 +58,31 @@ struct Rollout<'a> {
 
 impl Rollout<'_> {
     fn with_containerd(&self) -> Result<Vec<Vec<Figure>>> {
-        let lab = self.fleet.site.lab;
-        let mut nodes = self.fleet.site.nodes(NODE, |name, link| self.plain_node(lab.host(name, link)?))?;
-        nodes.iter_mut().try_for_each(|node| node.restart_with(lab, RANGES))?;
-        self.start(&nodes, Snapshotter::Overlayfs, |_| Ok(()))
+        let (lab, mut nodes) = (self.fleet.site.lab, self.plain_nodes()?);
+        nodes.iter_mut().try_for_each(|node| node.restart_with(lab, &ten_ranges(RANGE_BYTES)))?;
+        self.start(&nodes, None, Snapshotter::Overlayfs, |_| Ok(()))
+    }
+
+    fn with_nydus_alone(&self) -> Result<Vec<Vec<Figure>>> {
+        let (lab, mut nodes) = (self.fleet.site.lab, self.plain_nodes()?);
+        nodes.iter_mut().try_for_each(|node| nydus::install(lab, node, &nydus_backend(""), false))?;
+        self.start(&nodes, None, Snapshotter::Nydus, |_| Ok(()))
     }
 
     /// A preheat downloads the image's blobs on the seed, as Dragonfly's manager would have it do.
     fn with_dragonfly(&self, snapshotter: Snapshotter, prefetch: bool) -> Result<Vec<Vec<Figure>>> {
         let site = self.fleet.site;
         let (seed, daemons) = self.fleet.dragonfly(prefetch)?;
-        // With the slowed rates, one of Dragonfly's pieces takes longer than the usual timeout of 5 s.
-        let proxy = json!({"url": PROXY, "fallback": false});
-        let registry =
-            json!({"scheme": "http", "timeout": 300, "connect_timeout": 5, "retry_limit": 2, "proxy": proxy});
         let mut nodes = Vec::new();
         for daemon in daemons {
             let mut node = self.plain_node(daemon.host)?;
-            node.use_mirror(&site.origin(), PROXY)?;
+            node.use_dragonfly(&site.origin(), PROXY)?;
             if snapshotter == Snapshotter::Nydus {
-                nydus::install(site.lab, &mut node, &registry, prefetch)?;
+                nydus::install(site.lab, &mut node, &nydus_backend(PROXY), prefetch)?;
             }
             nodes.push(node);
         }
-        self.start(&nodes, snapshotter, |image| {
+        self.start(&nodes, Some(&seed.host), snapshotter, |image| {
             let mut curl = seed.host.command("curl");
             curl.args(["--disable", "--silent", "--show-error", "--fail", "--noproxy", "*", "--parallel"]);
             for digest in image.layers.iter().map(|(digest, _)| digest).chain([&image.id()?]) {
@@ -95,7 +100,7 @@ impl Rollout<'_> {
             let mut node = cluster.node(site.lab, name, link, &extra)?;
             self.fleet.confine(&mut node.peer).map(|()| node.node)
         })?;
-        self.start(&nodes, Snapshotter::D7y, |image| {
+        self.start(&nodes, Some(&cluster.seed.host), Snapshotter::D7y, |image| {
             let other = cluster.node(site.lab, &image.tag, site.link(), &extra)?;
             site.limit(&other.peer)?;
             Cri::default().images(&other.node)?;
@@ -110,6 +115,7 @@ impl Rollout<'_> {
     fn start(
         &self,
         nodes: &[Node],
+        seed: Option<&Host>,
         snapshotter: Snapshotter,
         preheat: impl Fn(&Image) -> Result<()>,
     ) -> Result<Vec<Vec<Figure>>> {
@@ -121,7 +127,7 @@ impl Rollout<'_> {
                 preheat(image)?;
             }
             let wanted = self.wanted(image, snapshotter);
-            self.fleet.measure(&hosts, |at| {
+            self.fleet.measure(&hosts, seed, |at| {
                 let container = Ctr.start(&nodes[at], &wanted, &image.tag)?;
                 let line = container.first_output(TIMEOUT)?.line;
                 ensure!(line == *output, "the program printed {line:?} instead of {output:?}");
@@ -132,6 +138,11 @@ impl Rollout<'_> {
         Ok(started.into_iter().map(|(figures, _containers)| figures).collect())
     }
 
+    fn plain_nodes(&self) -> Result<Vec<Node>> {
+        let site = self.fleet.site;
+        site.nodes(NODE, |name, link| self.plain_node(site.lab.host(name, link)?))
+    }
+
     fn plain_node(&self, host: Host) -> Result<Node> {
         Node::plain(self.fleet.site.lab, host, &self.containerd, &self.fleet.site.origin())
     }
@@ -140,4 +151,10 @@ impl Rollout<'_> {
         let (registry, tag) = (self.fleet.site.origin(), image.tag.clone());
         Wanted { reference: Reference { registry, repository: REPOSITORY.into(), tag }, snapshotter }
     }
+}
+
+/// An empty `proxy` is none. With the slowed rates, a read can take longer than the usual timeout of 5 s.
+fn nydus_backend(proxy: &str) -> Value {
+    let proxy = json!({"url": proxy, "fallback": false});
+    json!({"scheme": "http", "timeout": 300, "connect_timeout": 5, "retry_limit": 2, "proxy": proxy})
 }

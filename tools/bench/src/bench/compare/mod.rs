@@ -17,7 +17,7 @@ use d7y_rig::places::Places;
 use d7y_rig::progress::step;
 
 use self::fleet::Fleet;
-pub(super) use self::fleet::{CPU, DISK, MEMORY, ORIGIN, REQUESTS};
+pub(super) use self::fleet::{CPU, DISK, MEMORY, ORIGIN, REQUESTS, SEED_CPU};
 use self::releases::Releases;
 use super::cloud::files::Model;
 use super::cloud::site::Site;
@@ -34,7 +34,7 @@ const SHARDS: u32 = 4;
 /// Compare d7y with Dragonfly, Nydus, containerd and aria2, on a cloud's network and disks
 ///
 /// All nodes start an image and then its next release, or read a model. The rates of `bench cloud`, a disk's 125 MB/s and a host's
-/// 32 GiB of memory are all divided by --slowdown. If the table shows that the CPU was more than 0.8 busy, choose a larger --slowdown.
+/// 32 GiB of memory are all divided by a slowdown. If the table shows that the CPU was more than 0.8 busy, choose a larger one.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Systems to measure, separated by commas [default: all]
@@ -49,11 +49,14 @@ pub struct Options {
     /// Number of nodes that start at once
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=100))]
     nodes: u8,
-    /// Divisor of the cloud's rates and memory
+    /// Divisor of the cloud's rates and memory for the image
+    #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..=250))]
+    image_slowdown: u32,
+    /// The same for the model, which needs more CPU time per second
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=250))]
-    slowdown: u32,
+    model_slowdown: u32,
     /// Size of the image's files before compression, in MiB
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(8..))]
+    #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u32).range(8..))]
     image_mib: u32,
     /// Size of each of the model's four shards, in MiB
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..))]
@@ -70,6 +73,8 @@ pub(super) enum System {
     Nydus,
     /// The same without prefetch
     NydusOnDemand,
+    /// nydusd without prefetch, from the registry
+    NydusAlone,
     /// d7y on the original image
     D7y,
     /// d7y on the image that was converted for Nydus
@@ -122,13 +127,15 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
         for &(system, seed) in &runs {
             let lab = Lab::open(places.clone())?;
             let measure = || -> Result<Vec<Vec<Figure>>> {
-                let limits = Limits::slowed(options.slowdown, FIRST_BYTE);
+                let is_model = system.works() == [Work::Model];
+                let slowdown = if is_model { options.model_slowdown } else { options.image_slowdown };
+                let limits = Limits::slowed(slowdown, FIRST_BYTE);
                 let site = Site::start(&lab, stock.dir(), limits, options.nodes)?;
-                let fleet = Fleet::new(&site, options.slowdown)?;
-                match system.works() {
-                    [Work::Model] => Ok(vec![models::measure(&fleet, &model, system, seed)?]),
-                    _ => images::measure(&fleet, releases.as_ref().context("no image")?, system, seed),
+                let fleet = Fleet::new(&site, slowdown)?;
+                if is_model {
+                    return Ok(vec![models::measure(&fleet, &model, system, seed)?]);
                 }
+                images::measure(&fleet, releases.as_ref().context("no image")?, system, seed)
             };
             for (work, values) in system.works().iter().zip(lab.keep_logs(measure())?) {
                 let shown: Vec<_> =
@@ -173,6 +180,6 @@ impl System {
     }
 
     pub(super) fn has_seed(self) -> bool {
-        !matches!(self, Self::Containerd | Self::Aria2)
+        !matches!(self, Self::Containerd | Self::NydusAlone | Self::Aria2)
     }
 }

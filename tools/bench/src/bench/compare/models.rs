@@ -24,7 +24,7 @@ pub fn measure(fleet: &Fleet<'_>, model: &Model, system: System, seed: Seed) -> 
 fn with_aria2(fleet: &Fleet<'_>, model: &Model) -> Result<Vec<Figure>> {
     let site = fleet.site;
     let hosts = site.nodes(NODE, |name, link| site.lab.host(name, link))?;
-    let (figures, _) = fleet.measure(&hosts, |at| {
+    let (figures, _) = fleet.measure(&hosts, None, |at| {
         let output = hosts[at].dir.join("model");
         run(hosts[at].command("aria2c").args(ARIA2.split(' ')).arg(&output).args(model.urls(site)))?;
         model.check(&output)
@@ -38,7 +38,7 @@ fn with_dragonfly(fleet: &Fleet<'_>, model: &Model, seed: Seed) -> Result<Vec<Fi
         dfget(&seed_daemon, &urls)?;
     }
     let hosts: Vec<_> = nodes.iter().map(|node| node.host.clone()).collect();
-    Ok(fleet.measure(&hosts, |at| model.check(&dfget(&nodes[at], &urls)?))?.0)
+    Ok(fleet.measure(&hosts, Some(&seed_daemon.host), |at| model.check(&dfget(&nodes[at], &urls)?))?.0)
 }
 
 /// Downloads all files at once, and returns their directory. It is on the store's disk, so dfget links the files instead of copying them.
@@ -66,7 +66,7 @@ fn with_d7y(fleet: &Fleet<'_>, model: &Model, reader: Reader, seed: Seed) -> Res
     let mut nodes = site.nodes(NODE, |name, link| cluster.peer(site.lab, name, link))?;
     nodes.iter_mut().try_for_each(|node| fleet.confine(node))?;
     let hosts: Vec<_> = nodes.iter().map(|node| node.host.clone()).collect();
-    let (figures, outputs) = fleet.measure(&hosts, |at| {
+    let (figures, outputs) = fleet.measure(&hosts, Some(&cluster.seed.host), |at| {
         let output = model.fetch(site, &nodes[at], reader)?;
         match reader {
             Reader::Get => model.check(&output).map(|()| output),

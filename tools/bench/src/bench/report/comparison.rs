@@ -5,7 +5,7 @@ use super::markdown::{cells, table};
 use super::sources::{FETCHED_SIZE, IMAGE_SIZE};
 use crate::bench::cloud::{CPU_BUSY, MEGABYTES, SECONDS};
 use crate::bench::compare::{
-    CONVERSION, CPU, DISK, IMAGE, MEMORY, MODEL, ORIGIN, REQUESTS, Seed, System, Work, row,
+    CONVERSION, CPU, DISK, IMAGE, MEMORY, MODEL, ORIGIN, REQUESTS, SEED_CPU, Seed, System, Work, row,
 };
 use crate::bench::figures::Samples;
 
@@ -15,11 +15,12 @@ pub const WORKS: [(Work, &str, &str); 3] = [
     (Work::NextRelease, "compare-release", "The next release of that image"),
     (Work::Model, "compare-model", "A model that is read completely"),
 ];
-pub const SYSTEMS: [(System, &str); 10] = [
+pub const SYSTEMS: [(System, &str); 11] = [
     (System::Containerd, "containerd with ranges"),
     (System::Dragonfly, "containerd through Dragonfly"),
     (System::Nydus, "Nydus through Dragonfly"),
     (System::NydusOnDemand, "Nydus through Dragonfly, no prefetch"),
+    (System::NydusAlone, "Nydus from the registry, no prefetch"),
     (System::D7y, "d7y"),
     (System::D7yConverted, "d7y on the Nydus image"),
     (System::Aria2, "aria2"),
@@ -35,15 +36,16 @@ pub fn results(samples: &Samples, work: Work) -> String {
         seeds.iter().filter_map(move |(seed, state)| {
             let row = row(work, system, *seed);
             let time = cells(samples.spread(&row, SECONDS)?, 1);
-            let costs = [(ORIGIN, 0), (REQUESTS, 0), (CPU, 1), (MEMORY, 0), (DISK, 0), (CPU_BUSY, 2)]
-                .map(|(column, decimals)| Some(format!("{:.decimals$}", samples.median(&row, column)?)));
+            let costs =
+                [(ORIGIN, 0), (REQUESTS, 0), (SEED_CPU, 1), (CPU, 1), (MEMORY, 0), (DISK, 0), (CPU_BUSY, 2)]
+                    .map(|(column, decimals)| Some(format!("{:.decimals$}", samples.median(&row, column)?)));
             Some(format!(
                 "{name} | {state} | {time} | {}",
                 costs.into_iter().collect::<Option<Vec<_>>>()?.join(" | ")
             ))
         })
     });
-    let titles = "System | Seed | s | Lowest | Highest | Origin, MB | Requests | CPU, s | Memory, MB | Disk, MB | CPU busy";
+    let titles = "System | Seed | s | Lowest | Highest | Origin, MB | Requests | Seed CPU, s | Node CPU, s | Node memory, MB | Node disk, MB | CPU busy";
     size(samples, work).unwrap_or_default() + &table(titles, rows)
 }
 

@@ -140,8 +140,11 @@ fn comparison_round() -> Samples {
             system.works().iter().flat_map(|work| seeds.iter().zip([20.0, 5.0]).map(move |it| (work, it)))
         {
             let costs = [compare::ORIGIN, compare::REQUESTS, compare::CPU, compare::MEMORY, compare::DISK];
-            let figures =
-                costs.into_iter().zip([1.0, 2.0, 3.0, 4.0, 5.0]).chain([(SECONDS, seconds), (CPU_BUSY, 0.5)]);
+            let figures = costs.into_iter().zip([1.0, 2.0, 3.0, 4.0, 5.0]).chain([
+                (SECONDS, seconds),
+                (CPU_BUSY, 0.5),
+                (compare::SEED_CPU, 6.0),
+            ]);
             samples.add(compare::row(*work, system, *seed), &Vec::from_iter(figures));
         }
     }
@@ -152,11 +155,12 @@ fn comparison_round() -> Samples {
 fn comparison_has_a_row_and_a_bar_for_each_seed() -> Result<()> {
     let measured = [section(Section::Comparison, &comparison_round())];
     let (page, chart) = (text(&measured)?, charts(Sources::new(&measured, "")).remove(0).1);
-    for row in ["| aria2 | None | 20.0 |", "| dfget | Preheated | 5.0 | - | - | 1 | 2 | 3.0 | 4 | 5 | 0.50 |"]
+    for row in
+        ["| aria2 | None | 20.0 |", "| dfget | Preheated | 5.0 | - | - | 1 | 2 | 6.0 | 3.0 | 4 | 5 | 0.50 |"]
     {
         assert!(page.contains(row), "{row:?} is not in {page}");
     }
-    assert_eq!([">20.0 s<", ">5.0 s<"].map(|value| chart.matches(value).count()), [16, 13]);
+    assert_eq!([">20.0 s<", ">5.0 s<"].map(|value| chart.matches(value).count()), [18, 13]);
     Ok(())
 }
 
