@@ -73,7 +73,7 @@ impl Meter {
 
     /// The mean of the hosts. A host's memory is the largest sum of its processes' resident memory in one sample.
     pub fn per_host(&self) -> Usage {
-        let ticks: f64 = self.ticks.values().map(|(first, last)| last - first).sum();
+        let ticks = self.ticks.values().fold(0.0, |sum, (first, last)| sum + last - first);
         let hosts = self.namespaces.len().max(1);
         Usage {
             cpu_seconds: ticks / TICKS_PER_SECOND / hosts as f64,

@@ -29,6 +29,8 @@ pub enum Content<'a> {
     Tree(&'a Path),
     /// As `Tree`, with stored gzip blocks. The fast level would make random bytes 5% longer.
     StoredTree(&'a Path),
+    /// As `Tree`, with gzip's usual level, as image builders compress it.
+    CompressedTree(&'a Path),
     /// A tar stream as it is, also a broken one.
     Tar(&'a [u8]),
     /// So many empty files, of names that no other layer has.
@@ -45,6 +47,7 @@ pub fn assemble(lab: &Lab, tag: &str, command: &[&str], layers: &[Content<'_>]) 
     let blobs = layers.iter().map(|layer| match *layer {
         Content::Tree(tree) => pack(tree, &layout, Compression::fast()),
         Content::StoredTree(tree) => pack(tree, &layout, Compression::none()),
+        Content::CompressedTree(tree) => pack(tree, &layout, Compression::default()),
         Content::Tar(mut bytes) => compress(&mut bytes, &layout, Compression::fast()),
         Content::Files { layer, count } => {
             let headers = (0..count).flat_map(|file| header_of_empty(&format!("file-{layer}-{file}")));

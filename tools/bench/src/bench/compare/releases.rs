@@ -83,7 +83,8 @@ fn build(stock: &Lab, files: u32) -> Result<[Release; 2]> {
                 }
             }
         }
-        let layers: Vec<_> = [&shell].into_iter().chain(&trees).map(|tree| Content::Tree(tree)).collect();
+        let layers: Vec<_> =
+            [&shell].into_iter().chain(&trees).map(|tree| Content::CompressedTree(tree)).collect();
         let image = assemble(stock, tag, &["sh", "-c", PROGRAM], &layers)?;
         anyhow::Ok(Release { image, output: format!("{}  -", hex::encode(read.finalize())) })
     };
