@@ -146,6 +146,9 @@ impl LocalService {
                 {
                     return refusal;
                 }
+                if !pull.is_zero() {
+                    self.services.engine.cache.note_start();
+                }
                 let paths = ready.paths();
                 let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
                 Answer::of(response::Kind::LayerOpened(LayerOpened {

@@ -51,6 +51,11 @@ impl Cache {
         self.store.buffer().disk_state()
     }
 
+    /// Notes that a pull has got a layer, so that a slow disk is left to the container's start.
+    pub fn note_start(&self) {
+        self.store.buffer().note_start();
+    }
+
     pub fn usage(&self) -> Usage {
         self.store.usage()
     }

@@ -15,12 +15,16 @@ use super::writeback::{DirtyRange, Writeback};
 const BEHIND_BYTES: u64 = 32 << 20;
 /// The store's copies of saved files are not written until no command has read one for this long.
 const SAVING_LASTS: Duration = Duration::from_secs(2);
+/// A slow disk is left to a container's start for this long after each pulled layer. containerd and runc sync about 25 times until then.
+const START_LASTS: Duration = Duration::from_secs(2);
+/// Pulls that follow each other without a pause stop the store's writes for at most this long.
+const STARTS_LAST: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
     state: Mutex<BufferState>,
     last_key: AtomicU64,
-    /// Wakes the thread while it waits for the end of a command.
+    /// Wakes the thread while it waits for the end of a command or a start.
     work: Condvar,
     /// Notified after every change of the pieces.
     changed: Notify,
@@ -33,6 +37,8 @@ pub(super) struct BufferState {
     pub limit_bytes: u64,
     /// The first and the last read of the commands that are saving files.
     saving: Option<Range<Instant>>,
+    /// The first and the last layer of the pulls that are starting containers.
+    starting: Option<Range<Instant>>,
     writeback: Writeback,
     has_thread: bool,
     /// Set by tests, in which the disk then takes nothing.
@@ -80,6 +86,11 @@ impl WriteBuffer {
             state.is_frozen = limit_bytes.is_some();
             state.limit_bytes = limit_bytes.unwrap_or(state.limit_bytes);
         });
+    }
+
+    /// Notes that a pull has got a layer, so that a container is probably about to be created.
+    pub fn note_start(&self) {
+        self.state.lock().note_start(Instant::now());
     }
 
     pub fn disk_state(&self) -> DiskState {
@@ -189,7 +200,7 @@ impl WriteBuffer {
                 state.has_thread = false;
                 return;
             }
-            if !has_flushed && !has_written && !state.is_flush_due() {
+            if !has_flushed && !has_written && !state.is_flush_due(Instant::now()) {
                 self.work.wait_for(&mut state, SAVING_LASTS / 4);
             }
         }
@@ -197,7 +208,7 @@ impl WriteBuffer {
 
     fn flush_step(&self) -> bool {
         let mut state = self.state.lock();
-        if !state.is_flush_due() {
+        if !state.is_flush_due(Instant::now()) {
             return false;
         }
         let mut step = state.writeback.begin_step(Instant::now());
@@ -210,7 +221,9 @@ impl WriteBuffer {
 
     /// Moves one piece to the page cache. False if there is none, or no room for it.
     fn write_next(self: &Arc<Self>, is_first: bool) -> bool {
-        let Some((key, number, target)) = self.state.lock().next_to_write(is_first) else { return false };
+        let Some((key, number, target)) = self.state.lock().next_to_write(is_first, Instant::now()) else {
+            return false;
+        };
         let _writing = target.writing.lock();
         // It may have been cut off or discarded meanwhile.
         let Some(piece) = self.read(|state| state.pieces.task(key)?.piece(number).cloned()) else {
@@ -246,6 +259,18 @@ impl BufferState {
         self.saving = Some(self.saving_since().unwrap_or(now)..now);
     }
 
+    fn note_start(&mut self, now: Instant) {
+        let series = self.starting.take().filter(|starting| now < starting.end + START_LASTS);
+        self.starting = Some(series.map_or(now, |starting| starting.start)..now);
+    }
+
+    /// True while the store leaves a slow disk alone, because each of a start's syncs would wait behind a step.
+    fn yields_to_start(&self, now: Instant) -> bool {
+        let lasts =
+            |starting: &Range<Instant>| now < (starting.end + START_LASTS).min(starting.start + STARTS_LAST);
+        self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0, now)
+    }
+
     fn saving_since(&self) -> Option<Instant> {
         self.saving.as_ref().filter(|saving| saving.end.elapsed() < SAVING_LASTS).map(|saving| saving.start)
     }
@@ -271,22 +296,22 @@ impl BufferState {
         if self.limit_bytes == 0 { u64::MAX } else { self.limit_bytes / 2 }
     }
 
-    fn is_flush_due(&self) -> bool {
-        self.writeback.is_due(self.most_dirty_bytes())
+    fn is_flush_due(&self, now: Instant) -> bool {
+        self.writeback.is_due(self.most_dirty_bytes()) && !self.yields_to_start(now)
     }
 
     fn has_work(&self) -> bool {
-        self.is_flush_due() || (self.pieces.bytes() > 0 && !self.is_frozen)
+        self.writeback.is_due(self.most_dirty_bytes()) || (self.pieces.bytes() > 0 && !self.is_frozen)
     }
 
-    fn next_to_write(&mut self, is_first: bool) -> Option<(Key, u32, Arc<WriteTarget>)> {
+    fn next_to_write(&mut self, is_first: bool, now: Instant) -> Option<(Key, u32, Arc<WriteTarget>)> {
         // When memory has become short, the page cache is the better place: the kernel can free it.
         if self.pieces.bytes() > self.limit_bytes {
             return self.pieces.next_to_write(None, 0);
         }
-        let has_room = self.writeback.has_room(self.most_dirty_bytes(), Instant::now());
+        let has_room = self.writeback.has_room(self.most_dirty_bytes(), now);
         let (saving_since, ahead_bytes) = (self.saving_since(), self.limit_bytes / 2);
-        (!self.is_frozen && (has_room || is_first))
+        (!self.is_frozen && (has_room || (is_first && !self.yields_to_start(now))))
             .then(|| self.pieces.next_to_write(saving_since, ahead_bytes))?
     }
 }
@@ -317,6 +342,32 @@ mod tests {
         state.pieces.add_task(0, &Arc::default());
         (0..64).for_each(|number| assert!(state.pieces.insert(0, number, piece.clone(), false)));
         state
+    }
+
+    #[test]
+    fn only_a_slow_disk_is_left_to_a_start_and_not_for_long() {
+        for (rate, seconds_ago, writes) in [
+            (125e6, &[0][..], false),
+            (125e6, &[3, 2, 1, 0], false),
+            (125e6, &[30, 0], false),
+            (125e6, &[2], true),
+            (125e6, &[10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0], true),
+            (900e6, &[0], true),
+        ] {
+            let (mut state, since) = (after_a_stall(rate), Instant::now());
+            state.writeback.note(DirtyRange {
+                file: Weak::new(),
+                range: 0..256 << 20,
+                uncaches: false,
+                since,
+            });
+            for seconds in seconds_ago {
+                state.note_start(since.checked_sub(Duration::from_secs(*seconds)).unwrap());
+            }
+            let work = [state.is_flush_due(since), state.next_to_write(true, since).is_some()];
+            assert_eq!(work, [writes; 2], "{rate} {seconds_ago:?}");
+            assert!(state.has_work(), "the thread must stay to resume");
+        }
     }
 
     #[test]
