@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use anyhow::{Context, Result};
 
@@ -78,6 +79,19 @@ impl SlowDisk {
     pub fn evict(&self) -> Result<()> {
         rustix::fs::syncfs(File::open(&self.mount_point)?)?;
         evict_below(&self.mount_point).context("failed to drop a disk's files from the page cache")
+    }
+
+    /// Reads the disk's files into the page cache. Some virtual machines drop pages that have been idle for half a minute.
+    ///
+    /// # Errors
+    /// find or cat is missing.
+    pub fn load(&self) -> Result<()> {
+        // Daemons may delete files meanwhile, so the status is not checked.
+        let mut find = command("find", [&self.mount_point]);
+        find.args(["-xdev", "-type", "f", "-exec", "cat", "{}", "+"])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        find.status().map(drop).context("failed to read a disk's files")
     }
 
     /// As [`Disk::fill_to`].

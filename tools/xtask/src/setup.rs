@@ -367,9 +367,14 @@ fn nydus_as_baseline() {
 fn dragonfly() -> Result<()> {
     let root = run::tools_dir().join("dragonfly");
     if !root.join("bin/dfdaemon").exists() {
-        // Its database has C++ code with generated bindings, and its API imports the standard protobuf types.
+        // Its database has generated bindings, and its API imports the standard protobuf types.
         packages::ensure(&["libclang-dev", "libprotobuf-dev"])?;
+        // Compiling its own copy of RocksDB would take half an hour.
+        conda_package("rocksdb", "10.10");
+        let libraries = run::tools_dir().join("rocksdb/lib");
+        ensure!(libraries.exists(), run::Unavailable::new("RocksDB"));
         let mut install = run::cargo();
+        install.env("ROCKSDB_LIB_DIR", libraries);
         install.args([
             "install",
             "--quiet",

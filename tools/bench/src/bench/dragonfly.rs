@@ -47,6 +47,7 @@ pub struct Dfdaemon {
     pub host: Host,
     pub daemon: Daemon,
     dfget: PathBuf,
+    libraries: PathBuf,
 }
 
 impl<'a> Dragonfly<'a> {
@@ -76,6 +77,8 @@ impl<'a> Dragonfly<'a> {
     fn dfdaemon(&self, lab: &Lab, host: Host, is_seed: bool) -> Result<Dfdaemon> {
         let (dir, Settings { programs, registry, shared_urls, prefetch }) = (&host.dir, &self.settings);
         let mirror = json!({"addr": format!("http://{registry}")});
+        // By default, each node requests a range below 4 MiB from the origin, which is what nydusd reads.
+        let rule = json!({"regex": shared_urls, "schedulingPolicy": "always"});
         let config = json!({
             "host": {"hostname": host.name, "ip": host.address},
             "server": {"pluginDir": dir, "cacheDir": dir.join("cache")},
@@ -87,18 +90,21 @@ impl<'a> Dragonfly<'a> {
             "storage": {"dir": dir.join("store")},
             "gc": {"policy": {"diskHighThresholdPercent": 99}},
             "seedPeer": {"enable": is_seed},
-            "proxy": {"rules": [{"regex": shared_urls}], "registryMirror": mirror, "prefetch": prefetch},
+            "proxy": {"rules": [rule], "registryMirror": mirror, "prefetch": prefetch},
         });
         fs::write(dir.join("config.yaml"), config.to_string())?;
         let found = json!({"scheduler": {"addr": format!("{}:{SCHEDULER_PORT}", self.scheduler)}});
         fs::write(dir.join("dynconfig.yaml"), found.to_string())?;
+        // dfdaemon is linked with the RocksDB that `cargo xtask bench compare` installs.
+        let libraries = lab.places.tools.join("rocksdb/lib");
         let mut command = host.command("prlimit");
+        command.env("LD_LIBRARY_PATH", &libraries);
         command.arg("--nofile=16384").arg(programs.join("dfdaemon")).current_dir(dir);
         command.args(["--config", "config.yaml", "--dynconfig", "dynconfig.yaml", "--log-dir"]);
         // As with d7y, logs stay off the host's disk.
         let daemon = lab.start(&host.name, command.arg(lab.dir().join(format!("{}-logs", host.name))))?;
         [PROXY_PORT, PIECE_PORT].into_iter().try_for_each(|port| wait_listening(&daemon, &host, port))?;
-        Ok(Dfdaemon { host, daemon, dfget: programs.join("dfget") })
+        Ok(Dfdaemon { host, daemon, dfget: programs.join("dfget"), libraries })
     }
 }
 
@@ -106,7 +112,7 @@ impl Dfdaemon {
     /// The host's `dfget`, without a URL.
     pub fn dfget(&self) -> Command {
         let mut dfget = self.host.command(&self.dfget);
-        dfget.arg("-e").arg(self.host.dir.join("dfdaemon.sock"));
+        dfget.env("LD_LIBRARY_PATH", &self.libraries).arg("-e").arg(self.host.dir.join("dfdaemon.sock"));
         dfget.arg("--log-dir").arg(self.host.dir.with_file_name(format!("{}-logs", self.host.name)));
         dfget
     }

@@ -99,6 +99,7 @@ impl<'a> Fleet<'a> {
     ) -> Result<(Vec<Figure>, Vec<T>)> {
         let (site, mut results) = (self.site, Vec::new());
         nix::unistd::sync();
+        self.node_disks.iter().chain([&self.seed_disk]).try_for_each(SlowDisk::load)?;
         let (sent, requests, used) = (site.origin_bytes()?, site.requests()?, self.used_bytes()?);
         let seed = Vec::from_iter(seed.cloned());
         let mut seed_meter = Meter::start(&seed)?;
