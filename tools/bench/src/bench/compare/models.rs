@@ -1,4 +1,4 @@
-//! The rows of `bench compare` that read a model. Each time includes one read of all files, which also checks them.
+//! The rows of `bench compare` that read a model. A mount is timed until it has been read, and a download until its command returns.
 
 use std::path::PathBuf;
 
@@ -24,12 +24,12 @@ pub fn measure(fleet: &Fleet<'_>, model: &Model, system: System, seed: Seed) -> 
 fn with_aria2(fleet: &Fleet<'_>, model: &Model) -> Result<Vec<Figure>> {
     let site = fleet.site;
     let hosts = site.nodes(NODE, |name, link| site.lab.host(name, link))?;
-    let (figures, _) = fleet.measure(&hosts, None, |at| {
+    let (figures, outputs) = fleet.measure(&hosts, None, |at| {
         let output = hosts[at].dir.join("model");
         run(hosts[at].command("aria2c").args(ARIA2.split(' ')).arg(&output).args(model.urls(site)))?;
-        model.check(&output)
+        Ok(output)
     })?;
-    Ok(figures)
+    checked(model, figures, &outputs)
 }
 
 fn with_dragonfly(fleet: &Fleet<'_>, model: &Model, seed: Seed) -> Result<Vec<Figure>> {
@@ -38,7 +38,8 @@ fn with_dragonfly(fleet: &Fleet<'_>, model: &Model, seed: Seed) -> Result<Vec<Fi
         dfget(&seed_daemon, &urls)?;
     }
     let hosts: Vec<_> = nodes.iter().map(|node| node.host.clone()).collect();
-    Ok(fleet.measure(&hosts, Some(&seed_daemon.host), |at| model.check(&dfget(&nodes[at], &urls)?))?.0)
+    let (figures, outputs) = fleet.measure(&hosts, Some(&seed_daemon.host), |at| dfget(&nodes[at], &urls))?;
+    checked(model, figures, &outputs)
 }
 
 /// Downloads all files at once, and returns their directory. It is on the store's disk, so dfget links the files instead of copying them.
@@ -66,15 +67,14 @@ fn with_d7y(fleet: &Fleet<'_>, model: &Model, reader: Reader, seed: Seed) -> Res
     let mut nodes = site.nodes(NODE, |name, link| cluster.peer(site.lab, name, link))?;
     nodes.iter_mut().try_for_each(|node| fleet.confine(node))?;
     let hosts: Vec<_> = nodes.iter().map(|node| node.host.clone()).collect();
-    let (figures, outputs) = fleet.measure(&hosts, Some(&cluster.seed.host), |at| {
-        let output = model.fetch(site, &nodes[at], reader)?;
-        match reader {
-            Reader::Get => model.check(&output).map(|()| output),
-            Reader::Mount => Ok(output),
-        }
-    })?;
-    if let Reader::Mount = reader {
-        run(&mut command("umount", outputs))?;
+    let fetch = |at: usize| model.fetch(site, &nodes[at], reader);
+    let (figures, outputs) = fleet.measure(&hosts, Some(&cluster.seed.host), fetch)?;
+    match reader {
+        Reader::Get => checked(model, figures, &outputs),
+        Reader::Mount => run(&mut command("umount", outputs)).map(|()| figures),
     }
-    Ok(figures)
+}
+
+fn checked(model: &Model, figures: Vec<Figure>, outputs: &[PathBuf]) -> Result<Vec<Figure>> {
+    outputs.iter().try_for_each(|output| model.check(output)).map(|()| figures)
 }
