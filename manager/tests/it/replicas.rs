@@ -217,10 +217,13 @@ async fn a_step_without_news_reads_no_placement() {
     let _scheduler = Member::join_at(manager.running.grpc, Kind::Scheduler, "s", "", &address).await.unwrap();
     let job = placed_job(&manager, &registry).await;
     let db = d7y_manager_db::Database::open(&directory.path().join("manager.db")).await.unwrap();
+    // The job shows the node before the scheduler's first report is stored, and that report would replace the mark.
+    let mut questions = holding.questions.subscribe();
+    tokio::time::timeout(SOON, questions.wait_for(|count| *count >= 3)).await.unwrap().unwrap();
     let mut marked = db.placements(1).await.unwrap();
     marked[0].bytes_done = 1;
     db.keep_placements(marked.clone()).await.unwrap();
-    let (mut questions, so_far) = (holding.questions.subscribe(), *holding.questions.borrow());
+    let so_far = *questions.borrow();
     tokio::time::timeout(SOON, questions.wait_for(|count| *count >= so_far + 3)).await.unwrap().unwrap();
     assert_eq!(db.placements(1).await.unwrap(), marked);
     holding.is_let_go.store(true, Ordering::Relaxed);
