@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, anyhow};
 
-use crate::run;
 use crate::setup::{self, CARGO_DENY};
+use crate::{go_tool, run};
 
 /// Installs conda-forge's build, or compiles the crate at low priority where there is no micromamba.
 ///
@@ -14,10 +14,10 @@ use crate::setup::{self, CARGO_DENY};
 /// No registry, or it does not compile.
 pub fn install() -> Result<()> {
     let _lock = setup::lock_tools()?;
-    if !setup::says(&program(), &[CARGO_DENY]) {
+    if !go_tool::says(&program(), &[CARGO_DENY]) {
         setup::conda_package("cargo-deny", CARGO_DENY);
     }
-    if setup::says(&program(), &[CARGO_DENY]) {
+    if go_tool::says(&program(), &[CARGO_DENY]) {
         return Ok(());
     }
     let mut install = run::cargo();

@@ -8,6 +8,7 @@ mod console;
 mod deny;
 mod dist;
 mod fuzz;
+mod go_tool;
 mod judges;
 mod lint;
 mod nightly;

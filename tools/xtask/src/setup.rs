@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::go_tool::{GO_MODULES, GoTool, Linked, Priority};
 use crate::{cache, console, packages, run};
 
 /// The last nerdctl whose module and dependencies a module proxy is known to answer for.
@@ -42,8 +43,6 @@ const KUBERNETES: [&str; 6] = [
 pub const CARGO_DENY: &str = "0.19.0";
 /// The linter of GitHub's workflows, from conda-forge.
 const ACTIONLINT: &str = "1.7.12";
-/// The Go modules that tools are built from, each with a `go.sum` that pins its dependencies.
-const GO_MODULES: &str = "tests/rig/go";
 
 /// Links `target/tools` to the cached tools of exactly these versions. Hold the result while installing.
 ///
@@ -195,17 +194,6 @@ fn for_inside() -> Result<()> {
         let _ = run::step("cargo install pjdfstest", || run::to_end(&mut install));
     }
     Ok(())
-}
-
-/// Programs that Debian does not have, built with Go from a module whose go.sum pins all that they need.
-struct GoTool {
-    name: &'static str,
-    version: &'static str,
-    module: &'static str,
-    /// Packages of the module, called as their programs. Each says its version.
-    packages: &'static [&'static str],
-    linked: Linked,
-    without: &'static str,
 }
 
 /// Builds nerdctl where Go is present. Without Go, or without its modules, the rig drives
@@ -415,92 +403,4 @@ fn install_nydus(root: &Path, flags: &[&str]) {
         ]);
         let _ = run::step("cargo install nydus-rs", || run::to_end(install.env_remove("CARGO_TARGET_DIR")));
     }
-}
-
-/// How a tool's build competes with others for the processor.
-#[derive(Clone, Copy)]
-enum Priority {
-    Normal,
-    /// The build mostly gets the time that others leave.
-    Low,
-}
-
-/// What of C a program needs.
-enum Linked {
-    Nothing,
-    /// The system call filters that nerdctl gives every container: without them runc starts none.
-    Seccomp,
-}
-
-impl Linked {
-    fn cgo_and_tags(&self) -> (&'static str, &'static str) {
-        match self {
-            Self::Nothing => ("0", ""),
-            Self::Seccomp => ("1", "seccomp"),
-        }
-    }
-
-    /// A word of `--version` that a build without it does not say.
-    fn said(&self) -> Option<&'static str> {
-        match self {
-            Self::Nothing => None,
-            Self::Seccomp => Some("libseccomp:"),
-        }
-    }
-}
-
-impl GoTool {
-    fn ensure(&self, priority: Priority) {
-        let Self { name, version, without, packages, linked, .. } = self;
-        let place = run::tools_dir();
-        let programs = packages.iter().map(|package| package.trim_start_matches("cmd/"));
-        let words: Vec<&str> = std::iter::once(*version).chain(linked.said()).collect();
-        if programs.into_iter().all(|program| says(&place.join(program), &words)) {
-            return;
-        }
-        if !run::in_path("go") {
-            eprintln!("Go is not here, so there will be no {name} {version}: {without}.");
-            return;
-        }
-        eprintln!("This builds {name} {version} with Go, into {}.", place.display());
-        let mut build = match priority {
-            Priority::Normal => self.build(&place),
-            Priority::Low => run::aside(&self.build(&place)),
-        };
-        if run::step(&format!("go build {name}"), || run::to_end(&mut build)).is_err() {
-            eprintln!("{name} could not be built: {without}.");
-        }
-    }
-
-    fn build(&self, place: &Path) -> Command {
-        let (cgo, tags) = self.linked.cgo_and_tags();
-        let mut go = Command::new("go");
-        // A path that ends with a slash is a directory, whatever the number of programs.
-        go.args([
-            "build",
-            "-mod=readonly",
-            "-trimpath",
-            "-gcflags=all=-dwarf=false",
-            "-tags",
-            tags,
-            "-ldflags",
-            "-s -w",
-            "-o",
-        ])
-        .arg(place.join(""))
-        .args(self.packages.iter().map(|package| format!("{}/{package}", self.module)))
-        .current_dir(run::workspace().join(GO_MODULES).join(self.name))
-        .env("CGO_ENABLED", cgo)
-        // The compiler's own collector, which by default saves memory.
-        .env("GOGC", "400");
-        go
-    }
-}
-
-/// Whether the tool is there and its `--version` has all these words.
-pub fn says(binary: &Path, words: &[&str]) -> bool {
-    Command::new(binary).arg("--version").output().is_ok_and(|output| {
-        let said = String::from_utf8_lossy(&output.stdout);
-        words.iter().all(|word| said.split_whitespace().any(|other| other == *word))
-    })
 }

@@ -22,6 +22,8 @@ const LARGEST: &[(&str, usize)] = &[
     ("snapshotter/mount", 3),
     ("tests/rig", 12),
     ("tests/sim", 5),
+    ("tests/suites", 4),
+    ("tools/bench", 5),
     ("tools/cli", 3),
     ("tools/installer", 5),
     ("tools/sources", 2),
