@@ -81,6 +81,9 @@ pub fn texts(sources: Sources<'_>) -> Result<[String; 3]> {
         true => String::new(),
         false => format!("\n![{title}](../charts/{name})\n"),
     };
+    let compared = comparison::WORKS.map(|(work, name, heading)| {
+        (name, sources.table(Section::Comparison, heading, |samples| comparison::results(samples, work)))
+    });
     let parts = [
         ("cloud-files", sources.table(Section::CloudFiles, "A model on one node", cloud::downloads)),
         ("cloud-nodes", sources.table(Section::CloudNodes, "A model on eight nodes", cloud::downloads)),
@@ -93,6 +96,10 @@ pub fn texts(sources: Sources<'_>) -> Result<[String; 3]> {
         (
             "starts-chart",
             chart(&large, STARTS_CHART, "The starts of the large image, relative to containerd"),
+        ),
+        (
+            "comparison-chart",
+            chart(&compared[0].1, COMPARISON_CHART, "The seconds until eight nodes are ready"),
         ),
         ("large-image", large),
         ("round-trip", sources.table(Section::RoundTrip, "The large image with a 2 ms round trip", starts)),
@@ -113,9 +120,6 @@ pub fn texts(sources: Sources<'_>) -> Result<[String; 3]> {
         ("slower", slower(sources)),
         ("method", method(sources)),
     ];
-    let compared = comparison::WORKS.map(|(work, name, heading)| {
-        (name, sources.table(Section::Comparison, heading, |samples| comparison::results(samples, work)))
-    });
     let fill = |page: String, (name, part): &(&str, String)| page.replace(&format!("@{name}@"), part);
     let texts = TEMPLATES
         .map(|template| without_missing(&parts.iter().chain(&compared).fold(template.to_owned(), fill)));
