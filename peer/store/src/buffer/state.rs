@@ -15,10 +15,10 @@ use super::writeback::{DirtyRange, Writeback};
 const BEHIND_BYTES: u64 = 32 << 20;
 /// The store's copies of saved files are not written until no command has read one for this long.
 const SAVING_LASTS: Duration = Duration::from_secs(2);
-/// A slow disk is left to a container's start for this long after each pulled layer. containerd and runc sync about 25 times until then.
-const START_LASTS: Duration = Duration::from_secs(2);
+/// A slow disk is left to a container's start for this long after each pulled layer. containerd and runc sync about 25 times in it.
+const START_LASTS: Duration = Duration::from_secs(5);
 /// Pulls that follow each other without a pause stop the store's writes for at most this long.
-const STARTS_LAST: Duration = Duration::from_secs(10);
+const STARTS_LAST: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
@@ -348,10 +348,10 @@ mod tests {
     fn only_a_slow_disk_is_left_to_a_start_and_not_for_long() {
         for (rate, seconds_ago, writes) in [
             (125e6, &[0][..], false),
-            (125e6, &[3, 2, 1, 0], false),
+            (125e6, &[8, 4, 0], false),
             (125e6, &[30, 0], false),
-            (125e6, &[2], true),
-            (125e6, &[10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0], true),
+            (125e6, &[5], true),
+            (125e6, &[16, 12, 8, 4, 0], true),
             (900e6, &[0], true),
         ] {
             let (mut state, since) = (after_a_stall(rate), Instant::now());
