@@ -113,7 +113,6 @@ impl Dfdaemon {
     pub fn dfget(&self) -> Command {
         let mut dfget = self.host.command(&self.dfget);
         dfget.env("LD_LIBRARY_PATH", &self.libraries).arg("-e").arg(self.host.dir.join("dfdaemon.sock"));
-        dfget.arg("--log-dir").arg(self.host.dir.with_file_name(format!("{}-logs", self.host.name)));
         dfget
     }
 }
