@@ -9,7 +9,7 @@ LIMIT=600
 # shellcheck source=../driver.sh
 . "$HERE/driver.sh"
 loader=$1 route=$2 pause=$3 MODEL=repos/org/model ENDPOINT=127.0.0.1:4201
-MAX_PERCENT=125
+MAX_PERCENT=105
 # The time for which the origin sends a file over one connection. If the rest of a file arrived soon after the kill,
 # the test would miss a peer that gives up a download without clients and then starts from the beginning.
 FILE_SECONDS=45
@@ -171,4 +171,4 @@ sent=$(sent_of model-)
 awk "BEGIN { printf \"%.2f\n\", $sent / $BYTES }"
 explain >&2
 is "$sent" -ge "$BYTES"
-[ "$pause" = direct ] || is $((sent * 100 / BYTES)) -lt $MAX_PERCENT
+[ "$pause" = direct ] || is $((sent * 100 / BYTES)) -le $MAX_PERCENT
