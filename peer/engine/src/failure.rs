@@ -37,7 +37,7 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
         | OriginError::Url(_) => FailureCode::NotFound,
         // The file that was asked for is gone: who asks looks which one there is now.
         OriginError::Changed { .. } => FailureCode::Misnamed,
-        // Asked for again by then, as the table of answers says (`peer/origin/src/error/answer.rs`): waiting will not mend them.
+        // The origin reader has already retried these (`peer/origin/src/error/answer.rs`), so waiting will not fix them.
         OriginError::TooLong { .. } | OriginError::Redirect { .. } | OriginError::Protocol { .. } => {
             FailureCode::BadReply
         }

@@ -27,7 +27,7 @@ struct Record<'a, T> {
     results: &'a [T],
 }
 
-/// Writes `NAME-TIME.json`, anew after each result so that an interrupted bench keeps what it has.
+/// Rewrites `NAME-TIME.json` after each result, so that an interrupted benchmark keeps its earlier results.
 pub struct Results {
     name: &'static str,
     path: PathBuf,
