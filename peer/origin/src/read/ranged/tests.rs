@@ -41,6 +41,8 @@ struct Case {
     quota: u64,
     /// A proxy fetches each response whole, whatever the client reads.
     is_buffered: bool,
+    /// The first response pauses at this offset for this many milliseconds, as it does for a retry or a quota's reset.
+    pause: Option<(u64, u64)>,
 }
 
 struct Server {
@@ -104,6 +106,9 @@ impl Response for Simulated {
             }
             self.open = Some(open.clone());
             state.lock().1 += if case.is_buffered { self.rest.end - self.rest.start } else { 0 };
+        }
+        if let Some((_, millis)) = case.pause.filter(|(at, _)| *at == self.rest.start && !self.is_fork) {
+            sleep(Duration::from_millis(millis)).await;
         }
         let (bytes, now) = (self.part_bytes.min(self.rest.end - self.rest.start), Instant::now());
         let sent_at = {
@@ -211,7 +216,9 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         most_open: usize::MAX,
         quota: u64::MAX,
         is_buffered: false,
+        pause: None,
     };
+    let fast = Case { mib: 20, each: 90.0, ..cloud };
     for (what, case, files, least_rate, most_copies, most_requests) in [
         ("one file", cloud, 1, 135.0, 1.01, 350),
         ("shards", Case { mib: 256, ..cloud }, 8, 135.0, 1.02, 420),
@@ -243,6 +250,10 @@ async fn ranges_fill_the_link_and_are_only_an_optimisation() {
         ("four connections", Case { mib: 512, most_open: 4, ..cloud }, 1, 12.0, 1.02, 200),
         ("a quota", Case { quota: 60, ..cloud }, 1, 4.0, 1.05, 130),
         ("a buffering proxy", Case { mib: 256, is_buffered: true, ..cloud }, 1, 4.2, 1.0, 1),
+        ("a wait for a quota's reset", Case { pause: Some((0, 12_000)), ..fast }, 1, 1.5, 1.0, 1),
+        ("a short stall", Case { pause: Some((PART, 400)), ..fast }, 1, 25.0, 1.0, 1),
+        ("a slow connection after a stall", Case { pause: Some((0, 2000)), ..cloud }, 1, 115.0, 1.01, 350),
+        ("a pause before each part", Case { mib: 32, each: 0.3, ..cloud }, 1, 2.0, 1.05, 130),
         ("a cold cache", Case { mib: 48, is_cold: true, ..cloud }, 1, 4.2, 1.0, 2),
     ] {
         let (rate, copies, requests) = download(case, files).await;

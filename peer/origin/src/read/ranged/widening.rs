@@ -51,6 +51,8 @@ struct Watch {
     since: Instant,
     bytes: u64,
     waited: Duration,
+    /// It began after a pause of the lead.
+    follows_pause: bool,
 }
 
 impl Widening {
@@ -88,11 +90,17 @@ impl Widening {
         }
         self.host = lead.host().or(self.host.take());
         let Some(host) = self.host.clone() else { return };
+        let response_time = host.bulk_heads.slowest();
+        let watch_time = WATCH_TIME.max(response_time * WATCH_RESPONSES);
+        if let RangeStage::Watching(watch) = &mut self.stage
+            && watch.restart_after_pause(waited, watch_time)
+        {
+            return;
+        }
         host.width.record(part.len(), waited);
         match &mut self.stage {
             RangeStage::Watching(watch) => {
-                let (end, response_time) = (lead.offset(), host.bulk_heads.slowest());
-                let is_limited = watch.is_limited(part.len(), waited, size - end, response_time);
+                let is_limited = watch.is_limited(part.len(), waited, size - lead.offset(), watch_time);
                 let is_due = match self.fixed {
                     Some(_) => watch.bytes > 0,
                     None => is_limited && host.width.connections() > 1,
@@ -140,20 +148,24 @@ impl Widening {
 
 impl Watch {
     fn after(pause: Duration) -> Self {
-        Self { since: Instant::now() + pause, bytes: 0, waited: Duration::ZERO }
+        Self { since: Instant::now() + pause, bytes: 0, waited: Duration::ZERO, follows_pause: false }
+    }
+
+    /// One long wait, as for a retry or a quota's reset, says nothing about the connection's rate. A second one soon after it does.
+    fn restart_after_pause(&mut self, waited: Duration, watch_time: Duration) -> bool {
+        let is_pause = waited >= watch_time && !(self.follows_pause && self.waited < watch_time);
+        if is_pause {
+            let since = self.since.max(Instant::now());
+            *self = Self { since, follows_pause: true, ..Self::after(Duration::ZERO) };
+        }
+        is_pause
     }
 
     /// Counts a part. True if the lead holds the reader up, and will for some time.
-    fn is_limited(
-        &mut self,
-        bytes: usize,
-        waited: Duration,
-        rest_bytes: u64,
-        response_time: Duration,
-    ) -> bool {
+    fn is_limited(&mut self, bytes: usize, waited: Duration, rest_bytes: u64, watch_time: Duration) -> bool {
         let Some(elapsed) = Instant::now().checked_duration_since(self.since) else { return false };
         (self.bytes, self.waited) = (self.bytes + bytes as u64, self.waited + waited);
-        if self.waited < WATCH_TIME.max(response_time * WATCH_RESPONSES) {
+        if self.waited < watch_time {
             return false;
         }
         if self.waited * 2 < elapsed {
