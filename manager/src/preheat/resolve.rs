@@ -50,7 +50,7 @@ impl ResolveError {
             })) => {
                 let advice = advice.unwrap_or(
                     "give the preheat a user and a password, or, unless you are a tenant, store a credential for it with \
-                     POST /api/v1/registry-credentials",
+                     `d7y registry-credential create`",
                 );
                 format!("{registry} refused access to {repository} ({status}); {advice}")
             }

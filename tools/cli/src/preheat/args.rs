@@ -113,7 +113,7 @@ impl Args {
         }
         ensure!(
             !self.filename.iter().any(|file| file == Path::new("-")),
-            "-f - and --password-stdin both read standard input; write the manifests to a file"
+            "-f - and --password-stdin both read standard input; write the manifests to a file, or store the login with `d7y registry-credential create`"
         );
         let mut password = String::new();
         std::io::stdin().read_to_string(&mut password).context("cannot read the password")?;
