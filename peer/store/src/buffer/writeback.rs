@@ -35,6 +35,8 @@ const LONGEST_STALL: Duration = Duration::from_secs(5);
 const SLOW_BYTES_PER_SECOND: f64 = 200e6;
 /// Until the first steps, the rate is taken for 32 MiB/s, with the weight of one step.
 const FIRST_GUESS: (f64, f64) = (1.6 * (1 << 20) as f64, 0.05);
+/// A fast disk that has been idle for this long is measured again. Its burst credit may have ended, or other writers may have begun.
+const IDLE: Duration = Duration::from_secs(5);
 /// By default, the kernel has written a page after this time.
 const EXPIRY: Duration = Duration::from_secs(35);
 
@@ -49,6 +51,9 @@ pub(super) struct Writeback {
     measured: (f64, f64),
     /// The same for each of the last steps, the latest first.
     recent: VecDeque<(f64, f64)>,
+    last_write: Option<Instant>,
+    /// The end of an idle time, until a step has measured later writes. The first guess applies meanwhile.
+    stale_since: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -69,8 +74,16 @@ pub(super) struct FlushStep {
 
 impl Default for Writeback {
     fn default() -> Self {
-        let (ranges, recent) = Default::default();
-        Self { ranges, dirty_bytes: 0, step_began: None, measured: FIRST_GUESS, recent }
+        let (ranges, recent, last_write, stale_since) = Default::default();
+        Self {
+            ranges,
+            dirty_bytes: 0,
+            step_began: None,
+            measured: FIRST_GUESS,
+            recent,
+            last_write,
+            stale_since,
+        }
     }
 }
 
@@ -78,6 +91,10 @@ impl Writeback {
     pub fn note(&mut self, written: DirtyRange) {
         while let Some(old) = self.ranges.pop_front_if(|old| written.since - old.since >= EXPIRY) {
             self.dirty_bytes -= old.bytes();
+        }
+        let was_idle = self.last_write.replace(written.since).is_some_and(|at| written.since - at >= IDLE);
+        if was_idle && self.step_began.is_none() && !self.is_slow_for(0, written.since) {
+            self.stale_since = Some(written.since);
         }
         self.dirty_bytes += written.bytes();
         self.ranges.push_back(written);
@@ -108,8 +125,12 @@ impl Writeback {
     pub fn end_step(&mut self, step: &FlushStep, now: Instant) {
         self.dirty_bytes -= step.bytes;
         let Some(began) = self.step_began.take() else { return };
-        // A short step shows the disk's latency, and not its rate.
-        if step.bytes >= self.step_bytes() / 2 {
+        // A short step shows the disk's latency, and not its rate. The kernel may have written the pages from before an idle time.
+        let is_new = step.ranges.iter().all(|dirty| Some(dirty.since) >= self.stale_since);
+        if is_new && step.bytes >= self.step_bytes() / 2 {
+            if self.stale_since.take().is_some() {
+                self.measured = (0.0, 0.0);
+            }
             let ((bytes, seconds), took) = (self.measured, (now - began).as_secs_f64().max(1e-5));
             self.recent.truncate(RECENT_STEPS - 1);
             self.recent.push_front((step.bytes as f64, took));
@@ -120,7 +141,7 @@ impl Writeback {
     }
 
     pub fn bytes_per_second(&self) -> Option<u64> {
-        (!self.recent.is_empty()).then(|| self.bytes_in(Duration::from_secs(1)))
+        (!self.recent.is_empty()).then(|| (self.measured.0 / self.measured.1) as u64)
     }
 
     /// True for a slow disk, and for one that needs over a second for these bytes. Fast disks stall now and then, so the slowest of the last steps does not count.
@@ -142,7 +163,8 @@ impl Writeback {
     }
 
     fn bytes_in(&self, time: Duration) -> u64 {
-        (self.measured.0 / self.measured.1 * time.as_secs_f64()) as u64
+        let (bytes, seconds) = if self.stale_since.is_some() { FIRST_GUESS } else { self.measured };
+        (bytes / seconds * time.as_secs_f64()) as u64
     }
 }
 
@@ -239,6 +261,31 @@ mod tests {
         let (mut writeback, mut now) = (Writeback::default(), Instant::now());
         let steps = [1e6, 12.5e6].map(|rate| saturate(&mut writeback, &mut now, rate).1);
         assert_eq!(steps, [LEAST_STEP_BYTES, STEP_BYTES.start]);
+    }
+
+    #[test]
+    fn a_disk_that_became_slow_while_idle_gets_no_long_step() {
+        for rate in [12.5e6, 900e6] {
+            let (mut writeback, mut now) = (Writeback::default(), Instant::now());
+            saturate(&mut writeback, &mut now, 900e6);
+            let resumed = now + IDLE * 2;
+            now = resumed;
+            for _ in 0..200 {
+                let piece = || DirtyRange { file: Weak::new(), range: 0..PIECE, uncaches: false, since: now };
+                writeback.note(piece());
+                while writeback.has_room(u64::MAX, now) {
+                    writeback.note(piece());
+                }
+                let step = writeback.begin_step(now);
+                let new = step.ranges.iter().filter(|dirty| dirty.since >= resumed).map(DirtyRange::bytes);
+                let took = Duration::from_secs_f64(0.001 + new.sum::<u64>() as f64 / rate);
+                assert!(took < OVERDUE, "a step of {took:?} at {rate}");
+                now += took;
+                writeback.end_step(&step, now);
+            }
+            let measured = writeback.bytes_per_second().unwrap() as f64;
+            assert!((0.9..=1.0).contains(&(measured / rate)), "{measured} at {rate}");
+        }
     }
 
     #[test]
