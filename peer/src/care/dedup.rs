@@ -71,7 +71,11 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         }
         let is_paced = next.is_paced(began);
         // After a failure readers still find the chunks where they are.
-        if take(&store, &layer, next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS))).await {
+        let turn = next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS));
+        let (is_taken, worked) = (take(&store, &layer, turn).await, began.elapsed());
+        // On a slow disk a node's copies wait in the write buffer, and take turns with the downloads.
+        let _ = tokio::time::timeout(LONGEST_START, layer.backlog().drained()).await;
+        if is_taken {
             match next.left.is_empty() {
                 true => finish(&services, layer).await,
                 false => line.push_back(next),
@@ -82,7 +86,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             dedup.look_and_take(&layer, Urgency::Now).await;
             continue;
         }
-        tokio::time::sleep(began.elapsed()).await;
+        tokio::time::sleep(worked).await;
         let _ = tokio::time::timeout(DISK_WAIT, store.buffer().disk_room()).await;
         if is_paced && line.iter().all(|it| it.is_paced(began)) {
             // A layer that becomes urgent does not wait for the end of this pause.

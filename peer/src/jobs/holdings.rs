@@ -40,12 +40,16 @@ impl Holdings {
 
     /// Recovers chunks that are here as frames, in other layers, or from an earlier boot. Any that fails is fetched later. Blocks.
     pub fn recover(&self, layer: &Layer) {
+        let duplicates = layer.with_duplicates();
         for number in (0..layer.chunk_count()).filter(|number| layer.may_be_here(*number)) {
             match self.role {
                 Role::Seed => drop(
                     layer.recheck().chunk(number).and_then(|()| self.store.take_duplicate(layer, number)),
                 ),
                 Role::Node if layer.readable().get(number) => {}
+                // `care::dedup` copies these at the disk's rate.
+                Role::Node
+                    if self.store.buffer().is_in_use() && duplicates.binary_search(&number).is_ok() => {}
                 Role::Node => drop(self.store.recover(layer, number)),
             }
         }

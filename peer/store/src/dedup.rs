@@ -21,6 +21,7 @@ use d7y_types::Content;
 use parking_lot::RwLock;
 
 use crate::error::StoreError;
+use crate::form::Forms;
 use crate::layer::Layer;
 use crate::reference::FrameLocation;
 use crate::store::Store;
@@ -192,8 +193,9 @@ impl Store {
     /// not what they should be: then the chunk is to be fetched.
     pub fn take_duplicate(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
         let Some((source, of)) = layer.duplicates.get(number) else { return Ok(false) };
-        let here = if self.keeps_devices() { layer.readable() } else { layer.shareable() };
-        let taken = match source.upgrade().filter(|source| !here.get(number) && self.holds(source)) {
+        let is_here =
+            if self.keeps_devices() { layer.has_data(number) } else { layer.shareable().get(number) };
+        let taken = match source.upgrade().filter(|source| !is_here && self.holds(source)) {
             Some(source) => Transfer { store: self, source: &source, of, layer, number }.run(),
             None => Ok(false),
         };
@@ -307,10 +309,20 @@ impl Transfer<'_> {
             _ => store.budget.make_needed_room(bytes, layer.digest())?,
         }
 
-        if let Some(frame) = &frame {
-            layer.writer().keep_frame(number, &frame.encoded)?;
+        let (encoded, decoded) = frame.map(|frame| (frame.encoded, frame.data)).unzip();
+        let is_cloned = self.fills_device()
+            && source.readable().get(of)
+            && store.clones()
+            && layer.writer().clone_data(number, source, of)?;
+        let data =
+            (self.fills_device() && !is_cloned).then(|| decoded.or_else(|| self.data(chunk))).flatten();
+        let (frame, data) = (encoded.as_deref(), data.as_deref());
+        // A seed must be able to upload a borrowed chunk at any time, and a buffered copy may have no frame.
+        match store.keeps_devices() {
+            true => layer.writer().keep(number, Forms { frame, data, may_discard: false })?,
+            false => layer.writer().write_forms(number, frame, data)?,
         }
-        if self.fills_device() { self.data(chunk, frame.as_ref()) } else { Ok(frame.is_some()) }
+        Ok(if self.fills_device() { is_cloned || data.is_some() } else { frame.is_some() })
     }
 
     fn fills_device(&self) -> bool {
@@ -335,27 +347,17 @@ impl Transfer<'_> {
         Ok(None)
     }
 
-    fn data(&self, chunk: &Chunk, frame: Option<&Frame>) -> Result<bool, StoreError> {
-        let on_device = self.source.readable().get(self.of);
-        if on_device
-            && self.store.clones()
-            && self.layer.writer().clone_data(self.number, self.source, self.of)?
-        {
-            return Ok(true);
-        }
-        if let Some(frame) = frame {
-            return self.layer.writer().keep_data(self.number, &frame.data).map(|()| true);
-        }
-        if !on_device || chunk.codec == Codec::Span {
-            return Ok(false);
+    /// The chunk from the other layer's device, verified.
+    fn data(&self, chunk: &Chunk) -> Option<Vec<u8>> {
+        if !self.source.readable().get(self.of) || chunk.codec == Codec::Span {
+            return None;
         }
         let mut data = vec![0; chunk.bytes() as usize];
-        let Ok(theirs) = self.source.chunk(self.of) else { return Ok(false) };
-        let offset = theirs.device_range().offset;
+        let offset = self.source.chunk(self.of).ok()?.device_range().offset;
         if self.source.read_device(&mut data, offset).is_err() || hash(&data) != chunk.hash {
             self.store.found_damage(self.source, self.of);
-            return Ok(false);
+            return None;
         }
-        self.layer.writer().keep_data(self.number, &data).map(|()| true)
+        Some(data)
     }
 }

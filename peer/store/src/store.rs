@@ -169,7 +169,7 @@ impl Store {
             return Ok(Recovered::OtherLayer);
         }
         // Somebody else may have brought it meanwhile.
-        Ok(if layer.readable().get(number) { Recovered::Here } else { Recovered::No })
+        Ok(if layer.has_data(number) { Recovered::Here } else { Recovered::No })
     }
 
     /// Hashes a chunk that an earlier boot wrote. A node restores lost data from the chunk's frame, if that has survived.

@@ -194,3 +194,19 @@ mod privileged {
         }
     }
 }
+
+#[test]
+fn a_copy_waits_in_the_write_buffer_while_the_disk_is_behind() {
+    let (_directory, store, _source, layer, fixture) = overlapping();
+    store.find_duplicates(&layer).unwrap();
+    store.buffer().freeze(Some(1 << 20));
+    assert_eq!([2, 2].map(|n| store.recover(&layer, n).unwrap()), [Recovered::OtherLayer, Recovered::Here]);
+    assert_eq!(layer.backlog().read(2).unwrap(), fixture.data[2]);
+    assert_eq!((layer.offered(), layer.with_duplicates()), (vec![0b100], vec![1, 4]));
+    if !store.clones() {
+        assert_taken(&layer, &fixture, &[]);
+    }
+    store.buffer().freeze(None);
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(layer.backlog().drained());
+    assert_taken(&layer, &fixture, &[2]);
+}

@@ -45,7 +45,12 @@ impl ChunkWriter<'_> {
     }
 
     /// The device first: readers wait for it, other peers do not.
-    fn write_forms(&self, number: u32, frame: Option<&[u8]>, data: Option<&[u8]>) -> Result<(), StoreError> {
+    pub fn write_forms(
+        &self,
+        number: u32,
+        frame: Option<&[u8]>,
+        data: Option<&[u8]>,
+    ) -> Result<(), StoreError> {
         data.map_or(Ok(()), |data| self.keep_data(number, data))?;
         frame.map_or(Ok(()), |frame| self.keep_frame(number, frame))
     }

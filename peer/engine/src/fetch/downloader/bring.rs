@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_image::Chunk;
-use d7y_peer_core::policy::{REFILL_AFTER, REFILL_LASTS, REFILL_ROUNDS};
-use d7y_store::{Layer, Recovered, Scrubbed, StoreError};
+use d7y_peer_core::policy::{LONGEST_START, REFILL_AFTER, REFILL_LASTS, REFILL_ROUNDS};
+use d7y_store::{DiskLag, Layer, Recovered, Scrubbed, StoreError};
 use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
 use super::Downloader;
@@ -209,9 +209,17 @@ impl Downloader {
             chunks.retain(|(task, number)| {
                 !layers[task].has_data(*number) && layers[task].may_be_here(*number)
             });
+            let mut lag = this.store.buffer().watch_lag();
             for batch in
                 chunks.chunk_by(|one, next| one.0 == next.0).flat_map(|run| run.chunks(COPIED_AT_ONCE))
             {
+                // Readers copy their own chunks, and the background copies the rest.
+                if tokio::time::timeout(LONGEST_START, lag.wait_for(|lag| *lag != DiskLag::Full))
+                    .await
+                    .is_err()
+                {
+                    return;
+                }
                 this.recover(&layers[&batch[0].0], batch.iter().map(|(_, number)| *number).collect()).await;
             }
         });
@@ -260,7 +268,7 @@ impl Downloader {
                 Ok(Recovered::Here) => {}
                 Ok(Recovered::OtherLayer) => {
                     reused = true;
-                    if layer.shareable().get(number) {
+                    if layer.shareable().get(number) || layer.backlog().has_frame(number) {
                         self.haves.announce(layer.pack(), number);
                     }
                 }
