@@ -141,10 +141,12 @@ impl Ranges {
 
 impl Writer {
     fn new(draft: &File, total: u64) -> io::Result<Self> {
-        let copied_to = draft.metadata()?.len().min(total);
-        // The last piece of the peer's file has padding.
-        draft.set_len(copied_to)?;
-        Ok(Self { file: draft.try_clone()?, copied_to, hash: Sha256::new() })
+        let bytes = draft.metadata()?.len();
+        // The last piece of the peer's file has padding. After a truncation to 0, ext4 would write the whole file in `close`.
+        if bytes > total {
+            draft.set_len(total)?;
+        }
+        Ok(Self { file: draft.try_clone()?, copied_to: bytes.min(total), hash: Sha256::new() })
     }
 
     /// Returns `None` if the peer's file cannot be read. Blocks.
