@@ -111,7 +111,10 @@ impl<'a> Fleet<'a> {
             };
             let timed = site.measure(&Vec::from_iter(0..hosts.len()), 1, |at| work(*at), keep);
             self.limit_disks(None)?;
-            timed.and_then(|timed| wait_idle(&[hosts, &seed].concat()).map(|()| timed))
+            // Copies between a node's layers show only in its disk space.
+            let received = || hosts.iter().chain(&seed).map(Host::received_bytes);
+            let bytes = || received().chain([self.used_bytes()]).sum();
+            timed.and_then(|timed| wait_unchanged(hosts.len() + seed.len(), bytes).map(|()| timed))
         })?;
         seed_meter.sample()?;
         let mut figures = timed;
@@ -138,13 +141,16 @@ impl<'a> Fleet<'a> {
 
 /// Waits until the hosts receive nothing but heartbeats.
 pub fn wait_idle(hosts: &[Host]) -> Result<()> {
-    let received = || hosts.iter().map(Host::received_bytes).sum::<Result<u64>>();
-    let (began, mut quiet) = (Instant::now(), (Instant::now(), received()?));
+    wait_unchanged(hosts.len(), || hosts.iter().map(Host::received_bytes).sum())
+}
+
+fn wait_unchanged(hosts: usize, bytes: impl Fn() -> Result<u64>) -> Result<()> {
+    let (began, mut quiet) = (Instant::now(), (Instant::now(), bytes()?));
     while quiet.0.elapsed() < IDLE {
         ensure!(began.elapsed() < TIMEOUT, "the transfers have not ended after {TIMEOUT:?}");
         std::thread::sleep(SAMPLE_EVERY);
-        let now = received()?;
-        if now - quiet.1 > IDLE_BYTES * hosts.len() as u64 {
+        let now = bytes()?;
+        if now.abs_diff(quiet.1) > IDLE_BYTES * hosts as u64 {
             quiet = (Instant::now(), now);
         }
     }
