@@ -20,12 +20,15 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The longest wait for a slow disk after a turn. Downloads can keep it busy for hours.
 const DISK_WAIT: Duration = Duration::from_secs(1);
+const BUFFER_POLL: Duration = Duration::from_millis(20);
 
 /// A layer whose chunks are being copied.
 struct Copying {
     layer: Weak<Layer>,
     /// The next ones are taken from the end.
     left: Vec<u32>,
+    /// The layer's next turn waits until these have left the write buffer.
+    last_turn: Vec<u32>,
     urgency: Urgency,
     /// The moment from which it no longer yields to starts. Each turn without a start postpones it.
     yields_until: Instant,
@@ -48,13 +51,14 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
                 line.iter().position(|known| known.layer.ptr_eq(&layer)).and_then(|at| line.remove(at));
             let urgency = known.as_ref().map_or(urgency, |it| it.urgency.max(urgency));
             let paced_until = known.as_ref().map_or(Instant::now() + LONGEST_START, |it| it.paced_until);
+            let last_turn = known.as_ref().map(|it| it.last_turn.clone()).unwrap_or_default();
             let yields_until = match urgency {
                 Urgency::Now => Instant::now(),
                 Urgency::AfterStarts => known.map_or(Instant::now() + LONGEST_START, |it| it.yields_until),
             };
             let left = layer.upgrade().map(|layer| layer.with_duplicates()).unwrap_or_default();
             let left = left.into_iter().rev().collect();
-            line.push_back(Copying { layer, left, urgency, yields_until, paced_until });
+            line.push_back(Copying { layer, left, last_turn, urgency, yields_until, paced_until });
         }
         let (began, turn_of) = (Instant::now(), |it: &Copying| it.yields_until.min(dedup.starts_end()));
         let Some(mut next) = line.iter().position(|it| turn_of(it) <= began).and_then(|at| line.remove(at))
@@ -69,13 +73,15 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         if next.urgency == Urgency::AfterStarts && dedup.starts_end() <= began {
             next.yields_until = began + LONGEST_START;
         }
+        if next.last_turn.iter().any(|number| layer.backlog().has_data(*number)) {
+            line.push_back(next);
+            tokio::time::sleep(BUFFER_POLL).await;
+            continue;
+        }
         let is_paced = next.is_paced(began);
         // After a failure readers still find the chunks where they are.
-        let turn = next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS));
-        let (is_taken, worked) = (take(&store, &layer, turn).await, began.elapsed());
-        // On a slow disk a node's copies wait in the write buffer, and take turns with the downloads.
-        let _ = tokio::time::timeout(LONGEST_START, layer.backlog().drained()).await;
-        if is_taken {
+        next.last_turn = next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS));
+        if take(&store, &layer, next.last_turn.clone()).await {
             match next.left.is_empty() {
                 true => finish(&services, layer).await,
                 false => line.push_back(next),
@@ -86,7 +92,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             dedup.look_and_take(&layer, Urgency::Now).await;
             continue;
         }
-        tokio::time::sleep(worked).await;
+        tokio::time::sleep(began.elapsed()).await;
         let _ = tokio::time::timeout(DISK_WAIT, store.buffer().disk_room()).await;
         if is_paced && line.iter().all(|it| it.is_paced(began)) {
             // A layer that becomes urgent does not wait for the end of this pause.

@@ -184,7 +184,10 @@ impl TaskDownload<'_> {
             // Pieces that wait for the disk are progress too.
             match stands.note(done + u64::from(layer.backlog().arrivals()), clock::now()) {
                 Duration::ZERO => {}
-                lasts if lasts >= patience || (is_refused && lasts >= ROOM_COMES) => {
+                lasts
+                    if (lasts >= patience && layer.backlog().is_empty())
+                        || (is_refused && lasts >= ROOM_COMES) =>
+                {
                     return Err(self.stalled(full_before, failure));
                 }
                 // What a reader wanted besides and gave up waiting for stands behind all else by now.

@@ -20,6 +20,7 @@ use d7y_image::{Chunk, Codec};
 use d7y_types::Content;
 use parking_lot::RwLock;
 
+use crate::buffer::DiskLag;
 use crate::error::StoreError;
 use crate::form::Forms;
 use crate::layer::Layer;
@@ -317,12 +318,20 @@ impl Transfer<'_> {
         let data =
             (self.fills_device() && !is_cloned).then(|| decoded.or_else(|| self.data(chunk))).flatten();
         let (frame, data) = (encoded.as_deref(), data.as_deref());
-        // A seed must be able to upload a borrowed chunk at any time, and a buffered copy may have no frame.
-        match store.keeps_devices() {
-            true => layer.writer().keep(number, Forms { frame, data, may_discard: false })?,
-            false => layer.writer().write_forms(number, frame, data)?,
+        if self.may_buffer() {
+            let raw = || data.filter(|_| layer.is_uncompressed())?.get(..chunk.frame_bytes as usize);
+            layer.writer().keep(number, Forms { frame: frame.or_else(raw), data, may_discard: false })?;
+        } else {
+            layer.writer().write_forms(number, frame, data)?;
         }
         Ok(if self.fills_device() { is_cloned || data.is_some() } else { frame.is_some() })
+    }
+
+    /// Only containers gain from buffered copies. These cannot be discarded, so they leave half of the buffer to downloads.
+    fn may_buffer(&self) -> bool {
+        self.store.keeps_devices()
+            && !self.layer.reference().is_verbatim()
+            && *self.store.buffer().watch_lag().borrow() != DiskLag::Full
     }
 
     fn fills_device(&self) -> bool {

@@ -210,3 +210,12 @@ fn a_copy_waits_in_the_write_buffer_while_the_disk_is_behind() {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(layer.backlog().drained());
     assert_taken(&layer, &fixture, &[2]);
 }
+
+#[test]
+fn copies_leave_half_of_the_write_buffer_to_downloads() {
+    let (_directory, store, _source, layer, _) = overlapping();
+    store.find_duplicates(&layer).unwrap();
+    store.buffer().freeze(Some(5 * CHUNK_BYTES as u64));
+    assert!([1, 2, 4].iter().all(|n| store.take_duplicate(&layer, *n).unwrap()));
+    assert!(layer.backlog().has_frame(1) && layer.shareable().get(4));
+}

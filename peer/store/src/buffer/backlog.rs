@@ -94,7 +94,7 @@ impl Backlog {
     }
 
     /// True while no piece of the task waits in memory.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.look(|task| Some(task.is_empty())).unwrap_or(true)
     }
 

@@ -125,9 +125,9 @@ impl Writeback {
     pub fn end_step(&mut self, step: &FlushStep, now: Instant) {
         self.dirty_bytes -= step.bytes;
         let Some(began) = self.step_began.take() else { return };
-        // A short step shows the disk's latency, and not its rate. The kernel may have written the pages from before an idle time.
+        // A short step shows the disk's latency, and not its rate. A quick one may have had old pages that the kernel has written.
         let is_new = step.ranges.iter().all(|dirty| Some(dirty.since) >= self.stale_since);
-        if is_new && step.bytes >= self.step_bytes() / 2 {
+        if (is_new || now - began >= STEP_TIME) && step.bytes >= self.step_bytes() / 2 {
             if self.stale_since.take().is_some() {
                 self.measured = (0.0, 0.0);
             }
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_became_slow_while_idle_gets_no_long_step() {
-        for rate in [12.5e6, 900e6] {
+        for (rate, has_old_pages) in [(12.5e6, false), (12.5e6, true), (900e6, false), (900e6, true)] {
             let (mut writeback, mut now) = (Writeback::default(), Instant::now());
             saturate(&mut writeback, &mut now, 900e6);
             let resumed = now + IDLE * 2;
@@ -277,11 +277,16 @@ mod tests {
                     writeback.note(piece());
                 }
                 let step = writeback.begin_step(now);
-                let new = step.ranges.iter().filter(|dirty| dirty.since >= resumed).map(DirtyRange::bytes);
+                let new = step
+                    .ranges
+                    .iter()
+                    .filter(|dirty| has_old_pages || dirty.since >= resumed)
+                    .map(DirtyRange::bytes);
                 let took = Duration::from_secs_f64(0.001 + new.sum::<u64>() as f64 / rate);
                 assert!(took < OVERDUE, "a step of {took:?} at {rate}");
                 now += took;
                 writeback.end_step(&step, now);
+                assert!(now - resumed < OVERDUE * 2 || writeback.is_slow_for(0, now) == (rate < 100e6));
             }
             let measured = writeback.bytes_per_second().unwrap() as f64;
             assert!((0.9..=1.0).contains(&(measured / rate)), "{measured} at {rate}");

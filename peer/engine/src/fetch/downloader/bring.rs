@@ -214,7 +214,7 @@ impl Downloader {
                 chunks.chunk_by(|one, next| one.0 == next.0).flat_map(|run| run.chunks(COPIED_AT_ONCE))
             {
                 // Readers copy their own chunks, and the background copies the rest.
-                if tokio::time::timeout(LONGEST_START, lag.wait_for(|lag| *lag != DiskLag::Full))
+                if tokio::time::timeout(LONGEST_START, lag.wait_for(|lag| *lag == DiskLag::None))
                     .await
                     .is_err()
                 {
