@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # A volume whose origin exceeds a limit fails with that limit's name, while each process has 512 MiB. A large model still works.
 # In a debug build on x86-64, the mount's peak in those cases is 130 MiB by `time -f %M`, and 205 MiB for a hub's listing that just fits.
-LIMIT=600
+# With the argument `short`, each limit is tried with one kind of origin, and fewer volumes fail at once.
+FORM=${1:-full} LIMIT=600
 . "$(dirname "$0")/lab.sh"
 . "$HERE/driver.sh"
 URL=http://127.0.0.1:8200
@@ -30,6 +31,7 @@ volume() {
 }
 
 while read -r answer kinds words; do
+    [ "$FORM" = full ] || kinds=${kinds%%,*}
     for kind in ${kinds//,/ }; do
         echo "$kind $answer" >>cases.log
         refused "$words" volume none "$kind" "$answer"
@@ -57,13 +59,14 @@ error hf,s3,abs,sts,oci 403
 END
 
 # Many at once.
-pods=()
-for number in $(seq 8); do
+pods=() count=8
+[ "$FORM" = full ] || count=3
+for number in $(seq $count); do
     volume "many-$number" hf "fields$number" 2>"many-$number.said" &
     pods+=($!)
 done
 wait "${pods[@]}" || true
-is "$(grep -l 'bytes in all pages' many-*.said | wc -l)" = 8
+is "$(grep -l 'bytes in all pages' many-*.said | wc -l)" = $count
 
 # A usual model has up to 50 files.
 for kind in hf s3 http; do

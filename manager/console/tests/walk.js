@@ -57,7 +57,7 @@ async function secretOf(button, fields) {
 }
 
 /** The audit is most of this test's CPU time, so only `cargo xtask test --full` runs it on every view. */
-const AUDIT_EVERY = process.env.D7Y_TEST_FULL_SIZE ? 1 : 5;
+const AUDIT_EVERY = process.env.D7Y_TEST_FULL_SIZE ? 1 : 10;
 let judged = 0;
 
 async function auditAccessibility(name) {

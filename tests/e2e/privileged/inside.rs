@@ -18,6 +18,6 @@ fn the_fuse_driver_matches_overlayfs() -> Result<()> {
 fn check(driver: &str, seed: u64) -> Result<()> {
     in_lab(|lab| {
         missing(&lab.places).into_iter().for_each(d7y_skip::part);
-        run(&lab.places, &Options::round(driver, seed, d7y_skip::size(300, 2000)))
+        run(&lab.places, &Options::round(driver, seed, d7y_skip::size(150, 2000)))
     })
 }

@@ -122,7 +122,7 @@ fn a_second_node_costs_the_hub_only_the_listing_of_many_files() {
 
 #[test]
 fn volume_sources_past_a_limit_fail_within_bounded_memory() {
-    check("volume-sources", &[]);
+    run_with("models/volume-sources", &[d7y_skip::size("short", "full")], &[]);
 }
 
 #[test]

@@ -61,13 +61,13 @@ fn four_connections_are_enough() -> Result<()> {
     compare(Setup::Connections(4, StatusCode::TOO_MANY_REQUESTS))
 }
 
-#[test]
-fn a_cold_nginx_cache_costs_one_copy() -> Result<()> {
-    compare(Setup::Nginx("proxy_cache blobs; proxy_cache_valid 200 1d;"))
-}
-
 mod nightly {
     use super::*;
+
+    #[test]
+    fn a_cold_nginx_cache_costs_one_copy() -> Result<()> {
+        compare(Setup::Nginx("proxy_cache blobs; proxy_cache_valid 200 1d;"))
+    }
 
     #[test]
     fn an_nginx_proxy_costs_one_copy() -> Result<()> {

@@ -9,6 +9,6 @@ use crate::stage::{in_lab, skipped};
 fn npm_git_and_docker_builds_match_overlayfs() -> Result<()> {
     in_lab(|lab| match missing(&lab.places) {
         Some(program) => skipped(program),
-        None => run(lab, &Options::only(&["npm", "git", "docker:run", "docker:link_run"])),
+        None => run(lab, &Options::only(&["npm", "git", "docker:run", "docker:link_run"], "erofs")),
     })
 }

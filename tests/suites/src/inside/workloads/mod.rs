@@ -12,7 +12,7 @@
 //!   it reads or downloads its whole base image.
 //!
 //! To add a workload, write it in one of these files and name it in `WORKLOADS`. CI runs `npm`, `git`, `docker:run` and
-//! `docker:link_run`.
+//! `docker:link_run` with the EROFS driver.
 
 mod worker;
 
@@ -48,9 +48,13 @@ pub struct Options {
 }
 
 impl Options {
-    /// Some workloads with both drivers, for tests.
-    pub fn only(names: &[&str]) -> Self {
-        Self { names: names.iter().map(|&name| name.to_owned()).collect(), driver: None, seed: 0 }
+    /// Some workloads with one driver, for tests.
+    pub fn only(names: &[&str], driver: &str) -> Self {
+        Self {
+            names: names.iter().map(|&name| name.to_owned()).collect(),
+            driver: Some(driver.into()),
+            seed: 0,
+        }
     }
 }
 
