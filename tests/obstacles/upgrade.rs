@@ -3,7 +3,7 @@
 mod privileged {
     use std::process::{Command, Stdio};
 
-    const RELEASES: [&str; 5] = ["75fd835", "7c55f28", "1ee44634", "f4b37489", "b4bb11d8"];
+    const RELEASES: [&str; 6] = ["75fd835", "7c55f28", "1ee44634", "f4b37489", "b4bb11d8", "1bf23e3d"];
 
     fn check(case: &str) {
         check_since(RELEASES[0], case);
