@@ -22,7 +22,7 @@ const MAX_PIECE_BYTES: u64 = 1 << 20;
 const EXT4_MAGIC: u64 = 0xef53;
 
 pub struct Ahead {
-    to: File,
+    to: Arc<File>,
     /// On ext4 a write to allocated blocks takes a fifth less CPU. On btrfs allocating would turn compression off.
     allocates: bool,
     source: Source,
@@ -48,14 +48,14 @@ impl Source {
 }
 
 impl Ahead {
-    pub fn begin(from: &File, progress: &FileProgress, to: &File) -> Option<Self> {
-        Self::new(Source::of(from, progress)?, to)
+    pub fn begin(from: &File, progress: &FileProgress, to: &Arc<File>) -> Option<Self> {
+        Some(Self::new(Source::of(from, progress)?, to))
     }
 
-    fn new(source: Source, to: &File) -> Option<Self> {
+    fn new(source: Source, to: &Arc<File>) -> Self {
         let allocates =
             rustix::fs::fstatfs(to).is_ok_and(|found| u64::try_from(found.f_type) == Ok(EXT4_MAGIC));
-        Some(Self { to: to.try_clone().ok()?, allocates, source, copied: HashSet::new() })
+        Self { to: to.clone(), allocates, source, copied: HashSet::new() }
     }
 
     /// Copies for a moment. What fails is left for the end, where it is said.
@@ -105,7 +105,7 @@ impl Ahead {
     }
 
     fn copy(&self, mut from: &File, at: u64, bytes: u64) -> io::Result<()> {
-        let mut to = &self.to;
+        let mut to = &*self.to;
         if self.allocates {
             // The write reports a full disk.
             let _ = rustix::fs::fallocate(to, FallocateFlags::KEEP_SIZE, at, bytes);
@@ -151,13 +151,13 @@ mod tests {
             ("pieces of uneven length", progress(5, 1), true, "aaBBCCD"),
             ("another file", progress(5, 4), false, "AABBCCD"),
         ] {
-            let (from, to) = (file(b"aabb..d\0YY"), file(b""));
-            let mut ahead = Ahead::new(Source::of(&from, &progress(5, 0)).unwrap(), &to).unwrap();
+            let (from, mut to) = (file(b"aabb..d\0YY"), Arc::new(file(b"")));
+            let mut ahead = Ahead::new(Source::of(&from, &progress(5, 0)).unwrap(), &to);
             ahead.step(&from, &progress(5, 0));
             let whole = if is_same_file { from } else { file(b"") };
             whole.write_all_at(b"AABBCCD\0", 0).unwrap();
             ahead.finish(whole, &last).await.unwrap();
-            (&to).rewind().unwrap();
+            to.rewind().unwrap();
             assert_eq!(io::read_to_string(to).unwrap(), expected, "{case}");
         }
     }

@@ -2,9 +2,10 @@
 
 use std::fs::{File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::{Builder, TempPath};
@@ -15,7 +16,8 @@ pub const DESCRIPTORS: &str = "/proc/self/fd";
 
 /// Deleted when it is dropped, unless [`Self::at`] made it.
 pub struct Draft {
-    pub file: File,
+    /// Writers share this descriptor. Closing a duplicate of it could take the error that [`flush`] must return.
+    pub file: Arc<File>,
     name: Name,
 }
 
@@ -33,18 +35,20 @@ impl Draft {
     pub fn new(directory: &Path, mode: u32) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         match rustix::fs::open(directory, flags, Mode::from_raw_mode(mode)) {
-            Ok(file) if Path::new(DESCRIPTORS).is_dir() => Ok(Self { file: file.into(), name: Name::Later }),
+            Ok(file) if Path::new(DESCRIPTORS).is_dir() => {
+                Ok(Self { file: Arc::new(file.into()), name: Name::Later })
+            }
             _ => Self::hidden(directory, mode),
         }
     }
 
     /// A private file that is only copied from.
     pub fn unnamed(directory: &Path) -> io::Result<Self> {
-        Ok(Self { file: tempfile::tempfile_in(directory)?, name: Name::Never })
+        Ok(Self { file: tempfile::tempfile_in(directory)?.into(), name: Name::Never })
     }
 
     /// A file that already has a temporary path.
-    pub fn at(file: File, path: PathBuf) -> Self {
+    pub fn at(file: Arc<File>, path: PathBuf) -> Self {
         Self { file, name: Name::Kept(path) }
     }
 
@@ -75,8 +79,16 @@ impl Draft {
         let made =
             Builder::new().prefix(PREFIX).permissions(Permissions::from_mode(mode)).tempfile_in(directory);
         let (file, path) = made?.into_parts();
-        Ok(Self { file, name: Name::Hidden(path) })
+        Ok(Self { file: file.into(), name: Name::Hidden(path) })
     }
+}
+
+/// Returns the error that closing the file would return, and leaves it open.
+///
+/// NFS, SMB and mounted object stores accept writes, and report a full disk or quota only when a descriptor is closed. On a local disk
+/// this call does nothing, whereas `fsync` would wait for the whole file.
+pub fn flush(file: impl AsFd) -> io::Result<()> {
+    Ok(nix::unistd::close(file.as_fd().try_clone_to_owned()?)?)
 }
 
 #[cfg(test)]

@@ -208,7 +208,7 @@ impl<'a> Getter<'a> {
         self.get(&file, target).await
     }
 
-    async fn get_aside(&self, file: &Found, aside: Target) -> Result<std::fs::File> {
+    async fn get_aside(&self, file: &Found, aside: Target) -> Result<Arc<std::fs::File>> {
         self.get(file, &aside).await?;
         aside.into_file().context("the download left no file")
     }
@@ -343,7 +343,7 @@ impl Brought {
                 ahead.finish(whole, &self.progress).await.context("cannot write the file")?;
                 target.finish(draft).await?;
             }
-            Given::Passed(whole, None) => target.write(whole, self.progress.bytes_total).await?,
+            Given::Passed(whole, None) => target.write(whole.into(), self.progress.bytes_total).await?,
             Given::Sent(draft) => target.finish(draft).await?,
             Given::Ranges(_) => bail!("the file's ranges were not read"),
         }

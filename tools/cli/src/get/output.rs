@@ -2,16 +2,17 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::io::{self, ErrorKind, Read, Seek};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::checksum::Checksum;
 use super::copy::{STEP_BYTES, step};
-use super::draft::Draft;
+use super::draft::{Draft, flush};
 use crate::source::found::file_name_of;
 
 /// As many symbolic links as Linux follows.
@@ -31,7 +32,7 @@ pub enum Target {
     Aside {
         directory: PathBuf,
         shown: String,
-        whole: OnceLock<File>,
+        whole: OnceLock<Arc<File>>,
     },
     /// Another target, which gets the file only if it has this checksum.
     Checked(Box<Target>, Checksum),
@@ -99,7 +100,7 @@ impl Target {
     }
 
     /// The finished file of [`Self::Aside`].
-    pub fn into_file(self) -> Option<File> {
+    pub fn into_file(self) -> Option<Arc<File>> {
         if let Self::Aside { whole, .. } = self { whole.into_inner() } else { None }
     }
 
@@ -127,14 +128,14 @@ impl Target {
     }
 
     /// Copies the first bytes of a file, or shares them where the file system can.
-    pub async fn write(&self, from: File, bytes: u64) -> Result<()> {
+    pub async fn write(&self, from: Arc<File>, bytes: u64) -> Result<()> {
         if self.is_stream() {
             return self.pass_on(from, bytes).await;
         }
         let draft = self.begin()?;
         let copied = match rustix::fs::ioctl_ficlone(&draft.file, &from) {
             Ok(()) => draft.file.set_len(bytes),
-            Err(_) => copy(from, bytes, draft.file.try_clone()?).await,
+            Err(_) => copy(from, bytes, &draft.file).await,
         };
         copied.context("cannot write the file")?;
         self.finish(draft).await
@@ -163,6 +164,7 @@ impl Target {
 
     /// Puts a complete file in its place.
     pub async fn finish(&self, mut draft: Draft) -> Result<()> {
+        flush(&draft.file).context("cannot write the file")?;
         draft.file.rewind()?;
         match self {
             Self::File { directory, name, .. } => {
@@ -181,15 +183,15 @@ impl Target {
         }
     }
 
-    async fn pass_on(&self, from: File, bytes: u64) -> Result<()> {
-        let passed = match self {
+    async fn pass_on(&self, from: Arc<File>, bytes: u64) -> Result<()> {
+        let to = Arc::new(match self {
             Self::Stream(path) => {
                 let to = OpenOptions::new().write(true).open(path);
-                let to = to.with_context(|| format!("cannot open {}", path.display()))?;
-                copy(from, bytes, to).await
+                to.with_context(|| format!("cannot open {}", path.display()))?
             }
-            _ => copy(from, bytes, io::stdout()).await,
-        };
+            _ => io::stdout().as_fd().try_clone_to_owned().context("cannot open standard output")?.into(),
+        });
+        let passed = copy(from, bytes, &to).await.and_then(|()| flush(&to));
         passed.with_context(|| format!("cannot write to {}", self.name().unwrap_or("standard output")))
     }
 }
@@ -225,7 +227,9 @@ fn replace(path: &Path, draft: &Draft) -> io::Result<()> {
         }
     }
     // Not in steps, so that Ctrl-C does not leave half a file.
-    io::copy(&mut &draft.file, &mut File::create(path)?).map(drop)
+    let mut output = File::create(path)?;
+    io::copy(&mut &*draft.file, &mut output)?;
+    flush(output)
 }
 
 /// True for the errors of a file that is a mount point, or whose directory the user cannot change.
@@ -244,16 +248,16 @@ pub fn make_executable(path: &Path) -> io::Result<()> {
     if wanted == mode { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(wanted)) }
 }
 
-async fn copy(from: File, bytes: u64, mut to: impl Write + Send + 'static) -> io::Result<()> {
-    let mut from = from.take(bytes);
-    while from.limit() > 0 {
-        (from, to) = step(move || match io::copy(&mut (&mut from).take(STEP_BYTES), &mut to)? {
+async fn copy(from: Arc<File>, mut bytes: u64, to: &Arc<File>) -> io::Result<()> {
+    while bytes > 0 {
+        let (from, to) = (from.clone(), to.clone());
+        bytes -= step(move || match io::copy(&mut (&*from).take(bytes.min(STEP_BYTES)), &mut &*to)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            _ => Ok((from, to)),
+            copied => Ok(copied),
         })
         .await?;
     }
-    to.flush()
+    Ok(())
 }
 
 #[cfg(test)]

@@ -8,17 +8,18 @@ use std::fs::{self, DirBuilder, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use d7y_types::Sha256Digest;
 use rustix::fs::{Mode, OFlags};
 
-use super::draft::{DESCRIPTORS, Draft, PREFIX};
+use super::draft::{DESCRIPTORS, Draft, PREFIX, flush};
 use super::output::Target;
 
-/// Stays when it is dropped, unless it is empty.
+/// Stays when it is dropped, unless it is empty or the file system could not store it.
 pub struct Partial {
-    file: File,
+    file: Arc<File>,
     path: PathBuf,
     _directory: Directory,
 }
@@ -40,7 +41,7 @@ impl Partial {
         directory.clear_except(Some(&path));
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).ok()?;
         // The last holder of the lock may have made the file its output.
-        (lock(&file) && is_at(&file, &path)).then(|| Self { file, path, _directory: directory })
+        (lock(&file) && is_at(&file, &path)).then(|| Self { file: file.into(), path, _directory: directory })
     }
 
     pub fn file(&self) -> &File {
@@ -53,13 +54,17 @@ impl Partial {
 
     /// Makes the first `bytes` the output.
     pub async fn finish(&self, target: &Target, bytes: u64) -> Result<()> {
-        let file = self.file.try_clone()?;
-        let finished = match is_at(&file, &self.path) && self.bytes() == bytes {
-            true => target.finish(Draft::at(file, self.path.clone())).await,
-            false => target.write(file, bytes).await,
-        };
+        let finished = self.put(target, bytes).await;
         self.discard();
         finished
+    }
+
+    async fn put(&self, target: &Target, bytes: u64) -> Result<()> {
+        if is_at(&self.file, &self.path) && self.bytes() == bytes {
+            return target.finish(Draft::at(self.file.clone(), self.path.clone())).await;
+        }
+        flush(&self.file).context("cannot write the file")?;
+        target.write(self.file.clone(), bytes).await
     }
 
     pub fn discard(&self) {
@@ -71,7 +76,8 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        if self.bytes() == 0 {
+        // A failed write can leave a hole, which only a digest would reveal to the next command.
+        if self.bytes() == 0 || flush(&self.file).is_err() {
             self.discard();
         }
     }

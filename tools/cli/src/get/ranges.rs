@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 
 use d7y_peer_client::ClientError;
 use d7y_peer_core::PeerFailure;
@@ -45,7 +46,7 @@ enum Part {
 }
 
 struct Writer {
-    file: File,
+    file: Arc<File>,
     /// The end of the pieces that were copied ahead.
     copied_to: u64,
     hash: Sha256,
@@ -140,13 +141,13 @@ impl Ranges {
 }
 
 impl Writer {
-    fn new(draft: &File, total: u64) -> io::Result<Self> {
+    fn new(draft: &Arc<File>, total: u64) -> io::Result<Self> {
         let bytes = draft.metadata()?.len();
         // The last piece of the peer's file has padding. After a truncation to 0, ext4 would write the whole file in `close`.
         if bytes > total {
             draft.set_len(total)?;
         }
-        Ok(Self { file: draft.try_clone()?, copied_to: bytes.min(total), hash: Sha256::new() })
+        Ok(Self { file: draft.clone(), copied_to: bytes.min(total), hash: Sha256::new() })
     }
 
     /// Returns `None` if the peer's file cannot be read. Blocks.

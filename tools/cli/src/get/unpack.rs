@@ -11,14 +11,14 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use tar::{Archive, EntryType};
 
-use super::draft::{Draft, PREFIX};
+use super::draft::{Draft, PREFIX, flush};
 use crate::source::found::below;
 
 /// Of a long name or a PAX header, which the crate reads into memory.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 /// Each file takes its place in one step: programs may use the directory meanwhile.
-pub fn unpack(archive: File, into: &Path) -> Result<()> {
+pub fn unpack(archive: impl Read + 'static, into: &Path) -> Result<()> {
     let allowed = std::cell::Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Rationed(decoded(archive)?, &allowed));
     for entry in archive.entries()? {
@@ -59,7 +59,7 @@ fn enter(top: &Path, path: &Path) -> Result<OwnedFd> {
     })
 }
 
-fn decoded(archive: File) -> Result<Box<dyn Read>> {
+fn decoded(archive: impl Read + 'static) -> Result<Box<dyn Read>> {
     let mut file = BufReader::new(archive);
     Ok(match file.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
@@ -74,6 +74,7 @@ fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Resu
     let path = directory.join(path.file_name().context("the path in the layer has no file name")?);
     let mut draft = Draft::new(&directory, entry.header().mode()? & 0o777)?;
     ensure!(io::copy(entry, &mut draft.file)? == entry.size(), "the layer ends in the middle of this file");
+    flush(&draft.file)?;
     // ninja and Python take a file with another time for changed.
     let modified = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
     draft.file.set_modified(modified.context("the file's modification time is out of range")?)?;

@@ -157,6 +157,20 @@ fn slow_disk_gives_the_right_file_or_none() {
 }
 
 #[test]
+fn slow_disk_reports_an_error_at_close() {
+    if !outputs::can_mount_share() {
+        return;
+    }
+    for fault in [Fault::None, Fault::ReplacedPieces] {
+        let place = Place::new();
+        place.origin.add_page("/model", content());
+        start_relay(&place, fault);
+        let ended = place.on_share("get http://$origin/model -o share/a; echo $? $(ls -A share)");
+        assert!(ended.stdout == "1\n" && ended.stderr.contains("uota exceeded"), "{fault:?}: {ended:?}");
+    }
+}
+
+#[test]
 fn changed_output_reaches_no_other_reader() {
     let content = content();
     for is_slow in [false, true] {
