@@ -87,9 +87,9 @@ impl Getter<'_> {
             return self.get_archive(file, directory).await;
         }
         ensure!(!path.is_dir(), "a directory with this name already exists");
-        self.get(file, &Target::new(Some(&path), "")?.shown_as(&file.path)).await?;
+        self.get(file, &Target::named_by_origin(&path)?.shown_as(&file.path)).await?;
         if file.is_executable {
-            output::make_executable(&path)?;
+            output::make_executable(&path).await?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Where a file ends up.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
@@ -27,6 +27,7 @@ pub enum Target {
         name: OsString,
         /// `name` for messages.
         shown: String,
+        named_by: NamedBy,
     },
     /// A file without a name, for bytes that are unpacked next.
     Aside {
@@ -36,6 +37,15 @@ pub enum Target {
     },
     /// Another target, which gets the file only if it has this checksum.
     Checked(Box<Target>, Checksum),
+}
+
+/// Decides what happens to a link that has the output's name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum NamedBy {
+    /// A symbolic link is followed, as curl does.
+    User,
+    /// The link is replaced, as `hf download` does. It may lead to another version of the file, such as a blob in hf's cache.
+    Origin,
 }
 
 impl Target {
@@ -51,26 +61,37 @@ impl Target {
 
     /// `own_name` is used where the user names no file.
     pub fn with_own_name(named: Option<&Path>, own_name: impl Fn() -> Result<OsString>) -> Result<Self> {
-        let path = match named {
-            Some(path) if path == Path::new("-") => return Ok(Self::Standard),
+        match named {
+            Some(path) if path == Path::new("-") => Ok(Self::Standard),
             // As with curl and wget: into a directory, under its own name.
             Some(path) if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
-                path.join(own_name()?)
+                Self::named_by_origin(&path.join(own_name()?))
             }
-            Some(path) => path.to_owned(),
-            None => PathBuf::from(own_name()?),
-        };
-        let path = follow_links(&path).with_context(|| format!("cannot write to {}", path.display()))?;
+            Some(path) => {
+                let path =
+                    follow_links(path).with_context(|| format!("cannot write to {}", path.display()))?;
+                Self::at(&path, NamedBy::User)
+            }
+            None => Self::named_by_origin(own_name()?.as_ref()),
+        }
+    }
+
+    /// A file whose name comes from a listing or a URL.
+    pub fn named_by_origin(path: &Path) -> Result<Self> {
+        Self::at(path, NamedBy::Origin)
+    }
+
+    fn at(path: &Path, named_by: NamedBy) -> Result<Self> {
         ensure!(!path.is_dir(), "{} is a directory; name a file with -o", path.display());
-        if fs::metadata(&path).is_ok_and(|there| !there.is_file()) {
-            return Ok(Self::Stream(path));
+        if is_special(path) && (named_by == NamedBy::User || !path.is_symlink()) {
+            return Ok(Self::Stream(path.to_owned()));
         }
         let name = path.file_name().context("the output path has no file name")?.to_owned();
         let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         if !directory.is_dir() {
             bail!("{} is not a directory; create it first", directory.display());
         }
-        Ok(Self::File { directory: directory.to_owned(), shown: name.display().to_string(), name })
+        Ok(Self::File { directory: directory.to_owned(), shown: name.display().to_string(), name, named_by })
     }
 
     /// For a file in `directory` that [`Self::into_file`] returns.
@@ -93,7 +114,7 @@ impl Target {
     /// The path of an output that is a regular file.
     pub fn path(&self) -> Option<PathBuf> {
         match self {
-            Self::File { directory, name, .. } => Some(directory.join(name)),
+            Self::File { directory, name, .. } => Some(directory.join(name)).filter(|path| !is_special(path)),
             Self::Checked(target, _) => target.path(),
             _ => None,
         }
@@ -148,10 +169,11 @@ impl Target {
             Self::Standard | Self::Stream(_) => return elsewhere(),
             Self::Checked(target, _) => return target.begin(),
             Self::Aside { directory, .. } => (directory, Draft::unnamed(directory)),
-            Self::File { directory, name, .. } => {
+            Self::File { directory, name, named_by, .. } => {
                 let path = directory.join(name);
-                let (exists, is_writable) =
-                    (path.exists(), rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_ok());
+                let exists = fs::symlink_metadata(&path).is_ok_and(|there| there.is_file());
+                let is_writable = rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_ok()
+                    && may_overwrite(&path, *named_by);
                 // As curl makes files: the umask takes away what it says. What is there may be private.
                 match Draft::new(directory, if exists { 0o600 } else { 0o666 }) {
                     Err(error) if is_writable && needs_overwrite(&error) => return elsewhere(),
@@ -167,9 +189,10 @@ impl Target {
         flush(&draft.file).context("cannot write the file")?;
         draft.file.rewind()?;
         match self {
-            Self::File { directory, name, .. } => {
+            Self::File { directory, name, named_by, .. } => {
                 let path = directory.join(name);
-                replace(&path, &draft).with_context(|| format!("cannot replace {}", path.display()))
+                replace(&path, &draft, *named_by)
+                    .with_context(|| format!("cannot replace {}", path.display()))
             }
             Self::Aside { whole, .. } => whole.set(draft.file).ok().context("the file was written twice"),
             Self::Checked(target, checksum) => {
@@ -213,9 +236,9 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Replaces a file in one step where that is possible. Otherwise overwrites it, as curl always does.
-fn replace(path: &Path, draft: &Draft) -> io::Result<()> {
+fn replace(path: &Path, draft: &Draft, named_by: NamedBy) -> io::Result<()> {
     if draft.can_be_renamed() {
-        if let Ok(before) = fs::metadata(path) {
+        if let Some(before) = fs::symlink_metadata(path).ok().filter(Metadata::is_file) {
             // The owner and the permissions stay, as far as this user may set them.
             let _ = fchown(&draft.file, None, Some(before.gid()));
             let _ = fchown(&draft.file, Some(before.uid()), None);
@@ -226,10 +249,29 @@ fn replace(path: &Path, draft: &Draft) -> io::Result<()> {
             renamed => return renamed,
         }
     }
+    if !may_overwrite(path, named_by) {
+        return Err(io::Error::other(
+            "it is a link, and writing to it would change another file; remove it first",
+        ));
+    }
     // Not in steps, so that Ctrl-C does not leave half a file.
     let mut output = File::create(path)?;
     io::copy(&mut &*draft.file, &mut output)?;
     flush(output)
+}
+
+fn may_overwrite(path: &Path, named_by: NamedBy) -> bool {
+    named_by == NamedBy::User || !is_link(path)
+}
+
+/// True for a symbolic link, and for a file with several hard links.
+fn is_link(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|there| there.is_symlink() || there.nlink() > 1)
+}
+
+/// True if the path leads to something other than a regular file.
+fn is_special(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|there| !there.is_file())
 }
 
 /// True for the errors of a file that is a mount point, or whose directory the user cannot change.
@@ -241,11 +283,18 @@ fn needs_overwrite(error: &io::Error) -> bool {
 }
 
 /// For whoever may read it.
-pub fn make_executable(path: &Path) -> io::Result<()> {
-    let mode = fs::metadata(path)?.mode();
-    let wanted = mode | (mode & 0o444) >> 2;
+pub async fn make_executable(path: &Path) -> Result<()> {
+    let found = fs::metadata(path)?;
+    let wanted = found.mode() | (found.mode() & 0o444) >> 2;
     // A skipped file may belong to another user.
-    if wanted == mode { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(wanted)) }
+    if wanted == found.mode() {
+        return Ok(());
+    }
+    // It may also be a link to a file that must keep its mode.
+    if is_link(path) {
+        Target::named_by_origin(path)?.write(File::open(path)?.into(), found.len()).await?;
+    }
+    Ok(fs::set_permissions(path, Permissions::from_mode(wanted))?)
 }
 
 async fn copy(from: Arc<File>, mut bytes: u64, to: &Arc<File>) -> io::Result<()> {

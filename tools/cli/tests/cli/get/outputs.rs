@@ -1,6 +1,7 @@
 //! `d7y get` succeeds only if its output was stored, and changes no other file.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
 
@@ -109,4 +110,90 @@ fn error_at_close_discards_the_partial_file() {
     );
     let ended = place.on_share(&script);
     assert_eq!(ended.stdout, "143\n", "{}", ended.stderr);
+}
+
+#[test]
+fn links_with_listed_names_are_replaced() {
+    let names = ["symbolic", "hard", "dangling", "to-pipe", "directory/inner"];
+    for has_peer in [false, true] {
+        let place = Place::new();
+        if has_peer {
+            place.start_peer();
+        }
+        let content = vec![7; LARGE_BYTES];
+        place.origin.add_page(
+            "/pub/",
+            names.map(|name| format!(r#"<a href="{name}">a</a>"#)).concat().replace("/inner", "/"),
+        );
+        place.origin.add_page("/pub/directory/", r#"<a href="inner">a</a>"#);
+        names.iter().for_each(|name| place.origin.add_page(&format!("/pub/{name}"), content.clone()));
+        ["out", "other"].iter().for_each(|name| fs::create_dir(place.path(name)).unwrap());
+        fs::write(place.path("blob"), "older").unwrap();
+        fs::set_permissions(place.path("blob"), PermissionsExt::from_mode(0o400)).unwrap();
+        assert!(Command::new("mkfifo").arg(place.path("pipe")).status().unwrap().success());
+        fs::hard_link(place.path("blob"), place.path("out/hard")).unwrap();
+        for (link, target) in [
+            ("out/symbolic", "blob"),
+            ("out/dangling", "absent"),
+            ("out/to-pipe", "pipe"),
+            ("out/directory", "other"),
+            ("other/inner", "blob"),
+            ("other/symbolic", "blob"),
+            ("symbolic", "blob"),
+        ] {
+            symlink(place.path(target), place.path(link)).unwrap();
+        }
+        let url = format!("http://{}/pub/", place.origin.host());
+        let one = format!("{url}symbolic");
+        for arguments in [&[one.as_str(), "-o", "other"][..], &[&one], &["-r", &url, "-o", "out"]] {
+            let mut get = command(["get", "--peer", "peer.yaml"].iter().chain(arguments));
+            run(get.current_dir(&place.directory), "").check(0, &[]);
+            assert!(fs::read(place.path("blob")).unwrap() == b"older", "{arguments:?}, peer: {has_peer}");
+        }
+        let listed = names.map(|name| format!("out/{name}"));
+        for name in listed.iter().map(String::as_str).chain(["other/inner", "other/symbolic", "symbolic"]) {
+            assert!(
+                !place.path(name).is_symlink() && fs::read(place.path(name)).unwrap() == content,
+                "{name}"
+            );
+        }
+        assert!(!place.path("absent").exists() && place.path("out/directory").is_symlink());
+        assert!(!fs::metadata(place.path("out/symbolic")).unwrap().permissions().readonly());
+    }
+}
+
+#[test]
+fn links_that_cannot_be_replaced_are_not_written_through() {
+    if !can_mount_share() {
+        return;
+    }
+    let place = Place::new();
+    place.origin.add_page("/pub/", r#"<a href="symbolic">a</a> <a href="hard">b</a>"#);
+    ["/pub/symbolic", "/pub/hard"].iter().for_each(|path| place.origin.add_page(path, "newer"));
+    // Without its capabilities, root cannot change the directory.
+    let ended = place.on_share(
+        r#"mkdir out; echo older >a; echo older >b; ln -s ../a out/symbolic; ln b out/hard; chmod 555 out
+        setpriv --bounding-set -all "$0" get --peer peer.yaml -r http://$origin/pub/ -o out
+        echo $? $(cat a b); chmod 755 out"#,
+    );
+    assert!(ended.stdout == "1 older older\n" && ended.stderr.contains("2 of 2 files"), "{ended:?}");
+}
+
+#[test]
+fn links_to_a_complete_file_do_not_change_its_mode() {
+    for is_symbolic in [false, true] {
+        let place = Place::new();
+        let annotations = json!({"org.opencontainers.image.title": "a", "org.cncf.model.file.metadata+json": r#"{"mode": 493}"#});
+        place.add_artifact("1", b"text".to_vec(), &annotations);
+        let [blob, output] = ["blob", "out/a"].map(|name| place.path(name));
+        fs::create_dir(place.path("out")).unwrap();
+        fs::write(&blob, "text").unwrap();
+        if is_symbolic { symlink(&blob, &output) } else { fs::hard_link(&blob, &output) }.unwrap();
+        let url = format!("oci://{}/files:1", place.origin.host());
+        let mut get = command(["get", &url, "--peer", "peer.yaml", "-o", "out"]);
+        run(get.current_dir(&place.directory), "").check(0, &["already complete"]);
+        let is_executable = |path| fs::metadata(path).unwrap().permissions().mode() & 0o100 != 0;
+        assert_eq!([&blob, &output].map(is_executable), [false, true]);
+        assert_eq!(fs::read_to_string(&output).unwrap(), "text");
+    }
 }
