@@ -31,8 +31,7 @@ pub fn measure(
     system: System,
     seed: Seed,
 ) -> Result<Vec<Vec<Figure>>> {
-    let is_converted =
-        matches!(system, System::Nydus | System::NydusOnDemand | System::NydusAlone | System::D7yConverted);
+    let is_converted = !matches!(system, System::Containerd | System::Dragonfly | System::D7y);
     let rollout = Rollout {
         fleet,
         releases: if is_converted { &releases.converted } else { &releases.original },
@@ -44,7 +43,8 @@ pub fn measure(
         System::Dragonfly => rollout.with_dragonfly(Snapshotter::Overlayfs, true),
         System::Nydus => rollout.with_dragonfly(Snapshotter::Nydus, true),
         System::NydusOnDemand => rollout.with_dragonfly(Snapshotter::Nydus, false),
-        System::NydusAlone => rollout.with_nydus_alone(),
+        System::NydusAloneWithPrefetch => rollout.with_nydus_alone(true),
+        System::NydusAlone => rollout.with_nydus_alone(false),
         _ => rollout.with_d7y(),
     }
 }
@@ -63,9 +63,9 @@ impl Rollout<'_> {
         self.start(&nodes, None, Snapshotter::Overlayfs, |_| Ok(()))
     }
 
-    fn with_nydus_alone(&self) -> Result<Vec<Vec<Figure>>> {
+    fn with_nydus_alone(&self, prefetch: bool) -> Result<Vec<Vec<Figure>>> {
         let (lab, mut nodes) = (self.fleet.site.lab, self.plain_nodes()?);
-        nodes.iter_mut().try_for_each(|node| nydus::install(lab, node, &nydus_backend(""), false))?;
+        nodes.iter_mut().try_for_each(|node| nydus::install(lab, node, &nydus_backend(""), prefetch))?;
         self.start(&nodes, None, Snapshotter::Nydus, |_| Ok(()))
     }
 

@@ -73,7 +73,9 @@ pub(super) enum System {
     Nydus,
     /// The same without prefetch
     NydusOnDemand,
-    /// nydusd without prefetch, from the registry
+    /// nydusd with prefetch, from the registry, as it ships
+    NydusAloneWithPrefetch,
+    /// The same without prefetch
     NydusAlone,
     /// d7y on the original image
     D7y,
@@ -180,6 +182,6 @@ impl System {
     }
 
     pub(super) fn has_seed(self) -> bool {
-        !matches!(self, Self::Containerd | Self::NydusAlone | Self::Aria2)
+        !matches!(self, Self::Containerd | Self::NydusAloneWithPrefetch | Self::NydusAlone | Self::Aria2)
     }
 }

@@ -15,18 +15,19 @@ pub const WORKS: [(Work, &str, &str); 3] = [
     (Work::NextRelease, "compare-release", "The next release of that image"),
     (Work::Model, "compare-model", "A model that is read completely"),
 ];
-pub const SYSTEMS: [(System, &str); 11] = [
+pub const SYSTEMS: [(System, &str); 12] = [
     (System::Containerd, "containerd with ranges"),
     (System::Dragonfly, "containerd through Dragonfly"),
     (System::Nydus, "Nydus through Dragonfly"),
     (System::NydusOnDemand, "Nydus through Dragonfly, no prefetch"),
+    (System::NydusAloneWithPrefetch, "Nydus from the registry"),
     (System::NydusAlone, "Nydus from the registry, no prefetch"),
     (System::D7y, "d7y"),
     (System::D7yConverted, "d7y on the Nydus image"),
     (System::Aria2, "aria2"),
     (System::Dfget, "dfget"),
     (System::D7yGet, "d7y get"),
-    (System::D7yMount, "d7y mount"),
+    (System::D7yMount, "d7y mount, read into memory"),
 ];
 pub const SEEDS: [(Seed, &str); 2] = [(Seed::Cold, "Cold"), (Seed::Preheated, "Preheated")];
 

@@ -160,7 +160,7 @@ fn comparison_has_a_row_and_a_bar_for_each_seed() -> Result<()> {
     {
         assert!(page.contains(row), "{row:?} is not in {page}");
     }
-    assert_eq!([">20.0 s<", ">5.0 s<"].map(|value| chart.matches(value).count()), [18, 13]);
+    assert_eq!([">20.0 s<", ">5.0 s<"].map(|value| chart.matches(value).count()), [20, 13]);
     Ok(())
 }
 
