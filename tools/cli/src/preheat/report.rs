@@ -72,6 +72,8 @@ fn note(job: &Job) -> Option<String> {
 }
 
 /// Such as `Preheated: app:1 (linux/amd64 sha256:…) on 1 seed and no node. Kept for 1h.`
+///
+/// It begins with `Preheated:` only after a complete success. Gates that run through `kubectl exec` rely on that.
 fn last_line(jobs: &[Job], cold: usize) -> String {
     // The jobs of one source count as the one that has reached the fewest peers.
     let mut sources: Vec<&Job> = Vec::new();
@@ -212,6 +214,11 @@ mod tests {
                 vec![job("model#1", "SUCCESS", on(1, 2)), job("model#2", "FAILURE", on(1, 1))],
                 2,
                 "Not preheated: model (commit c), only on 1 seed and 1 node; 2 parts of the manifests.",
+            ),
+            (
+                vec![job("a", "SUCCESS", on(1, 0))],
+                1,
+                "Not preheated: 1 part of the manifests. Preheated: a (linux/arm64 sha256:1) on 1 seed and no node. Kept for 1h.",
             ),
         ];
         for (jobs, cold, expected) in table {
