@@ -61,11 +61,11 @@ pub struct Config {
     pub shutdown: ShutdownConfig,
 }
 
-/// How layers are mounted: by the kernel's EROFS, through FUSE, or `auto` for EROFS if the kernel supports it.
+/// How layers are mounted for new containers: by the kernel's EROFS, through FUSE, or `auto` for EROFS if the kernel supports it safely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DriverChoice {
-    /// EROFS where the kernel mounts it from plain files, else FUSE.
+    /// EROFS where the kernel mounts it from plain files and fails a short read, else FUSE.
     #[default]
     Auto,
     Erofs,

@@ -36,6 +36,8 @@ const PARTIAL: &str = "partial";
 /// | `<root>/d/<mount id>` | metadata of merged disks |
 /// | `<root>/b/<mount id>` | bootstraps of mounted layers |
 /// | `<run>/fuse` | the FUSE mount |
+/// | `<run>/driver` | the driver of new mounts |
+/// | `<run>/empty` | an empty layer |
 /// | `<run>/requests` | what it was asked and has not answered, before Linux 6.9 |
 /// | `<run>/l/<mount id>` | which layer that is |
 /// | `<run>/m/<mount id>` | mounted layers (EROFS driver) |
@@ -61,6 +63,7 @@ impl Place {
             place.disk_records(),
             place.guest_records(),
             place.vm_mount_points(),
+            place.empty(),
         ]) {
             std::fs::create_dir_all(&directory)?;
             std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))?;
@@ -137,6 +140,10 @@ impl Place {
 
     pub fn fuse(&self) -> PathBuf {
         self.run.join("fuse")
+    }
+
+    pub fn empty(&self) -> PathBuf {
+        self.run.join("empty")
     }
 
     pub fn records(&self) -> PathBuf {

@@ -20,7 +20,7 @@ pub struct FuseDevice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Privileges {
     /// Plain files for root alone: no set-user-id, devices, execution or other users. For layer devices, which only
-    /// the kernel's EROFS reads, as root.
+    /// the kernel's EROFS reads, as root. An overlay that root has mounted on top has none of these limits.
     Sealed,
     /// A root file system for containers: everything an image may hold, for all users, guarded by its permissions.
     Container,

@@ -25,6 +25,9 @@ pub const READ_AHEAD_KB: u32 = 1024;
 /// around it as read-ahead allows, and what is read is fetched, here and on every node that follows the access trace.
 pub const LAZY_READ_AHEAD_KB: u32 = 128;
 
+/// The largest page size of the supported processors, which arm64 has.
+const MAX_PAGE_BYTES: u64 = 64 << 10;
+
 /// The kernel takes one page of mount options, a NUL included.
 const MAX_OPTION_BYTES: usize = 4095;
 
@@ -112,6 +115,12 @@ pub fn mount_erofs(source: &ErofsSource<'_>, target: &Path) -> Result<(), MountE
         }
     }
     Ok(())
+}
+
+/// Extends a file with EROFS metadata by a hole, to the end of a page of any size. The kernel reads metadata in whole pages, and fails
+/// a read that ends early.
+pub fn pad_to_pages(file: &std::fs::File) -> io::Result<()> {
+    file.set_len(file.metadata()?.len().next_multiple_of(MAX_PAGE_BYTES))
 }
 
 /// Makes a mounted EROFS read its devices with [`DeviceReads::Direct`] from now on. Fails on kernels that do not know `directio`.

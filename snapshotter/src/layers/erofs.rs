@@ -49,8 +49,8 @@ pub(super) fn mount(image: &SparseImage, source: ErofsSource<'_>, target: &Path)
     let metabox = image.metabox().map(in_memory).transpose().map_err(MountError::Image)?;
     let path = metabox.as_ref().map(path_of_descriptor);
     let devices: Vec<_> = source.devices.iter().copied().chain(path.as_deref()).collect();
-    let stored =
-        File::create(source.bootstrap).and_then(|file| image.store(&file)).map_err(MountError::Image);
+    let store = |file: File| image.store(&file).and_then(|()| mounts::pad_to_pages(&file));
+    let stored = File::create(source.bootstrap).and_then(store).map_err(MountError::Image);
     let mounted =
         stored.and_then(|()| mounts::mount_erofs(&ErofsSource { devices: &devices, ..source }, target));
     let _ = fs::remove_file(source.bootstrap);
@@ -65,6 +65,7 @@ pub(super) fn path_of_descriptor(file: &File) -> PathBuf {
 fn in_memory((position, bytes): (u64, &[u8])) -> io::Result<File> {
     let file = File::from(memfd_create("d7y-inodes", MemfdFlags::CLOEXEC | MemfdFlags::NOEXEC_SEAL)?);
     file.write_all_at(bytes, position)?;
+    mounts::pad_to_pages(&file)?;
     Ok(file)
 }
 
@@ -83,4 +84,15 @@ fn mount_aliases(place: &Place, target: &Path) -> anyhow::Result<()> {
     let is_aliased = (1 << 32..1 << 48).contains(&number) && NUMBERS.contains(&(number as u32));
     anyhow::ensure!(is_aliased && content == Path::new("target"), "got inode {number:#x} with {content:?}");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metabox_ends_with_a_page_of_64_kib() {
+        let file = in_memory((512 << 10, &[1; 4096])).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 576 << 10);
+    }
 }

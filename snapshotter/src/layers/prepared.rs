@@ -8,11 +8,11 @@ use d7y_image::{ImageUuid, Spacing, SparseImage, layer_tree, write_bootstrap_as}
 use sha2::{Digest, Sha256};
 
 use crate::layers::device::{Decoded, Device, DeviceSlot};
+use crate::layers::driver::Driver;
 use crate::layers::error::LayerError;
 use crate::layers::inherit::inherit;
 use crate::layers::numbers::{Loader, NumberRange, Width, can_space};
 use crate::layers::registry::{Backing, Form, MountKey, MountRecord};
-use crate::layers::session::Driver;
 use crate::layers::whiteouts::drop_idle_whiteouts;
 use crate::meta::RemoteLayer;
 use crate::place::Place;
@@ -94,8 +94,16 @@ pub(super) fn prepare(
     let backing = slot.backing(&device, backing);
     let [first_number, first_wide] =
         [Width::Narrow, Width::Wide].map(|of| (width == of).then_some(numbers.first()));
-    let key =
-        MountKey { layer, layout: device.layout, chain, backing, form: Form::NOW, first_number, first_wide };
+    let key = MountKey {
+        layer,
+        layout: device.layout,
+        chain,
+        backing,
+        form: Form::NOW,
+        first_number,
+        first_wide,
+        driver,
+    };
     let created = device.file().metadata().and_then(|found| found.created());
     let arrived = created.unwrap_or_else(|_| SystemTime::now()).duration_since(UNIX_EPOCH).ok();
     let record =

@@ -14,6 +14,7 @@ use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::layers::driver::Driver;
 pub use crate::place::MountId;
 use crate::place::{numbers_in, write_whole};
 
@@ -62,6 +63,9 @@ pub struct MountKey {
     /// The same for the low 32 bits of wide numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_wide: Option<u32>,
+    /// Not stored. The records of all releases show it by their mount point, which only EROFS has.
+    #[serde(skip)]
+    pub driver: Driver,
 }
 
 /// The rules by which bootstraps are written.
@@ -114,7 +118,7 @@ pub enum RegistryError {
 }
 
 impl Registry {
-    /// `mount_points` has a directory for each layer that is mounted.
+    /// `mount_points` has a directory for each layer that is mounted with EROFS.
     pub fn open(directory: &Path, mount_points: &Path) -> Result<Self, RegistryError> {
         let refused = |source| RegistryError::File { path: directory.to_owned(), source };
         let recorded: Vec<u32> = numbers_in(directory).map_err(refused)?;
@@ -135,8 +139,11 @@ impl Registry {
         let mut state = State { next: next.max(FIRST_ID), records, ids, derived: derived.collect() };
         for id in recorded {
             let record = fs::read(directory.join(id.to_string())).ok();
-            match record.and_then(|record| serde_json::from_slice(&record).ok()) {
-                Some(record) => state.insert(MountId(id), record),
+            match record.and_then(|record| serde_json::from_slice::<MountRecord>(&record).ok()) {
+                Some(mut record) => {
+                    record.key.driver = if mounted.contains(&id) { Driver::Erofs } else { Driver::Fuse };
+                    state.insert(MountId(id), record);
+                }
                 None => tracing::warn!(id, "a mount's record is damaged: containers on it lose their files"),
             }
         }
@@ -246,6 +253,7 @@ mod tests {
             form: Form::NOW,
             first_number: None,
             first_wide: None,
+            driver: Driver::Fuse,
         };
         let layer = LayerRef {
             registry: "r.example".into(),

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_fuse::mounts::{self, FileBackedErofs, IdMappedMounts, MountError, MountPoint};
+use d7y_fuse::mounts::{self, IdMappedMounts, MountError, MountPoint};
 use d7y_fuse::{DeviceError, Filesystem, FuseDevice, Privileges, Session, Start};
 use d7y_peer_client::LocalClient;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::config::DriverChoice;
+use crate::layers::driver::{Driver, DriverError};
 use crate::place::Place;
 
 /// The name under which the FUSE descriptor is parked with the peer, and kept by the service manager.
@@ -23,21 +24,10 @@ const MAX_THREADS: usize = 4;
 const DEVICES_FILE_SYSTEM: &str = "fuse.d7y-devices";
 const TREE_FILE_SYSTEM: &str = "fuse.d7y-tree";
 
-/// What serves a layer's files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Driver {
-    /// The kernel's EROFS; FUSE serves the devices only.
-    Erofs,
-    /// FUSE serves all.
-    Fuse,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    #[error("{0}; set driver to auto or fuse")]
-    NoErofs(String),
-    #[error("cannot find out whether the kernel mounts EROFS from plain files")]
-    Probe(#[source] io::Error),
+    #[error(transparent)]
+    Driver(#[from] DriverError),
     #[error(transparent)]
     Mount(#[from] MountError),
     #[error(transparent)]
@@ -52,6 +42,7 @@ pub enum SessionError {
 pub struct Connection {
     live: Option<FuseDevice>,
     driver: Driver,
+    privileges: Privileges,
 }
 
 impl Connection {
@@ -66,32 +57,31 @@ impl Connection {
     ) -> Result<Self, SessionError> {
         let fuse = place.fuse();
         if let Some(mount) = fuse_mount(&fuse)?
-            && let Some(driver) = driver_of(&mount)
+            && let Some(privileges) = privileges_of(&mount)
             && let Some(device) = take(inherited, peer, &mount).await
         {
-            tracing::info!(?driver, "taking over the mounts of the previous snapshotter");
-            return Ok(Self { live: Some(device), driver });
+            tracing::info!("taking over the mounts of the previous snapshotter");
+            let driver = Driver::choose(choice, place, true).await?;
+            return Ok(Self { live: Some(device), driver, privileges });
         }
         clear(place)?;
         std::fs::create_dir_all(&fuse).map_err(SessionError::Directory)?;
-        let driver = match choice {
-            DriverChoice::Fuse => Driver::Fuse,
-            DriverChoice::Auto | DriverChoice::Erofs => match probe(place.bootstraps()).await? {
-                FileBackedErofs::Mounts => Driver::Erofs,
-                FileBackedErofs::KernelRefuses(why) | FileBackedErofs::FileSystemRefuses(why) => {
-                    if choice == DriverChoice::Erofs {
-                        return Err(SessionError::NoErofs(why));
-                    }
-                    tracing::info!("{why}; using the FUSE driver");
-                    Driver::Fuse
-                }
-            },
+        let driver = Driver::choose(choice, place, false).await?;
+        let privileges = match driver {
+            Driver::Erofs => Privileges::Sealed,
+            Driver::Fuse => Privileges::Container,
         };
-        Ok(Self { live: None, driver })
+        Ok(Self { live: None, driver, privileges })
     }
 
+    /// The driver of new mounts.
     pub fn driver(&self) -> Driver {
         self.driver
+    }
+
+    /// The kernel fixes them when it makes the FUSE mount, so they can be those of the other driver.
+    pub fn privileges(&self) -> Privileges {
+        self.privileges
     }
 
     pub fn is_live(&self) -> bool {
@@ -107,13 +97,7 @@ impl Connection {
     ) -> Result<Session, SessionError> {
         let (device, start) = match self.live {
             Some(device) => (device, Start::Attached),
-            None => {
-                let privileges = match self.driver {
-                    Driver::Erofs => Privileges::Sealed,
-                    Driver::Fuse => Privileges::Container,
-                };
-                (FuseDevice::mount(&place.fuse(), privileges)?, Start::Fresh)
-            }
+            None => (FuseDevice::mount(&place.fuse(), self.privileges)?, Start::Fresh),
         };
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);
         let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
@@ -125,18 +109,14 @@ impl Connection {
         }
         let session = Session::start(device.with_ledger(place.requests()), filesystem, start, threads)?;
         // Read-ahead in a merged disk crosses the borders of files. A restart may add the first disk runtime to a live mount.
-        if has_disks || (start == Start::Fresh && self.driver == Driver::Erofs) {
-            read_no_further_than_asked(&place.fuse());
+        // What the kernel reads ahead in a device file, beyond EROFS's own read-ahead, is fetched too. The FUSE driver keeps the large
+        // read-ahead, because it also serves complete layers. Open files keep theirs.
+        let reads_devices = has_disks || self.driver == Driver::Erofs;
+        let read_ahead_kb = if reads_devices { mounts::LAZY_READ_AHEAD_KB } else { mounts::READ_AHEAD_KB };
+        if let Err(error) = mounts::set_read_ahead_kb(&place.fuse(), read_ahead_kb) {
+            tracing::warn!(%error, "failed to set the read-ahead; containers may fetch more data than they need");
         }
         Ok(session)
-    }
-}
-
-/// What the kernel reads ahead in a device file, beyond EROFS's own read-ahead, is fetched too. (The FUSE driver keeps the
-/// large read-ahead: its trees are never mounted in another way, also when all of their data is here.)
-fn read_no_further_than_asked(mount_point: &Path) {
-    if let Err(error) = mounts::set_read_ahead_kb(mount_point, mounts::LAZY_READ_AHEAD_KB) {
-        tracing::warn!(%error, "failed to lower the read-ahead; containers will fetch more data than they need");
     }
 }
 
@@ -200,10 +180,10 @@ fn fuse_mount(fuse: &Path) -> Result<Option<MountPoint>, SessionError> {
     Ok(mounts.into_iter().find(|mount| mount.file_system.starts_with("fuse")))
 }
 
-fn driver_of(mount: &MountPoint) -> Option<Driver> {
+fn privileges_of(mount: &MountPoint) -> Option<Privileges> {
     match mount.file_system.as_str() {
-        DEVICES_FILE_SYSTEM => Some(Driver::Erofs),
-        TREE_FILE_SYSTEM => Some(Driver::Fuse),
+        DEVICES_FILE_SYSTEM => Some(Privileges::Sealed),
+        TREE_FILE_SYSTEM => Some(Privileges::Container),
         _ => None,
     }
 }
@@ -233,9 +213,4 @@ pub async fn id_mapped_mounts(driver: Driver, place: &Place) -> IdMappedMounts {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => IdMappedMounts::Work,
         Err(error) => IdMappedMounts::Refused(format!("failed to test idmapped mounts: {error}")),
     }
-}
-
-async fn probe(scratch: std::path::PathBuf) -> Result<FileBackedErofs, SessionError> {
-    let probed = tokio::task::spawn_blocking(move || mounts::probe_file_backed_erofs(&scratch)).await;
-    probed.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(SessionError::Probe)
 }

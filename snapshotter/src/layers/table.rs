@@ -18,6 +18,7 @@ pub use chain::Mounted;
 
 use crate::config::InodeNumbers;
 use crate::layers::device::DeviceSlot;
+use crate::layers::driver::Driver;
 use crate::layers::erofs::{self, path_of_descriptor};
 use crate::layers::error::LayerError;
 use crate::layers::filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
@@ -28,7 +29,7 @@ use crate::layers::pins::Pins;
 use crate::layers::prepared::Prepared;
 use crate::layers::reads::Source;
 use crate::layers::registry::{Backing, MountId, MountKey, MountRecord, Registry};
-use crate::layers::session::{Driver, switch_flush_off};
+use crate::layers::session::switch_flush_off;
 use crate::layers::tree::{ServedTree, files_at};
 use crate::meta::RemoteLayer;
 use crate::metrics::{Metrics, MountKind};
@@ -62,6 +63,7 @@ pub struct LayersParts {
     pub peer: LocalClient,
     pub registry: Arc<Registry>,
     pub filesystem: Arc<LayerFilesystem>,
+    /// The driver of new mounts.
     pub driver: Driver,
     pub inode_numbers: InodeNumbers,
     /// How wide inode numbers are kept apart.
@@ -150,7 +152,7 @@ impl Layers {
             drop(state);
             return Ok((entry, path));
         }
-        let fingerprint = (self.parts.driver == Driver::Fuse).then(|| prepared.fingerprint());
+        let fingerprint = (record.key.driver == Driver::Fuse).then(|| prepared.fingerprint());
         let id = self.parts.registry.id(record, fingerprint)?;
         match self.mount_as(id, prepared, slot) {
             Ok(mounted) => {
@@ -273,8 +275,10 @@ impl Layers {
 
     fn adopt_one(&self, id: MountId, record: &MountRecord, mounted: &HashSet<PathBuf>) -> bool {
         let place = &self.parts.place;
-        let (path, tree) = match self.parts.driver {
+        let (path, tree) = match record.key.driver {
             Driver::Erofs => (place.mount_point(id), None),
+            // The previous snapshotter died before it made the mount point of an EROFS mount.
+            Driver::Fuse if record.key.backing == Backing::Direct => return false,
             Driver::Fuse => {
                 let bootstrap = fs::read(place.bootstrap(id)).ok();
                 let Some(tree) = bootstrap.and_then(|bytes| read_bootstrap(&bytes).ok()) else {
@@ -283,7 +287,7 @@ impl Layers {
                 (place.fuse().join(TREES).join(id.to_string()), Some(tree))
             }
         };
-        if self.parts.driver == Driver::Erofs && !is_mounted(&path, mounted) {
+        if record.key.driver == Driver::Erofs && !is_mounted(&path, mounted) {
             return false;
         }
         let slot = self.slot(&record.layer);
@@ -291,7 +295,7 @@ impl Layers {
             self.show(id, record, &slot, tree);
         }
         let used = Instant::now();
-        let buffered_since = (self.parts.driver == Driver::Erofs).then_some(used);
+        let buffered_since = (record.key.driver == Driver::Erofs).then_some(used);
         let entry = Entry(Mutex::new(Some(MountedAt { id, path, used, buffered_since, slot })));
         self.entries.lock().insert(record.key, Arc::new(entry));
         self.parts.metrics.mount_added();
@@ -361,7 +365,7 @@ impl Layers {
         if Arc::strong_count(entry) > IDLE_REFERENCES || is_needed(mounted) {
             return;
         }
-        if self.parts.driver == Driver::Erofs
+        if key.driver == Driver::Erofs
             && let Err(error) = mounts::unmount(&mounted.path)
         {
             let cause = &error as &dyn std::error::Error;

@@ -8,8 +8,10 @@ mod usage;
 
 use std::collections::HashSet;
 use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use d7y_fuse::Privileges;
 use d7y_fuse::mounts::{IdMappedMounts, Stacked};
 use d7y_proto::snapshots::Mount;
 use parking_lot::Mutex;
@@ -26,12 +28,14 @@ pub struct Snapshots {
     store: Arc<Store>,
     place: Place,
     id_mapped: IdMappedMounts,
+    /// Those of the FUSE mount.
+    privileges: Privileges,
     needs: Mutex<Arc<Needs>>,
 }
 
 impl Snapshots {
-    pub fn new(store: Arc<Store>, place: Place, id_mapped: IdMappedMounts) -> Self {
-        Self { store, place, id_mapped, needs: Mutex::default() }
+    pub fn new(store: Arc<Store>, place: Place, id_mapped: IdMappedMounts, privileges: Privileges) -> Self {
+        Self { store, place, id_mapped, privileges, needs: Mutex::default() }
     }
 
     /// Refuses a snapshot that cannot be made, before any layer is mounted for it.
@@ -104,7 +108,7 @@ impl Snapshots {
     pub fn stack(
         &self,
         row: &Snapshot,
-        lowers: Vec<std::path::PathBuf>,
+        lowers: Vec<PathBuf>,
         width: Option<Width>,
     ) -> Result<Stack, SnapshotError> {
         let own =
@@ -116,10 +120,16 @@ impl Snapshots {
         };
         let is_copy = |id_maps: &IdMaps| lowers.first().is_some_and(|lower| id_maps.are_in(lower));
         let id_maps = IdMaps::from_labels(&row.labels)?.filter(|id_maps| !is_copy(id_maps));
-        let lowers = match id_maps.is_some() || is_long(&lowers) {
+        let mut lowers = match id_maps.is_some() || is_long(&lowers) {
             true => self.place.below_one_directory(lowers).map_err(LayerError::from)?,
             false => lowers,
         };
+        // A view of one layer is a bind mount, which would inherit the limits of a sealed FUSE mount. An overlay has its own, and needs two layers.
+        let is_sealed =
+            |only: &PathBuf| self.privileges == Privileges::Sealed && only.starts_with(self.place.fuse());
+        if upper.is_none() && matches!(&lowers[..], [only] if is_sealed(only)) {
+            lowers.push(self.place.empty());
+        }
         // No container's record names an image volume, so any of them may be shared with a virtual machine.
         let xino = width.map(|width| width == Width::Wide || image_volume(&row.name).is_some());
         let client = if is_buildkit(&row.name) { Client::BuildKit } else { Client::Other };

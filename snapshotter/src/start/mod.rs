@@ -155,12 +155,13 @@ async fn take_over<'a>(
         metrics: metrics.clone(),
     };
     let (layers, disks, guests) = adopt(config, tasks, parts, !is_new)?;
+    let snapshots = Snapshots::new(Arc::clone(&store), place.clone(), id_mapped, connection.privileges());
     let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
     session::keep_at_service_manager(&session, is_new);
     let parts = Parts {
         config,
         tasks: tasks.clone(),
-        snapshots: Arc::new(Snapshots::new(Arc::clone(&store), place.clone(), id_mapped)),
+        snapshots: Arc::new(snapshots),
         announcer: Arc::new(Announcer::new(peer.clone(), config.containerd.clone())),
         resolver: resolver(config).map(Arc::new),
         differ: config.containerd.socket.clone().map(Differ::new).map(Arc::new),

@@ -1,6 +1,7 @@
 mod chained;
 mod direct;
 mod docker;
+mod drivers;
 mod evicted;
 mod forged;
 mod identity;

@@ -138,10 +138,11 @@ fn mount_failures_say_what_failed() {
 fn the_probe_finds_file_backed_erofs_and_leaves_nothing() {
     let scratch = Scratch::new();
     for _ in 0..2 {
-        assert_eq!(
-            mounts::probe_file_backed_erofs(scratch.path()).unwrap(),
-            mounts::FileBackedErofs::Mounts,
-            "Linux 6.12 with EROFS_FS_BACKED_BY_FILE"
+        // `tests/guest` expects each outcome on a known kernel.
+        let found = mounts::probe_file_backed_erofs(scratch.path()).unwrap();
+        assert!(
+            matches!(found, mounts::FileBackedErofs::Mounts | mounts::FileBackedErofs::ZeroFills),
+            "{found}"
         );
     }
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);

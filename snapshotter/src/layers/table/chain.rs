@@ -14,11 +14,11 @@ use futures_util::stream::FuturesUnordered;
 use super::{ChainLayer, Decided, DecidedFor, Entry, Layers};
 use crate::config::InodeNumbers;
 use crate::layers::device::{Device, DeviceError, DeviceSlot};
+use crate::layers::driver::Driver;
 use crate::layers::error::LayerError;
 use crate::layers::numbers::{Loader, NumberRange, Width};
 use crate::layers::prepared::{MountRequest, prepare};
 use crate::layers::registry::Backing;
-use crate::layers::session::Driver;
 use crate::layers::starts::{Step, What};
 
 /// The longest wait for a peer that is not running. A restarted peer is back within seconds, and the caller may hold a lock of

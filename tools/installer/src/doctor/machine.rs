@@ -10,11 +10,12 @@ use anyhow::{Context, Result};
 use containerd_client::Client;
 use containerd_client::services::v1::PluginsRequest;
 use containerd_client::services::v1::introspection_client::IntrospectionClient;
-use d7y_fuse::mounts::{self, FileBackedErofs, IdMappedMounts, OverlayUpper};
+use d7y_fuse::mounts::{self, FileBackedErofs, IdMappedMounts, OverlayUpper, Stacked};
 use d7y_fuse::{FuseDevice, Privileges};
+use d7y_snapshotter::layers::Driver;
 
-use super::kernel::Scratch;
 use super::network::PATIENCE;
+use super::scratch::Scratch;
 use crate::containerd::images::{self, Findings};
 use crate::containerd::{Api, CriSettings, NAME as PLUGIN, cri};
 
@@ -22,6 +23,10 @@ pub trait Machine {
     /// Whether mounting may be tried.
     fn is_root(&self) -> bool;
     fn erofs(&self, scratch: &Scratch) -> io::Result<FileBackedErofs>;
+    /// The driver of new mounts, if a snapshotter has recorded it in this run directory.
+    fn driver_in_use(&self, run: &Path) -> Option<Driver>;
+    /// Whether an overlay stands on an EROFS mount in this run directory.
+    fn has_erofs_containers(&self, run: &Path) -> bool;
     fn fuse(&self, scratch: &Scratch) -> Result<()>;
     fn overlay(&self, scratch: &Scratch) -> Result<()>;
     /// With mounts on the file system of `mounts`.
@@ -70,6 +75,16 @@ impl Machine for ThisMachine {
 
     fn erofs(&self, scratch: &Scratch) -> io::Result<FileBackedErofs> {
         mounts::probe_file_backed_erofs(scratch.path())
+    }
+
+    fn driver_in_use(&self, run: &Path) -> Option<Driver> {
+        Driver::in_use(run)
+    }
+
+    fn has_erofs_containers(&self, run: &Path) -> bool {
+        let stacked = Stacked::read().unwrap_or_default();
+        let layers = mounts::mount_points_below(&run.join("m")).unwrap_or_default();
+        layers.iter().any(|layer| layer.file_system == "erofs" && stacked.has(&layer.path))
     }
 
     fn fuse(&self, scratch: &Scratch) -> Result<()> {

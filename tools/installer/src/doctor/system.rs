@@ -6,11 +6,12 @@ use super::check::{Check, Mend};
 use crate::containerd::release_field;
 
 pub const RELEASE_FILE: &str = "/etc/os-release";
+pub const KERNEL_FILE: &str = "/proc/sys/kernel/osrelease";
 pub const SELINUX_FILE: &str = "/sys/fs/selinux/enforce";
 
-/// How to get a kernel that mounts EROFS from files. `release` is the text of [`RELEASE_FILE`].
+/// How to get a kernel that mounts EROFS from files safely. `release` is the text of [`RELEASE_FILE`].
 pub fn newer_kernel(release: &str, snapshotter_file: &Path) -> Mend {
-    const NEEDED: &str = "6.12 or newer, with CONFIG_EROFS_FS_BACKED_BY_FILE";
+    const NEEDED: &str = "6.12.80, 6.18.21, 7.0 or a later update, with CONFIG_EROFS_FS_BACKED_BY_FILE";
     match release_field(release, "ID") {
         Some("debian") => Mend::run(format!(
             "apt-get install linux-image-$(dpkg --print-architecture)  # {NEEDED}; on Debian 12 from bookworm-backports"
@@ -24,6 +25,16 @@ pub fn newer_kernel(release: &str, snapshotter_file: &Path) -> Mend {
             ),
         ),
     }
+}
+
+/// How to get the running kernel's erofs module.
+pub fn erofs_module(release: &str) -> Mend {
+    Mend::run(match release_field(release, "ID") {
+        Some("ubuntu") => "apt-get install linux-modules-extra-$(uname -r) && d7y doctor",
+        _ => {
+            "modprobe erofs  # if it is missing, install the kernel's extra modules, or set `driver: fuse` to stay with FUSE"
+        }
+    })
 }
 
 /// The command that installs or upgrades containerd.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
 
 mod clusters;
+mod drivers;
 mod hosts;
 mod kata;
 mod machine;
@@ -143,7 +144,7 @@ struct Row {
 const ELSEWHERE: &str = "set `rootDirectory: DIRECTORY ON EXT4, XFS OR BTRFS` in DIR/snapshotter.yaml; \
      systemctl restart d7y-snapshotter";
 const KERNEL: &str = "apt-get install linux-image-$(dpkg --print-architecture)  \
-     # 6.12 or newer, with CONFIG_EROFS_FS_BACKED_BY_FILE; on Debian 12 from bookworm-backports";
+     # 6.12.80, 6.18.21, 7.0 or a later update, with CONFIG_EROFS_FS_BACKED_BY_FILE; on Debian 12 from bookworm-backports";
 const INSTALL: &str = "d7y containerd config --write --config DIR/config.toml --containerd DIR/containerd.sh \
      --socket DIR/snapshotter.sock --root DIR/root --snapshotter DIR/snapshotter.yaml && systemctl restart containerd";
 const START_PEER: &str = "systemctl start d7y-peer || journalctl -u d7y-peer -n 20";
@@ -181,33 +182,6 @@ const KERNELS: &[Row] = &[
         what: "nobody may mount",
         broken: |node, _| node.machine.is_root = false,
         bad: &[("kernel", Warning, "sudo d7y doctor")],
-    },
-    Row {
-        what: "no EROFS from files, FUSE instead",
-        broken: |node, _| node.machine.erofs = old_kernel(),
-        bad: &[("kernel.erofs", Warning, KERNEL)],
-    },
-    Row {
-        what: "no EROFS from files, and nothing else allowed",
-        broken: |node, _| {
-            node.machine.erofs = old_kernel();
-            node.snapshotter["driver"] = json!("erofs");
-        },
-        bad: &[("kernel.erofs", Failed, KERNEL)],
-    },
-    Row {
-        what: "no EROFS from files, and none wanted",
-        broken: |node, _| {
-            node.machine.erofs = old_kernel();
-            node.snapshotter["driver"] = json!("fuse");
-            node.containerd_config = node.containerd_config.replace("\"remap-ids\"", "");
-        },
-        bad: &[],
-    },
-    Row {
-        what: "EROFS from files, but not of an overlay's",
-        broken: |node, _| node.machine.erofs = FileBackedErofs::FileSystemRefuses("on overlay".into()),
-        bad: &[("kernel.erofs", Warning, ELSEWHERE)],
     },
     Row {
         what: "containerd believes in idmapped mounts, the kernel makes none",
@@ -455,6 +429,7 @@ async fn each_bad_state_is_named_with_what_mends_it() {
     let tables = [
         &[well],
         KERNELS,
+        drivers::ROWS,
         CONTAINERDS,
         DISKS,
         DAEMONS,

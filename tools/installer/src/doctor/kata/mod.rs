@@ -9,8 +9,8 @@ use d7y_snapshotter::config::Rootfs;
 use toml_edit::Item;
 
 use super::check::{Check, Mend};
-use super::kernel::Scratch;
 use super::machine::Machine;
+use super::scratch::Scratch;
 use super::settings::Settings;
 use crate::containerd::{Document, NAME as PLUGIN};
 use installed::{CONFIG_DIRECTORIES, ConfigError, KataConfig, Runtime, Shim};
@@ -161,7 +161,11 @@ fn host_mount(
         return None;
     }
     let scratch = Scratch::near(&settings.snapshotter.root_directory).ok()?;
-    let FileBackedErofs::KernelRefuses(why) = machine.erofs(&scratch).ok()? else { return None };
+    let why @ (FileBackedErofs::KernelRefuses(_) | FileBackedErofs::NoModule) =
+        machine.erofs(&scratch).ok()?
+    else {
+        return None;
+    };
     let detail = format!(
         "{name} always falls back from `layerDisk` to `share`, because {why}; it needs Linux 6.12 or newer"
     );

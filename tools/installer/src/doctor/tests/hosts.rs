@@ -21,7 +21,7 @@ pub const ROWS: &[Row] = &[
             "kernel.erofs",
             Warning,
             "set `driver: fuse` in DIR/snapshotter.yaml; d7y setup  # to stay with FUSE; \
-             for EROFS, use a node image or kernel with Linux 6.12 or newer, with CONFIG_EROFS_FS_BACKED_BY_FILE",
+             for EROFS, use a node image or kernel with Linux 6.12.80, 6.18.21, 7.0 or a later update, with CONFIG_EROFS_FS_BACKED_BY_FILE",
         )],
     },
     Row {

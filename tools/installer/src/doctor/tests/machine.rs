@@ -4,17 +4,22 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use d7y_fuse::mounts::{FileBackedErofs, IdMappedMounts};
+use d7y_snapshotter::layers::Driver;
 
 use super::GIB;
 use crate::containerd::CriSettings;
 use crate::containerd::images::Findings;
-use crate::doctor::kernel::Scratch;
 use crate::doctor::machine::{Machine, PluginState, Space};
+use crate::doctor::scratch::Scratch;
+use crate::doctor::system;
 
 /// A machine on which everything is well until a row says otherwise.
 pub struct FakeMachine {
     pub is_root: bool,
     pub erofs: FileBackedErofs,
+    pub kernel: &'static str,
+    pub driver_in_use: Option<Driver>,
+    pub has_erofs_containers: bool,
     pub id_mapped: IdMappedMounts,
     pub has_fuse: bool,
     pub programs: Vec<PathBuf>,
@@ -36,6 +41,9 @@ impl FakeMachine {
         Self {
             is_root: true,
             erofs: FileBackedErofs::Mounts,
+            kernel: "6.17.0-1007-aws\n",
+            driver_in_use: None,
+            has_erofs_containers: false,
             id_mapped: IdMappedMounts::Work,
             has_fuse: true,
             programs: vec!["/sbin/mkfs.ext4".into()],
@@ -66,6 +74,14 @@ impl Machine for FakeMachine {
         Ok(self.erofs.clone())
     }
 
+    fn driver_in_use(&self, _: &Path) -> Option<Driver> {
+        self.driver_in_use
+    }
+
+    fn has_erofs_containers(&self, _: &Path) -> bool {
+        self.has_erofs_containers
+    }
+
     fn fuse(&self, _: &Scratch) -> Result<()> {
         if self.has_fuse { Ok(()) } else { bail!("cannot open /dev/fuse") }
     }
@@ -92,8 +108,12 @@ impl Machine for FakeMachine {
     }
 
     fn read(&self, path: &str) -> String {
-        if path.ends_with("os-release") { self.os_release } else { self.selinux.unwrap_or_default() }
-            .to_owned()
+        let text = match path {
+            system::RELEASE_FILE => self.os_release,
+            system::KERNEL_FILE => self.kernel,
+            _ => self.selinux.unwrap_or_default(),
+        };
+        text.to_owned()
     }
 
     async fn image_names(&self, _: &Path) -> Vec<String> {
