@@ -1,6 +1,7 @@
 #!/bin/bash
 # Runs at each boot of run.sh's guest. The first boot sets up d7y and starts containers lazily. The second has no registry.
 # On Linux 6.1 there is one boot, which kills the snapshotter under a reading container.
+# On Linux 6.12.74, whose EROFS can return zeros, there is one boot, which changes to FUSE under a running container.
 set -Eeuo pipefail
 REGISTRY=localhost:5000
 trap 'echo "FAILED at node.sh:$LINENO (from ${BASH_LINENO[*]}): $BASH_COMMAND"' ERR
@@ -22,10 +23,10 @@ pull() {
     grep -q '^grpc-status: 0' /run/reply || { cat /run/reply && return 1; }
 }
 
-# reads NAME: a container of the image is on d7y's layers and in a systemd scope, and reads the right bytes.
+# reads NAME [DIRECTORY]: a container of the image is on d7y's layers, below /run/d7y/DIRECTORY, and in a systemd scope, and reads the right bytes.
 reads() {
     ctr -n k8s.io run --rm --snapshotter d7y --runc-systemd-cgroup --cgroup "system.slice:app:$1" "$REGISTRY/app:1" "$1" /bin/busybox sh -ec "
-        busybox grep -q ' / overlay .*lowerdir=/run/d7y/' /proc/mounts
+        busybox grep -q ' / overlay .*lowerdir=/run/d7y/${2:-}' /proc/mounts
         busybox grep -qx '0::/system.slice/app-$1.scope' /proc/self/cgroup
         busybox sha256sum -s -c /sums" </dev/null
 }
@@ -42,6 +43,9 @@ keeps_numbers() {
 }
 
 erofs_mounts() { grep -c ' /run/d7y/.* erofs ' /proc/mounts || true; }
+
+# doctor_says TEXT: d7y doctor finds no failure, and prints the text.
+doctor_says() { { d7y doctor >/run/doctor && grep "$1" /run/doctor; } || { cat /run/doctor && false; }; }
 
 # threads UNIT NAME: counts the unit's threads whose name begins so.
 threads() { cat "/proc/$(systemctl show -P MainPID "$1")"/task/*/comm 2>/dev/null | grep -c "^$2"; }
@@ -101,6 +105,36 @@ old_kernel() {
     echo "The scenario has passed."
 }
 
+unsafe_erofs() {
+    local old
+    mkdir -p /etc/d7y /run/flags
+    echo 'driver: erofs' >/etc/d7y/snapshotter.yaml
+    set_up
+    step "A container starts on EROFS if that is demanded, with a warning"
+    ctr -n k8s.io run --rm --snapshotter d7y --mount type=bind,src=/run/flags,dst=/flags,options=rbind "$REGISTRY/app:1" old /bin/busybox sh -ec \
+        'busybox grep -q lowerdir=/run/d7y/m/ /proc/mounts; : >/flags/started
+        until [ -e /flags/read ]; do busybox sleep 1; done; busybox sha256sum -s -c /sums' </dev/null &
+    old=$!
+    until [ -e /run/flags/started ]; do
+        kill -0 $old
+        sleep 1
+    done
+    doctor_says 'warning .* the driver is EROFS, as configured, but .* zeros'
+
+    step "With auto, a new container starts on FUSE, and the older one still reads its files"
+    echo 'driver: auto' >/etc/d7y/snapshotter.yaml
+    systemctl restart d7y-snapshotter
+    d7y setup
+    reads new fuse/
+    keeps_numbers numbers
+    doctor_says 'the driver is FUSE, because .* zeros'
+    grep 'older containers still use EROFS' /run/doctor
+    echo 3 >/proc/sys/vm/drop_caches
+    touch /run/flags/read
+    wait $old
+    echo "The scenario has passed."
+}
+
 first_boot() {
     local unit
     set_up
@@ -122,8 +156,8 @@ first_boot() {
     reads restarted
 
     step "d7y doctor starts a trial sandbox"
-    d7y doctor >/run/doctor || { cat /run/doctor && false; }
-    grep 'a trial pod sandbox started' /run/doctor || { cat /run/doctor && false; }
+    doctor_says 'a trial pod sandbox started'
+    grep 'the driver is EROFS, because' /run/doctor
 
     step "Choose the FUSE driver, and reboot"
     echo 'driver: fuse' >/etc/d7y/snapshotter.yaml
@@ -147,4 +181,8 @@ ip link add lan address 02:d7:00:00:00:01 type bridge
 ip addr add 192.0.2.11/24 dev lan
 ip link set lan up
 ip route add default dev lan
-if [[ $(uname -r) = 6.1.* ]]; then old_kernel; elif [ -e /rebooted ]; then second_boot; else first_boot; fi
+case $(uname -r) in
+6.1.*) old_kernel ;;
+6.12.74+*) unsafe_erofs ;;
+*) if [ -e /rebooted ]; then second_boot; else first_boot; fi ;;
+esac

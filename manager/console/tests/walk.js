@@ -111,7 +111,7 @@ async function seeWhyAStartWasSlow() {
   await see(/^\/\S+ ((node|seed) · [\d.]+:\d+|origin)/);
   await see(/MB since it started/);
   await see("OK", row("Snapshotter"));
-  for (const check of ["kernel.erofs", "containerd.running", /^registry/]) await see("OK", row(check));
+  for (const check of ["kernel.fuse", "containerd.running", /^registry/]) await see("OK", row(check));
   await see("Kept while in use", role("region", "Layers and files"));
   await visit("peer");
   await role("region", "Layers and files").getByRole("link").first().click();

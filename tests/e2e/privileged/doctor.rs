@@ -65,7 +65,6 @@ fn doctor_knows_a_healthy_node_from_a_broken_one() -> Result<()> {
         let well = [
             "config.peer",
             "config.snapshotter",
-            "kernel.erofs",
             "kernel.fuse",
             "kernel.overlayfs",
             "containerd.version",
@@ -86,7 +85,10 @@ fn doctor_knows_a_healthy_node_from_a_broken_one() -> Result<()> {
             "registry",
             "clock",
         ];
-        Found::by(lab, &cluster, &node)?.expect(0, &well.map(|name| (name, "ok")))?;
+        let found = Found::by(lab, &cluster, &node)?;
+        found.expect(0, &well.map(|name| (name, "ok")))?;
+        // It comes with a warning on some kernels.
+        ensure!(found.text.contains("the driver is EROFS"), "{}", found.text);
 
         cluster.scheduler.daemon.kill()?;
         node.peer.service.daemon.kill()?;
@@ -107,6 +109,6 @@ fn doctor_knows_a_healthy_node_from_a_broken_one() -> Result<()> {
         std::fs::write(node.peer.service.config_file(), "seeds: 7\n")?;
         std::fs::write(node.node.host.dir.join("containerd/config.toml"), "version = 2\n")?;
         Found::by(lab, &cluster, &node)?
-            .expect(1, &[("config.peer", "failed"), ("containerd.config", "failed"), ("kernel.erofs", "ok")])
+            .expect(1, &[("config.peer", "failed"), ("containerd.config", "failed"), ("kernel.fuse", "ok")])
     })
 }

@@ -2,7 +2,8 @@
 //!
 //! The programs start on the oldest glibc, and then run a node in a guest (`tests/guest`). The format and store tests run too
 //! if the architecture is not this machine's, because `cargo xtask test` does not cover it then.
-//! For this machine's architecture, a second guest has Debian 12's Linux 6.1 and kills the snapshotter.
+//! For this machine's architecture, a second guest has Debian 12's Linux 6.1 and kills the snapshotter. A third has a kernel whose
+//! EROFS can return zeros, and changes the driver under a running container.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +17,8 @@ use crate::{console, packages, run, sbom};
 const USAGE: &str = "usage: cargo xtask dist-test amd64|arm64 [--programs DIR]";
 /// What `tests/guest/run.sh` needs besides the rig's packages and QEMU.
 const GUEST: &[&str] = &["e2fsprogs", "kmod", "python3", "xz-utils"];
+/// Debian's last Linux 6.12 whose EROFS fills a short read with zeros. `tests/guest/node.sh` recognizes it by this version.
+const UNSAFE_EROFS: &str = "6.12.74+deb12-cloud";
 
 /// # Errors
 /// A wrong argument, a missing tool, a failed build or a failed test.
@@ -41,6 +44,10 @@ pub fn run(args: &[String]) -> Result<()> {
         packages::unpack_dependency(&format!("linux-image-cloud-{name}"), &kernel)?;
         guest.env("KERNEL_PACKAGE", kernel);
         run::step("kill the snapshotter on Linux 6.1", || run::to_end(&mut guest))?;
+        let kernel = run::target_dir().join("guest/linux-unsafe-erofs-package");
+        packages::unpack_from("bookworm-backports", &format!("linux-image-{UNSAFE_EROFS}-{name}"), &kernel)?;
+        guest.env("KERNEL_PACKAGE", kernel);
+        run::step("leave EROFS on a kernel where it is unsafe", || run::to_end(&mut guest))?;
     }
     Ok(())
 }

@@ -144,7 +144,7 @@ const USES: &[(&str, &[&str])] = &[
     ),
     ("tools/xtask", &["skip"]),
     ("tests", &["rig"]),
-    ("tests/rig", &["image", "peer-client", "proto", "transfer", "types"]),
+    ("tests/rig", &["fuse", "image", "peer-client", "proto", "transfer", "types"]),
     ("tests/suites", &["rig"]),
     ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin"]),
     ("tests/sim", &["peer-core", "scheduler-core", "types", "width"]),
