@@ -1,6 +1,7 @@
 //! Any one of our processes may be killed: readers wait, none fails, nothing is lost.
 
 use anyhow::{Context, Result, ensure};
+use d7y_rig::client::vm::Snapshots;
 use d7y_rig::client::{Client, Ctr};
 use d7y_rig::cluster::Peer;
 use d7y_rig::host::Link;
@@ -42,6 +43,8 @@ fn a_killed_snapshotter_fails_no_read() -> Result<()> {
         node.node.host.limit(UNLIMITED)?;
         readers.finish(SOON)?;
         prints(&first, &data.sum())?;
+        let snapshots = Snapshots::of(&node.node);
+        wait_until("containerd reconnects", || Ok(snapshots.usage_bytes(&first.id).is_ok()))?;
         printed(start(&node, &wanted, "second").context("after the restart")?, &data.sum()).map(drop)
     })
 }
