@@ -107,6 +107,8 @@ pub enum Answer {
     Flip(u64),
     /// The whole blob with status 200, whatever range was asked for.
     IgnoreRange,
+    /// As the registry does, with the header by which clients recognise S3.
+    AsBucket,
     /// As [`Self::Break`], and the registry then refuses all connections and requests for this long.
     Outage(u64, Duration),
     /// As the registry does, but the body pauses for this long soon after each of these offsets.
@@ -276,6 +278,7 @@ async fn answer(mut request: Request<Incoming>, client: IpAddr, shared: Arc<Shar
             let _ = tokio::time::timeout(GATHERING, all.wait()).await;
         }
         Answer::Pass
+        | Answer::AsBucket
         | Answer::Break(_)
         | Answer::Flip(_)
         | Answer::Outage(..)
@@ -283,7 +286,12 @@ async fn answer(mut request: Request<Incoming>, client: IpAddr, shared: Arc<Shar
         | Answer::Paced(..) => {}
     }
     match shared.forward(request).await {
-        Ok(response) => response.map(|body| counted(body, asked, &answer, shared).boxed()),
+        Ok(mut response) => {
+            if matches!(answer, Answer::AsBucket) {
+                response.headers_mut().insert("x-amz-request-id", HeaderValue::from_static("0"));
+            }
+            response.map(|body| counted(body, asked, &answer, shared).boxed())
+        }
         Err(error) => {
             let mut response = refuse(StatusCode::BAD_GATEWAY, &[]);
             *response.body_mut() = full(Bytes::from(error.to_string()));

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
@@ -12,6 +13,7 @@ use super::Figures;
 use super::figures::Figure;
 use d7y_rig::cluster::{Cluster, Peer};
 use d7y_rig::command::{command, run as succeed};
+use d7y_rig::counter::Answer;
 use d7y_rig::host::Link;
 use d7y_rig::lab::Lab;
 use d7y_rig::progress::step;
@@ -73,6 +75,7 @@ pub fn run(options: &Options) -> Result<()> {
 fn measure(lab: &Lab, options: &Options) -> Result<()> {
     let link = |rate| Link(Some(rate).filter(|rate| *rate > 0));
     let cluster = step("a cluster", || Cluster::start(lab, link(options.seed_rate)))?;
+    cluster.registry.counter.set_rule(Some(Arc::new(|_| Answer::AsBucket)));
     let nodes = (1..=options.nodes)
         .map(|number| cluster.peer(lab, &format!("node{number}"), link(options.rate)))
         .collect::<Result<Vec<_>>>()?;

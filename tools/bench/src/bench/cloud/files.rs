@@ -17,7 +17,7 @@ use d7y_rig::places::make_dir;
 pub const ARIA2: &str = "--no-conf --quiet -Z -j4 -x16 -s16 -k1M --file-allocation=none -d";
 const GRACE: Duration = Duration::from_secs(10);
 
-/// A directory of files at the origin.
+/// A directory of files in a public bucket.
 pub struct Model {
     name: &'static str,
     directory: PathBuf,
@@ -102,7 +102,7 @@ impl Model {
     }
 
     fn url(&self, site: &Site<'_>) -> String {
-        format!("http://{}/{}/", site.origin(), self.name)
+        format!("http://{}/{}/", site.storage(), self.name)
     }
 
     pub fn check(&self, output: &Path) -> Result<()> {

@@ -55,6 +55,10 @@ impl Weights {
         Ok(self.start(site, &Vec::from_iter(&nodes), Snapshotter::Overlayfs, || Ok(()))?.0)
     }
 
+    pub fn with_default_containerd(&self, site: &Site<'_>) -> Result<Vec<Figure>> {
+        Ok(self.start(site, &Vec::from_iter(&self.plain_nodes(site)?), Snapshotter::Overlayfs, || Ok(()))?.0)
+    }
+
     /// Measures nodes in a new cluster. With `again`, they then leave, and other nodes are measured too.
     pub fn with_d7y(&self, site: &Site<'_>, again: bool) -> Result<Vec<Vec<Figure>>> {
         let cluster = site.cluster()?;

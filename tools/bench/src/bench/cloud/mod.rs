@@ -15,7 +15,7 @@ use clap::ValueEnum;
 
 use self::files::Reader;
 pub(super) use self::limits::Limits;
-use self::site::Site;
+use self::site::{Blobs, Site};
 pub use self::site::{COPIES, CPU_BUSY, MEGABYTES, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};
 use d7y_rig::lab::Lab;
@@ -26,7 +26,8 @@ use d7y_rig::progress::step;
 ///
 /// In a cloud, an object store sends 90 MB/s per connection, a flow between hosts carries 600 MB/s, and a host's link carries 3,125 MB/s.
 /// All three limits are enforced here, divided by --slowdown. The daemons have their default settings and use TLS. All clients read the
-/// origin over HTTP/1.1. If the table shows that the CPU was nearly always busy, choose a larger --slowdown.
+/// origin over HTTP/1.1. Files come from the object store, and the registry redirects blobs to it, except in the plain rows.
+/// If the table shows that the CPU was nearly always busy, choose a larger --slowdown.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// Rows to measure, separated by commas [default: all]
@@ -75,6 +76,10 @@ pub enum Row {
     FirstStart,
     /// The same on a new node, when only the seed has the image
     NewNode,
+    /// The start with containerd's default settings, from a registry that serves its blobs itself
+    PlainContainerd,
+    /// The same with d7y, for the first time in the cluster
+    PlainFirstStart,
 }
 
 /// The rows that share a lab. A row on the seed follows the row that has brought the content there.
@@ -85,15 +90,19 @@ enum Part {
     File,
     Containerd,
     Starts,
+    PlainContainerd,
+    PlainStart,
 }
 
-const PARTS: [Part; 6] = [
+const PARTS: [Part; 8] = [
     Part::Aria2,
     Part::Shards(Reader::Get, [Row::GetNew, Row::GetSeeded]),
     Part::File,
     Part::Shards(Reader::Mount, [Row::MountNew, Row::MountSeeded]),
     Part::Containerd,
     Part::Starts,
+    Part::PlainContainerd,
+    Part::PlainStart,
 ];
 
 /// Runs the benchmark.
@@ -113,7 +122,7 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
         println!("==> round {round} of {}", options.rounds);
         for part in &parts {
             let lab = Lab::open(places.clone())?;
-            let site = Site::start(&lab, stock.dir(), limits, options.nodes);
+            let site = Site::start(&lab, stock.dir(), limits, part.rows()[0].blobs(), options.nodes);
             let measured = lab.keep_logs(site.and_then(|site| part.measure(&site, &content, rows)))?;
             for (row, values) in measured.iter().filter(|(row, _)| rows.contains(row)) {
                 let shown: Vec<_> =
@@ -127,6 +136,9 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
     let samples = figures.finish();
     if let Some(ratio) = samples.ratio(&Row::FirstStart.name(), &Row::Containerd.name(), SECONDS) {
         println!("A first start takes {:.2} of containerd's time.", ratio.median);
+    }
+    if let Some(ratio) = samples.ratio(&Row::PlainFirstStart.name(), &Row::PlainContainerd.name(), SECONDS) {
+        println!("From a plain registry, a first start takes {:.2} of containerd's time.", ratio.median);
     }
     println!("Nodes: {}. {limits} Packet headers take 4 % of a link.", options.nodes);
     Ok(samples)
@@ -153,6 +165,13 @@ impl Row {
     pub fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
+
+    pub(super) fn blobs(self) -> Blobs {
+        match self {
+            Self::PlainContainerd | Self::PlainFirstStart => Blobs::Served,
+            _ => Blobs::Redirected,
+        }
+    }
 }
 
 /// Only the content that the chosen rows need is made.
@@ -170,8 +189,10 @@ impl Content {
             .then(|| files::Model::make(stock, "shards", count, bytes));
         let file = needs(|part| matches!(part, Part::File))
             .then(|| files::Model::make(stock, "file", 1, u64::from(count) * bytes));
-        let image = needs(|part| matches!(part, Part::Containerd | Part::Starts))
-            .then(|| image::Weights::make(stock, u64::from(options.image_mib) << 20));
+        let image = needs(|part| {
+            matches!(part, Part::Containerd | Part::Starts | Part::PlainContainerd | Part::PlainStart)
+        })
+        .then(|| image::Weights::make(stock, u64::from(options.image_mib) << 20));
         Ok(Self { shards: shards.transpose()?, file: file.transpose()?, image: image.transpose()? })
     }
 }
@@ -184,6 +205,8 @@ impl Part {
             Self::File => &[Row::GetFile],
             Self::Containerd => &[Row::Containerd],
             Self::Starts => &[Row::FirstStart, Row::NewNode],
+            Self::PlainContainerd => &[Row::PlainContainerd],
+            Self::PlainStart => &[Row::PlainFirstStart],
         }
     }
 
@@ -198,7 +221,8 @@ impl Part {
             Self::Shards(reader, _) => shards?.with_d7y(site, reader, has_second)?,
             Self::File => file?.with_d7y(site, Reader::Get, has_second)?,
             Self::Containerd => vec![image?.with_containerd(site)?],
-            Self::Starts => image?.with_d7y(site, has_second)?,
+            Self::PlainContainerd => vec![image?.with_default_containerd(site)?],
+            Self::Starts | Self::PlainStart => image?.with_d7y(site, has_second)?,
         };
         Ok(self.rows().iter().copied().zip(figures).collect())
     }

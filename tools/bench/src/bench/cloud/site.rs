@@ -37,10 +37,22 @@ pub const REPOSITORY: &str = "app";
 
 /// The default of the usual cloud images. BBR would also stay below a pacing limit.
 const CONGESTION_CONTROL: &str = "cubic";
-const ORIGIN_PORT: u16 = 80;
+const REGISTRY_PORT: u16 = 80;
+const STORAGE_PORT: u16 = 9000;
+/// The query of a presigned URL of S3. The object store does not check it.
+const SIGNATURE: &str = "X-Amz-Credential=bench&X-Amz-Expires=3600&X-Amz-Signature=good";
 const READY: Duration = Duration::from_secs(30);
 /// The size of a read, as model loaders and `dd` use it.
 const READ_BYTES: usize = 1 << 20;
+
+/// How the registry responds to a GET of a blob.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Blobs {
+    /// With a signed URL of the object store, as a cloud's registry does.
+    Redirected,
+    /// With the blob, at the rate of a flow between hosts, as a registry with a disk of its own does.
+    Served,
+}
 
 pub struct Site<'a> {
     pub lab: &'a Lab,
@@ -50,35 +62,30 @@ pub struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    /// Starts nginx as the origin and registry, with the files below `root`. Its own link has no limit.
-    pub fn start(lab: &'a Lab, root: &Path, limits: Limits, nodes: u8) -> Result<Self> {
+    /// Starts nginx as a registry and as an object store, both with the files below `root`. Its own link has no limit.
+    pub fn start(lab: &'a Lab, root: &Path, limits: Limits, blobs: Blobs, nodes: u8) -> Result<Self> {
         let origin = lab.host("origin", Link(None))?;
         origin.use_congestion_control(CONGESTION_CONTROL)?;
-        let (root, delay) = (root.display(), limits.first_byte().as_millis());
-        // nginx can delay only a refusal. So each request is refused first, and then served in place of the error page.
-        let config = format!(
-            r#"daemon off; master_process off; pid nginx.pid; events {{ worker_connections 8192; }} worker_rlimit_nofile 16384;
-            http {{ access_log access.log; sendfile on; autoindex on; keepalive_requests 1000000;
-            types {{}} default_type application/octet-stream;
-            server {{ listen {ORIGIN_PORT} backlog=4096; root {root}; auth_delay {delay}ms;
-                location = /refusal {{ internal; return 401; }}
-                location / {{ auth_request /refusal; error_page 401 = @file; }}
-                location ~ /manifests/ {{ auth_request /refusal; error_page 401 = @manifest; }}
-                location @file {{}}
-                location @manifest {{ default_type application/vnd.oci.image.manifest.v1+json; }} }} }}"#
-        );
+        let config = nginx_config(root, limits.first_byte(), blobs);
         fs::write(origin.dir.join("nginx.conf"), config)?;
         let mut nginx = origin.command("nginx");
         let nginx =
             lab.start("origin", nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&origin.dir))?;
-        nginx.wait_ready(READY, || TcpStream::connect((origin.address, ORIGIN_PORT)).is_ok())?;
-        flows::limit_each(nginx.pid(), ORIGIN_PORT, limits.origin_connection())?;
+        for (port, rate) in [(REGISTRY_PORT, limits.flow()), (STORAGE_PORT, limits.origin_connection())] {
+            nginx.wait_ready(READY, || TcpStream::connect((origin.address, port)).is_ok())?;
+            flows::limit_each(nginx.pid(), port, rate)?;
+        }
         Ok(Self { lab, limits, origin, nodes })
     }
 
-    /// The origin's host, as URLs and image references have it.
+    /// The registry's host, as image references have it.
     pub fn origin(&self) -> String {
         self.origin.address.to_string()
+    }
+
+    /// The object store's host and port, as the URLs of files have them.
+    pub fn storage(&self) -> String {
+        format!("{}:{STORAGE_PORT}", self.origin.address)
     }
 
     /// Starts a scheduler and a seed.
@@ -145,10 +152,34 @@ impl<'a> Site<'a> {
         self.origin.sent_bytes()
     }
 
-    /// The number of requests that the origin has answered.
+    /// The number of requests that the registry and the object store have answered.
     pub fn requests(&self) -> Result<usize> {
         Ok(fs::read_to_string(self.origin.dir.join("access.log"))?.lines().count())
     }
+}
+
+/// nginx can delay only a refusal. So each request is refused first, and then served in place of the error page.
+fn nginx_config(root: &Path, first_byte: Duration, blobs: Blobs) -> String {
+    let (root, delay) = (root.display(), first_byte.as_millis());
+    let later = |location| format!("{{ auth_request /refusal; error_page 401 = @{location}; }}");
+    let [file, manifest, object] = ["file", "manifest", "object"].map(later);
+    let blob = later(if blobs == Blobs::Redirected { "redirect" } else { "file" });
+    let shared =
+        format!("location = /refusal {{ internal; return 401; }} location / {file} location @file {{}}");
+    format!(
+        r#"daemon off; master_process off; pid nginx.pid; events {{ worker_connections 8192; }} worker_rlimit_nofile 16384;
+        http {{ access_log access.log; sendfile on; autoindex on; keepalive_requests 1000000;
+        types {{}} default_type application/octet-stream; root {root}; auth_delay {delay}ms;
+        server {{ listen {REGISTRY_PORT} backlog=4096; {shared}
+            location ~ /manifests/ {manifest}
+            location ~ /blobs/sha256:(?<hex>.+)$ {blob}
+            location @manifest {{ default_type application/vnd.oci.image.manifest.v1+json; }}
+            location @redirect {{
+                if ($request_method = GET) {{ return 307 http://$server_addr:{STORAGE_PORT}/blobs/sha256/$hex/data?{SIGNATURE}; }} }} }}
+        server {{ listen {STORAGE_PORT} backlog=4096; add_header x-amz-request-id $request_id always; {shared}
+            location ~ ^/blobs/sha256/(?<hex>.+)/data$ {object}
+            location @object {{ try_files /v2/{REPOSITORY}/blobs/sha256:$hex =404; }} }} }}"#
+    )
 }
 
 /// Lays an image out below the stock's `v2`, so that a web server is its registry.

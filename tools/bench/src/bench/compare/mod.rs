@@ -20,7 +20,7 @@ use self::fleet::Fleet;
 pub(super) use self::fleet::{CPU, DISK, MEMORY, ORIGIN, REQUESTS, SEED_CPU};
 use self::releases::Releases;
 use super::cloud::files::Model;
-use super::cloud::site::Site;
+use super::cloud::site::{Blobs, Site};
 use super::cloud::{Limits, MEGABYTES, SECONDS};
 use super::figures::{Figure, Figures, Samples};
 
@@ -132,7 +132,7 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
                 let is_model = system.works() == [Work::Model];
                 let slowdown = if is_model { options.model_slowdown } else { options.image_slowdown };
                 let limits = Limits::slowed(slowdown, FIRST_BYTE);
-                let site = Site::start(&lab, stock.dir(), limits, options.nodes)?;
+                let site = Site::start(&lab, stock.dir(), limits, Blobs::Redirected, options.nodes)?;
                 let fleet = Fleet::new(&site, slowdown)?;
                 if is_model {
                     return Ok(vec![models::measure(&fleet, &model, system, seed)?]);

@@ -13,7 +13,7 @@ use clap::ValueEnum;
 use self::runs::{FSYNC_P99, Hosts};
 use super::cloud::files::Model;
 use super::cloud::image::Weights;
-use super::cloud::site::Site;
+use super::cloud::site::{Blobs, Site};
 use super::cloud::{Limits, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};
 use d7y_rig::lab::Lab;
@@ -112,8 +112,8 @@ pub fn run(mut places: Places, options: &Options) -> Result<Samples> {
         for (run, row) in &runs {
             let (lab, slowdown) = (Lab::open(places.clone())?, options.slowdown_of(*row));
             let nodes = if matches!(row, Row::MountNew | Row::MountCold) { options.nodes } else { 1 };
-            let site =
-                Site::start(&lab, stock.dir(), Limits::of_link(LINK_MBIT / slowdown, FIRST_BYTE), nodes);
+            let limits = Limits::of_link(LINK_MBIT / slowdown, FIRST_BYTE);
+            let site = Site::start(&lab, stock.dir(), limits, Blobs::Redirected, nodes);
             let measure = |site| run.measure(&options.hosts(&site, slowdown), &content, options);
             let values = lab.keep_logs(site.and_then(measure))?;
             let shown: Vec<_> = values.iter().map(|(title, value)| format!("{value:.2} {title}")).collect();

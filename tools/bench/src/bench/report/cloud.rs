@@ -8,7 +8,7 @@ use crate::bench::stages::{RATE, STAGES};
 use crate::bench::volume::{OF_LINK, PODS};
 
 /// Each row with its name on the page.
-pub const ROWS: [(Row, &str); 9] = [
+pub const ROWS: [(Row, &str); 11] = [
     (Row::Aria2, "aria2, from the origin"),
     (Row::GetNew, "`d7y get`, new shards"),
     (Row::GetSeeded, "`d7y get`, shards on the seed"),
@@ -18,6 +18,8 @@ pub const ROWS: [(Row, &str); 9] = [
     (Row::Containerd, "containerd with ten ranges"),
     (Row::FirstStart, "d7y, first in the cluster"),
     (Row::NewNode, "d7y, new node"),
+    (Row::PlainContainerd, "Default containerd, plain registry"),
+    (Row::PlainFirstStart, "d7y, first start, plain registry"),
 ];
 
 pub fn downloads(samples: &Samples) -> String {
@@ -52,9 +54,10 @@ pub fn volumes(samples: &Samples) -> String {
     table("Pod | s | Multiple of the link's time | Lowest | Highest | Most copies from the origin", rows)
 }
 
-/// The largest median ratio of any row's time to that of `baseline`.
+/// The largest median ratio of any row's time to that of `baseline`, among the rows with the same kind of registry.
 pub fn slowest_ratio(samples: &Samples, baseline: Row) -> Option<f64> {
-    let ratios = ROWS.iter().filter_map(|(row, _)| samples.ratio(&row.name(), &baseline.name(), SECONDS));
+    let rows = ROWS.iter().filter(|(row, _)| row.blobs() == baseline.blobs());
+    let ratios = rows.filter_map(|(row, _)| samples.ratio(&row.name(), &baseline.name(), SECONDS));
     ratios.map(|ratio| ratio.median).reduce(f64::max)
 }
 

@@ -312,6 +312,7 @@ fn slower(sources: Sources<'_>) -> String {
     for (section, what, baseline, name) in [
         (Section::CloudFiles, "a model", Row::Aria2, "aria2"),
         (Section::CloudImage, "a start", Row::Containerd, "containerd"),
+        (Section::CloudImage, "a start from a plain registry", Row::PlainContainerd, "containerd"),
     ] {
         let most = cloud::slowest_ratio(sources.samples(section, 0), baseline);
         facts.extend(fact(section, &format!("- On the cloud network, {what} takes"), up_to(most, name)));

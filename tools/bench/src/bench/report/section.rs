@@ -113,7 +113,8 @@ impl Section {
                 )]
             }
             Self::CloudImage => {
-                vec![format!("cloud --rows containerd,first-start,new-node --image-mib {image_mib}")]
+                let rows = "containerd,first-start,new-node,plain-containerd,plain-first-start";
+                vec![format!("cloud --rows {rows} --image-mib {image_mib}")]
             }
             Self::Stages => vec!["stages".into()],
             Self::LargeImage => vec![format!("rollout --image {cuda} --nydus")],

@@ -1,7 +1,8 @@
 //! A registry that serves the files of an OCI layout through nginx.
 //!
-//! Nothing is copied, and `sendfile` takes little CPU time from the systems that are measured. The repository `app` is public. The
-//! repository `private` needs Basic authentication and redirects blobs to signed URLs on another host, as Amazon ECR does.
+//! Nothing is copied, and `sendfile` takes little CPU time from the systems that are measured. The repository `app` is public, and
+//! redirects blobs to signed URLs on its own host, as Artifact Registry does. The repository `private` needs Basic authentication, and
+//! redirects them to another host, as Amazon ECR does.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
@@ -23,7 +24,7 @@ pub const PRIVATE: &str = "private";
 pub const LOGIN: (&str, &str) = ("AWS", "a-password-for-twelve-hours");
 
 const READY: Duration = Duration::from_secs(30);
-const SIGNATURE: &str = "X-Amz-Expires=3600&X-Amz-Signature=good";
+const SIGNATURE: &str = "X-Amz-Credential=bench&X-Amz-Expires=3600&X-Amz-Signature=good";
 /// While this file exists, each connection gets at most 90 MB/s.
 const SLOW: &str = "slow";
 
@@ -45,8 +46,8 @@ impl Origin {
         let (files, store) = (root.display(), storage.address);
         let maps = format!("map $name $digest {{ {digests} default $name; }}");
         let locations = format!(
-            r#"set $realm off;
-            if ($uri ~ ^/v2/{PRIVATE}/) {{ set $realm registry; }}
+            r#"set $realm off; set $store $server_addr;
+            if ($uri ~ ^/v2/{PRIVATE}/) {{ set $realm registry; set $store {store}; }}
             auth_basic $realm; auth_basic_user_file {files}/logins;
             location = /v2/ {{ return 200 "{{}}"; }}
             location ~ /tags/list$ {{ default_type application/json; try_files /tags =404; }}
@@ -55,12 +56,11 @@ impl Origin {
                 add_header Docker-Content-Digest $digest;
                 try_files /manifests/$name =404;
             }}
-            location ~ ^/v2/{PRIVATE}/blobs/sha256:(?<name>.+)$ {{ try_files /none @signed; }}
+            location ~ /blobs/sha256:(?<name>.+)$ {{ try_files /none @signed; }}
             location @signed {{
                 if ($request_method = HEAD) {{ rewrite ^ /blobs/$name break; }}
-                if ($request_method = GET) {{ return 307 http://{store}/blobs/$name?{SIGNATURE}; }}
-            }}
-            location ~ /blobs/sha256:(?<name>.+)$ {{ try_files /blobs/$name =404; }}"#
+                if ($request_method = GET) {{ return 307 http://$store/blobs/$name?{SIGNATURE}; }}
+            }}"#
         );
         nginx(lab, &registry, &root, &maps, &locations)?;
         nginx(lab, &storage, &root, "", &format!(r#"if ($args != "{SIGNATURE}") {{ return 403; }}"#))?;
