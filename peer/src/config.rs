@@ -253,8 +253,8 @@ pub struct FetchConfig {
     pub origin_fallback_after: HumanDuration,
     /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
     pub zstd_level: i32,
-    /// Fixed number of connections over which a layer above 16 MiB is downloaded, 1 to 16. With more than 1, a layer costs one request for each
-    /// 8 MiB, and 8 MiB of memory for each connection. Default: the peer begins with one, and adds up to 64 while they raise the rate.
+    /// Fixed number of connections over which a layer above 16 MiB is downloaded, 1 to 16. With more than 1, every registry gets ranges
+    /// unless `origin.parallelRanges` forbids that. Default: object storage gets up to 64 while they raise the rate, and other servers one.
     pub layer_connections: Option<u8>,
 }
 

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 
 use d7y_origin::RegistryConfig;
-use d7y_origin::testing::FakeRegistry;
+use d7y_origin::testing::{FakeRegistry, Seen};
 use d7y_peer::{Config, Role};
 use d7y_proto::local::ReadFile;
 
@@ -30,13 +30,18 @@ pub async fn read(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ranges_far_ahead_of_a_stalled_download_come_through_the_line_and_are_read_once() {
+async fn ranges_far_ahead_of_a_stalled_download_come_through_the_line_and_storage_sends_them_once() {
+    tokio::join!(read_far_ahead(true), read_far_ahead(false));
+}
+
+async fn read_far_ahead(is_storage: bool) {
     let (registry, cluster, content) = (FakeRegistry::start().await, Cluster::new(), content(BYTES));
     let wanted = wanted(&registry.add_blob("files", content.clone()));
     let hold = registry.withhold(2 << 20..(2 << 20) + 1);
     let as_seed = |config: &mut Config| {
         config.role = Role::Seed;
         config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
+        config.origin.parallel_ranges.insert(registry.host(), is_storage);
     };
     let seed = cluster.start_with("seed", &[], as_seed).await;
     let nodes =
@@ -55,11 +60,13 @@ async fn ranges_far_ahead_of_a_stalled_download_come_through_the_line_and_are_re
         assert!(node.file(&wanted).await.unwrap() == content);
         node.assert_metric(FROM_ORIGIN, 0.0).await;
     }
-    let at_30_mib = Some(format!("bytes={}-{}", 30 << 20, (30 << 20) + (256 << 10) - 1));
-    assert_eq!(
-        registry.seen().iter().filter(|seen| seen.range == at_30_mib).count(),
-        1,
-        "{:?}",
-        registry.seen()
-    );
+    // Any other server gets one request for the file, and one for each group of early pieces.
+    let end = (30 << 20) + (256 << 10) * if is_storage { 1 } else { 8 };
+    let (at_30_mib, seen) = (Some(format!("bytes={}-{}", 30 << 20, end - 1)), registry.seen());
+    assert_eq!(seen.iter().filter(|seen| seen.range == at_30_mib).count(), 1, "{seen:?}");
+    let is_whole = |seen: &&Seen| seen.method == "GET" && seen.range.is_none();
+    assert_eq!(seen.iter().filter(is_whole).count(), usize::from(!is_storage), "{seen:?}");
+    if is_storage {
+        seed.assert_metric(FROM_ORIGIN, BYTES as f64).await;
+    }
 }

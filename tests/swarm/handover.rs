@@ -15,7 +15,7 @@ use crate::layer::TestLayer;
 use crate::rig::{Cluster, FROM_ORIGIN, Peer, default_fallback, total};
 use crate::scheduled::join_with;
 
-/// A tenth of a second's bytes: above the pace at which the origin's client tries another connection, and 27 s for the layer.
+/// A tenth of a second's bytes: 27 s for the layer.
 const DRIP_BYTES: usize = 15_000;
 
 struct Site {
@@ -30,13 +30,22 @@ struct Site {
 
 impl Site {
     async fn new(seeds: usize, of_owner: fn(&mut Config)) -> Self {
+        Self::with_nodes(seeds, 3, of_owner).await
+    }
+
+    /// With enough nodes for a slow read to be handed over.
+    async fn crowded(seeds: usize) -> Self {
+        Self::with_nodes(seeds, 4, |_| ()).await
+    }
+
+    async fn with_nodes(seeds: usize, nodes: usize, of_owner: fn(&mut Config)) -> Self {
         let (registry, layer) = (FakeRegistry::start().await, TestLayer::noise(4, 1 << 20));
         let reference = layer.push(&registry);
         let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
         let mut names = ["seed-a", "seed-b"];
         names.sort_by_key(|name| std::cmp::Reverse(NameHash::of(name).score(&reference.task())));
         let mut peers = Vec::new();
-        for name in names[..seeds].iter().chain(&["node-0", "node-1", "node-2"]) {
+        for name in names[..seeds].iter().chain(&["node-0", "node-1", "node-2", "node-3"][..nodes]) {
             let configure = |config: &mut Config| {
                 // With a lease a node waits four times as long, so a read within `SOON` has not waited for the fallback.
                 default_fallback(config);
@@ -62,17 +71,25 @@ impl Site {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_whose_reply_stalls_or_drips_leaves_the_layer_to_the_next_seed() {
     let read = async |turn: Turn| {
-        let site = Site::new(2, |_| ()).await;
+        let site = Site::crowded(2).await;
         site.registry.then([turn.clone()]);
         assert_eq!((site.read().await, blob_requests(&site.registry)), (vec![1.0, 0.0], 2), "{turn:?}");
     };
     join_all([Turn::StallHead, Turn::Drip(DRIP_BYTES)].map(read)).await;
 }
 
+/// Hand-overs could cost the registry more requests than the plain pulls of three nodes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_reply_is_read_to_its_end_while_few_nodes_wait() {
+    let site = Site::new(2, |_| ()).await;
+    site.registry.always(Turn::Drip(DRIP_BYTES * 2));
+    assert_eq!((site.read().await, blob_requests(&site.registry)), (vec![0.0, 0.0], 1));
+}
+
 /// The former holder has pieces and half of one when its read is dropped, and takes the rest from its heir.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_whose_read_is_handed_over_is_whole_at_every_peer() {
-    let site = Site::new(2, |_| ()).await;
+    let site = Site::crowded(2).await;
     let content = content((4 << 20) + 1);
     let wanted = wanted(&site.registry.add_blob("files", content.clone()));
     site.registry.then([Turn::Drip(DRIP_BYTES)]);
@@ -106,7 +123,7 @@ async fn a_seed_without_room_for_a_layer_does_not_read_it() {
 /// The others do not believe that node's index, and share the blob: `docs/adr/0012`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_seed_drips_and_a_node_reads() {
-    let site = Site::new(1, |_| ()).await;
+    let site = Site::crowded(1).await;
     site.registry.then([Turn::Drip(DRIP_BYTES)]);
     assert_eq!(site.read().await, [1.0]);
     assert!(blob_requests(&site.registry) <= 2, "the seed's, and a node's for all others");
@@ -114,7 +131,7 @@ async fn the_only_seed_drips_and_a_node_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stops_reading_when_the_lease_returns_to_the_seed() {
-    let site = Site::new(1, |_| ()).await;
+    let site = Site::crowded(1).await;
     site.registry.then([DRIP_BYTES, DRIP_BYTES, DRIP_BYTES * 10].map(Turn::Drip));
     let while_the_seed_reads = async {
         site.seeds[0].wait_for_metric(FROM_ORIGIN, f64::from(2 << 20)).await;

@@ -77,7 +77,7 @@ impl Site {
         peer
     }
 
-    async fn start_with(&self, name: &str, role: Role, change: impl FnOnce(&mut Config)) -> Peer {
+    pub async fn start_with(&self, name: &str, role: Role, change: impl FnOnce(&mut Config)) -> Peer {
         let manager = self.manager.section();
         let managed = move |config: &mut Config| {
             config.standalone = false;

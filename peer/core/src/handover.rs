@@ -2,11 +2,14 @@
 //!
 //! It cannot tell its own sick link from an origin that is sick for all; only another peer's attempt does. That attempt begins at the
 //! first byte, so the offer is made when it can lose little: after a crawl that has lasted as long as all before it, and that
-//! would last several times as long again. The scheduler takes few offers for each task (`docs/adr/0021`).
+//! would last several times as long again. The scheduler takes few offers for each task, and a read that has not failed is offered only
+//! if plain pulls by the waiting peers would cost the origin at least as many requests (`docs/adr/0021`).
 
 use d7y_types::Moment;
 
-use crate::policy::{CRAWL_BYTES_PER_SECOND, DRIP_REPORTS, OFFER_AFTER, REST_TIMES, WORTH_RESUMING_BYTES};
+use crate::policy::{
+    CRAWL_BYTES_PER_SECOND, DRIP_REPORTS, OFFER_AFTER, READS_WITH_HANDOVERS, REST_TIMES, WORTH_RESUMING_BYTES,
+};
 
 /// The state of a first read of an origin, reported when it has its slot and then every [`INTAKE_EVERY`].
 ///
@@ -21,6 +24,8 @@ pub struct Intake {
     pub waits_for_origin: bool,
     /// A later read on this peer goes on behind those bytes, as one of a file does.
     pub is_resumable: bool,
+    /// The peers that wait for the task, including this one if it wants it.
+    pub waiting_peers: u32,
 }
 
 impl Intake {
@@ -61,6 +66,8 @@ pub(crate) struct LeasedRead {
     bytes_came_at: Moment,
     bytes_per_second: u64,
     offered_at: Option<Moment>,
+    /// A node reads in the place of a seed, and may be the worse choice.
+    is_trial: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -70,7 +77,7 @@ struct Mark {
 }
 
 impl LeasedRead {
-    pub fn new(now: Moment) -> Self {
+    pub fn new(now: Moment, is_trial: bool) -> Self {
         let mark = Mark { at: now, bytes: 0 };
         Self {
             began: now,
@@ -80,6 +87,7 @@ impl LeasedRead {
             bytes_came_at: now,
             bytes_per_second: 0,
             offered_at: None,
+            is_trial,
         }
     }
 
@@ -102,7 +110,8 @@ impl LeasedRead {
         if flows || !intake.waits_for_origin {
             (self.at_pace, self.drops) = (mark, 0);
         }
-        let is_due = self.offered_at.is_none_or(|at| now.since(at) >= OFFER_AFTER);
+        let is_due = self.offered_at.is_none_or(|at| now.since(at) >= OFFER_AFTER)
+            && (self.is_trial || intake.waiting_peers >= READS_WITH_HANDOVERS);
         let offer = self.offer(intake.total_bytes, now).filter(|_| is_due)?;
         self.offered_at = Some(now);
         Some(offer)
@@ -135,11 +144,12 @@ mod tests {
         paces: &'static [(u64, Option<u64>)],
         total_bytes: Option<u64>,
         beside: u64,
+        waiting_peers: u32,
     }
 
     /// The first offer within ten minutes, and its time in ms.
     fn first_offer(case: &Case) -> Option<(u128, Offer)> {
-        let (mut read, mut bytes) = (LeasedRead::new(Moment::START), 0);
+        let (mut read, mut bytes) = (LeasedRead::new(Moment::START, false), 0);
         let paces =
             case.paces.iter().flat_map(|(seconds, pace)| std::iter::repeat_n(*pace, *seconds as usize * 2));
         let paces = paces.chain(std::iter::repeat(case.paces.last()?.1));
@@ -151,6 +161,7 @@ mod tests {
                 total_bytes: case.total_bytes,
                 waits_for_origin: pace.is_some(),
                 is_resumable: false,
+                waiting_peers: case.waiting_peers,
             };
             Some((now.since_start().as_millis(), read.note(intake, case.beside, now)?))
         })
@@ -159,7 +170,12 @@ mod tests {
     #[test]
     fn a_lease_is_offered_when_little_is_lost_by_it() {
         use Offer::{Drips, Fruitless};
-        let of = |paces, megabytes: u64| Case { paces, total_bytes: Some(megabytes * MB), beside: 0 };
+        let of = |paces, megabytes: u64| Case {
+            paces,
+            total_bytes: Some(megabytes * MB),
+            beside: 0,
+            waiting_peers: 4,
+        };
         for (what, case, expected) in [
             ("no byte", of(&[(1, Some(0))], 4), Some((3000, Fruitless))),
             (
@@ -168,6 +184,8 @@ mod tests {
                 Some((3000, Fruitless)),
             ),
             ("1 Mbit/s", of(&[(1, Some(125_000))], 4), Some((3000, Drips))),
+            ("and too few peers wait", Case { waiting_peers: 3, ..of(&[(1, Some(125_000))], 4) }, None),
+            ("no byte, and too few wait", Case { waiting_peers: 3, ..of(&[(1, Some(0))], 4) }, None),
             ("and nearly done", of(&[(1, Some(125_000))], 1), None),
             ("and one of many on a full link", Case { beside: MB, ..of(&[(1, Some(125_000))], 400) }, None),
             ("and of unknown length", Case { total_bytes: None, ..of(&[(1, Some(125_000))], 0) }, None),

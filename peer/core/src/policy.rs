@@ -231,6 +231,8 @@ pub const COUNT_FOLLOWERS_EVERY: Duration = Duration::from_millis(200);
 pub(crate) const OFFER_AFTER: Duration = Duration::from_secs(3);
 /// All first reads of a peer together crawl below this, 4 Mbit/s. An offer in vain then costs 1.5 MB.
 pub(crate) const CRAWL_BYTES_PER_SECOND: u64 = 512 << 10;
+/// A task has at most three heirs, and so costs its origin at most this many reads. With fewer waiting peers, a slow read is not offered.
+pub(crate) const READS_WITH_HANDOVERS: u32 = 4;
 /// A crawl is a drip once this many of its reports have shown new bytes. With fewer it is a stall or two, after which the read resumes.
 pub(crate) const DRIP_REPORTS: u32 = 5;
 /// The rest of a read that drips would take so many times as long as it has lasted: beginning anew in vain adds a quarter at most.

@@ -78,6 +78,11 @@ impl Relay {
         self.line_up(asker, file_bytes, LONGEST_LINE)
     }
 
+    /// The number of followers that have been given a place in a line.
+    pub fn lined_up(&self) -> usize {
+        self.known.len() + self.zoned.len()
+    }
+
     /// Counts a follower of a layer when it arrives, so that [`Self::of_layer`] knows the number of all that came before the first piece.
     pub fn count_layer_follower(&mut self) {
         self.layer_followers += 1;

@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
@@ -32,9 +33,12 @@ pub struct OriginConfig {
     /// Directories under which `file://` URLs may be read, such as NFS mounts. Every member of the cluster can download any file
     /// under them that this peer can read. Default: none.
     pub file_roots: Vec<PathBuf>,
+    /// Hosts that do or do not get parallel ranges, such as `registry.example:5000: true`. A host without a port stands for all its
+    /// ports. By default only object storage and CDNs get ranges, and every other server gets one request for each blob or file.
+    pub parallel_ranges: BTreeMap<String, bool>,
     pub timeouts: Timeouts,
     pub retry: RetryConfig,
-    /// Maximum number of connections for downloads from one host. Large downloads use up to 64 for ranges, besides one each. Further
+    /// Maximum number of connections for downloads from one host. Parallel ranges use up to 64, or one for each download. Further
     /// downloads wait for up to `timeouts.queue`. Short requests have 4 additional connections. Default: 96.
     pub max_connections_per_host: NonZeroU32,
     /// The address of this process's own mirror, if it has one: never asked, whatever `certs_directory` says.
@@ -60,6 +64,7 @@ impl Default for OriginConfig {
             proxy: None,
             credential_helper_env: Vec::new(),
             file_roots: Vec::new(),
+            parallel_ranges: BTreeMap::new(),
             timeouts: Timeouts::default(),
             retry: RetryConfig::default(),
             max_connections_per_host: NonZeroU32::new(96).expect("96 is not zero"),
@@ -120,15 +125,17 @@ pub struct Timeouts {
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub connect: Duration,
-    /// Timeout for receiving the response headers, including connection setup and TLS. Default: 30s.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub response: Duration,
-    /// Timeout for receiving the next bytes of a response body. Default: 30s.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub idle: Duration,
-    /// Maximum total time that a read waits for the network without progress, including retries. Default: 2m.
+    /// Timeout for receiving the response headers, including connection setup and TLS. Default: 30s, or `noProgress` for the
+    /// download of a file in one response.
+    #[serde(with = "human::optional", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>", extend("format" = "duration"))]
+    pub response: Option<Duration>,
+    /// Timeout for receiving the next bytes of a response body. Default: 30s, or `noProgress` for the download of a blob or file in
+    /// one response.
+    #[serde(with = "human::optional", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>", extend("format" = "duration"))]
+    pub idle: Option<Duration>,
+    /// Maximum total time that a read waits for the network without receiving a byte, including retries. Default: 5m.
     #[serde(with = "human")]
     #[schemars(with = "String", extend("format" = "duration"))]
     pub no_progress: Duration,
@@ -146,12 +153,28 @@ impl Default for Timeouts {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(10),
-            response: Duration::from_secs(30),
-            idle: Duration::from_secs(30),
-            no_progress: Duration::from_secs(120),
+            response: None,
+            idle: None,
+            // containerd cancels a pull after as long.
+            no_progress: Duration::from_secs(300),
             queue: Duration::from_secs(600),
             credential_helper: Duration::from_secs(15),
         }
+    }
+}
+
+impl Timeouts {
+    /// containerd waits as long for the head of a response.
+    const SHORT: Duration = Duration::from_secs(30);
+
+    /// `response` for every request but the download of a file.
+    pub(crate) fn short_response(&self) -> Duration {
+        self.response.unwrap_or(Self::SHORT)
+    }
+
+    /// `idle` for every request but an HTTP download in one response.
+    pub(crate) fn short_idle(&self) -> Duration {
+        self.idle.unwrap_or(Self::SHORT)
     }
 }
 
@@ -207,6 +230,8 @@ pub struct ConfigError(pub Vec<ConfigFault>);
 pub enum ConfigFault {
     #[error("{0:?} is not a registry host; write host or host:port, without a scheme or a path")]
     Host(String),
+    #[error("{0:?} is not a host; write host or host:port, without a scheme or a path")]
+    RangesHost(String),
     #[error("the registry {0} has two entries; merge them")]
     Duplicate(String),
     #[error("the caFile of {host} cannot be used")]
@@ -236,6 +261,7 @@ impl ConfigFault {
     pub fn key(&self) -> &'static str {
         match self {
             Self::Host(_) | Self::Duplicate(_) | Self::CaFile { .. } | Self::Tls(_) => "registries",
+            Self::RangesHost(_) => "parallelRanges",
             Self::Proxy => "proxy",
             Self::FileRoot(_) => "fileRoots",
             Self::ZeroTimeout(key) => key,
@@ -299,6 +325,18 @@ mod human {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
         deserializer.deserialize_str(DurationVisitor)
+    }
+
+    pub mod optional {
+        use super::{Deserializer, Duration, Serializer};
+
+        pub fn serialize<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+            super::serialize(&value.unwrap_or_default(), serializer)
+        }
+
+        pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+            super::deserialize(deserializer).map(Some)
+        }
     }
 
     struct DurationVisitor;

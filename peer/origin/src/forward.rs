@@ -157,7 +157,8 @@ impl Forwarder {
         } else {
             let wants_trailers = is_http2 && request.headers().contains_key(TE);
             let client = if wants_trailers { &clients.negotiating } else { &clients.http1 };
-            unless_stranded(request, self.config.timeouts.response, |request| client.request(request)).await
+            unless_stranded(request, self.config.timeouts.short_response(), |request| client.request(request))
+                .await
         };
         let Some(sent) = sent else {
             let closed = io::Error::new(
@@ -187,7 +188,7 @@ impl Forwarder {
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let mut request = Request::new(StreamedBody::default());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
-        let answer = tokio::time::timeout(self.config.timeouts.response, self.send(request)).await;
+        let answer = tokio::time::timeout(self.config.timeouts.short_response(), self.send(request)).await;
         let answer = answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })?;
         answer.map_err(OriginError::for_file)
     }
@@ -228,7 +229,9 @@ impl Forwarder {
     /// It cannot be reached, or may not.
     pub async fn tunnel(&self, uri: Uri) -> Result<TcpStream, OriginError> {
         let host = host_of(&uri);
-        match tokio::time::timeout(self.config.timeouts.response, self.connector.clone().oneshot(uri)).await {
+        match tokio::time::timeout(self.config.timeouts.short_response(), self.connector.clone().oneshot(uri))
+            .await
+        {
             Ok(Ok(stream)) => Ok(stream.into_tcp()),
             Ok(Err(error)) => Err(match refused(&*error) {
                 Some(address) => OriginError::Address { host, address },

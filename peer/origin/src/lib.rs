@@ -44,12 +44,12 @@ pub use hub::pages::{HubEntry, HubListing};
 pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use hyper::body::Incoming;
-pub use net::{BudgetTurns, Contact, HostStats, OriginStats, READ_DEADLINE, StreamedBody};
+pub use net::{BudgetTurns, Contact, HostStats, OriginStats, StreamedBody};
 pub use net::{parsed_json_bytes, read_bounded, redirect::keeps_credentials};
 pub use origin::ping::{Diagnosis, Place, Pong, Way};
 pub use origin::push::{Publisher, Push, Pushed};
 pub use origin::{Origin, passing::PassedOn, public::has_mirror, ranged_blob::RangedBlob};
-pub use read::ranged::{BodyStream, Fetched, RangeUse, Run, cost_of, spare_for_ranges};
+pub use read::ranged::{BodyStream, Fetched, RangeUse, Run, cost_of, limit_range_memory};
 pub use registry::credentials::{Environment, Login};
 pub use registry::grant::{PullAccess, PullToken};
 pub use registry::{

@@ -12,8 +12,8 @@ use crate::services::Services;
 /// The buffer has at most this part of the memory, and this part of what other programs leave.
 const PART_OF_ALL: u64 = 8;
 const PART_OF_SPARE: u64 = 4;
-/// The ranges of origins may take this part of the buffer's limit besides. Longer ranges cost an origin fewer requests.
-const PART_FOR_RANGES: u64 = 8;
+/// The ranges of origins may take this part of the memory besides, up to this many bytes. Longer ranges cost an origin fewer requests.
+const PART_FOR_RANGES: (u64, u64) = (16, 1 << 30);
 /// The host's memory that counts as taken. It is more than the kubelet's eviction thresholds, of which AKS has the highest with 750 MiB.
 const HOST_RESERVE_BYTES: u64 = 1 << 30;
 /// The interval between readings while the buffer holds pieces: a model's loader can allocate a gigabyte in a second.
@@ -32,10 +32,12 @@ pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
     let mut lag = store.buffer().watch_lag();
     loop {
         let buffered = store.buffer().disk_state().buffered_bytes;
-        let limit = tokio::task::spawn_blocking(move || limit_bytes(Path::new("/"), buffered)).await;
-        let limit = limit.unwrap_or(0);
-        store.buffer().set_limit(limit);
-        d7y_origin::spare_for_ranges(limit / PART_FOR_RANGES);
+        let limit = tokio::task::spawn_blocking(move || {
+            let memories = memories(Path::new("/"));
+            limit_ranges(&memories);
+            limit_bytes(&memories, buffered)
+        });
+        store.buffer().set_limit(limit.await.unwrap_or(0));
         services.engine.uploads.free_cold_ranges();
         services.metrics.note_disk(&store.buffer().disk_state(), services.engine.uploads.disk_wait());
         if buffered > 0 {
@@ -46,13 +48,28 @@ pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
     }
 }
 
-/// 0 if the host's memory is unknown.
-fn limit_bytes(root: &Path, buffered_bytes: u64) -> u64 {
-    let Some(host) = host_memory(root) else { return 0 };
-    let limit = |memory: Memory| {
+/// Limits the memory for the ranges of this process's downloads, for a command that has no write buffer.
+pub fn limit_range_memory() {
+    limit_ranges(&memories(Path::new("/")));
+}
+
+fn limit_ranges(memories: &[Memory]) {
+    if let Some(bytes) = memories.iter().map(|memory| memory.total_bytes).min() {
+        d7y_origin::limit_range_memory((bytes / PART_FOR_RANGES.0).min(PART_FOR_RANGES.1));
+    }
+}
+
+/// 0 if the memory is unknown.
+fn limit_bytes(memories: &[Memory], buffered_bytes: u64) -> u64 {
+    let limit = |memory: &Memory| {
         (memory.total_bytes / PART_OF_ALL).min((memory.spare_bytes + buffered_bytes) / PART_OF_SPARE)
     };
-    cgroup_memories(root).into_iter().map(limit).fold(limit(host), u64::min)
+    memories.iter().map(limit).min().unwrap_or(0)
+}
+
+/// Of the host and of this process's cgroups. Empty if the host's memory is unknown.
+fn memories(root: &Path) -> Vec<Memory> {
+    host_memory(root).into_iter().flat_map(|host| cgroup_memories(root).into_iter().chain([host])).collect()
 }
 
 /// The kubelet counts active file pages as used, so they are not spare here either.
@@ -111,7 +128,7 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        limit_bytes(root.path(), buffered_mib * MIB) / MIB
+        limit_bytes(&memories(root.path()), buffered_mib * MIB) / MIB
     }
 
     #[test]
@@ -121,7 +138,7 @@ mod tests {
         {
             assert_eq!(limit(free, buffered, &[]), expected, "{free} MiB free");
         }
-        assert_eq!(limit_bytes(Path::new("/nonexistent"), 0), 0);
+        assert_eq!(limit_bytes(&memories(Path::new("/nonexistent")), 0), 0);
     }
 
     #[test]

@@ -322,6 +322,7 @@ impl LocalService {
             chunks_present: layer.readable().count(),
             device_bytes: layer.device_bytes(),
             kept_bytes: layer.kept_bytes(),
+            had_one_connection: engine.opener.had_one_connection(layer.digest()),
             ..LayerStatus::default()
         };
         Answer::of(response::Kind::Status(Status {

@@ -5,8 +5,8 @@ use d7y_types::{PackId, is_address};
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, OTHER_ZONE, PIECES_ONLY, SUPPLIED,
-    TICKETS, WireError,
+    Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, ONE_CONNECTION, OTHER_ZONE,
+    PIECES_ONLY, SUPPLIED, TICKETS, WireError,
 };
 use crate::compression::Chooser;
 use crate::haves::decode_runs;
@@ -234,6 +234,7 @@ impl OpenAnswers {
             }
             Kind::Working if header.number == SUPPLIED => Ok(Some(Opened::Supplied)),
             Kind::Working if header.number == OTHER_ZONE => Ok(Some(Opened::OtherZone)),
+            Kind::Working if header.number == ONE_CONNECTION => Ok(Some(Opened::OneConnection)),
             Kind::Working => Ok(Some(Opened::Working)),
             Kind::Seal => match payload.first_chunk().filter(|_| payload.len() == SEAL_BYTES) {
                 Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),

@@ -26,6 +26,8 @@ pub(crate) const SUPPLIED: u32 = 1;
 pub(crate) const OTHER_ZONE: u32 = 2;
 /// The number of a Working frame that has the server's [`Width`](crate::Opening::Width) in the place of the stream.
 pub(crate) const WIDTH: u32 = 3;
+/// The number of a Working frame that says [`OneConnection`](crate::Opening::OneConnection).
+pub(crate) const ONE_CONNECTION: u32 = 4;
 
 /// The stream of a server's Hello that asks for tickets, and of a Failed for want of one. Peers that know none do not look there.
 pub(crate) const TICKETS: u32 = 1;

@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_MESSAGE_BYTES, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED, TICKETS, WIDTH,
-    WireError,
+    Coding, Header, Kind, MAX_MESSAGE_BYTES, ONE_CONNECTION, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED,
+    TICKETS, WIDTH, WireError,
 };
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
@@ -93,6 +93,7 @@ async fn send(opening: Opening, coding: Coding, lanes: &Lanes, stall: Duration) 
         Opening::Working => say(Kind::Working, 0, &[]).await,
         Opening::Supplied => say(Kind::Working, SUPPLIED, &[]).await,
         Opening::OtherZone => say(Kind::Working, OTHER_ZONE, &[]).await,
+        Opening::OneConnection => say(Kind::Working, ONE_CONNECTION, &[]).await,
         Opening::Width(connections) => {
             // Each relay that waited for a backlog of its own would add it to the delay of the line.
             if connections > 0 {

@@ -55,6 +55,8 @@ pub enum Opening<F = Region> {
     Supplied,
     /// The server is not in the zone that the Open named.
     OtherZone,
+    /// The layer has come over one connection to its registry, which was the limit. Older clients take it for a sign of life.
+    OneConnection,
     /// The server needs this many connections to receive the task, so its client will too. 0 takes that back.
     /// An [`OpenStream`](crate::OpenStream) follows it, and does not return it. Older clients take it for a sign of life.
     Width(u32),

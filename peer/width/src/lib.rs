@@ -195,16 +195,13 @@ impl Width {
     /// The connections that may follow within a few samples.
     pub fn next_connections(&self) -> usize {
         match self.phase {
-            Phase::Trying(Trial { direction: Direction::Wider, .. }) if self.rest == REST.0 => {
+            Phase::Trying(Trial { direction: Direction::Wider, connections, .. })
+                if self.rest == REST.0 || connections == 1 =>
+            {
                 self.limits.most
             }
             _ => self.connections,
         }
-    }
-
-    /// The recent rate of all connections together; 0 before the first sample.
-    pub fn bytes_per_second(&self) -> f64 {
-        self.last.bytes_per_second
     }
 
     /// The recent rate of one busy connection; 0 before the first sample.
@@ -288,18 +285,6 @@ impl Width {
             bytes_per_second: 0.0,
             next: Direction::Wider,
         };
-    }
-
-    /// True while more connections are tried, and none has been of use so far.
-    pub fn is_first_trial(&self) -> bool {
-        matches!(self.phase, Phase::Trying(Trial { connections: 1, .. }))
-    }
-
-    /// Ends a [first trial](Self::is_first_trial), because the caller has found that the connections share one limit.
-    pub fn end_first_trial(&mut self, now: Duration) {
-        if self.is_first_trial() {
-            self.settle(1, Direction::Wider, now);
-        }
     }
 
     /// Begins a trial, if the connections are the limit.

@@ -101,8 +101,10 @@ async fn a_node_supplies_the_rest_when_its_lent_token_ends_before_the_seed_resum
     let (tenants, layer) = (Tenants::new().await, TestLayer::plain(20));
     let reference = layer.push(&tenants.registry);
     let hold = tenants.registry.withhold(7 << 20..(7 << 20) + 1);
-    let single = crate::rig::seed_with(|config: &mut Config| config.fetch.layer_connections = Some(1));
-    let seed = tenants.without_login("seed", &[], single).await;
+    let impatient = crate::rig::seed_with(|config: &mut Config| {
+        config.origin.timeouts.idle = Some(std::time::Duration::from_secs(4))
+    });
+    let seed = tenants.without_login("seed", &[], impatient).await;
     let node = tenants.node("one", &[&seed]).await;
     let end_tokens = async {
         // The seed needs the token to check the node's ticket too.

@@ -254,10 +254,10 @@ impl Searching<'_> {
             _ => None,
         });
         let (beside, now) = (rates.fold(0, u64::saturating_add), self.agenda.now);
-        if let Some(Search { stage: Stage::Reading(Reading::Leased { pace, .. }), .. }) =
+        if let Some(Search { stage: Stage::Reading(Reading::Leased { pace, is_trial }), .. }) =
             self.searches.get_mut(&id)
         {
-            let offer = pace.get_or_insert_with(|| LeasedRead::new(now)).note(intake, beside, now);
+            let offer = pace.get_or_insert_with(|| LeasedRead::new(now, *is_trial)).note(intake, beside, now);
             offer.into_iter().for_each(|offer| self.offer(id, offer));
         }
     }

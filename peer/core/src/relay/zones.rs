@@ -54,6 +54,10 @@ impl Lines {
         (self.is_reader, self.own_zone) = (true, zone);
     }
 
+    pub fn len(&self) -> usize {
+        self.followers.len()
+    }
+
     pub fn has(&self, address: &str) -> bool {
         self.followers.contains_key(address)
     }

@@ -215,6 +215,7 @@ impl Run {
                     total_bytes,
                     waits_for_origin: true,
                     is_resumable: self.below(2) == 0,
+                    waiting_peers: self.one_of(&[1, 8]),
                 })
             }
             _ => Headway::Ended,

@@ -1,23 +1,20 @@
 //! The origin as the source of a file's early pieces.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
-use d7y_origin::{FileAccess, FileParts};
+use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{EARLY_BYTES_AT_A_LIMIT, EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
 use d7y_store::Staging;
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FileRef};
 use futures_util::{StreamExt, stream};
-use tokio::sync::OnceCell;
 
 use super::OriginReads;
 use super::file::piece_bytes;
 use crate::progress::early::{EarlyPieces, Layout, Signed};
-
-/// Less than the shortest piece, so that the range does not begin at 0.
-const PROBE_BYTES: u64 = 16 << 10;
 
 impl OriginReads {
     /// The pieces of a file that is being staged, if some may be fetched before their turn. A task with a rate limit comes in order.
@@ -41,42 +38,33 @@ impl OriginReads {
         let is_limited = self.rates.back_to_source.portion() != usize::MAX;
         let (most, taken) =
             (if is_limited { EARLY_BYTES_AT_A_LIMIT } else { u64::MAX }, Arc::new(AtomicU64::new(0)));
-        let (trust, staged, probe) = (self.trust.clone(), Arc::downgrade(staging), Arc::new(OnceCell::new()));
-        let read = move |number: u32| {
-            let (parts, trust, staged, probe) = (parts.clone(), trust.clone(), staged.clone(), probe.clone());
-            let is_allowed = taken.fetch_add(layout.piece_bytes, Ordering::Relaxed) < most;
+        let (trust, origin) = (self.trust.clone(), parts.clone());
+        let read = move |numbers: Range<u32>| {
+            let (parts, trust) = (parts.clone(), trust.clone());
+            let (start, end) = (layout.range(numbers.start).offset, layout.range(numbers.end - 1).end());
+            let is_allowed = taken.fetch_add(end - start, Ordering::Relaxed) < most;
             async move {
                 is_allowed.then_some(())?;
-                (*probe.get_or_init(|| gives_ranges(&parts, staged)).await)?;
-                let data = parts.read(layout.range(number)).await.ok()?;
-                let sign = move || {
-                    let (chunk, data) = piece_of(data);
+                let data = parts.read(ByteRange::new(start, end - start)).await.ok()?;
+                let sign = move |(number, data): (u32, &[u8])| {
+                    let (chunk, data) = piece_of(data.to_vec());
                     let seal = trust.seal_pieces(task, &layout.statement(number, &chunk));
                     (number, Signed { chunk, seal }, data)
                 };
-                tokio::task::spawn_blocking(sign).await.ok()
+                let sign_all =
+                    move || Vec::from_iter(numbers.zip(data.chunks(layout.piece_bytes as usize)).map(&sign));
+                tokio::task::spawn_blocking(sign_all).await.ok()
             }
         };
-        let source = move |numbers| {
-            let pieces =
-                stream::iter(numbers).map(read.clone()).buffer_unordered(EARLY_GROUP_PIECES as usize);
-            pieces.filter_map(std::future::ready).boxed()
+        let source = move |numbers: Range<u32>| {
+            // Storage gets a request for each piece, and any other server one for all.
+            let (step, end) = (if origin.is_at_storage() { 1 } else { EARLY_GROUP_PIECES }, numbers.end);
+            let runs = numbers.step_by(step as usize).map(move |first| first..end.min(first + step));
+            let pieces = stream::iter(runs).map(read.clone()).buffer_unordered(EARLY_GROUP_PIECES as usize);
+            pieces.flat_map(|pieces| stream::iter(pieces.unwrap_or_default())).boxed()
         };
         Some(EarlyPieces::new(self.store.clone(), task, layout, staging.len(), Box::new(source)))
     }
-}
-
-/// `None` unless a range has the bytes that the first response had at the end of its first piece.
-async fn gives_ranges(parts: &FileParts, staging: Weak<Staging>) -> Option<()> {
-    let (first, place) = staging.upgrade()?.chunk(0)?;
-    let range = ByteRange::new(first.bytes() - PROBE_BYTES, PROBE_BYTES);
-    let sent = parts.read(range).await.ok()?;
-    let compare = move || {
-        let mut known = vec![0; sent.len()];
-        let is_read = first.codec == Codec::Zero || place.read_exact_at(&mut known, range.offset).is_ok();
-        (is_read && known == sent).then_some(())
-    };
-    tokio::task::spawn_blocking(compare).await.ok()?
 }
 
 /// Pads bytes to whole blocks, and makes their record.

@@ -41,7 +41,7 @@ impl OriginReads {
         let (mut reply, mut wrong_digests) = (1, 0);
         loop {
             // What the origin itself found to be bad it has asked for again by now.
-            let opening = Box::pin(self.open_first(layer, reply));
+            let opening = Box::pin(self.open_first(layer, reply, &reporter.meter));
             let error = match self.read_reply(layer, reporter, opening).await? {
                 Ok(ready) => {
                     self.suppliers.note_verified(layer);
@@ -116,12 +116,16 @@ impl OriginReads {
             reporter.came(|| Provenance::Registry(layer.into()));
         }
         self.pump(layer.task(), stream, &reporter.meter, move |body| {
-            let mut sink = StagingSink::new(this.store.clone(), staging, reports);
-            sink.is_origin_the_limit = is_uncompressed.then(|| body.is_the_limit.clone());
+            let mut sink = StagingSink::new(this.store.clone(), staging, reports.clone());
+            let is_the_limit = body.is_the_limit.clone();
+            sink.is_origin_the_limit = is_uncompressed.then(|| is_the_limit.clone());
             let index = match this.build(&reference, body, &mut sink, &options)? {
                 Ok(index) => index,
                 Err(error) => return Ok(Err(error)),
             };
+            if reports.meter.lacks_ranges.load(Ordering::Relaxed) && is_the_limit.load(Ordering::Relaxed) {
+                reports.note_one_connection();
+            }
             let sealed = this.trust.seal(&index).map_err(|error| OpenFailure::internal(&error))?;
             sink.commit(&index, &sealed).map(Ok).map_err(|error| OpenFailure::internal(&error))
         })
@@ -238,11 +242,12 @@ impl OriginReads {
     }
 
     /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections, and which a node may supply.
-    async fn open_first(&self, layer: &LayerRef, reply: u32) -> Result<Stream, OpenFailure> {
+    async fn open_first(&self, layer: &LayerRef, reply: u32, meter: &Meter) -> Result<Stream, OpenFailure> {
         let own = async |origin: Origin| match reply {
             1 => {
-                let blob = RangedBlob::open(&origin, layer, 0, self.layer_connections).await;
-                blob.map(|blob| self.own_until_refused(layer, blob))
+                let blob = RangedBlob::open(&origin, layer, 0, self.layer_connections).await?;
+                meter.lacks_ranges.store(blob.lacks_ranges(), Ordering::Relaxed);
+                Ok(self.own_until_refused(layer, blob))
             }
             _ => origin.open_blob_at_registry(layer).await.map(Stream::from),
         };

@@ -150,6 +150,16 @@ impl OriginReads {
         }
     }
 
+    /// Tells the nodes that a blob is coming once it only waits behind others of its repository. Otherwise their containerd would give
+    /// up on d7y, and add its own requests to those that the registry is serving.
+    pub async fn report_queueing(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
+        if let Some(blob) = blob_of(content) {
+            self.origin.serves_repository(&blob).await;
+            reporter.supplied();
+        }
+        std::future::pending().await
+    }
+
     /// True when another registry proves that it has this content, by showing two parts of it. False when no part is known to ask for.
     pub async fn look_at(
         &self,

@@ -65,6 +65,8 @@ pub struct Opener {
     openings: Openings,
     /// The blobs that clients of this node's mirror have requested. Those clients use the registry when the mirror fails.
     mirrored_blobs: Arc<RecentTasks>,
+    /// The layers whose [`Progress::had_one_connection`] was set.
+    had_one_connection: RecentTasks,
     has_runtime_wanted_blob: AtomicBool,
     unshared: Unshared,
 }
@@ -110,6 +112,7 @@ impl Opener {
             upstream,
             openings: Openings::default(),
             mirrored_blobs: Arc::default(),
+            had_one_connection: RecentTasks::default(),
             has_runtime_wanted_blob: AtomicBool::new(false),
             unshared: Unshared::default(),
         });
@@ -172,6 +175,11 @@ impl Opener {
         }
         self.rates.charge(file.task(), file.application());
         self.open(file, Asker::Command).await
+    }
+
+    /// True if this peer has recently waited for a layer whose one connection to its registry was the limit.
+    pub fn had_one_connection(&self, layer: TaskId) -> bool {
+        self.had_one_connection.has(layer)
     }
 
     /// A signed URL that is new here may open the file that the last one no longer did.
@@ -262,6 +270,9 @@ impl Opener {
             Ok(ready) => {
                 tracing::info!(layer = %task, chunks = ready.chunk_count(), ms = began.elapsed().as_millis() as u64, "the layer's index is ready, so its data can be read on demand");
                 self.count_plain_pull(&content);
+                if reporter.had_one_connection() {
+                    self.had_one_connection.add(task);
+                }
                 self.downloader.announce(&ready);
                 self.downloader.engage(&ready).await;
                 self.downloader.refill_after_discards(&ready);

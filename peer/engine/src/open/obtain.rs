@@ -232,13 +232,21 @@ impl Opener {
                 reads.origin = Arc::new(reads.origin.for_retrying_caller());
             }
             reads.blob_copy = self.begin_blob_copy(&name.content);
-            let work = async {
+            let read = async {
                 let _slot = self.origin_reads.slots.opening(&name.content).await;
                 let _under_way = background::delay_stop(&self.tasks);
                 reporter.meter.reset();
                 tokio::select! {
                     read = reads.read(&name, reporter, replies) => read,
                     never = self.report_intake(content, reporter) => match never {},
+                }
+            };
+            let read = Box::pin(read);
+            let work = async {
+                tokio::select! {
+                    biased;
+                    read = read => read,
+                    never = reads.report_queueing(&name.content, reporter) => match never {},
                 }
             };
             match reporter.while_working(work).await {
@@ -269,7 +277,7 @@ impl Opener {
         loop {
             let headway = tokio::select! {
                 _ = every.tick() => {
-                    let mut intake = reporter.meter.intake(content);
+                    let mut intake = reporter.meter.intake(content, reporter.waiting_peers());
                     intake.waits_for_origin &= !self.origin_reads.origin.budgets().holds_back();
                     Headway::Intake(intake)
                 }

@@ -1,7 +1,7 @@
 //! Pieces of a new file that readers need long before the download reaches them (`docs/adr/0057`).
 //!
 //! A file is staged in order. A piece far ahead is fetched by itself into a scratch file: from the origin on the peer that reads it,
-//! and from the parent on every other peer. The origin's reader later takes it from there, so the origin sends it once.
+//! and from the parent on every other peer. A download in ranges later takes it from there, so the origin sends it once.
 
 use std::collections::BTreeMap;
 use std::fmt;

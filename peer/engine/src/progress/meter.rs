@@ -15,6 +15,8 @@ pub struct Meter {
     is_waiting: AtomicBool,
     bad_replies: Notify,
     had_bad_reply: AtomicBool,
+    /// The read is large enough for ranges, and its origin gets one request.
+    pub lacks_ranges: AtomicBool,
     workers: TaskTracker,
 }
 
@@ -45,6 +47,10 @@ impl Meter {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
     pub fn bad_reply(&self) {
         self.had_bad_reply.store(true, Ordering::Relaxed);
         self.bad_replies.notify_one();
@@ -63,12 +69,18 @@ impl Meter {
     pub fn reset(&self) {
         self.bytes.store(0, Ordering::Relaxed);
         self.is_waiting.store(false, Ordering::Relaxed);
+        self.lacks_ranges.store(false, Ordering::Relaxed);
     }
 
-    pub fn intake(&self, content: &Content) -> Intake {
-        let (bytes, waits_for_origin) =
-            (self.bytes.load(Ordering::Relaxed), self.is_waiting.load(Ordering::Relaxed));
-        Intake { bytes, total_bytes: content.bytes(), waits_for_origin, is_resumable: content.is_verbatim() }
+    pub fn intake(&self, content: &Content, waiting_peers: u32) -> Intake {
+        let (bytes, waits_for_origin) = (self.bytes(), self.is_waiting.load(Ordering::Relaxed));
+        Intake {
+            bytes,
+            total_bytes: content.bytes(),
+            waits_for_origin,
+            is_resumable: content.is_verbatim(),
+            waiting_peers,
+        }
     }
 }
 

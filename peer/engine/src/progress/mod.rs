@@ -66,6 +66,8 @@ pub struct Progress {
     pub is_full: bool,
     /// True when bytes of the layer have come: from the origin, or from a peer that gets them from there.
     pub supplied: bool,
+    /// The layer has come over one connection to its registry, which was the limit.
+    pub had_one_connection: bool,
     /// The number of refusals by peers that read the origin for others, and the text of the last one.
     pub refused: (u32, Arc<str>),
     pub outcome: Option<Outcome>,
@@ -133,7 +135,7 @@ pub struct RunningOpening {
 impl RunningOpening {
     pub(crate) fn new(content: Content, progress: &Progress, meter: &Meter) -> Self {
         let last = progress.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
-        let (read, total_bytes) = (meter.intake(&content).bytes, content.bytes());
+        let (read, total_bytes) = (meter.bytes(), content.bytes());
         let (done_bytes, total_bytes) = match last {
             Some((chunk, _)) if content.is_verbatim() => (read.max(chunk.device_range().end()), total_bytes),
             Some(_) if read == 0 => (progress.staged_bytes(), None),

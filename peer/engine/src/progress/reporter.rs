@@ -55,6 +55,21 @@ impl Reporter {
         waiting.max(self.wanted_here.load(Ordering::Relaxed).into())
     }
 
+    /// The same with the peers that get a file through other followers.
+    pub fn waiting_peers(&self) -> u32 {
+        let lined_up = self.progress.borrow().relay.lock().lined_up();
+        self.followers().max(lined_up as u32)
+    }
+
+    /// Sets [`Progress::had_one_connection`].
+    pub fn note_one_connection(&self) {
+        self.progress.send_modify(|progress| progress.had_one_connection = true);
+    }
+
+    pub fn had_one_connection(&self) -> bool {
+        self.progress.borrow().had_one_connection
+    }
+
     /// Shows what another opening shows until that has ended. Nothing of its own: who only waits is no sign of life.
     pub async fn follow(&self, mut other: watch::Receiver<Progress>) {
         let (mut signs, mut headway) = (0, 0);

@@ -114,10 +114,7 @@ impl<'a> Follower<'a> {
             let now = progress.borrow_and_update().clone();
             if let Some(outcome) = now.outcome.clone() {
                 return match outcome {
-                    Outcome::Ready(layer) => {
-                        self.send_rest(&now).await;
-                        self.give(layer, None).await
-                    }
+                    Outcome::Ready(layer) => self.finish(layer, &now).await,
                     Outcome::Failed(failure) => failed(failure),
                 };
             }
@@ -179,6 +176,14 @@ impl<'a> Follower<'a> {
                 return unavailable("the requesting peer disconnected");
             }
         }
+    }
+
+    async fn finish(mut self, layer: Arc<Layer>, now: &Progress) -> Opening {
+        self.send_rest(now).await;
+        if now.had_one_connection {
+            let _ = self.send.send(Opening::OneConnection).await;
+        }
+        self.give(layer, None).await
     }
 
     /// The last word on a task that is here. Its opening may still be `running`.

@@ -49,7 +49,7 @@ pub enum Answer {
     NoToken,
     /// No connection.
     Unreachable,
-    /// No head, no further bytes, or a drip, for too long.
+    /// No head, or no further bytes, for too long.
     Silent,
     Tls,
 }
@@ -109,7 +109,7 @@ pub const TABLE: &[Row] = &[
         ALL,
         Answer::RateLimited,
         Verdict::Again,
-        "waits for Retry-After, which applies to all requests to the host",
+        "waits for Retry-After, which applies to all requests for the repository",
     ),
     row(ALL, Answer::RequestTimeout, Verdict::Again, "the server is busy"),
     row(ALL, Answer::ServerError, Verdict::Again, "the server is restarting or busy"),

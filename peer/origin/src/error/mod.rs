@@ -174,9 +174,6 @@ impl OriginError {
         }
         match self {
             Self::RateLimited { host, retry_after, .. } => Self::FileRateLimited { host, retry_after },
-            Self::Timeout { host, wait: Wait::Head | Wait::Pace } => {
-                Self::Timeout { host, wait: Wait::SlowFile }
-            }
             other => other,
         }
     }
@@ -285,18 +282,14 @@ pub enum Wait {
     Budget,
     /// The head of a response.
     Response,
-    /// The same, for much longer than the host takes as a rule.
-    Head,
     /// The next bytes of a body.
     Body,
     /// A token that another read of the same repository is fetching.
     Token,
-    /// More than a drip, compared with what the host gave before.
-    Pace,
     /// Bytes that advance the read, over all attempts.
     Progress,
-    /// `Head` or `Pace` at the origin of a file, for which no mirror can be configured.
-    SlowFile,
+    /// All pages of a list of files.
+    Listing,
 }
 
 impl Wait {
@@ -307,9 +300,7 @@ impl Wait {
             Self::Response | Self::Token => "raise origin.timeouts.response",
             Self::Body => "raise origin.timeouts.idle",
             Self::Progress => "raise origin.timeouts.noProgress",
-            Self::SlowFile => "try again later",
-            // Several connections were tried, and no longer patience makes them faster.
-            Self::Head | Self::Pace => "use a mirror",
+            Self::Listing => "try again later",
         }
     }
 }
@@ -319,12 +310,11 @@ impl fmt::Display for Wait {
         f.write_str(match self {
             Self::Queue => "a free connection",
             Self::Budget => "its turn under the scheduler's originBudgets",
-            Self::Response | Self::Head => "a response",
+            Self::Response => "a response",
             Self::Body => "the next bytes",
             Self::Token => "a token",
-            Self::Pace => "data at a usable rate",
             Self::Progress => "any progress",
-            Self::SlowFile => "the file",
+            Self::Listing => "the list of files",
         })
     }
 }
@@ -445,18 +435,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_slow_registry_gets_the_advice_to_use_a_mirror() {
-        for wait in [super::Wait::Head, super::Wait::Pace] {
-            let error = super::OriginError::Timeout { host: "host".into(), wait };
-            assert!(error.to_string().contains("mirror"), "{error}");
-            assert!(!error.for_file().to_string().contains("mirror"), "{wait:?}");
-        }
-    }
-
-    #[test]
     fn every_key_that_a_message_names_is_one() {
         let registries = vec![RegistryConfig::new("registry.example")];
-        let config = OriginConfig { registries, ..OriginConfig::default() };
+        let mut config = OriginConfig { registries, ..OriginConfig::default() };
+        (config.timeouts.response, config.timeouts.idle) =
+            (Some(Default::default()), Some(Default::default()));
         let mut known = vec!["origin".to_owned()];
         keys(&json!(config), "origin", &mut known);
         let messages = messages();

@@ -4,7 +4,6 @@
 //! [`DirectFile`]. It checks every response against the file's version (`identity`), keeps the target of a redirect between reads, and
 //! continues with a new [`SignedUrl`] when the origin refuses the old one.
 
-use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,6 +42,8 @@ pub struct DirectFile {
 enum Extent {
     Whole,
     Range(ByteRange),
+    /// A range that is read into memory.
+    Part(ByteRange),
     OneResponse,
 }
 
@@ -84,9 +85,9 @@ impl DirectFile {
         let place = move |bytes: Bytes| {
             let at = end;
             end += bytes.len() as u64;
-            ready(Ok((!bytes.is_empty()).then_some((at, bytes))))
+            (at, bytes)
         };
-        opening.map_ok(RangedBlob::into_stream).try_flatten_stream().try_filter_map(place).boxed()
+        opening.map_ok(RangedBlob::into_stream).try_flatten_stream().map_ok(place).boxed()
     }
 
     /// Whatever the URL has now, as [`Origin::open_url`] reads it.
@@ -131,7 +132,8 @@ impl DirectFile {
     }
 
     async fn append(&self, range: ByteRange, all: &mut Vec<u8>) -> Result<(), OriginError> {
-        let mut parts = self.range(range);
+        // The client of an endpoint would have sent as many requests itself.
+        let mut parts = self.read(if self.is_relayed { Extent::Range(range) } else { Extent::Part(range) });
         while let Some((at, bytes)) = parts.try_next().await? {
             if at < range.offset {
                 let host = self.file.host().to_owned();
@@ -144,7 +146,7 @@ impl DirectFile {
 
     fn read(&self, extent: Extent) -> Parts {
         let position = match extent {
-            Extent::Range(range) => range.offset,
+            Extent::Range(range) | Extent::Part(range) => range.offset,
             Extent::Whole | Extent::OneResponse => 0,
         };
         let read = Read { file: self.clone(), extent, position, open: None };
@@ -156,15 +158,16 @@ impl DirectFile {
         let version = self.file.version.clone();
         let origin = match extent {
             Extent::OneResponse => return self.origin.open_url(url, &self.access),
-            Extent::Whole | Extent::Range(_) => self.origin.origin_of(url, &self.access)?,
+            Extent::Whole | Extent::Range(_) | Extent::Part(_) => self.origin.origin_of(url, &self.access)?,
         };
         Ok(match (origin, extent) {
             // Without the digest, because the reader of a range cannot check it.
-            (OfOrigin::Web(client), Extent::Range(range)) => {
+            (OfOrigin::Web(client), Extent::Range(range) | Extent::Part(range)) => {
                 let stream = WebRead::of_range(self.prepare(client), version, from..range.end());
+                let stream = if matches!(extent, Extent::Part(_)) { stream.into_memory() } else { stream };
                 FileStream(Reading::Range(Box::new(Resumed::new(stream))))
             }
-            (OfOrigin::Tree(client), Extent::Range(range)) => {
+            (OfOrigin::Tree(client), Extent::Range(range) | Extent::Part(range)) => {
                 FileStream(Reading::Tree(Box::new(client.read(version, from..range.end()))))
             }
             (OfOrigin::Web(client), _) => {
@@ -218,7 +221,7 @@ impl Read {
             };
             let can_continue = match self.extent {
                 Extent::Whole => true,
-                Extent::Range(range) => self.position < range.end(),
+                Extent::Range(range) | Extent::Part(range) => self.position < range.end(),
                 Extent::OneResponse => self.position == 0,
             };
             if !(can_continue

@@ -2,7 +2,7 @@
 //! `Origin::origin_of` alone chooses among them.
 //!
 //! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: a response that does not
-//! confirm it (`identity`) ends the read. A large file is read over several connections at once, where the origin gives parts and that is faster.
+//! confirm it (`identity`) ends the read. A large file at object storage is read in parallel ranges.
 
 mod direct;
 mod link;
@@ -84,12 +84,9 @@ impl FileStream {
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
         match &mut self.0 {
-            Reading::Whole(parts, position) => loop {
-                match parts.next().await? {
-                    Ok(part) if part.is_empty() => {}
-                    part => return Some(part.inspect(|part| *position += part.len() as u64)),
-                }
-            },
+            Reading::Whole(parts, position) => {
+                Some(parts.next().await?.inspect(|part| *position += part.len() as u64))
+            }
             Reading::Range(stream) => stream.read().await.transpose(),
             Reading::Tree(stream) => stream.next().await.transpose(),
         }
@@ -129,7 +126,7 @@ impl Origin {
         }
     }
 
-    /// The same for a reader that can do something with empty parts, and may have fetched parts of the file through [`Self::file_parts`].
+    /// The same for a reader that may have fetched parts of the file through [`Self::file_parts`].
     ///
     /// # Errors
     /// As [`Self::open_file`].
@@ -223,13 +220,13 @@ impl Origin {
         };
         let ((url, _), timeouts) = (tree_url(protocol, url)?, &self.config.timeouts);
         let path: Box<dyn TreePath> = match protocol {
-            TreeProtocol::Disk => Box::new(self.file_roots.find(&url, timeouts.idle)?),
+            TreeProtocol::Disk => Box::new(self.file_roots.find(&url, timeouts.short_idle())?),
             TreeProtocol::WebHdfs(scheme) => Box::new(HdfsPath::new(
                 self.file_client(&HdfsPath::endpoint(scheme, &url), access)?,
                 url.clone(),
             )),
             TreeProtocol::Sftp => {
-                timed(SftpPath::new(url.clone(), &access.headers, timeouts.idle)?, &url, timeouts)
+                timed(SftpPath::new(url.clone(), &access.headers, timeouts.short_idle())?, &url, timeouts)
             }
             TreeProtocol::Ftp(tls) => {
                 let proxies = if access.of_stranger {

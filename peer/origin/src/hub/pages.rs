@@ -194,7 +194,7 @@ impl Hub {
         &self,
         listing: impl Future<Output = Result<T, OriginError>>,
     ) -> Result<T, OriginError> {
-        let late = |_| OriginError::Timeout { host: host_and_port(self.root()), wait: Wait::SlowFile };
+        let late = |_| OriginError::Timeout { host: host_and_port(self.root()), wait: Wait::Listing };
         tokio::time::timeout(LISTING_TIMEOUT, listing).await.map_err(late)?
     }
 

@@ -278,6 +278,8 @@ impl<R> Tcp for HttpConnector<R> {
         self.enforce_http(false);
         self.set_nodelay(true);
         self.set_keepalive(Some(keepalive));
+        self.set_keepalive_interval(Some(keepalive));
+        self.set_keepalive_retries(Some(3));
         self.set_connect_timeout(Some(connect));
     }
 }

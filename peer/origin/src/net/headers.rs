@@ -3,21 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use http::HeaderMap;
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG, RETRY_AFTER, SERVER};
-
-/// True when parallel ranges beside this response would cost its origin too much.
-///
-/// An origin may announce a quota on requests. And nginx as a proxy fetches up to 1 GiB of a response that the client does not read,
-/// so its upstream would send the ranges twice. The files that nginx serves itself have the ETag `"MTIME-SIZE"`, in hex.
-pub(crate) fn forbids_ranges(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let size = content_range(headers).map_or(content_length(headers), |range| range.total);
-    let is_own_file = size.is_some_and(|size| text(ETAG).ends_with(&format!("-{size:x}\"")));
-    let is_nginx = ["nginx", "openresty"].iter().any(|name| text(SERVER).starts_with(name));
-    let has_quota =
-        headers.keys().any(|name| name.as_str().trim_start_matches("x-").starts_with("ratelimit"));
-    has_quota || (is_nginx && !is_own_file)
-}
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RETRY_AFTER, TRANSFER_ENCODING};
 
 /// The time for which the host asks us to stay away.
 pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
@@ -68,8 +54,10 @@ pub(crate) fn content_range(headers: &HeaderMap) -> Option<ContentRange> {
     (first <= last).then_some(ContentRange { first, last, total })
 }
 
+/// `None` beside `Transfer-Encoding`, which overrides it (RFC 9112, section 6.3).
 pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
-    digits(headers.get(CONTENT_LENGTH)?.to_str().ok()?)
+    let length = headers.get(CONTENT_LENGTH).filter(|_| !headers.contains_key(TRANSFER_ENCODING))?;
+    digits(length.to_str().ok()?.trim())
 }
 
 /// Without the sign that `parse` would take.
@@ -82,22 +70,6 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
-
-    #[test]
-    fn ranges_are_forbidden_behind_nginx_and_under_a_quota() {
-        for (head, expected) in [
-            ("server=AmazonS3", false),
-            ("server=nginx,content-length=255,etag=\"6b3a-ff\"", false),
-            ("server=nginx,content-range=bytes 5-9/255,content-length=5,etag=\"6b3a-ff\"", false),
-            ("server=nginx,content-length=255,etag=\"sha256:ff\"", true),
-            ("server=openresty/1.25", true),
-            ("x-ratelimit-remaining=59", true),
-        ] {
-            let fields = head.split(',').filter_map(|field| field.split_once('='));
-            let headers = fields.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-            assert_eq!(forbids_ranges(&headers.collect()), expected, "{head}");
-        }
-    }
 
     #[test]
     fn a_reset_may_be_a_unix_time() {

@@ -7,10 +7,7 @@ use tokio::time::{Instant, timeout};
 use crate::config::RetryConfig;
 use crate::error::{FEW, OriginError, Verdict, Wait};
 use crate::net::contact::Contact;
-use crate::net::pace::{MAX_DOUBLINGS, WINDOW};
 
-/// Less than this is no progress within the time allowed without it.
-const PROGRESS_BYTES: u64 = 64 << 10;
 /// The bytes that a connection has to bring for the next one to count as the first attempt. Some hosts and proxies end every reply
 /// after so many bytes: containerd goes on as long as any come.
 const WORTHWHILE_BYTES: u64 = 4 << 10;
@@ -22,9 +19,6 @@ const LONG_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// resumes soon after the link returns.
 const RECONNECT: Duration = Duration::from_secs(1);
 
-/// The slot that a range waits for may be held by the idle first response of its own download.
-const RANGE_QUEUEING: Duration = Duration::from_secs(3);
-
 /// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
 #[derive(Debug)]
@@ -35,14 +29,11 @@ pub(crate) struct Patience {
     pub caller_retries: bool,
     /// The read is for all the rest of a blob. A range or a manifest is one of many requests, which the caller would all repeat.
     pub is_blob_stream: bool,
-    /// A shorter limit than `timeouts.queue` on the wait for a connection slot, a turn in the budget, or the end of a `Retry-After`.
-    pub most_queueing: Duration,
     retry: RetryConfig,
     no_progress: Duration,
     waited: Duration,
     /// For the announced resets of quotas. It is no part of `waited`.
     quota_waited: Duration,
-    arrived_bytes: u64,
     advanced_bytes: u64,
     attempts: u32,
     retry_at: Option<Instant>,
@@ -56,8 +47,6 @@ pub(crate) struct Patience {
     is_worthwhile: bool,
     /// The reader has bytes that it would have to download again if the read failed.
     has_advanced: bool,
-    /// Connections that were let go because they dripped; none any more where that would read a blob again.
-    drips: Option<u32>,
 }
 
 impl Patience {
@@ -66,12 +55,10 @@ impl Patience {
             bulk_expense: Expense::Download,
             caller_retries: false,
             is_blob_stream: false,
-            most_queueing: Duration::MAX,
             retry,
             no_progress,
             waited: Duration::ZERO,
             quota_waited: Duration::ZERO,
-            arrived_bytes: 0,
             advanced_bytes: 0,
             attempts: 0,
             retry_at: None,
@@ -81,7 +68,6 @@ impl Patience {
             reconnects_until: Duration::ZERO,
             is_worthwhile: false,
             has_advanced: false,
-            drips: Some(0),
         }
     }
 
@@ -90,9 +76,8 @@ impl Patience {
         Self { bulk_expense: self.bulk_expense, ..Self::new(self.retry.clone(), self.no_progress) }
     }
 
-    /// For a range, which its download can do without: two attempts, and a short wait for a slot.
+    /// Two attempts, for a range that its download repeats once the other ranges have ended.
     pub fn for_range(mut self) -> Self {
-        self.most_queueing = RANGE_QUEUEING;
         self.retry.attempts = self.retry.attempts.min(std::num::NonZeroU32::MIN.saturating_add(1));
         self
     }
@@ -117,12 +102,8 @@ impl Patience {
     }
 
     /// Bytes came, be they new or such as are skipped: the host is alive.
-    pub fn arrived(&mut self, bytes: u64) {
-        self.arrived_bytes = self.arrived_bytes.saturating_add(bytes);
-        if self.arrived_bytes >= PROGRESS_BYTES {
-            self.arrived_bytes = 0;
-            (self.waited, self.quota_waited, self.reconnects_until) = Default::default();
-        }
+    pub fn arrived(&mut self) {
+        (self.waited, self.quota_waited, self.reconnects_until) = Default::default();
     }
 
     /// Bytes came that the reader had not seen: the read is worth further attempts.
@@ -220,36 +201,17 @@ impl Patience {
         }
         let asked = error.retry_after().unwrap_or_default().min(self.retry.max_retry_after);
         let delay = backoff.max(asked);
-        (asked <= self.most_queueing && self.waited + delay < self.no_progress).then_some(delay)
-    }
-
-    /// The time that bytes are waited for before the pace is checked; `None` when a drip is tolerated.
-    pub fn pace_window(&self) -> Option<Duration> {
-        self.drips.map(|drips| WINDOW * (1 << drips.min(MAX_DOUBLINGS)))
-    }
-
-    pub fn drips(&mut self) {
-        self.drips = self.drips.map(|drips| drips.saturating_add(1));
-    }
-
-    pub fn flows(&mut self) {
-        self.drips = self.drips.map(|_| 0);
-    }
-
-    /// Dripping connections are tolerated from now on: where ranges are ignored, another one would begin at the first byte.
-    pub fn bear_drips(&mut self) {
-        self.drips = None;
+        (self.waited + delay < self.no_progress).then_some(delay)
     }
 
     /// True when waiting until `until` stays within the time allowed without progress.
     pub fn bears(&self, until: Instant) -> bool {
-        let wait = until.saturating_duration_since(Instant::now());
-        wait <= self.most_queueing && self.waited + wait < self.no_progress
+        self.waited + until.saturating_duration_since(Instant::now()) < self.no_progress
     }
 
     /// True when this read waits in full for a quota whose reset is this far away.
     pub fn bears_reset(&self, wait: Duration) -> bool {
-        (1..=self.retry.max_quota_wait.min(self.most_queueing).as_nanos()).contains(&wait.as_nanos())
+        (1..=self.retry.max_quota_wait.as_nanos()).contains(&wait.as_nanos())
             && self.quota_waited + wait <= self.retry.all_quota_waits()
     }
 

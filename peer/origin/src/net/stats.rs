@@ -1,12 +1,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
-use crate::net::pace::{Heads, HostThroughput};
+use crate::net::pulls::PLAIN_REQUESTS;
 use crate::net::width::HostWidth;
 
 /// Hosts that are counted by name. Redirects may name any number of them; the rest share one entry.
@@ -48,29 +47,18 @@ pub(crate) struct Host {
     pub bulk: Arc<Semaphore>,
     /// For short requests, which must not wait behind blobs.
     pub quick: Arc<Semaphore>,
-    /// For ranges of blobs, which containers may wait for.
+    /// For ranges of blobs at storage, which containers may wait for.
     pub parts: Arc<Semaphore>,
+    /// For ranges that are read into memory from any other server.
+    pub plain_parts: Arc<Semaphore>,
     pub requests: AtomicU64,
     pub bytes: AtomicU64,
-    pub pace: HostThroughput,
     pub width: HostWidth,
-    /// Of blobs: a cache may have to fetch them first.
-    pub bulk_heads: Heads,
-    pub quick_heads: Heads,
-    /// Until when the host has asked us to stay away.
-    pause: Mutex<Option<Instant>>,
-}
-
-impl Host {
-    pub fn pause_until(&self, time: Instant) {
-        self.width.back_off();
-        let mut pause = self.pause.lock();
-        *pause = (*pause).max(Some(time));
-    }
-
-    pub fn paused(&self) -> Option<Instant> {
-        self.pause.lock().filter(|until| Instant::now() < *until)
-    }
+    pub has_answered: AtomicBool,
+    /// Its last successful response had the headers of an object store.
+    pub sends_storage_headers: AtomicBool,
+    /// The last blob that was requested from it came from storage.
+    pub has_storage_for_blobs: AtomicBool,
 }
 
 impl Hosts {
@@ -86,29 +74,21 @@ impl Hosts {
                 name: name.to_owned(),
                 bulk: Arc::new(Semaphore::new(self.bulk_per_host)),
                 parts: Arc::new(Semaphore::new(PARTS_PER_HOST)),
+                plain_parts: Arc::new(Semaphore::new(PLAIN_REQUESTS.min(self.bulk_per_host))),
                 quick: Arc::new(Semaphore::new(QUICK_PER_HOST)),
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),
-                pace: HostThroughput::default(),
                 width: HostWidth::default(),
-                bulk_heads: Heads::default(),
-                quick_heads: Heads::default(),
-                pause: Mutex::default(),
+                has_answered: AtomicBool::new(false),
+                sends_storage_headers: AtomicBool::new(false),
+                has_storage_for_blobs: AtomicBool::new(false),
             })
         });
         host.clone()
     }
 
-    /// True when the host has more requests for bodies than one response and one range beside it.
-    pub fn has_ranges(&self, host: &Host) -> bool {
-        self.bulk_per_host - host.bulk.available_permits() > 2
-    }
-
     pub fn has_answered(&self, name: &str) -> bool {
-        let host = self.by_name.lock().get(name).cloned();
-        host.is_some_and(|host| {
-            [&host.bulk_heads, &host.quick_heads].iter().any(|heads| heads.too_long().is_some())
-        })
+        self.by_name.lock().get(name).is_some_and(|host| host.has_answered.load(Ordering::Relaxed))
     }
 
     pub fn stats(&self) -> OriginStats {

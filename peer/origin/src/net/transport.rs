@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
@@ -22,12 +23,14 @@ use crate::config::Timeouts;
 use crate::error::{Cause, Detail, OriginError, Wait};
 use crate::net::addresses::{self, Connector, Tcp};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
-use crate::net::headers::{forbids_ranges, retry_after};
+use crate::net::headers::retry_after;
 use crate::net::patience::{Patience, Stopwatch};
 use crate::net::payload::{Payload, StreamedBody};
 use crate::net::proxy::{Proxies, ProxyConnector};
+use crate::net::pulls::PullSlots;
 use crate::net::resets::Resets;
 use crate::net::stats::{Host, Hosts};
+use crate::net::storage::has_storage_headers;
 
 /// Load balancers drop idle connections after a minute or more.
 const IDLE_CONNECTION: Duration = Duration::from_secs(50);
@@ -38,7 +41,8 @@ const READ_BYTES: usize = 120 << 10;
 const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 64;
 /// After a 429 that does not say for how long.
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
-const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+/// Finds a lost connection within a minute, long before a silent download times out.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
 
 pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, StreamedBody>;
@@ -70,7 +74,13 @@ pub(crate) fn pool() -> Builder {
 #[derive(Debug)]
 pub(crate) struct Transport {
     pub hosts: Hosts,
+    pub pulls: PullSlots,
+    /// Of quotas, by login.
     pub resets: Resets,
+    /// The ends of other waits that hosts have asked for.
+    pub pauses: Resets,
+    /// As `OriginConfig::parallel_ranges`.
+    pub parallel_ranges: BTreeMap<String, bool>,
     pub budgets: Arc<BudgetTurns>,
     pub timeouts: Timeouts,
     pub proxies: Arc<Proxies>,
@@ -90,9 +100,17 @@ pub(crate) enum Paused {
 /// The kind of connection slot that a request takes at a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
+    /// For all the rest of a blob. A scanner or a cache may hold it back for minutes, and would begin again with each request.
+    Blob,
+    /// The same for a file. Unlike containerd, curl also waits that long for the head.
+    File,
+    /// For a range that is streamed.
     Bulk,
     Quick,
+    /// For a range of a blob at storage that is read into memory.
     Parts,
+    /// For such a range of a blob or file at any other server.
+    PlainParts(Expense),
     /// Takes a slot of `Quick`. Docker Hub limits manifests per login and does not limit blobs, so a 429 here pauses no other request.
     Manifests,
 }
@@ -111,6 +129,7 @@ pub(crate) struct Reply {
     /// The host that answered, with the port where it is not the scheme's own.
     pub host: String,
     pub url: Url,
+    pub has_asked_for_range: bool,
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Body,
@@ -130,19 +149,21 @@ impl Transport {
         let response = response?.map_err(|error| unreachable_host(&name, error))?;
         let (head, incoming) = response.into_parts();
         self.note_limit(&host, &ask, &head, patience);
-        let idle = self.timeouts.idle;
-        let (waited, window) = Default::default();
-        let body = Body {
-            incoming,
-            is_alone: forbids_ranges(&head.headers),
-            host,
-            idle,
-            waited,
-            window,
-            turn,
-            _slot: slot,
+        if head.status.is_success() && ask.lane != Lane::Manifests {
+            host.sends_storage_headers.store(has_storage_headers(&head.headers), Ordering::Relaxed);
+        }
+        let idle = match ask.lane {
+            Lane::Blob | Lane::File => self.timeouts.idle.unwrap_or(Duration::MAX),
+            _ => self.timeouts.short_idle(),
         };
-        Ok(Reply { host: name, url: ask.url.clone(), status: head.status, headers: head.headers, body })
+        Ok(Reply {
+            host: name,
+            url: ask.url.clone(),
+            has_asked_for_range: ask.headers.contains_key(RANGE),
+            status: head.status,
+            headers: head.headers,
+            body: Body { incoming, host, idle, waited: Duration::ZERO, turn, _slot: slot },
+        })
     }
 
     /// Holds later requests back if the response asks for that.
@@ -150,18 +171,12 @@ impl Transport {
         let asked = retry_after(&head.headers);
         let pause = match (head.status, asked) {
             _ if ask.if_paused == Paused::WaitAsProbe => return,
-            // A limit on connections. If it is one on requests, the other ranges end and a later one is refused alone.
-            (StatusCode::TOO_MANY_REQUESTS, None)
-                if ask.headers.contains_key(RANGE) && self.hosts.has_ranges(host) =>
-            {
-                return;
-            }
             (StatusCode::TOO_MANY_REQUESTS, _) if ask.lane != Lane::Manifests => {
-                host.width.note_quota();
                 if let Some(wait) = asked.filter(|wait| patience.bears_reset(*wait)) {
-                    self.resets.note(&host_and_port(ask.url), &ask.headers, Instant::now() + wait);
-                    // The quota for anonymous requests says nothing about logins. One login has a token for each repository.
-                    if !ask.headers.contains_key(AUTHORIZATION) {
+                    let login = ask.headers.get(AUTHORIZATION);
+                    self.resets.note(ask.url, login, Instant::now() + wait);
+                    // The quota for anonymous requests says nothing about logins. One login can have several tokens.
+                    if login.is_none() {
                         return;
                     }
                 }
@@ -170,42 +185,28 @@ impl Transport {
             (StatusCode::SERVICE_UNAVAILABLE, Some(asked)) => asked,
             _ => return,
         };
-        host.pause_until(Instant::now() + pause.min(self.max_retry_after).min(patience.max_retry_after()));
+        host.width.back_off();
+        let pause = pause.min(self.max_retry_after).min(patience.max_retry_after());
+        self.pauses.note(ask.url, None, Instant::now() + pause);
     }
 
-    /// Waits for the head of the response for as long as is usual for the host, or, after silence in the same read, longer.
     async fn head(
         &self,
         host: &Host,
         ask: &Ask<'_>,
         patience: &mut Patience,
     ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
-        let heads = match ask.lane {
-            Lane::Bulk => &host.bulk_heads,
-            Lane::Quick | Lane::Parts | Lane::Manifests => &host.quick_heads,
+        let limit = match ask.lane {
+            Lane::File => self.timeouts.response.unwrap_or(Duration::MAX),
+            _ => self.timeouts.short_response(),
         };
-        // A mirror may have to fetch first what it is asked for, and an upload takes its time.
-        let heads_known =
-            heads.too_long().filter(|_| ask.if_paused != Paused::Leave && ask.method != Method::PUT);
-        let usual = heads_known.and_then(|long| Some(long.max(patience.pace_window()?)));
-        let (limit, wait) = match usual {
-            Some(usual) if usual < self.timeouts.response => (usual, Wait::Head),
-            _ => (self.timeouts.response, Wait::Response),
-        };
-        let (name, began) = (host_and_port(ask.url), Instant::now());
-        let sent = ask.client.request(self.request(ask)?);
-        let response = patience.run(&name, wait, limit, sent).await;
-        match &response {
-            Ok(Ok(_)) => heads.record(began.elapsed()),
-            Err(OriginError::Timeout { wait: Wait::Head, .. }) => {
-                patience.drips();
-                tracing::warn!(
-                    host = name,
-                    ?limit,
-                    "the origin server is responding more slowly than usual; trying another connection"
-                );
+        let (sent, began) = (ask.client.request(self.request(ask)?), Instant::now());
+        let response = patience.run(&host_and_port(ask.url), Wait::Response, limit, sent).await;
+        if let Ok(Ok(_)) = response {
+            host.has_answered.store(true, Ordering::Relaxed);
+            if ask.lane == Lane::Bulk {
+                host.width.record_response(began.elapsed());
             }
-            _ => {}
         }
         response
     }
@@ -224,22 +225,22 @@ impl Transport {
         ask: &Ask<'_>,
         patience: &mut Patience,
     ) -> Result<(OwnedSemaphorePermit, Option<BudgetTurn>), OriginError> {
-        let slots = match ask.lane {
-            Lane::Bulk => &host.bulk,
-            Lane::Quick | Lane::Manifests => &host.quick,
-            Lane::Parts => &host.parts,
+        let (slots, expense) = match ask.lane {
+            Lane::Blob | Lane::File | Lane::Bulk => (&host.bulk, patience.bulk_expense),
+            Lane::Quick | Lane::Manifests => (&host.quick, Expense::Request),
+            Lane::Parts => (&host.parts, Expense::Request),
+            Lane::PlainParts(expense) => (&host.plain_parts, expense),
         };
-        let queue = self.timeouts.queue.min(patience.most_queueing);
+        let queue = self.timeouts.queue;
         loop {
             let slot = timeout(queue, slots.clone().acquire_owned())
                 .await
                 .map_err(|_| OriginError::Timeout { host: host.name.clone(), wait: Wait::Queue })?
                 .expect("the slots of a host are never closed");
-            let expense = if ask.lane == Lane::Bulk { patience.bulk_expense } else { Expense::Request };
             let turn = self.budgets.turn_within(&host_and_port(ask.url), expense, queue).await?;
-            let reset = self.resets.ahead_of(&host_and_port(ask.url), &ask.headers);
+            let reset = self.resets.ahead_of(ask.url, ask.headers.get(AUTHORIZATION));
             let reset = reset.filter(|_| ask.lane != Lane::Manifests);
-            let Some(until) = host.paused().max(reset) else { return Ok((slot, turn)) };
+            let Some(until) = self.pauses.ahead_of(ask.url, None).max(reset) else { return Ok((slot, turn)) };
             drop((slot, turn));
             if let Some(reset) = reset.filter(|_| ask.if_paused == Paused::Wait)
                 && patience.bears_reset(reset - Instant::now())
@@ -262,22 +263,11 @@ impl Transport {
 pub(crate) struct Body {
     incoming: Incoming,
     pub host: Arc<Host>,
-    /// No parallel ranges are to be requested beside this response.
-    pub is_alone: bool,
     idle: Duration,
     /// For the next bytes, so far.
     waited: Duration,
-    window: SpeedWindow,
     turn: Option<BudgetTurn>,
     _slot: OwnedSemaphorePermit,
-}
-
-/// The bytes that have arrived since the pace was last checked, and the time spent waiting for them. Time that the reader takes does not
-/// count.
-#[derive(Debug, Default)]
-struct SpeedWindow {
-    bytes: u64,
-    waited: Duration,
 }
 
 #[derive(Debug)]
@@ -306,21 +296,10 @@ impl Body {
         }
         loop {
             let left = self.idle.saturating_sub(self.waited);
-            let look = patience.pace_window().map(|window| window.saturating_sub(self.window.waited));
-            let (left, wait) = match look {
-                Some(look) if look < left => (look, Wait::Pace),
-                _ => (left, Wait::Body),
-            };
-            let watches = (Stopwatch::start(&mut self.waited), Stopwatch::start(&mut self.window.waited));
-            let frame = patience.run(&self.host.name, wait, left, self.incoming.frame()).await;
-            drop(watches);
-            let frame = match frame {
-                Err(OriginError::Timeout { wait: Wait::Pace, .. }) => {
-                    self.look_at_pace(patience)?;
-                    continue;
-                }
-                other => other.map_err(BodyFault::Stalled)?,
-            };
+            let watch = Stopwatch::start(&mut self.waited);
+            let frame = patience.run(&self.host.name, Wait::Body, left, self.incoming.frame()).await;
+            drop(watch);
+            let frame = frame.map_err(BodyFault::Stalled)?;
             self.waited = Duration::ZERO;
             let frame = match frame {
                 None => return Ok(None),
@@ -331,32 +310,10 @@ impl Body {
                 && !data.is_empty()
             {
                 self.host.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-                self.window.bytes += data.len() as u64;
                 self.turn.iter().for_each(|turn| turn.received(data.len()));
                 return Ok(Some(data));
             }
         }
-    }
-
-    /// At the end of a window: keeps what the host gave, and lets go of a connection that drips.
-    fn look_at_pace(&mut self, patience: &mut Patience) -> Result<(), BodyFault> {
-        let SpeedWindow { bytes, waited } = std::mem::take(&mut self.window);
-        let rate = (bytes as f64 / waited.as_secs_f64().max(0.001)) as u64;
-        let floor = self.host.pace.floor();
-        self.host.pace.record(rate);
-        if rate >= floor {
-            patience.flows();
-            return Ok(());
-        }
-        patience.drips();
-        let host = self.host.name.clone();
-        tracing::warn!(
-            host,
-            rate,
-            floor,
-            "a connection to the origin server is too slow; opening another one"
-        );
-        Err(BodyFault::Stalled(OriginError::Timeout { host, wait: Wait::Pace }))
     }
 
     /// Waits for no single chunk longer than `limit` from now on.

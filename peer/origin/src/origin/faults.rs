@@ -4,13 +4,15 @@ use std::path::Path;
 
 use crate::config::{ConfigFault, OriginConfig, Timeouts};
 use crate::net::Proxy;
-use crate::registry::endpoints::registry_faults;
+use crate::registry::endpoints::{is_registry, registry_faults};
 
 impl OriginConfig {
     /// The faults of this configuration, including those of the files that it names.
     pub fn faults(&self) -> Vec<ConfigFault> {
         let mut faults: Vec<_> = self.timeouts.faults().collect();
         faults.extend(registry_faults(&self.registries));
+        let bad_hosts = self.parallel_ranges.keys().filter(|host| !is_registry(host));
+        faults.extend(bad_hosts.cloned().map(ConfigFault::RangesHost));
         if self.proxy.as_deref().is_some_and(|proxy| !is_proxy(proxy)) {
             faults.push(ConfigFault::Proxy);
         }
@@ -34,8 +36,8 @@ impl Timeouts {
     fn faults(&self) -> impl Iterator<Item = ConfigFault> {
         [
             ("timeouts.connect", self.connect),
-            ("timeouts.response", self.response),
-            ("timeouts.idle", self.idle),
+            ("timeouts.response", self.short_response()),
+            ("timeouts.idle", self.short_idle()),
             ("timeouts.noProgress", self.no_progress),
             ("timeouts.queue", self.queue),
             ("timeouts.credentialHelper", self.credential_helper),
@@ -65,7 +67,8 @@ mod tests {
                 RegistryConfig { ca_file: Some("/dev/null".into()), ..entry("d") },
                 RegistryConfig { mirrors: vec!["e f".into()], ..entry("g") },
             ],
-            timeouts: Timeouts { idle: Duration::ZERO, ..Timeouts::default() },
+            timeouts: Timeouts { idle: Some(Duration::ZERO), ..Timeouts::default() },
+            parallel_ranges: [("https://h".to_owned(), true)].into(),
             proxy: Some("http://user:hunter2@proxy:1".into()),
             ..OriginConfig::default()
         };
@@ -78,6 +81,7 @@ mod tests {
             "/dev/null",
             "\"e f\"",
             "timeouts.idle",
+            "parallelRanges: \"https://h\"",
         ] {
             assert!(text.contains(part), "{part} is not in: {text}");
         }

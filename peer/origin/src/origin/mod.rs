@@ -17,12 +17,12 @@ use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::error::{OriginError, ProtocolFault};
 use crate::net::addresses::Reach;
 use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, content_range};
-use crate::registry::blob::BlobStream;
+use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::registry::endpoints::{Endpoint, Registries, check_repository};
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::helper::Helpers;
-use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Storage, Target, Tokens, Want};
+use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens, Want};
 use crate::tree::disk::FileRoots;
 use crate::web::access::FileAccess;
 
@@ -99,7 +99,10 @@ impl Origin {
         let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
         let transport = Arc::new(Transport {
             hosts: Hosts::new(slots),
+            pulls: Default::default(),
             resets: Default::default(),
+            pauses: Default::default(),
+            parallel_ranges: config.parallel_ranges,
             budgets,
             timeouts: config.timeouts,
             proxies,
@@ -141,7 +144,8 @@ impl Origin {
         Ok(Self { registries: self.for_proxy()?.registries.clone(), is_for_strangers: false, ..self.clone() })
     }
 
-    /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget.
+    /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget, and do not queue
+    /// behind other blobs of their repository.
     #[must_use]
     pub fn for_containers(&self) -> Self {
         Self { bulk_expense: Expense::Request, ..self.clone() }
@@ -207,7 +211,7 @@ impl Origin {
     /// Only what retrying did not or could not mend.
     pub async fn open_blob(&self, layer: &LayerRef, offset: u64) -> Result<BlobStream, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        BlobStream::open(self.fetcher.clone(), layer.clone(), route, offset, Storage::default()).await
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::at(offset)).await
     }
 
     /// As [`Self::open_blob`] from the beginning, and of the registry itself where it is reached: one of the mirrors has sent what is not
@@ -217,7 +221,13 @@ impl Origin {
     /// As [`Self::open_blob`].
     pub async fn open_blob_at_registry(&self, layer: &LayerRef) -> Result<BlobStream, OriginError> {
         let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?.registry_first();
-        BlobStream::open(self.fetcher.clone(), layer.clone(), route, 0, Storage::default()).await
+        BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::at(0)).await
+    }
+
+    /// Ends when the registry is sending as many blobs of this repository as it is asked for at once. A further blob then only waits
+    /// for its turn.
+    pub async fn serves_repository(&self, layer: &LayerRef) {
+        self.fetcher.transport.pulls.all_served(layer).await;
     }
 
     /// Asks whether this node, with its own credentials, may read the blob of `layer`, without reading it.
@@ -439,7 +449,13 @@ mod tests {
     async fn a_registry_that_has_answered_is_asked_where_it_has() {
         let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
         let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
-        origin.fetcher.transport.hosts.get("localhost").bulk_heads.record(Duration::from_millis(3));
+        origin
+            .fetcher
+            .transport
+            .hosts
+            .get("localhost")
+            .has_answered
+            .store(true, std::sync::atomic::Ordering::Relaxed);
         let mut route = origin.route("localhost", "app", Capability::Pull).await.unwrap();
         for _ in 0..3 {
             assert_eq!(route.next().await.unwrap().0.name, "localhost");

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use d7y_types::{ByteRange, LayerRef};
 use http::StatusCode;
-use http::header::CONTENT_LENGTH;
 
 use crate::config::RetryConfig;
 use crate::error::OriginError;
-use crate::net::content_range;
+use crate::net::{content_length, content_range};
 use crate::origin::Origin;
 use crate::registry::{Capability, Object, ObjectAsk, Target, Want};
 
@@ -64,7 +63,7 @@ impl Origin {
         let reply = route.run(&blob.repository, get).await?;
         let bytes = match reply.status {
             StatusCode::PARTIAL_CONTENT => content_range(&reply.headers).and_then(|range| range.total),
-            _ => reply.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()),
+            _ => content_length(&reply.headers),
         };
         Ok(bytes == Some(blob.size))
     }

@@ -96,7 +96,8 @@ impl Publisher<'_> {
         let (mut head, body) = self.send_while_it_flows(&ask, request, &endpoint.name).await?.into_parts();
 
         let body =
-            timeout(self.origin.config.timeouts.idle, Limited::new(body, MAX_ANSWER_BYTES).collect()).await;
+            timeout(self.origin.config.timeouts.short_idle(), Limited::new(body, MAX_ANSWER_BYTES).collect())
+                .await;
         // The status says what has happened; words that break off do not undo that.
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes().into()).unwrap_or_default();
         let next = location(&url, &head.headers).ok();

@@ -5,15 +5,19 @@ use url::Url;
 
 use crate::error::OriginError;
 use crate::origin::Origin;
-use crate::read::ranged::{BodyStream, RangeUse, Ranged};
-use crate::registry::blob::BlobStream;
-use crate::registry::{Capability, Object, ObjectAsk, Storage, Target, Want};
+use crate::read::ranged::{BodyStream, RangeUse, Ranged, Response};
+use crate::registry::blob::{BlobStream, Start};
+use crate::registry::{Capability, Object, ObjectAsk, Target, Want};
 
 /// A blob whose first response has begun.
-pub struct RangedBlob(BodyStream);
+pub struct RangedBlob {
+    parts: BodyStream,
+    lacks_ranges: bool,
+}
 
 impl RangedBlob {
-    /// Starts to read the blob at `offset`, over a fixed number of `connections` or as many as help.
+    /// Starts to read the blob at `offset`, from storage over as many connections as help. A fixed number of `connections` applies to
+    /// any registry.
     ///
     /// # Errors
     /// As [`Origin::open_blob`].
@@ -23,7 +27,7 @@ impl RangedBlob {
         offset: u64,
         connections: Option<usize>,
     ) -> Result<Self, OriginError> {
-        Self::open_with(origin, layer, offset, connections, Storage::default()).await
+        Self::open_with(origin, layer, offset, connections, None).await
     }
 
     /// The same from a `url` that [`Self::location`] has returned on another peer. The registry gets no request.
@@ -40,7 +44,7 @@ impl RangedBlob {
         let is_plain = |url: &Url| ["http", "https"].contains(&url.scheme()) && url.username().is_empty();
         let url =
             Url::parse(url).ok().filter(is_plain).ok_or_else(|| OriginError::Url("a lent URL".into()))?;
-        Self::open_with(origin, layer, offset, connections, Storage::lent(url)).await
+        Self::open_with(origin, layer, offset, connections, Some(url)).await
     }
 
     /// The URL to which the registry redirects this peer for the blob, if it needs no login. It is usually signed, and opens only that blob.
@@ -61,8 +65,13 @@ impl RangedBlob {
         route.run(&layer.repository, locate).await
     }
 
+    /// True if the blob is large enough for ranges, and comes in one response all the same.
+    pub fn lacks_ranges(&self) -> bool {
+        self.lacks_ranges
+    }
+
     pub fn into_stream(self) -> BodyStream {
-        self.0
+        self.parts
     }
 
     async fn open_with(
@@ -70,10 +79,14 @@ impl RangedBlob {
         layer: &LayerRef,
         offset: u64,
         connections: Option<usize>,
-        storage: Storage,
+        lent_url: Option<Url>,
     ) -> Result<Self, OriginError> {
         let route = origin.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        let lead = BlobStream::open(origin.fetcher.clone(), layer.clone(), route, offset, storage).await?;
-        Ok(Self(Ranged::download(lead, Some(layer.size), RangeUse { connections, fetched: None })))
+        let ranges = RangeUse { connections, fetched: None };
+        let first_end = ranges.first_range(offset, layer.size).map(|range| range.end);
+        let start = Start { offset, first_end, forces_ranges: connections > Some(1), lent_url };
+        let first = BlobStream::open(origin.fetcher.clone(), layer.clone(), route, start).await?;
+        let lacks_ranges = first_end.is_some() && first.first_range().is_none();
+        Ok(Self { parts: Ranged::download(first, layer.size, ranges), lacks_ranges })
     }
 }

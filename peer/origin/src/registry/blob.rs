@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use d7y_types::{ByteRange, LayerRef};
+use d7y_types::{ByteRange, Expense, LayerRef};
 use flate2::write::GzDecoder;
 use http::StatusCode;
 use http::header::CONTENT_ENCODING;
+use url::Url;
 
-use crate::error::{OriginError, ProtocolFault, Verdict};
-use crate::net::{Body, ContentRange, Host, Reply, content_length, content_range};
-use crate::read::ranged::Response;
+use crate::error::{OriginError, ProtocolFault};
+use crate::net::{Body, ContentRange, Host, PullSlot, Reply, RequestUrls, content_length, content_range};
+use crate::read::ranged::{Fork, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::registry::fetch::{Fetcher, Object, ObjectAsk, Want};
 use crate::registry::route::Route;
-use crate::registry::storage::Storage;
 use crate::registry::token::Target;
 
 /// The time to wait for a server to end the body, once all of the blob has arrived.
@@ -25,22 +25,34 @@ const END_WAIT: Duration = Duration::from_secs(1);
 /// the offset asked for and [`Self::position`]; whether it matches the digest is for the reader to check.
 pub struct BlobStream(Resumed<BlobRead>);
 
+/// The beginning of a download.
+#[derive(Clone, Default)]
+pub(crate) struct Start {
+    pub offset: u64,
+    /// The end of the first range, if storage is to be asked for one.
+    pub first_end: Option<u64>,
+    /// A host without a setting of its own gets that range even if it is no storage.
+    pub forces_ranges: bool,
+    /// The URL to which the registry has redirected another peer. The registry would refuse this one.
+    pub lent_url: Option<Url>,
+}
+
 struct BlobRead {
     fetcher: Arc<Fetcher>,
     layer: LayerRef,
     route: Route,
+    start: Start,
     position: u64,
     /// The offset at which the stream ends.
     end: u64,
-    /// Every request names its end, because some registries refuse an open range.
-    is_fork: bool,
-    /// A new connection begins here, if that is beyond the position.
-    resume_at: u64,
-    storage: Storage,
+    /// `None` for a download in one response, and until the first response of any other.
+    fork: Option<Fork>,
+    /// The URL to which the registry has redirected the first range. The other ranges go there directly.
+    storage_url: Option<Url>,
     /// The number of bytes that may still be read only to be thrown away.
     skippable: u64,
-    /// A lent URL has failed, and no registry can replace it.
-    has_lost_url: bool,
+    /// Held until the download ends, unless it comes from storage.
+    slot: Option<PullSlot>,
 }
 
 struct BlobBody {
@@ -52,31 +64,37 @@ struct BlobBody {
     coding: Option<Box<Gunzip>>,
 }
 
+impl Start {
+    pub fn at(offset: u64) -> Self {
+        Self { offset, ..Self::default() }
+    }
+}
+
 impl BlobStream {
     /// Connected, or at its end where there is nothing to fetch.
     pub(crate) async fn open(
         fetcher: Arc<Fetcher>,
         layer: LayerRef,
         mut route: Route,
-        offset: u64,
-        storage: Storage,
+        start: Start,
     ) -> Result<Self, OriginError> {
         route.patience.is_blob_stream = true;
-        let size = layer.size;
-        if offset > size {
-            return Err(OriginError::BeyondEnd { offset, size });
+        let (position, size) = (start.offset, layer.size);
+        if position > size {
+            return Err(OriginError::BeyondEnd { offset: position, size });
         }
+        let (fork, storage_url, slot) = Default::default();
         let read = BlobRead {
             fetcher,
             layer,
             route,
-            position: offset,
+            start,
+            position,
             end: size,
-            is_fork: false,
-            resume_at: 0,
-            storage,
+            fork,
+            storage_url,
             skippable: size,
-            has_lost_url: false,
+            slot,
         };
         Resumed::new(read).connect().await.map(Self)
     }
@@ -92,13 +110,23 @@ impl BlobStream {
     /// # Errors
     /// Only what retrying did not or could not mend.
     pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        self.0.next().await.transpose()
+        let next = self.0.next().await.transpose();
+        // A reader need not ask again after the last byte.
+        if !matches!(next, Some(Ok(_))) || self.position() == self.0.protocol.end {
+            self.0.protocol.slot = None;
+        }
+        next
     }
 }
 
 impl Retry for BlobRead {
     fn after(&mut self, error: OriginError) -> Result<(), OriginError> {
-        if self.has_lost_url { Err(error) } else { self.route.after(error) }
+        // A refusal is final where the registry is not asked for a new URL.
+        match self.direct_url() {
+            Some(_) if !error.is_outage() => Err(error),
+            Some(_) => self.route.patience.back_off(error),
+            None => self.route.after(error),
+        }
     }
 }
 
@@ -109,43 +137,19 @@ impl Protocol for BlobRead {
         if self.position == self.end {
             return Ok(None);
         }
-        self.position = self.position.max(self.resume_at);
-        let (endpoint, patience) = self.route.next().await?;
-        let target = Target { endpoint, repository: &self.layer.repository };
-        let want = match self.is_fork {
-            true => Want::Section(ByteRange::new(self.position, self.end - self.position)),
-            false => Want::From(self.position),
-        };
-        let blob = ObjectAsk { object: Object::Blob(self.layer.digest), want };
-        let direct = match self.storage.url() {
-            Some(url) if self.storage.is_lent() => {
-                let endpoint = &endpoint.for_lent_url(&url).inspect_err(|_| self.has_lost_url = true)?;
-                Some(self.fetcher.get_at(&url, Target { endpoint, ..target }, blob, patience).await)
+        let reply = match Box::pin(self.request()).await {
+            Err(OriginError::Refused { status, .. })
+                if may_refuse_range(status) && self.start.first_end.take().is_some() =>
+            {
+                Box::pin(self.request()).await
             }
-            Some(url) => Some(self.fetcher.get_at(&url, target, blob, patience).await),
-            None => None,
-        };
-        let has_tried = direct.is_some();
-        let outcome = match direct {
-            Some(Ok(reply)) => {
-                self.storage.note_success();
-                Ok(reply)
-            }
-            // The registry would only redirect to the same busy host.
-            Some(Err(error)) if error.verdict() == Some(Verdict::Again) && self.end < self.layer.size => {
-                Err(error)
-            }
-            Some(Err(error @ OriginError::RateLimited { .. })) => Err(error),
-            Some(Err(error)) if self.storage.is_lent() => {
-                self.has_lost_url = true;
-                Err(error)
-            }
-            _ => self.fetcher.get(target, blob, patience).await.inspect(|reply| {
-                let is_redirected = reply.url != endpoint.url(target.repository, blob.object);
-                self.storage.set_url(is_redirected.then(|| reply.url.clone()), has_tried);
-            }),
-        };
-        self.begin_body(outcome?).map(Some)
+            other => other,
+        }?;
+        let head = self.check_head(&reply);
+        if self.fork.is_none() {
+            self.note_first_response(&reply, head.as_ref().is_ok_and(|head| head.coding.is_none()));
+        }
+        self.begin_body(reply, head?).map(Some)
     }
 
     async fn read(&mut self, connection: &mut BlobBody) -> Result<Option<Bytes>, OriginError> {
@@ -160,7 +164,7 @@ impl Protocol for BlobRead {
                 Ok(None) => return Err(OriginError::Truncated { host, received, expected, source: None }),
                 Err(fault) => return Err(fault.at(&host, received, expected)),
             };
-            patience.arrived(bytes.len() as u64);
+            patience.arrived();
             if let Some(coding) = coding {
                 let fault = ProtocolFault::ContentEncoding;
                 bytes =
@@ -192,20 +196,71 @@ impl Protocol for BlobRead {
 }
 
 impl BlobRead {
-    fn begin_body(&mut self, reply: Reply) -> Result<BlobBody, OriginError> {
-        let Head { part: Range { start, end }, coding } = self.check_head(&reply)?;
+    /// The URL that is requested in place of the registry.
+    fn direct_url(&self) -> Option<&Url> {
+        self.start.lent_url.as_ref().or(self.storage_url.as_ref().filter(|_| self.fork != Some(Fork::Rest)))
+    }
+
+    async fn request(&mut self) -> Result<Reply, OriginError> {
+        let direct = self.direct_url().cloned();
+        let (endpoint, patience) = self.route.next().await?;
+        let target = Target { endpoint, repository: &self.layer.repository };
+        let object = Object::Blob(self.layer.digest);
+        let asked = &endpoint.url(target.repository, object);
+        let to = RequestUrls { asked, url: direct.as_ref().unwrap_or(asked), is_blob: true };
+        let is_forced = self.fetcher.transport.configured_class(to).unwrap_or(self.start.forces_ranges);
+        let is_storage = is_forced || self.fetcher.transport.is_storage(to);
+        let up_to = |end: u64| ByteRange::new(self.position, end - self.position);
+        let want = match (self.fork, self.start.first_end) {
+            (Some(Fork::Rest), _) if self.position > 0 => Want::Rest(up_to(self.end)),
+            (Some(Fork::Range | Fork::Retry), _) => Want::Section(up_to(self.end)),
+            (None, Some(end)) if is_storage => Want::Section(up_to(end)),
+            (None, Some(end)) if direct.is_none() => Want::First(up_to(end)),
+            _ => Want::From(self.position),
+        };
+        let is_urgent = patience.bulk_expense == Expense::Request;
+        let needs_slot = self.fork.is_none() && self.slot.is_none() && direct.is_none() && !is_urgent;
+        if needs_slot && !is_storage && !self.fetcher.has_storage_for_blobs(asked) {
+            self.slot = Some(self.fetcher.transport.pulls.acquire(&self.layer).await);
+        }
+        let blob = ObjectAsk { object, want };
+        let reply = match &direct {
+            Some(url) if self.start.lent_url.is_some() => {
+                let endpoint = &endpoint.for_lent_url(url)?;
+                self.fetcher.get_at(url, Target { endpoint, ..target }, blob, patience).await?
+            }
+            Some(url) => self.fetcher.get_at(url, target, blob, patience).await?,
+            None => self.fetcher.get(target, blob, patience).await?,
+        };
+        if self.fork.is_none() {
+            let (to, transport) = (RequestUrls { url: &reply.url, ..to }, &self.fetcher.transport);
+            match transport.configured_class(to).unwrap_or(is_forced) || transport.is_storage(to) {
+                true => self.slot = None,
+                false => self.start.first_end = None,
+            }
+            self.storage_url =
+                (self.start.first_end.is_some() && reply.url != *asked).then(|| reply.url.clone());
+        }
+        Ok(reply)
+    }
+
+    /// Makes this read the first range, unless the server has ignored that range or the response is not usable as one.
+    fn note_first_response(&mut self, reply: &Reply, is_usable: bool) {
+        self.slot.iter_mut().for_each(PullSlot::note_response);
+        let gives_ranges = is_usable && (is_part(reply) || !reply.has_asked_for_range);
+        match self.start.first_end.take().filter(|_| gives_ranges) {
+            Some(end) => (self.end, self.fork) = (end, Some(Fork::Range)),
+            None => self.storage_url = None,
+        }
+    }
+
+    fn begin_body(&mut self, reply: Reply, head: Head) -> Result<BlobBody, OriginError> {
+        let Head { part: Range { start, end }, coding } = head;
         let skip = self.position - start;
         self.skippable = self.skippable.checked_sub(skip).ok_or_else(|| OriginError::Protocol {
             host: reply.host.clone(),
             fault: ProtocolFault::IgnoresRange,
         })?;
-        // The server ignores ranges, so this response is the download.
-        if !is_part(&reply) {
-            self.end = end;
-        }
-        if start < self.position {
-            self.route.patience.bear_drips();
-        }
         Ok(BlobBody { body: reply.body, skip, end: end.min(self.end), coding })
     }
 
@@ -266,37 +321,29 @@ impl Response for BlobStream {
         self.0.protocol.position
     }
 
-    fn host(&self) -> Option<Arc<Host>> {
-        Some(self.0.connection()?.body.host.clone())
-    }
-
-    fn is_alone(&self) -> bool {
-        self.0.connection().is_some_and(|it| it.body.is_alone)
-    }
-
-    fn fork(&self, Range { start, end }: Range<u64>) -> Self {
+    fn first_range(&self) -> Option<(Arc<Host>, u64)> {
         let read = &self.0.protocol;
+        read.fork.and(Some((self.0.connection()?.body.host.clone(), read.end)))
+    }
+
+    fn fork(&self, Range { start, end }: Range<u64>, kind: Fork) -> Self {
+        let read = &self.0.protocol;
+        let mut route = if kind == Fork::Rest { read.route.fork() } else { read.route.fork_here() };
+        if kind == Fork::Range {
+            route.patience = route.patience.for_range();
+        }
         Self(Resumed::new(BlobRead {
             fetcher: read.fetcher.clone(),
             layer: read.layer.clone(),
-            route: read.route.fork_here(),
+            route,
+            start: read.start.clone(),
             position: start,
             end,
-            is_fork: true,
-            resume_at: 0,
-            storage: read.storage.for_range(),
-            skippable: 0,
-            has_lost_url: false,
+            fork: Some(kind),
+            storage_url: read.storage_url.clone(),
+            skippable: if kind == Fork::Rest { read.layer.size } else { 0 },
+            slot: None,
         }))
-    }
-
-    fn succeed(&mut self, lead: &Self) {
-        let (read, lead) = (&mut self.0.protocol, &lead.0.protocol);
-        (read.route, read.skippable) = (lead.route.fork(), lead.skippable);
-    }
-
-    fn resume_at(&mut self, offset: u64) {
-        self.0.protocol.resume_at = offset;
     }
 }
 

@@ -1,14 +1,15 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use d7y_types::{ByteRange, Sha256Digest};
+use d7y_types::{ByteRange, Expense, Sha256Digest};
 use http::header::{ACCEPT, AUTHORIZATION, RANGE, REFERER};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use url::Url;
 
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
-use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, Transport};
+use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, host_and_port};
 use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
@@ -29,8 +30,12 @@ pub(crate) enum Want {
     Head,
     /// Its bytes from this one on.
     From(u64),
+    /// The same for a registry that refuses a range without an end.
+    Rest(ByteRange),
     /// These bytes, as a part of a download of the whole blob.
     Section(ByteRange),
+    /// A `Section` from storage, and `From` its first byte from any other server.
+    First(ByteRange),
     /// These bytes of it and no others.
     Part(ByteRange),
 }
@@ -102,7 +107,7 @@ impl Fetcher {
         let mut headers = object.want.headers();
         headers
             .extend(referer(&target.endpoint.url(target.repository, object.object)).map(|it| (REFERER, it)));
-        let (client, lane, method) = (&target.endpoint.client, object.lane(), object.want.method());
+        let (client, lane, method) = (&target.endpoint.client, object.lane(true), object.want.method());
         let ask = Ask { if_paused: Paused::Wait, lane, client, method, url, headers, body: Payload::NONE };
         let reply = self.transport.send(ask, patience).await?;
         accept(target, reply, Speaker::Storage, object, patience).await
@@ -117,7 +122,7 @@ impl Fetcher {
         // Whole blobs do not wait for each other: a pull-through cache can take long to answer the first one.
         let mut permit = match object.want {
             Want::Part(_) => self.tokens.go_first(target).await,
-            Want::Head | Want::From(_) | Want::Section(_) => None,
+            _ => None,
         };
         // Some registries answer 404 to a client that may not see the repository. Manifests are left out, because their lookups often
         // end with 404.
@@ -261,12 +266,18 @@ impl Fetcher {
         authorization: Option<&Authorization>,
         patience: &mut Patience,
     ) -> Result<(Reply, Speaker), OriginError> {
-        let want = ask.want;
+        let asked = &target.endpoint.url(target.repository, ask.object);
         let mut credentials = self.tokens.own_headers(target);
         if let Some(authorization) = authorization {
             credentials.insert(AUTHORIZATION, authorization.header.clone());
         }
         let send = async |hop: &mut Hop, credentials: HeaderMap, patience: &mut Patience| {
+            let is_storage = self.transport.is_storage(RequestUrls { asked, url: &hop.url, is_blob: true });
+            let want = match ask.want {
+                Want::First(range) if is_storage => Want::Section(range),
+                Want::First(range) => Want::From(range.offset),
+                other => other,
+            };
             let mut headers = want.headers();
             headers.extend(credentials);
             match ask.object {
@@ -278,7 +289,9 @@ impl Fetcher {
             }
             headers.extend(hop.previous.as_ref().and_then(referer).map(|referer| (REFERER, referer)));
             let (if_paused, client) = (target.endpoint.if_paused(), &target.endpoint.client);
-            let (lane, method) = (ask.lane(), want.method());
+            let only_redirects = hop.url == *asked && self.has_storage_for_blobs(asked);
+            let (lane, method) =
+                (ObjectAsk { want, ..ask }.lane(is_storage || only_redirects), want.method());
             let sent = Ask { if_paused, lane, client, method, url: &hop.url, headers, body: Payload::NONE };
             let reply = self.transport.send(sent, patience).await?;
             // A blob is there for us when the registry leads to it.
@@ -296,16 +309,31 @@ impl Fetcher {
             Ok(Continue(next))
         };
         let policy = if matches!(ask.object, Object::Blob(_)) { Policy::Blob } else { Policy::Manifest };
-        let first = Hop::first(target.endpoint.url(target.repository, ask.object));
-        first.follow(policy, &credentials, patience, send).await
+        let (reply, speaker) = Hop::first(asked.clone()).follow(policy, &credentials, patience, send).await?;
+        if policy == Policy::Blob && ask.want != Want::Head && reply.status.is_success() {
+            let is_storage = self.transport.is_storage(RequestUrls { asked, url: &reply.url, is_blob: true });
+            self.transport
+                .hosts
+                .get(&host_and_port(asked))
+                .has_storage_for_blobs
+                .store(is_storage, Ordering::Relaxed);
+        }
+        Ok((reply, speaker))
+    }
+
+    /// True if the last blob of this URL's host came from storage, so that a request is unlikely to occupy the registry for long.
+    pub fn has_storage_for_blobs(&self, url: &Url) -> bool {
+        self.transport.hosts.get(&host_and_port(url)).has_storage_for_blobs.load(Ordering::Relaxed)
     }
 }
 
 impl ObjectAsk<'_> {
-    fn lane(self) -> Lane {
+    fn lane(self, is_storage: bool) -> Lane {
         match (self.object, self.want) {
-            (Object::Blob(_), Want::From(_) | Want::Section(_)) => Lane::Bulk,
-            (Object::Blob(_), Want::Part(_)) => Lane::Parts,
+            (Object::Blob(_), Want::From(_) | Want::Rest(_)) => Lane::Blob,
+            (Object::Blob(_), Want::Section(_) | Want::First(_)) => Lane::Bulk,
+            (Object::Blob(_), Want::Part(_)) if is_storage => Lane::Parts,
+            (Object::Blob(_), Want::Part(_)) => Lane::PlainParts(Expense::Request),
             (Object::Blob(_), Want::Head) => Lane::Quick,
             (Object::Manifest(_) | Object::Passed(_), _) => Lane::Manifests,
         }
@@ -314,10 +342,7 @@ impl ObjectAsk<'_> {
 
 impl Want {
     fn method(self) -> Method {
-        match self {
-            Self::Head => Method::HEAD,
-            Self::From(_) | Self::Section(_) | Self::Part(_) => Method::GET,
-        }
+        if self == Self::Head { Method::HEAD } else { Method::GET }
     }
 
     fn headers(self) -> HeaderMap {
@@ -325,7 +350,7 @@ impl Want {
         let range = match self {
             Self::Head | Self::From(0) => None,
             Self::From(offset) => Some(format!("bytes={offset}-")),
-            Self::Section(part) | Self::Part(part) => {
+            Self::Rest(part) | Self::Section(part) | Self::First(part) | Self::Part(part) => {
                 Some(format!("bytes={}-{}", part.offset, part.end().saturating_sub(1)))
             }
         };

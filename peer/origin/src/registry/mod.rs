@@ -14,9 +14,8 @@ pub mod helper;
 pub mod logged_in;
 pub mod refusal;
 pub mod route;
-pub mod storage;
 pub mod token;
 
 pub(crate) use fetch::{Fetcher, Object, ObjectAsk, Want};
 pub(crate) use token::{Target, Tokens};
-pub(crate) use {certs::Capability, challenge::Challenge, route::Route, storage::Storage};
+pub(crate) use {certs::Capability, challenge::Challenge, route::Route};

@@ -43,11 +43,11 @@ impl Route {
         Self { at: self.at, round: self.round.clone(), is_elsewhere: self.is_elsewhere, ..fresh }
     }
 
-    /// The same without any other endpoint, and with two attempts.
+    /// The same without any other endpoint.
     pub fn fork_here(&self) -> Self {
         let elsewhere = self.elsewhere.clone().filter(|_| self.is_elsewhere && !self.is_at_mirror());
         let endpoint = elsewhere.unwrap_or_else(|| self.endpoints[self.at].clone());
-        Self::new(vec![endpoint], None, self.patience.renewed().for_range())
+        Self::new(vec![endpoint], None, self.patience.renewed())
     }
 
     /// Without the mirrors: what is asked for is the registry's own.

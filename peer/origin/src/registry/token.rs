@@ -158,7 +158,7 @@ impl Tokens {
         patience: &mut Patience,
     ) -> Result<Authorization, OriginError> {
         let slot = self.slot(target);
-        let limit = self.transport.timeouts.response;
+        let limit = self.transport.timeouts.short_response();
         let turn = patience.run(&target.endpoint.name, Wait::Token, limit, slot.turn.acquire()).await?;
         let _turn = turn.expect("the turns of a slot are never closed");
         if let Some(latest) = slot.authorization().filter(|latest| Some(latest) != rejected) {

@@ -192,7 +192,7 @@ impl Protocol for TreeRange {
             *read = None;
             expect_version(url, &path.version(patience).await?, version)?;
         }
-        patience.arrived(count);
+        patience.arrived();
         patience.advanced(count);
         missing.start += count;
         Ok(Some(bytes))

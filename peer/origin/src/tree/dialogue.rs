@@ -38,7 +38,7 @@ pub(crate) fn timed(
     url: &TreeUrl,
     timeouts: &Timeouts,
 ) -> Box<dyn TreePath> {
-    Box::new(TimedDialogue { dialogue, server: url.server.clone(), within: timeouts.response })
+    Box::new(TimedDialogue { dialogue, server: url.server.clone(), within: timeouts.short_response() })
 }
 
 struct TimedDialogue<D> {

@@ -66,7 +66,7 @@ impl FtpPath {
         let own = config.registries.iter().find(|entry| entry.host.eq_ignore_ascii_case(url.authority()));
         let ca_file = own.and_then(|entry| entry.ca_file.as_deref()).map(Box::from);
         let login = basic().unwrap_or_else(|| ANONYMOUS.to_owned());
-        Self { url, tls, login, connector, ca_file, idle: config.timeouts.idle }
+        Self { url, tls, login, connector, ca_file, idle: config.timeouts.short_idle() }
     }
 
     fn user_and_password(&self) -> (&str, &str) {
@@ -372,7 +372,7 @@ impl TreeRead for FtpRead {
             let skipped = self.skip.min(count);
             let taken = self.left.min(count - skipped);
             (self.skip, self.left) = (self.skip - skipped, self.left - taken);
-            patience.arrived(skipped);
+            patience.arrived();
             if taken > 0 {
                 let mut part = Bytes::from(part);
                 part.advance(skipped as usize);

@@ -3,7 +3,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use d7y_types::{FileVersion, Sha256Digest};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
@@ -12,7 +12,10 @@ use url::Url;
 use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
 use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
-use crate::net::{Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Transport, digits, retry_after};
+use crate::net::{
+    Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, digits, is_signed,
+    retry_after,
+};
 use crate::read::resume::Retry;
 use crate::web::identity::{FileHead, meant};
 
@@ -29,6 +32,12 @@ pub(crate) enum Part {
     /// From this byte to the end.
     From(u64),
     Range(Range<u64>),
+    /// A range that is read into memory. A server that is no storage gets few of them at once.
+    Short(Range<u64>),
+    /// A `Range` from storage, and `From` its first byte from any other server.
+    First(Range<u64>),
+    /// As `From`, for a server that refuses a range without an end.
+    Rest(Range<u64>),
 }
 
 /// Asks for one file. Cheap to clone.
@@ -60,6 +69,7 @@ pub(crate) struct FileReply {
     pub host: String,
     pub status: StatusCode,
     pub head: FileHead,
+    pub has_asked_for_range: bool,
     headers: HeaderMap,
     hop: Hop,
     /// Some of the caller's headers were not sent, because a redirect led to another host.
@@ -151,9 +161,7 @@ impl FileClient {
                     return Ok(reply);
                 }
                 // A hub may sign a URL for only the range that it was asked for.
-                Ok(reply)
-                    if reply.status == StatusCode::FORBIDDEN && reply.hop.speaker == Speaker::Storage =>
-                {
+                Ok(reply) if reply.is_denied_by_storage() => {
                     drop(reply);
                     match self.resolve(&Part::From(0), &part, patience).await {
                         Ok(reply) if reply.status.is_success() && reply.hop.speaker == Speaker::Registry => {}
@@ -163,7 +171,27 @@ impl FileClient {
                 _ => self.keep(None),
             }
         }
-        self.resolve(&part, &part, patience).await
+        match self.resolve(&part, &part, patience).await? {
+            // The same for a download that resumes, whose first request has an open range at the hub.
+            reply
+                if reply.is_denied_by_storage() && matches!(&part, Part::First(range) if range.start > 0) =>
+            {
+                drop(reply);
+                self.resolve(&Part::From(0), &part, patience).await
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// True if the file comes from storage, as far as earlier requests have shown.
+    pub fn is_at_storage(&self) -> bool {
+        let target = self.target.as_ref().and_then(|target| target.lock().clone());
+        self.is_storage(target.as_ref().map_or(&self.url, |target| &target.hop.url))
+    }
+
+    /// True if this URL of the file, or of a redirect from it, is at storage.
+    pub fn is_storage(&self, url: &Url) -> bool {
+        self.transport.is_storage(RequestUrls { asked: &self.url, url, is_blob: false })
     }
 
     /// Begins at the file's own URL, and replaces the kept target.
@@ -221,16 +249,22 @@ impl FileClient {
         patience: &mut Patience,
     ) -> Result<FileReply, OriginError> {
         let send = async |hop: &mut Hop, mut headers: HeaderMap, patience: &mut Patience| {
-            let part = if hop.speaker == Speaker::Registry { own } else { elsewhere };
+            let part = match if hop.speaker == Speaker::Registry { own } else { elsewhere } {
+                Part::First(range) | Part::Short(range) if self.is_storage(&hop.url) => {
+                    Part::Range(range.clone())
+                }
+                Part::First(range) => Part::From(range.start),
+                other => other.clone(),
+            };
             // Some servers refuse a request without it, since curl, wget and browsers all send it.
             headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
             headers.extend(part.range().map(|range| (RANGE, range)));
             hop.cookies.send(&hop.url, &mut headers);
             let ask = Ask {
                 if_paused: self.if_paused,
-                lane: if [Part::Head, Part::Range(0..1)].contains(part) { Lane::Quick } else { Lane::Bulk },
+                lane: part.lane(patience),
                 client: &self.client,
-                method: if *part == Part::Head { Method::HEAD } else { Method::GET },
+                method: if part == Part::Head { Method::HEAD } else { Method::GET },
                 url: &hop.url,
                 headers,
                 body: Payload::NONE,
@@ -238,12 +272,13 @@ impl FileClient {
             let reply = self.transport.send(ask, patience).await?;
             if !is_redirect(reply.status) {
                 let status = meant(reply.status, &reply.headers);
-                let (host, headers, body) = (reply.host, reply.headers, reply.body);
+                let Reply { host, headers, body, has_asked_for_range, .. } = reply;
                 let head =
                     FileHead::new(status, headers.clone(), SystemTime::now()).with_urls(&self.url, &hop.url);
                 let lacks_headers = self.withheld(hop.speaker).next().is_some();
                 let hop = Hop { previous: None, ..hop.clone() };
-                let reply = FileReply { host, status, head, headers, hop, lacks_headers, body };
+                let reply =
+                    FileReply { host, status, head, has_asked_for_range, headers, hop, lacks_headers, body };
                 return self.unless_sign_in_page(reply).map(Break);
             }
             // Its head came without one: where this leads no rule of the proxy has seen.
@@ -262,10 +297,6 @@ impl FileClient {
 /// True when this status says that the URL does not open the file. S3 answers 400 when the session that signed a URL has ended.
 fn refuses_access(status: StatusCode, url: &str) -> bool {
     matches!(status.as_u16(), 401 | 403) || (status == StatusCode::BAD_REQUEST && is_signed(url))
-}
-
-fn is_signed(url: &str) -> bool {
-    !FileRef::ignorable(url, &[]).is_empty()
 }
 
 /// True when the server accepted the connection and closed it without a response.
@@ -296,17 +327,37 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
 }
 
 impl Part {
+    fn lane(&self, patience: &Patience) -> Lane {
+        match self {
+            Self::Head | Self::Range(Range { start: 0, end: 1 }) => Lane::Quick,
+            Self::From(_) | Self::Rest(_) => Lane::File,
+            Self::Range(_) | Self::First(_) => Lane::Bulk,
+            Self::Short(_) => Lane::PlainParts(patience.bulk_expense),
+        }
+    }
+
     fn range(&self) -> Option<HeaderValue> {
         let text = match self {
             Self::Head | Self::From(0) => return None,
             Self::From(from) => format!("bytes={from}-"),
-            Self::Range(range) => format!("bytes={}-{}", range.start, range.end.saturating_sub(1)),
+            Self::Range(range) | Self::Short(range) | Self::First(range) | Self::Rest(range) => {
+                format!("bytes={}-{}", range.start, range.end.saturating_sub(1))
+            }
         };
         Some(HeaderValue::from_str(&text).expect("digits fit in a header"))
     }
 }
 
 impl FileReply {
+    /// The URL that has answered.
+    pub fn url(&self) -> &Url {
+        &self.hop.url
+    }
+
+    fn is_denied_by_storage(&self) -> bool {
+        self.status == StatusCode::FORBIDDEN && self.hop.speaker == Speaker::Storage
+    }
+
     fn is_json(&self) -> bool {
         let kind = self.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let kind = kind.and_then(|kind| kind.split(';').next());

@@ -7,11 +7,11 @@
 use std::time::{Duration, SystemTime};
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY};
 use http::{HeaderMap, HeaderName, StatusCode};
 use url::Url;
 
-use crate::net::{content_range, digits};
+use crate::net::{content_length, content_range};
 
 /// How much older than `Date` a `Last-Modified` has to be. RFC 9110, section 8.8.2.2, asks for one second; the second one excludes
 /// generated responses that read the clock just before it ticks.
@@ -199,7 +199,7 @@ impl FileHead {
     }
 
     pub(crate) fn body_bytes(&self) -> Option<u64> {
-        digits(text(&self.headers, CONTENT_LENGTH))
+        content_length(&self.headers)
     }
 
     pub(crate) fn is_part(&self) -> bool {
@@ -272,7 +272,7 @@ pub(crate) fn marks_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
         StatusCode::PARTIAL_CONTENT => content_range(headers).and_then(|range| range.total),
         StatusCode::RANGE_NOT_SATISFIABLE => None,
         // Some frameworks answer a HEAD with the length of its own body.
-        _ => digits(text(headers, CONTENT_LENGTH)).filter(|bytes| *bytes > 0),
+        _ => content_length(headers).filter(|bytes| *bytes > 0),
     };
     FileVersion {
         entity_tag: entity_tag.strip_prefix("W/").unwrap_or(entity_tag).to_owned(),

@@ -18,6 +18,11 @@ impl FileParts {
         Self { client: FileClient { target: Some(Default::default()), ..client }, version }
     }
 
+    /// True if the file comes from object storage, as far as earlier requests have shown.
+    pub fn is_at_storage(&self) -> bool {
+        self.client.is_at_storage()
+    }
+
     /// Exactly this range, which has to fit in memory.
     ///
     /// # Errors

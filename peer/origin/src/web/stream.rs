@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use d7y_types::{Expense, FileVersion};
+use futures_util::{StreamExt, TryFutureExt};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::net::{Body, Host, Patience};
-use crate::read::ranged::{BodyStream, RangeUse, Ranged, Response};
+use crate::read::ranged::{BodyStream, Fork, RangeUse, Ranged, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::web::client::{FileClient, FileReply, Part};
 use crate::web::identity::is_resumable;
@@ -24,8 +25,10 @@ pub(crate) struct WebRead {
     /// Set when only a range is read.
     end: Option<u64>,
     if_ignored: IfIgnored,
-    /// A new connection begins here, if that is beyond the position.
-    resume_at: u64,
+    /// The form in which a range is requested.
+    part: fn(Range<u64>) -> Part,
+    /// The end of the first range, until the first response of a download that may use ranges.
+    first_end: Option<u64>,
     patience: Patience,
     /// The last answer was a part of a file of unknown length: only the refusal of the next one says that it was the last.
     is_open_ended: bool,
@@ -55,7 +58,8 @@ impl WebRead {
             position,
             end: None,
             if_ignored: IfIgnored::Skip,
-            resume_at: 0,
+            part: Part::Range,
+            first_end: None,
             is_open_ended: false,
         }
     }
@@ -68,10 +72,6 @@ impl WebRead {
         if range.end - range.start <= SHORT_BYTES {
             stream.patience.bulk_expense = Expense::Request;
         }
-        // The client of an endpoint has timeouts of its own.
-        if stream.client.is_proxied {
-            stream.patience.bear_drips();
-        }
         stream
     }
 
@@ -80,15 +80,23 @@ impl WebRead {
         Self { end: Some(range.end), if_ignored: IfIgnored::Fail, ..Self::new(client, version, range.start) }
     }
 
-    /// The rest of the file, over several connections if the version allows ranges and they are faster.
-    pub fn into_download(self, ranges: RangeUse) -> BodyStream {
-        let size = self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest));
-        Ranged::download(Resumed::new(self), size, ranges)
+    /// The same read for a caller that takes all bytes at once. A server that is no storage gets few such requests at a time.
+    pub fn into_memory(self) -> Self {
+        Self { part: Part::Short, ..self }
+    }
+
+    /// The rest of the file, in parallel ranges if it is at storage and its version allows them.
+    pub fn into_download(mut self, ranges: RangeUse) -> BodyStream {
+        let size =
+            self.version.bytes.filter(|_| is_resumable(&self.version, self.client.digest)).unwrap_or(0);
+        self.first_end = ranges.first_range(self.position, size).map(|range| range.end);
+        let download = move |first| Ranged::download(first, size, ranges);
+        Resumed::new(self).connect().map_ok(download).try_flatten_stream().boxed()
     }
 
     /// All of a range that fits in memory.
     pub async fn into_vec(self) -> Result<Vec<u8>, OriginError> {
-        let (end, mut stream) = (self.end, Resumed::new(self));
+        let (end, mut stream) = (self.end, Resumed::new(self.into_memory()));
         let all = stream.read_to_end().await?;
         if end.is_some_and(|end| stream.offset() < end) {
             return Err(OriginError::Changed { host: stream.protocol.host() });
@@ -110,7 +118,6 @@ impl Protocol for WebRead {
 
     /// Also learns the file's length, if that was not known.
     async fn open(&mut self) -> Result<Option<Connected>, OriginError> {
-        self.position = self.position.max(self.resume_at);
         if self.is_at_end() || (self.version.bytes == Some(self.position) && self.position > 0) {
             return Ok(None);
         }
@@ -119,13 +126,18 @@ impl Protocol for WebRead {
             return Err(OriginError::NotResumable { host, received: self.position });
         }
         self.patience.due().await.begin(&host)?;
-        let Self { client, version, position, patience, .. } = self;
-        let part = match self.end.map(|end| *position..end) {
-            Some(range) if Some(range.end - range.start) != version.bytes => Part::Range(range),
+        let Self { client, version, position, patience, first_end, .. } = self;
+        let part = match (*first_end, self.end.map(|end| *position..end)) {
+            (Some(end), _) => Part::First(*position..end),
+            (_, Some(range)) if Some(range.end - range.start) != version.bytes => (self.part)(range),
             _ => Part::From(*position),
         };
-        let must_match = is_exact && matches!(part, Part::Range(_));
-        let reply = client.ask(part, patience).await?;
+        let must_match = is_exact && !matches!(part, Part::From(_));
+        let mut reply = client.ask(part, patience).await?;
+        if reply.has_asked_for_range && may_refuse_range(reply.status) && first_end.take().is_some() {
+            drop(reply);
+            reply = client.ask(Part::From(*position), patience).await?;
+        }
         if self.is_open_ended && reply.ends_at(*position) {
             return Ok(None);
         }
@@ -144,8 +156,10 @@ impl Protocol for WebRead {
         // A part may be shorter than was asked for (RFC 9110, section 15.3.7): its end is not the file's.
         version.bytes = version.bytes.or(found.bytes);
         self.is_open_ended = version.bytes.is_none() && reply.head.is_part();
-        if skip > 0 {
-            patience.bear_drips();
+        let gives_ranges =
+            client.is_storage(reply.url()) && (reply.head.is_part() || !reply.has_asked_for_range);
+        if let Some(end) = first_end.take().filter(|_| gives_ranges) {
+            (self.end, self.if_ignored) = (Some(end), IfIgnored::Fail);
         }
         if self.if_ignored == IfIgnored::ReadAll {
             self.if_ignored = IfIgnored::Skip;
@@ -174,7 +188,7 @@ impl Protocol for WebRead {
                 }
                 Err(fault) => return Err(fault.at(&body.host.name, received, expected)),
             };
-            self.patience.arrived(bytes.len() as u64);
+            self.patience.arrived();
             let skipped = (*skip).min(bytes.len() as u64);
             *skip -= skipped;
             bytes.advance(skipped as usize);
@@ -208,26 +222,17 @@ impl Response for Resumed<WebRead> {
         self.protocol.position
     }
 
-    fn host(&self) -> Option<Arc<Host>> {
-        Some(self.connection()?.body.host.clone())
+    fn first_range(&self) -> Option<(Arc<Host>, u64)> {
+        Some((self.connection()?.body.host.clone(), self.protocol.end?))
     }
 
-    fn is_alone(&self) -> bool {
-        self.connection().is_some_and(|it| it.body.is_alone)
-    }
-
-    fn fork(&self, range: Range<u64>) -> Self {
+    fn fork(&self, range: Range<u64>, kind: Fork) -> Self {
         let read = WebRead::exactly(self.protocol.client.clone(), self.protocol.version.clone(), range);
-        Self::new(WebRead { patience: read.patience.for_range(), ..read })
-    }
-
-    fn succeed(&mut self, _: &Self) {
-        let read = &mut self.protocol;
-        (read.patience, read.if_ignored) = (read.client.patience(), IfIgnored::Skip);
-    }
-
-    fn resume_at(&mut self, offset: u64) {
-        self.protocol.resume_at = offset;
+        Self::new(match kind {
+            Fork::Range => WebRead { patience: read.patience.for_range(), ..read },
+            Fork::Retry => read,
+            Fork::Rest => WebRead { part: Part::Rest, if_ignored: IfIgnored::Skip, ..read },
+        })
     }
 }
 

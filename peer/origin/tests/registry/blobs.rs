@@ -1,5 +1,6 @@
 use d7y_origin::Origin;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use crate::scripted::NOBODY;
@@ -178,76 +179,54 @@ async fn stalls() {
     join_all(cases.into_iter().map(|case| check(origin, case, Ending::Orderly))).await;
 }
 
-/// At 20 kB/s the blob would take 50 s. Another connection goes on where the first one stood.
+/// A virus scanner trickles a response while it scans the blob, and would begin again for another request.
 #[tokio::test]
-async fn a_connection_that_drips_is_left_for_another_one() {
-    let (registry, layer) = serving(Access::Open, SIZE).await;
-    registry.then([Turn::Drip(2000)]);
-    let start = std::time::Instant::now();
-    assert_reads(&origin(), &layer, &content(SIZE)).await;
-    assert!(start.elapsed() < std::time::Duration::from_secs(20), "{:?}", start.elapsed());
-    let seen = registry.seen();
-    assert_eq!(seen.len(), 2);
-    let from = seen[1].range.as_deref().unwrap().trim_start_matches("bytes=").trim_end_matches('-');
-    assert!((2000..100_000).contains(&from.parse().unwrap()), "{from}");
+async fn a_response_that_trickles_is_read_to_its_end() {
+    let (registry, layer) = serving(Access::Open, 20).await;
+    registry.always(Turn::Drip(1));
+    let mut config = crate::config();
+    config.timeouts.no_progress = std::time::Duration::from_millis(1500);
+    assert_reads(&Origin::new(config).unwrap(), &layer, &content(20)).await;
+    assert_eq!(registry.seen().len(), 1);
 }
 
-/// A host that always answered at once, and is silent: another connection is tried long before `timeouts.response`.
 #[tokio::test]
-async fn silence_that_is_unusual_for_a_host_costs_seconds() {
-    let (registry, layer) = serving(Access::Open, SIZE).await;
-    let origin = origin();
-    assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok");
-    registry.then([Turn::StallHead]);
-    let start = std::time::Instant::now();
-    assert_eq!(kind(&read(&origin, &layer, 0).await.1), "ok");
-    assert!(start.elapsed() < std::time::Duration::from_secs(20), "{:?}", start.elapsed());
-    assert_eq!(registry.seen().len(), 3);
-}
-
-/// The host says so to one stream; those that come after it hear of it.
-#[tokio::test]
-async fn all_streams_keep_away_for_as_long_as_the_host_asks() {
-    for service in ["registry", "token service"] {
-        let access = Access::Token { login: d7y_origin::testing::Login::Anybody, uses: 99 };
-        let registry = FakeRegistry::start_with(access, Ending::Orderly).await;
-        let start = std::time::Instant::now();
-        let soon = std::time::SystemTime::now() + std::time::Duration::from_secs(3);
-        let limit = Turn::Status(429, vec![("retry-after", httpdate::fmt_http_date(soon))], String::new());
-        // Each with a token of its own.
-        let layers = [1, 2, 3, 4].map(|size| registry.add_blob(&format!("app-{size}"), content(size)));
+async fn a_refusal_holds_back_its_own_repository_and_no_other() {
+    for status in [429, 503] {
+        let (registry, refused) = serving(Access::Open, 1).await;
+        let [same, other] = ["app", "other"].map(|repository| registry.add_blob(repository, content(2)));
+        registry.then([Turn::Status(status, vec![("retry-after", "3600".to_owned())], String::new())]);
         let mut config = crate::config();
-        config.retry.max_retry_after = std::time::Duration::from_secs(60);
+        config.retry.max_retry_after = std::time::Duration::from_secs(3600);
         let origin = Origin::new(config).unwrap();
-        match service {
-            "registry" => registry.then([limit]),
-            _ => registry.tokens_then([limit]),
-        }
-        let [told, others @ ..] = &layers;
-        let others = async {
-            let was_asked = || match service {
-                "registry" => {
-                    registry.seen().iter().any(|seen| seen.is_blob() && seen.authorization.is_some())
-                }
-                _ => registry.seen().iter().any(|seen| !seen.is_blob()),
-            };
-            while !was_asked() {
-                tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-            }
-            // One after the other: the first of them may be as soon as the host's word.
-            for layer in others {
-                assert!(read(&origin, layer, 0).await.1.is_ok());
-            }
-            start.elapsed()
-        };
-        let ((_, outcome), others) = tokio::join!(read(&origin, told, 0), others);
-        assert!(outcome.is_ok(), "{outcome:?}");
-        // Without a time it would be one second.
-        assert!(
-            others > std::time::Duration::from_millis(1700),
-            "{service}: the others came after {others:?}"
-        );
+        assert!(read(&origin, &refused, 0).await.1.is_err());
+        assert_eq!(kind(&read(&origin, &same, 0).await.1), "rate-limited");
+        assert_reads(&origin, &other, &content(2)).await;
+        assert_eq!(registry.seen().len(), 2, "{status}");
     }
+}
+
+#[tokio::test]
+async fn a_repository_gets_three_downloads_at_once() {
+    let (registry, layer) = serving(Access::Open, SIZE).await;
+    let (origin, mut open) = (origin(), Vec::new());
+    for _ in 0..3 {
+        assert!(origin.serves_repository(&layer).now_or_never().is_none());
+        open.push(origin.open_blob(&layer, 0).await.unwrap());
+    }
+    origin.serves_repository(&layer).await;
+    let mut fourth = std::pin::pin!(origin.open_blob(&layer, 0));
+    let others = async {
+        assert_reads(&origin, &registry.add_blob("other", content(9)), &content(9)).await;
+        assert_reads(&origin.for_containers(), &layer, &content(SIZE)).await;
+    };
+    tokio::select! {
+        biased;
+        _ = &mut fourth => panic!("a fourth download has begun"),
+        () = others => assert_eq!(registry.seen().len(), 5),
+    }
+    open.pop();
+    fourth.await.unwrap();
 }
 
 /// By its address as image names have it, and as containerd's labels do: without brackets and port.

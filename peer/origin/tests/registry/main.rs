@@ -54,7 +54,7 @@ fn origin() -> Origin {
 
 /// For registries that stall; a busy machine must still be faster than this.
 fn impatient() -> OriginConfig {
-    let limit = Duration::from_millis(700);
+    let limit = Some(Duration::from_millis(700));
     let timeouts = Timeouts { response: limit, idle: limit, ..Timeouts::default() };
     OriginConfig { timeouts, ..config() }
 }

@@ -1,9 +1,9 @@
-//! Ranges over real connections, from servers that misbehave in every request after the first few.
+//! The requests that storage and other servers get for large content, over real connections.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use d7y_origin::{BodyStream, FileAccess, RangedBlob};
-use d7y_types::FileRef;
+use d7y_types::{ByteRange, FileRef};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
@@ -11,153 +11,193 @@ use super::*;
 use crate::files::version;
 use crate::scripted::{Asked, Reply, Script, Server};
 
-static LARGE: LazyLock<Bytes> = LazyLock::new(|| content(1_000_003).repeat(36).into());
+static LARGE: LazyLock<Bytes> = LazyLock::new(|| content(1_000_003).repeat(20).into());
+const SIGNED: &str = "/data?X-Amz-Signature=1&X-Amz-Credential=2";
 
 fn served(asked: &Asked) -> Reply {
     Reply::file(asked, &LARGE)
 }
 
-/// The first response is slow until the server has had so many `requests`, so that the client has a reason to make them.
-fn server(requests: usize, script: impl Fn(&Asked) -> Reply + Send + Sync + 'static) -> Server {
-    Server::start(move |it| if it.number == 0 { served(it).slow_until(requests) } else { script(it) })
+/// A registry or hub that redirects to a storage with this script.
+fn with_storage(script: impl Fn(&Asked) -> Reply + Send + Sync + 'static) -> (Server, Server) {
+    let storage = Server::start(script);
+    let signed = storage.url(SIGNED);
+    (Server::start(move |it| Reply::redirect(307, &format!("{signed}&n={}", it.number))), storage)
 }
 
-async fn open_blob(origin: &Origin, server: &Server) -> BodyStream {
-    RangedBlob::open(origin, &server.blob(LARGE.len()), 0, None).await.unwrap().into_stream()
-}
-
-fn open_file(origin: &Origin, server: &Server) -> BodyStream {
+async fn open(origin: &Origin, server: &Server, is_blob: bool, from: usize) -> BodyStream {
+    if is_blob {
+        return RangedBlob::open(origin, &server.blob(LARGE.len()), from as u64, None)
+            .await
+            .unwrap()
+            .into_stream();
+    }
     let file = FileRef::new(server.url("/file"), version(Some(LARGE.len())));
-    origin.download_file(&file, &FileAccess::default(), 0, Default::default()).unwrap()
+    origin.download_file(&file, &FileAccess::default(), from as u64, Default::default()).unwrap()
 }
 
 /// Checks the bytes, and returns the number of copies that have arrived.
-async fn copies(origin: &Origin, download: BodyStream, what: &str) -> f64 {
+async fn copies(origin: &Origin, server: &Server, is_blob: bool, from: usize) -> f64 {
     let check = async |at: usize, part: Bytes| {
-        assert!(LARGE[at..].starts_with(&part), "{what}: other bytes at {at}");
+        assert!(LARGE[at..].starts_with(&part), "other bytes at {at}");
         Ok(at + part.len())
     };
-    assert_eq!(download.try_fold(0, check).await.expect(what), LARGE.len(), "{what}");
-    origin.stats().hosts.iter().map(|host| host.bytes).sum::<u64>() as f64 / LARGE.len() as f64
+    let end = open(origin, server, is_blob, from).await.try_fold(from, check).await;
+    assert_eq!(end.map_err(|error| error.to_string()), Ok(LARGE.len()), "{:?}", server.asked());
+    origin.stats().hosts.iter().map(|host| host.bytes).sum::<u64>() as f64 / (LARGE.len() - from) as f64
+}
+
+fn are_closed(ranges: &[String]) -> bool {
+    ranges.len() > 1 && ranges.iter().all(|range| !range.ends_with('-'))
 }
 
 #[tokio::test]
-async fn what_one_request_would_deliver_arrives_at_one_copy() {
-    // Requests 1 and 2 belong to the probe, so no range has begun.
-    check_faults(1.05, |number| vec![(1, number % 2 == 0), (2, number % 2 == 0)]).await;
+async fn storage_gets_closed_ranges_from_the_first_request() {
+    for (is_blob, from) in [(true, 0), (false, 0), (true, 77), (false, 77)] {
+        let (registry, storage) = with_storage(served);
+        assert_eq!(copies(&origin(), &registry, is_blob, from).await, 1.0);
+        assert_eq!(registry.seen("range"), [if from == 0 { "-" } else { "bytes=77-" }]);
+        assert!(are_closed(&storage.seen("range")), "{:?}", storage.asked());
+    }
 }
 
-/// The download falls back to its first response, which repeats what the ranges have brought (`docs/adr/0053`).
 #[tokio::test]
-async fn a_fault_after_ranges_have_begun_repeats_only_those_ranges() {
-    check_faults(1.25, |number| vec![(3 + number % 5, number % 2 == 1)]).await;
+async fn any_other_server_gets_one_request() {
+    for is_blob in [true, false] {
+        let mirror = Server::start(served);
+        let there = mirror.url("/v2/app/blobs/sha256:00");
+        let redirecting = Server::start(move |_| Reply::redirect(307, &there));
+        for server in [&mirror, &redirecting] {
+            assert_eq!(copies(&origin(), server, is_blob, 0).await, 1.0);
+        }
+        assert_eq!(mirror.seen("range"), ["-", "-"]);
+    }
 }
 
-/// `starts` gives the cases for a fault's number: the first faulty request, and whether the content is a blob.
-async fn check_faults(most_copies: f64, starts: fn(usize) -> Vec<(usize, bool)>) {
-    let faults: [(&str, Script); 12] = [
-        ("none", served),
-        ("401", |_| Reply::status(401)),
-        ("404", |_| Reply::status(404)),
+#[tokio::test]
+async fn storage_is_known_by_its_headers_or_by_a_redirect_within_the_registry() {
+    for is_blob in [true, false] {
+        let (bucket, origin) = (Server::start(|it| served(it).with("x-amz-request-id", "1")), origin());
+        copies(&origin, &bucket, is_blob, 0).await;
+        copies(&origin, &bucket, is_blob, 0).await;
+        let ranges = bucket.seen("range");
+        assert!(ranges[0] == "-" && are_closed(&ranges[1..]), "{ranges:?}");
+    }
+    let registry = Server::start(|it| match it.target == "/downloads" {
+        true => served(it),
+        false => Reply::redirect(307, "/downloads"),
+    });
+    assert_eq!(copies(&origin(), &registry, true, 0).await, 1.0);
+    assert!(are_closed(&registry.seen("range")[1..]));
+    assert!(registry.asked()[1..].iter().all(|it| it.target == "/downloads"));
+}
+
+#[tokio::test]
+async fn the_setting_puts_a_host_into_either_class() {
+    let with = |server: &Server, class| {
+        Origin::new(OriginConfig { parallel_ranges: [(server.host.clone(), class)].into(), ..config() })
+            .unwrap()
+    };
+    for is_blob in [true, false] {
+        let server = Server::start(served);
+        assert_eq!(copies(&with(&server, true), &server, is_blob, 0).await, 1.0);
+        assert!(are_closed(&server.seen("range")));
+        let (registry, cache) = with_storage(|it| served(it).with("x-amz-request-id", "1"));
+        for named in [&registry, &cache] {
+            assert_eq!(copies(&with(named, false), &registry, is_blob, 0).await, 1.0);
+        }
+        assert_eq!(cache.seen("range"), ["-", "-"]);
+    }
+}
+
+/// The registry is asked once more, and its new URL serves a response as it would for containerd.
+#[tokio::test]
+async fn what_one_request_would_deliver_arrives_despite_faults_of_ranges() {
+    let faults: [(&str, Script); 11] = [
+        ("400", |_| Reply::status(400)),
+        ("403", |_| Reply::status(403)),
         ("416", |_| Reply::status(416)),
+        ("501", |_| Reply::status(501)),
+        ("ranges are ignored", |_| Reply::whole(&LARGE)),
+        ("404", |_| Reply::status(404)),
         ("429", |_| Reply::status(429).with("retry-after", "0")),
         ("503", |_| Reply::status(503)),
-        ("a loop", |it| Reply::redirect(307, &it.target)),
-        ("ranges are ignored", |_| Reply::whole(&LARGE)),
         ("another range", |_| Reply::part(&LARGE, 0..1 << 20)),
         ("another length", |it| Reply::file(it, &LARGE.slice(1..))),
         ("no body", |it| served(it).cut(0)),
-        ("no response", |it| served(it).after(usize::MAX)),
     ];
-    let check = async |(what, fault): (&str, Script), from: usize, is_blob: bool| {
-        let server = server(from + 1, move |it| if it.number < from { served(it) } else { fault(it) });
-        let origin = Origin::new(impatient_with_heads()).unwrap();
-        let download = if is_blob { open_blob(&origin, &server).await } else { open_file(&origin, &server) };
-        let what = format!("{what} from request {from} on, blob: {is_blob}");
-        let copies = copies(&origin, download, &what).await;
-        let most = if what.starts_with("none") { 1.05 } else { most_copies };
-        assert!(copies <= most && server.asked().len() > from, "{what}: {copies} copies");
-        assert_eq!(server.seen("range")[0], "-", "{what}");
+    let check = async |(what, fault): (&'static str, Script), from: usize, is_blob: bool| {
+        let is_faulty = move |it: &Asked| {
+            it.range(LARGE.len()).is_some_and(|it| it.start >= from && it.end < LARGE.len())
+        };
+        let (registry, _storage) = with_storage(move |it| if is_faulty(it) { fault(it) } else { served(it) });
+        let copies = copies(&origin(), &registry, is_blob, 0).await;
+        assert!(copies < 1.2, "{what} from byte {from} on, blob: {is_blob}: {copies} copies");
+        assert!(!is_blob || registry.asked().len() <= 2, "{what}: {:?}", registry.asked());
     };
-    let mut cases = Vec::new();
-    for (number, fault) in faults.into_iter().enumerate() {
-        for (from, is_blob) in starts(number) {
-            cases.push(check(fault, from, is_blob));
-        }
-    }
-    join_all(cases).await;
-}
-
-/// A response that never comes is given up after seconds instead of half a minute.
-fn impatient_with_heads() -> OriginConfig {
-    OriginConfig {
-        timeouts: Timeouts { response: Duration::from_secs(3), ..Timeouts::default() },
-        ..config()
+    for is_blob in [true, false] {
+        join_all(faults[..5].iter().map(|fault| check(*fault, 0, is_blob))).await;
+        join_all(faults.map(|fault| check(fault, 1, is_blob))).await;
     }
 }
 
 #[tokio::test]
-async fn ranges_with_the_right_head_and_other_bytes_are_not_used() {
-    let shifted: Bytes = [&[0], &LARGE[..LARGE.len() - 1]].concat().into();
-    let (server, origin) = (server(2, move |it| Reply::file(it, &shifted)), origin());
-    assert!(copies(&origin, open_file(&origin, &server), "shifted").await < 1.01);
+async fn ranges_that_break_off_or_are_refused_for_a_moment_cost_the_registry_nothing() {
+    let faults: [Script; 2] = [|it| served(it).cut(5000), |_| Reply::status(503)];
+    for fault in faults {
+        let (registry, _storage) =
+            with_storage(move |it| if (2..5).contains(&it.number) { fault(it) } else { served(it) });
+        assert_eq!((copies(&origin(), &registry, true, 0).await, registry.asked().len()), (1.0, 1));
+    }
 }
 
+/// Hugging Face refuses a request for all of a very large file, and may sign a URL for only the range that it was asked for.
 #[tokio::test]
-async fn no_range_is_open_and_a_redirect_within_the_host_is_reused() {
-    let script = Arc::new(|it: &Asked| match it.header("range") {
-        _ if it.target != "/signed" => Reply::redirect(307, "/signed"),
-        Some(range) if range.ends_with('-') => Reply::status(416),
-        Some(_) => served(it),
-        None => served(it).slow_until(8),
+async fn a_hub_serves_only_bounded_ranges() {
+    let storage = Server::start(|it| match it.range(LARGE.len()) {
+        _ if it.target.ends_with("&only") => Reply::status(403),
+        Some(range) if range.len() <= 16 << 20 => served(it),
+        _ => Reply::status(400),
     });
-    let (server, origin) = (Server::start(move |it| script(it)), origin());
-    copies(&origin, open_blob(&origin, &server).await, "redirected").await;
-    let asked = server.asked();
-    assert!(asked.len() >= 8 && asked[1..].iter().all(|it| it.target == "/signed"), "{asked:?}");
-    assert!(server.seen("range")[2..].iter().all(|range| !range.ends_with('-')), "{asked:?}");
+    let signed = storage.url(SIGNED);
+    let hub = Server::start(move |it| {
+        Reply::redirect(302, &format!("{signed}{}", it.header("range").map_or("", |_| "&only")))
+    });
+    for from in [0, 77] {
+        assert_eq!(copies(&origin(), &hub, false, from).await, 1.0);
+    }
 }
 
 #[tokio::test]
-async fn ranges_go_to_the_storage_and_an_expired_url_is_renewed_at_the_registry() {
-    let storage =
-        server(9, |it| if it.target == "/0" && it.number > 3 { Reply::status(403) } else { served(it) });
-    let signed = storage.url("/");
-    let (registry, origin) =
-        (Server::start(move |it| Reply::redirect(307, &format!("{signed}{}", it.number))), origin());
-    assert!(copies(&origin, open_blob(&origin, &registry).await, "expired").await <= 1.05);
-    let requests = (registry.asked().len(), storage.asked().len());
-    assert!(requests.0 > 1 && requests.0 + 4 <= requests.1, "{requests:?}");
-}
-
-/// A response that is slow for long enough to make the client try ranges.
-fn tempting(asked: &Asked) -> Reply {
-    served(asked).slow_until(asked.number + 2).slow_for(1 << 20)
-}
-
-#[tokio::test]
-async fn a_buffering_proxy_and_an_announced_quota_get_one_request() {
-    let check = async |(name, value, is_blob)| {
-        let server =
-            Server::start(move |it| if it.number == 0 { tempting(it).with(name, value) } else { served(it) });
-        let origin = origin();
-        let download = if is_blob { open_blob(&origin, &server).await } else { open_file(&origin, &server) };
-        copies(&origin, download, name).await;
-        assert_eq!(server.seen("range"), ["-"], "{name}");
-    };
-    let cases =
-        [("server", "nginx/1.22.1", true), ("server", "nginx", false), ("ratelimit-limit", "60", true)];
-    join_all(cases.map(check)).await;
+async fn parts_come_three_at_a_time_from_a_server_that_is_no_storage() {
+    for is_blob in [true, false] {
+        // The first response shows that the registry needs no login, and the next ones wait for a fifth request.
+        let server = Server::start(|it| served(it).after(if it.number == 0 { 0 } else { 5 }));
+        let (origin, part) = (origin(), ByteRange::new(5, 10));
+        let file = FileRef::new(server.url("/file"), version(Some(LARGE.len())));
+        let read = async || match is_blob {
+            true => origin.read_part(&server.blob(LARGE.len()), part).await.unwrap(),
+            false => origin.read_file_range(&file, &FileAccess::default(), part).await.unwrap(),
+        };
+        read().await;
+        let sent = || origin.stats().hosts[0].requests;
+        let release = async {
+            while server.asked().len() < 4 {
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(sent(), 4);
+            crate::origin().find_file(&file.url, &FileAccess::default()).await.unwrap();
+        };
+        tokio::join!(join_all((0..8).map(|_| read())), release);
+    }
 }
 
 #[tokio::test]
-async fn a_range_is_not_repeated_before_the_reset_of_a_quota() {
-    let server =
-        server(7, |it| if it.number < 6 { served(it) } else { Reply::status(429).with("retry-after", "60") });
-    let origin =
-        Origin::new(OriginConfig { retry: Default::default(), timeouts: Timeouts::default(), ..config() })
-            .unwrap();
-    copies(&origin, open_blob(&origin, &server).await, "quota").await;
-    let refused = &server.seen("range")[6..];
-    assert!((1..refused.len()).all(|at| !refused[..at].contains(&refused[at])), "{refused:?}");
+async fn content_length_beside_chunks_is_ignored() {
+    let server = Server::start(|_| Reply::whole(&content(30_000)).chunked().with("content-length", "1000"));
+    let (origin, url, access) = (origin(), server.url("/file"), FileAccess::default());
+    let file = FileRef::new(url.clone(), origin.find_file(&url, &access).await.unwrap());
+    let parts = origin.download_file(&file, &access, 0, Default::default()).unwrap();
+    assert!(parts.try_collect::<Vec<_>>().await.unwrap().concat() == content(30_000));
+    assert_reads(&origin, &server.blob(30_000), &content(30_000)).await;
 }

@@ -41,8 +41,6 @@ pub struct Reply {
     body: Bytes,
     sent_bytes: usize,
     after_requests: usize,
-    slow_until: usize,
-    slow_bytes: usize,
     stays_open: bool,
 }
 
@@ -99,16 +97,7 @@ impl Reply {
     pub fn new(status: u16, body: impl Into<Bytes>) -> Self {
         let body: Bytes = body.into();
         let headers = vec![("content-length", body.len().to_string())];
-        Self {
-            status,
-            headers,
-            body,
-            sent_bytes: usize::MAX,
-            after_requests: 0,
-            slow_until: 0,
-            slow_bytes: usize::MAX,
-            stays_open: false,
-        }
+        Self { status, headers, body, sent_bytes: usize::MAX, after_requests: 0, stays_open: false }
     }
 
     pub fn status(status: u16) -> Self {
@@ -181,16 +170,6 @@ impl Reply {
         Self { after_requests, ..self }
     }
 
-    /// It comes at about 400 kB/s until the server has had so many requests.
-    pub fn slow_until(self, slow_until: usize) -> Self {
-        Self { slow_until, ..self }
-    }
-
-    /// The same for only the first bytes, if the requests do not come.
-    pub fn slow_for(self, slow_bytes: usize) -> Self {
-        Self { slow_bytes, ..self }
-    }
-
     /// The bytes to send, in two parts, so that a large body is not copied.
     fn encode(&self, method: &str) -> (Vec<u8>, Bytes) {
         let mut out = format!("HTTP/1.1 {} Scripted\r\nconnection: close\r\n", self.status).into_bytes();
@@ -242,11 +221,6 @@ async fn answer(stream: TcpStream, script: Arc<impl Fn(&Asked) -> Reply>, log: w
     // A client may leave in the middle.
     let (head, mut body) = reply.encode(&asked.method);
     let _ = stream.write_all(&[&head[..], &body.split_to(body.len().min(1 << 17))].concat()).await;
-    let fast_bytes = body.len().saturating_sub(reply.slow_bytes);
-    while log.borrow().len() < reply.slow_until && body.len() > fast_bytes {
-        let _ = stream.write_all(&body.split_to(body.len().min(8 << 10))).await;
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
     let _ = stream.write_all(&body).await;
     if reply.stays_open {
         std::future::pending::<()>().await;

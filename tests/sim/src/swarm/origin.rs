@@ -176,6 +176,7 @@ impl Swarm {
             total_bytes: Some(self.settings.task_bytes()),
             waits_for_origin: true,
             is_resumable: false,
+            waiting_peers: self.settings.nodes as u32,
         };
         self.tell(peer, TaskEvent::Opening(Headway::Intake(intake)));
     }

@@ -158,9 +158,6 @@ impl Direct<'_> {
     async fn append(&self, mut parts: BodyStream, to: &mut Written<'_>) -> Result<()> {
         let (rate, mut paid) = (self.args.rate.as_u64(), Instant::now());
         while let Some(bytes) = parts.try_next().await? {
-            if bytes.is_empty() {
-                continue;
-            }
             to.hasher.update(&bytes);
             to.file.write_all_at(&bytes, to.bytes).context("cannot write the file")?;
             to.bytes += bytes.len() as u64;

@@ -4,7 +4,8 @@
 
 use std::future::pending;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use d7y_origin::{BodyStream, Fetched, OriginError, RangeUse, Run};
@@ -20,8 +21,8 @@ pub struct Drain(watch::Sender<bool>);
 
 struct Gate {
     is_interrupted: watch::Receiver<bool>,
-    /// The offset of the first range that was not requested.
-    closed_at: OnceLock<u64>,
+    /// The end of the last range that was requested, or 0 for a download in one response.
+    requested_to: AtomicU64,
 }
 
 impl Drain {
@@ -31,12 +32,11 @@ impl Drain {
         offset: u64,
         open: impl FnOnce(RangeUse) -> Result<BodyStream, OriginError>,
     ) -> Result<BodyStream, OriginError> {
-        let gate = Arc::new(Gate { is_interrupted: self.0.subscribe(), closed_at: OnceLock::new() });
+        let gate = Arc::new(Gate { is_interrupted: self.0.subscribe(), requested_to: AtomicU64::new(0) });
         let parts = open(RangeUse { fetched: Some(gate.clone()), ..RangeUse::default() })?;
         let next = |(mut parts, gate, at): (BodyStream, Arc<Gate>, u64)| async move {
-            if gate.closed_at.get().is_none_or(|end| at < *end)
-                && let Some(part) = parts.try_next().await?
-            {
+            let is_drained = *gate.is_interrupted.borrow() && at >= gate.requested_to.load(Ordering::Relaxed);
+            if !is_drained && let Some(part) = parts.try_next().await? {
                 let end = at + part.len() as u64;
                 return Ok(Some((part, (parts, gate, end))));
             }
@@ -59,11 +59,11 @@ impl Drain {
 }
 
 impl Fetched for Gate {
-    fn claim(&self, Range { start, end }: Range<u64>) -> Run {
+    fn claim(&self, Range { end, .. }: Range<u64>) -> Run {
         if !*self.is_interrupted.borrow() {
+            self.requested_to.store(end, Ordering::Relaxed);
             return Run::Missing { end };
         }
-        self.closed_at.get_or_init(|| start);
         Run::Fetched { end, bytes: pending().boxed() }
     }
 }

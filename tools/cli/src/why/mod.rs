@@ -1,6 +1,6 @@
 //! `d7y why`: finds the starts of containers on this node that the user asks about. `report` explains them.
 
-mod disk;
+mod limits;
 mod report;
 
 use std::net::SocketAddr;
@@ -95,10 +95,10 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             let texts = volumes.iter().map(status::volumes::explain).chain(wanted.iter().map(text));
             // The peer's socket is that of this host.
             let last = wanted.first().filter(|_| args.snapshotter.ip().is_loopback());
-            let disk = last.and_then(|last| {
-                runtime.block_on(disk::explain(args.snapshotter, &configured().peer.socket, &last.manifest))
+            let limits = last.and_then(|last| {
+                runtime.block_on(limits::explain(args.snapshotter, &configured().peer.socket, &last.manifest))
             });
-            print!("{}", texts.chain(disk).collect::<Vec<_>>().join("\n"));
+            print!("{}", texts.chain(limits.into_iter().flatten()).collect::<Vec<_>>().join("\n"));
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -32,6 +32,7 @@ pub fn peer_config(name: &str, directory: &Path) -> d7y_peer::Config {
 }
 
 /// Serves a peer's socket. The peer has a quarter of each of two layers, whose digests are all 1 and all 2, and its disk is behind.
+/// Both came over one connection.
 pub fn peer_with_slow_disk(socket: &Path) {
     struct SlowPeer;
     impl Handler for SlowPeer {
@@ -41,6 +42,7 @@ pub fn peer_with_slow_disk(socket: &Path) {
                 chunks: 4,
                 chunks_present: 1,
                 device_bytes: 4_000_000_000,
+                had_one_connection: true,
                 ..Default::default()
             };
             let disk = DiskStatus {

@@ -31,13 +31,6 @@ fn the_references_are_up_to_date() {
     }
 }
 
-/// The peer gives connections up in time for the reads that wait for them.
-#[test]
-fn the_peer_knows_the_snapshotters_read_deadline() {
-    let config = d7y_snapshotter::Config::default();
-    assert_eq!(d7y_origin::READ_DEADLINE, config.read_deadline.get());
-}
-
 #[test]
 fn the_dashboard_shows_only_metrics_that_exist() {
     let reference = d7y(["metrics-reference"]).stdout;

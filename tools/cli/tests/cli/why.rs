@@ -48,6 +48,10 @@ async fn an_image_that_waits_for_the_disk_says_so() {
     why().check(0, &["No read had to wait."]);
     peer_with_slow_disk(&socket);
     why().check(0, &["about 3.0 GB, waits for this node's disk, which needs 24 s for it at 125.0 MB/s."]);
+    why().check(
+        0,
+        &["One connection to the registry limited the download of layer 0", "origin.parallelRanges"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

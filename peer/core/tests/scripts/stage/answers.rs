@@ -186,6 +186,7 @@ impl Stage {
             total_bytes: Some(100 << 20),
             waits_for_origin: true,
             is_resumable: self.is_file,
+            waiting_peers: 8,
         };
         self.later(Duration::ZERO, TaskEvent::Opening(Headway::Intake(intake)));
         self.cue(d7y_peer_core::policy::INTAKE_EVERY, Cue::Intake(bytes + self.origin_rate.unwrap_or(0) / 2));

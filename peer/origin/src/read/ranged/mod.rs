@@ -1,62 +1,48 @@
-//! Reads a blob or file in order, over as many connections as raise the rate (`docs/adr/0053`).
+//! Reads a blob or file in order: from object storage in parallel ranges, and from any other server in one response (`docs/adr/0053`).
 //!
-//! A download begins as one plain request, and ranges are only an optimisation. Its *lead*, a response that runs to the end of the
-//! content, stays open while ranges are read. If the origin stops answering requests, for example because a password has expired, the
-//! download goes on with the lead.
-//!
-//! [`Ranged`] joins the lead and the ranges. `widening` decides when ranges begin, `probe` tests them first, and `share` divides a
-//! host's connections and the memory among downloads.
+//! The first request decides. If it has reached storage, its response is the first range, and [`Ranged`] requests the others. `share`
+//! divides a host's connections and the memory among downloads.
 
-mod probe;
 mod share;
 #[cfg(test)]
 mod tests;
-mod widening;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, BoxStream, StreamExt};
+use http::StatusCode;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::share::RangeMemory;
-pub use self::share::spare_for_ranges;
-use self::widening::Widening;
-use crate::error::OriginError;
+pub use self::share::limit_range_memory;
+use self::share::{FIRST_RANGE_BYTES, Plan, RangeMemory, Share};
+use crate::error::{OriginError, Wait};
 use crate::net::Host;
 
+/// Content up to this size gets one request from any server. Ranges would end no sooner.
+const SMALL_BYTES: u64 = 16 << 20;
+/// A range that is still arriving this long after its first byte has failed. It was planned to last a few seconds.
+const OVERDUE: Duration = Duration::from_secs(30);
 /// An empty part of a download stands for this many bytes that had to be received again.
 const SKIPPED_BYTES: usize = 256 << 10;
-/// A lead that is at most this far behind catches up sooner than a new request is answered.
-const NEAR_BYTES: u64 = 1 << 20;
-/// When a server has no connection for a retry, later ranges are given up. That may lose this part of the content in all.
-const LOST_PART: u64 = 100;
-/// A waiting lead is replaced when it is this far behind, or an eighth of the content if that is more. Falling back to it costs that
-/// much, and each lead that is dropped costs the contents of its socket buffers.
-const RENEW_BYTES: u64 = 256 << 20;
-const RENEW_PART: u64 = 8;
-/// It is also replaced after this time, because servers close a connection that takes nothing for 20 s or a minute.
-const RENEW_AFTER: Duration = Duration::from_secs(15);
 
 /// The bytes of a download in order, unverified. It ends after the last byte, or after an error.
-///
-/// An empty part shows that the origin is sending bytes that were received before: see [`cost_of`].
 pub type BodyStream = BoxStream<'static, Result<Bytes, OriginError>>;
 
-/// The bytes that a part of a [`BodyStream`] has cost its origin.
+/// The bytes that a part of a download has cost its origin. A node of release 1bf23e3d that supplies a blob can send empty parts.
 pub fn cost_of(part: &[u8]) -> usize {
     if part.is_empty() { SKIPPED_BYTES } else { part.len() }
 }
 
-/// Parts of the content that the caller fetches ahead of a download. The download takes them from there instead of the origin.
+/// Parts of the content that the caller fetches ahead of a download. A download in ranges takes them from there instead of the origin.
 pub trait Fetched: Send + Sync {
     /// The first run of a range that the download is about to read. The caller begins no fetch before the end of that run.
     fn claim(&self, wanted: Range<u64>) -> Run;
@@ -88,333 +74,212 @@ pub(crate) trait Response: Send + Sized + 'static {
     fn read(&mut self) -> impl Future<Output = Result<Option<Bytes>, OriginError>> + Send;
     /// The offset of the next bytes.
     fn offset(&self) -> u64;
-    /// The host that is sending the bytes.
-    fn host(&self) -> Option<Arc<Host>>;
-    /// True when ranges beside this response would cost the origin too much.
-    fn is_alone(&self) -> bool;
-    /// A read of another range of the same content. It makes two attempts, and fails if the server ignores ranges.
-    fn fork(&self, range: Range<u64>) -> Self;
-    /// Gives a fork the retries and the mirrors of `lead`.
-    fn succeed(&mut self, lead: &Self);
-    /// Makes a new connection begin at `offset`, if that lies ahead.
-    fn resume_at(&mut self, offset: u64);
+    /// The host that sends this first response, and the offset at which the read ends, if it is the first range from storage.
+    fn first_range(&self) -> Option<(Arc<Host>, u64)>;
+    /// A read of another range of the same content.
+    fn fork(&self, range: Range<u64>, kind: Fork) -> Self;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fork {
+    /// It makes two attempts at the storage, and fails if that ignores ranges.
+    Range,
+    /// The same with all attempts.
+    Retry,
+    /// It begins at the registry or the file's own URL, and accepts any response that contains the range.
+    Rest,
 }
 
 pub(crate) struct Ranged<R> {
     position: u64,
     size: u64,
-    lead: Lead<R>,
-    /// The lead that takes over at its offset, if its request succeeds.
-    next_lead: Option<(u64, JoinSet<Option<Lead<R>>>)>,
-    /// The position and the time at which the lead was last read or replaced.
-    renewed: (u64, Instant),
-    /// The position at which a new lead was refused, so that the old one has to catch up.
-    refused_at: Option<u64>,
-    /// Consecutive. The lead reads up to the first.
+    /// Reads the rest once the ranges have failed. Until then it is only forked.
+    rest: R,
+    /// `None` once the ranges have failed.
+    share: Option<Share>,
+    /// Consecutive, from the position on.
     ranges: VecDeque<Section>,
-    /// The bytes of ranges that were given up for a retry.
-    lost_bytes: u64,
-    widening: Widening,
     fetched: Option<Arc<dyn Fetched>>,
-}
-
-struct Lead<R> {
-    response: R,
-    /// The first part of a new lead.
-    unread: Bytes,
 }
 
 /// A range that is being downloaded, or waits in memory.
 struct Section {
-    /// The bytes that have not been taken from `parts`.
-    rest: Range<u64>,
+    end: u64,
     /// The length of the range bounds the queue.
     parts: mpsc::UnboundedReceiver<Result<Bytes, OriginError>>,
     is_retry: bool,
-    state: Arc<SectionState>,
+    /// It has failed together with an earlier range, and is requested again once that has succeeded.
+    may_resume: bool,
+    /// The bytes that the origin has yet to send.
+    coming_bytes: Arc<AtomicU64>,
     task: JoinSet<()>,
     memory: Option<RangeMemory>,
 }
 
-/// The state of a section's task.
-struct SectionState {
-    /// The bytes that the origin has yet to send.
-    coming_bytes: AtomicU64,
-    has_failed: AtomicBool,
+impl RangeUse {
+    /// The range that storage is asked for first, if the content from `offset` on may be read in ranges.
+    pub(crate) fn first_range(&self, offset: u64, size: u64) -> Option<Range<u64>> {
+        (size.saturating_sub(offset) > SMALL_BYTES && self.connections != Some(1))
+            .then_some(offset..offset + FIRST_RANGE_BYTES)
+    }
+}
+
+/// True for a status with which a server can refuse a range although it would send the whole content.
+pub(crate) fn may_refuse_range(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 403 | 405 | 416 | 501)
 }
 
 impl<R: Response> Ranged<R> {
-    /// Reads on from `response`, which runs to the end. Without a `size` no ranges are used.
-    pub fn download(
-        response: R,
-        size: Option<u64>,
-        RangeUse { connections, fetched }: RangeUse,
-    ) -> BodyStream {
-        let position = response.offset();
+    /// Reads on from `first`, which is connected. `size` matters only if that is a first range.
+    pub fn download(first: R, size: u64, RangeUse { connections, fetched }: RangeUse) -> BodyStream {
+        let Some((host, end)) = first.first_range() else {
+            let next = async |mut it: Box<R>| Ok(it.read().await?.map(|part| (part, it)));
+            return stream::try_unfold(Box::new(first), next).boxed();
+        };
+        let position = first.offset();
         let ranged = Self {
             position,
-            size: size.unwrap_or(u64::MAX),
-            lead: Lead { response, unread: Bytes::new() },
-            next_lead: None,
-            renewed: (position, Instant::now()),
-            refused_at: None,
-            ranges: VecDeque::new(),
-            lost_bytes: 0,
-            fetched: fetched.filter(|_| size.is_some()),
-            widening: Widening::new(size.map_or(0, |size| size.saturating_sub(position)), connections),
+            size,
+            rest: first.fork(position..size, Fork::Rest),
+            ranges: [Section::start(first, Run::Missing { end }, host.clone(), None)].into(),
+            share: Some(Share::new(host, connections, size - position)),
+            fetched,
         };
         let next = async |mut it: Box<Self>| Ok(it.next().await?.map(|part| (part, it)));
         stream::try_unfold(Box::new(ranged), next).boxed()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, OriginError> {
-        while self.ranges.pop_front_if(|range| range.rest.end <= self.position).is_some() {}
-        if self.position == self.size && self.lead.offset() < self.size {
-            return Ok(None);
-        }
-        self.renew_lead();
-        self.request_ranges();
-        if self.ranges.is_empty()
-            && self.position < self.size
-            && let run @ Run::Fetched { .. } = self.claim(self.position, NEAR_BYTES)
-        {
-            self.ranges.push_back(self.section(self.position, run, None));
-        }
-        let part = match self.read_range().await {
-            Some(part) => Some(part),
-            None => self.read_lead().await?,
-        };
-        self.position += part.as_ref().map_or(0, |part| part.len() as u64);
-        Ok(part)
-    }
-
-    /// New bytes from the first range. While the lead is at the position, it waits for no range.
-    async fn read_range(&mut self) -> Option<Bytes> {
-        let (position, has_lead) = (self.position, self.lead.offset() == self.position);
-        let range = self.ranges.front_mut().filter(|range| range.rest.start <= position)?;
-        let error = loop {
-            if has_lead && range.parts.is_empty() && !range.parts.is_closed() {
-                return None;
-            }
-            let (at, part) = match range.parts.recv().await {
-                Some(Ok(part)) => (range.rest.start, part),
-                Some(Err(error)) => break Some(error),
-                None => break None,
-            };
-            range.rest.start += part.len() as u64;
-            if range.rest.start > position {
-                return Some(part.slice((position - at) as usize..));
-            }
-        };
-        self.retry_first(error).await?;
-        Box::pin(self.read_range()).await
-    }
-
-    /// Requests the rest of the first range again. `None` if it has failed twice, and the download continues on its lead.
-    async fn retry_first(&mut self, error: Option<OriginError>) -> Option<()> {
-        let (failed, is_full) = (self.ranges.pop_front()?, error.as_ref().is_some_and(is_full));
-        if failed.is_retry {
-            let may_wait = is_full && self.lead.offset() != self.position;
-            // A later range may have taken the server's last connection.
-            let Some(later) = self.ranges.iter_mut().find(|range| may_wait && !range.parts.is_closed())
-            else {
-                // Without a running range, a 429 is a limit on requests and not on connections.
-                if error.as_ref().is_some_and(is_bare_429)
-                    && self.ranges.iter().all(|range| range.parts.is_closed())
-                {
-                    self.widening.host().inspect(|host| host.width.note_quota());
+        while self.share.is_some() {
+            while self.ranges.pop_front_if(|range| range.end <= self.position).is_some() {}
+            self.request_ranges();
+            let Some(first) = self.ranges.front_mut() else { return Ok(None) };
+            match first.parts.recv().await {
+                Some(Ok(part)) => {
+                    self.position += part.len() as u64;
+                    return Ok(Some(part));
                 }
-                let error = error.map_or_else(|| "its task has ended".into(), |error| error.to_string());
-                tracing::info!(error, "failed to download a range; continuing over one connection");
-                self.ranges.clear();
-                self.widening.note_failure();
-                return None;
-            };
-            later.task.join_next().await;
-        }
-        // The others may have been too many for the server. They are requested again in their turn, if that loses little.
-        while let Some(last) = self.ranges.back() {
-            if !last.state.has_failed.load(Relaxed) {
-                let received = last.rest.end - last.rest.start - last.state.coming_bytes.load(Relaxed);
-                if !is_full || failed.is_retry || self.lost_bytes + received > self.size / LOST_PART {
-                    break;
-                }
-                self.lost_bytes += received;
+                Some(Err(error)) if error.is_outage() && !first.is_retry => self.retry_first().await,
+                ended => self.give_up_ranges(ended.and_then(Result::err)),
             }
-            self.ranges.pop_back();
         }
-        let again = self.section(self.position, Run::Missing { end: failed.rest.end }, failed.memory);
-        self.ranges.push_front(Section { is_retry: true, ..again });
-        Some(())
+        self.rest.read().await
     }
 
-    /// New bytes from the lead, or an empty part while it catches up.
-    async fn read_lead(&mut self) -> Result<Option<Bytes>, OriginError> {
-        let position = self.position;
-        let is_far = self.lead.offset() + NEAR_BYTES < position;
-        if is_far && !self.lead.response.is_alone() && self.refused_at != Some(position) {
-            match Lead::open(self.lead.response.fork(position..self.size)).await {
-                Some(lead) => self.lead.replace(lead),
-                None => self.refused_at = Some(position),
-            }
+    /// Requests the rest of the first range again once the others have ended, because they may have been too many for the server.
+    async fn retry_first(&mut self) {
+        for range in &mut self.ranges {
+            range.task.join_next().await;
+            range.may_resume = true;
         }
-        self.lead.response.resume_at(position);
-        let (began, mut skipped) = (Instant::now(), 0);
-        while skipped < SKIPPED_BYTES {
-            let Some(part) = self.lead.read().await? else { return Ok(None) };
-            let new = self.lead.offset().saturating_sub(position) as usize;
-            if new > 0 {
-                let part = part.slice(part.len() - new..);
-                self.widening.note_part(&self.lead.response, &part, began.elapsed(), self.size);
-                self.renewed = (position, Instant::now());
-                return Ok(Some(part));
-            }
-            skipped += part.len();
-        }
-        Ok(Some(Bytes::new()))
+        self.share.iter_mut().for_each(Share::narrow);
+        self.resume(0, Fork::Retry);
+    }
+
+    /// Ends the failed range at this index with the bytes that it has, and requests its rest.
+    fn resume(&mut self, index: usize, kind: Fork) {
+        let (failed, Some(share)) = (&mut self.ranges[index], &self.share) else { return };
+        let (end, memory) = (failed.end, failed.memory.take());
+        failed.end -= failed.coming_bytes.swap(0, Relaxed);
+        let rest =
+            Section::start(self.rest.fork(failed.end..end, kind), Run::Missing { end }, share.host(), memory);
+        self.ranges.insert(index + 1, Section { is_retry: kind == Fork::Retry, ..rest });
+    }
+
+    fn give_up_ranges(&mut self, error: Option<OriginError>) {
+        let error = error.map_or_else(|| "it has ended early".into(), |error| error.to_string());
+        tracing::info!(error, "failed to download a range; requesting the rest in one response");
+        self.ranges.clear();
+        (self.share, self.rest) = (None, self.rest.fork(self.position..self.size, Fork::Rest));
     }
 
     fn request_ranges(&mut self) {
-        let Some(share) = self.widening.share() else { return };
-        let has_lead = self.lead.offset() == self.position;
-        let Some(plan) = share.plan(has_lead && self.ranges.is_empty()) else { return };
-        // A failed range counts too, so that no later one takes the connection that its retry needs.
-        let is_running = |range: &&Section| !range.parts.is_closed() || range.state.has_failed.load(Relaxed);
-        let running = self.ranges.iter().filter(is_running).count();
-        for _ in running + usize::from(has_lead)..plan.connections {
-            let first = self.position + if has_lead { plan.short_bytes } else { 0 };
-            let start = self.ranges.back().map_or(first, |range| range.rest.end);
-            let coming = self.ranges.iter().map(|range| range.state.coming_bytes.load(Relaxed)).sum();
-            let bytes = plan.range_bytes(coming, self.size.saturating_sub(start));
-            if start >= self.size || !plan.has_room(self.ranges.len(), start - self.position, bytes) {
-                return;
+        let is_retrying = self.ranges.front().is_some_and(|first| first.is_retry);
+        let Some(plan) = self.share.as_ref().filter(|_| !is_retrying).map(Share::plan) else { return };
+        let running = self.ranges.iter().filter(|range| range.is_running(plan.overlap_bytes)).count();
+        for _ in running..plan.connections {
+            match self.ranges.iter().position(Section::has_failed) {
+                Some(index) if self.ranges[index].may_resume => self.resume(index, Fork::Range),
+                None if self.add_range(&plan) => {}
+                _ => return,
             }
-            let run = self.claim(start, bytes);
-            let (Run::Missing { end } | Run::Fetched { end, .. }) = run;
-            let memory = plan.reserve(self.ranges.len(), end - start);
-            self.ranges.push_back(self.section(start, run, Some(memory)));
         }
     }
 
-    fn claim(&self, start: u64, bytes: u64) -> Run {
-        let end = self.size.min(start + bytes);
-        self.fetched.as_ref().map_or(Run::Missing { end }, |fetched| fetched.claim(start..end))
+    /// False if no further range is wanted now.
+    fn add_range(&mut self, plan: &Plan) -> bool {
+        let Some(share) = &self.share else { return false };
+        let start = self.ranges.back().map_or(self.position, |range| range.end);
+        let coming = self.ranges.iter().map(|range| range.coming_bytes.load(Relaxed)).sum();
+        let bytes = plan.range_bytes(coming, self.size - start);
+        if start == self.size || !plan.has_room(self.ranges.len(), start - self.position, bytes) {
+            return false;
+        }
+        let wanted = start..self.size.min(start + bytes);
+        let missing = Run::Missing { end: wanted.end };
+        let run = self.fetched.as_ref().map_or(missing, |fetched| fetched.claim(wanted));
+        let (Run::Missing { end } | Run::Fetched { end, .. }) = run;
+        // The first range needs no memory, so that no download waits for another.
+        let memory = (!self.ranges.is_empty()).then(|| RangeMemory::reserve(end - start));
+        let response = self.rest.fork(start..end, Fork::Range);
+        self.ranges.push_back(Section::start(response, run, share.host(), memory));
+        true
     }
+}
 
-    fn section(&self, start: u64, run: Run, memory: Option<RangeMemory>) -> Section {
+impl Section {
+    fn start(response: impl Response, run: Run, host: Arc<Host>, memory: Option<RangeMemory>) -> Self {
         let (end, fetched) = match run {
             Run::Missing { end } => (end, None),
             Run::Fetched { end, bytes } => (end, Some(bytes)),
         };
-        let (response, host) = (self.lead.response.fork(start..end), self.widening.host());
         let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
-        let coming_bytes = AtomicU64::new(if fetched.is_some() { 0 } else { end - start });
-        let state = Arc::new(SectionState { coming_bytes, has_failed: false.into() });
-        let own = state.clone();
+        let coming = Arc::new(AtomicU64::new(if fetched.is_some() { 0 } else { end - response.offset() }));
+        let coming_bytes = coming.clone();
         task.spawn(async move {
             if let Some(bytes) = OptionFuture::from(fetched).await.flatten() {
                 return drop(send.send(Ok(bytes)));
             }
-            if let Err(error) = read_section(response, host, &send, &own.coming_bytes).await {
-                own.has_failed.store(true, Relaxed);
+            coming.store(end - response.offset(), Relaxed);
+            if let Err(error) = read_section(response, &host, &send, &coming).await {
+                if error.is_outage() {
+                    host.width.note_failure();
+                }
                 let _ = send.send(Err(error));
             }
         });
-        Section { rest: start..end, parts, is_retry: false, state, task, memory }
+        Self { end, parts, is_retry: false, may_resume: false, coming_bytes, task, memory }
     }
 
-    /// Keeps a waiting lead alive and near. The old one stays until the new one has answered and the position has reached it.
-    fn renew_lead(&mut self) {
-        if let Some((start, task)) = &mut self.next_lead {
-            if *start <= self.position
-                && let Some(ended) = task.try_join_next()
-            {
-                if let Ok(Some(lead)) = ended
-                    && lead.offset() > self.lead.offset()
-                {
-                    self.lead.replace(lead);
-                }
-                self.next_lead = None;
-            }
-            return;
-        }
-        let (at, time) = self.renewed;
-        let is_due =
-            self.position - at >= RENEW_BYTES.max(self.size / RENEW_PART) || time.elapsed() >= RENEW_AFTER;
-        let Some(start) = self.ranges.back().map(|range| range.rest.end) else { return };
-        if is_due && start < self.size && (self.widening.share().is_some() || !self.lead.response.is_alone())
-        {
-            let mut task = JoinSet::new();
-            task.spawn(Lead::open(self.lead.response.fork(start..self.size)));
-            (self.next_lead, self.renewed) = (Some((start, task)), (self.position, Instant::now()));
-        }
+    /// True while it takes up a connection for more than its last `overlap_bytes`.
+    fn is_running(&self, overlap_bytes: u64) -> bool {
+        let coming = self.coming_bytes.load(Relaxed);
+        !self.parts.is_closed() && (coming == 0 || coming > overlap_bytes)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.parts.is_closed() && self.coming_bytes.load(Relaxed) > 0
     }
 }
 
-/// Sends the parts of a range, and reports its rate or its failure to the host's width.
+/// Sends the parts of a range, and reports its rate to the host's width.
 async fn read_section(
     mut response: impl Response,
-    host: Option<Arc<Host>>,
+    host: &Host,
     send: &mpsc::UnboundedSender<Result<Bytes, OriginError>>,
     coming_bytes: &AtomicU64,
 ) -> Result<(), OriginError> {
-    let (width, mut open) = (host.as_ref().map(|host| &host.width), None);
-    let error = loop {
+    let mut open = None;
+    loop {
         let began = Instant::now();
-        let part = match response.read().await {
-            Ok(Some(part)) => part,
-            Ok(None) => return Ok(()),
-            Err(error) => break error,
-        };
-        if let Some(width) = width {
-            open.get_or_insert_with(|| width.open_range());
-            width.record(part.len(), began.elapsed());
-        }
-        coming_bytes.store(coming_bytes.load(Relaxed).saturating_sub(part.len() as u64), Relaxed);
+        let Some(part) = response.read().await? else { return Ok(()) };
+        host.width.record(part.len(), began.elapsed());
+        let coming = coming_bytes.load(Relaxed).saturating_sub(part.len() as u64);
+        coming_bytes.store(coming, Relaxed);
         let _ = send.send(Ok(part));
-    };
-    drop(open);
-    match width {
-        Some(width) if is_full(&error) => width.note_full(),
-        Some(width) => width.back_off(),
-        None => {}
-    }
-    Err(error)
-}
-
-/// True for the answers of a server that limits its connections.
-fn is_full(error: &OriginError) -> bool {
-    matches!(error, OriginError::Refused { status, .. } if *status == 503) || is_bare_429(error)
-}
-
-fn is_bare_429(error: &OriginError) -> bool {
-    matches!(
-        error,
-        OriginError::RateLimited { retry_after: None, .. }
-            | OriginError::FileRateLimited { retry_after: None, .. }
-    )
-}
-
-impl<R: Response> Lead<R> {
-    /// A response counts only once it has sent bytes.
-    async fn open(mut response: R) -> Option<Self> {
-        let unread = response.read().await.ok()??;
-        Some(Self { response, unread })
-    }
-
-    fn replace(&mut self, mut new: Self) {
-        new.response.succeed(&self.response);
-        *self = new;
-    }
-
-    fn offset(&self) -> u64 {
-        self.response.offset() - self.unread.len() as u64
-    }
-
-    async fn read(&mut self) -> Result<Option<Bytes>, OriginError> {
-        match self.unread.is_empty() {
-            true => self.response.read().await,
-            false => Ok(Some(std::mem::take(&mut self.unread))),
+        let (first_byte, _) = open.get_or_insert_with(|| (Instant::now(), host.width.open_range()));
+        if first_byte.elapsed() > OVERDUE && coming > 0 {
+            return Err(OriginError::Timeout { host: host.name.clone(), wait: Wait::Body });
         }
     }
 }

@@ -3,52 +3,50 @@
 //! Long ranges cost the origin few requests, but the bytes in order trail the network by what the unfinished ranges hold. Nodes that
 //! follow at the link's rate never make up for that. So ranges are a fixed part of the content, and they end one after the other.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::net::{Host, Measured};
 
+/// The length of a range while the rate of a connection is not known.
+pub(super) const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// Each connection reads about this many ranges. On average they are half done, which delays the end by a tenth of the download's time.
 const RANGES_EACH: u64 = 5;
-/// A range lasts at most this long, because a new lead waits unread until the ranges before it have ended.
+/// A range lasts at most this long, so that a new number of connections soon takes effect.
 const RANGE_TIME: Duration = Duration::from_secs(5);
 /// It lasts at least this long, and eight response times.
 const SHORT_RANGE_TIME: Duration = Duration::from_millis(250);
 const RANGE_RESPONSES: u32 = 8;
 const MIN_RANGE_BYTES: u64 = 256 << 10;
 const MAX_RANGE_BYTES: u64 = 16 << 20;
-/// The length of a range with a fixed number of connections.
-const FIXED_RANGE_BYTES: u64 = 8 << 20;
 
-/// The bytes that the ranges of all downloads may hold besides their first: 32 MiB per core or [`SPARE_BYTES`], within these limits.
-const MEMORY_BYTES: (u64, u64) = (64 << 20, 1 << 30);
-static BYTES_OF_CORES: LazyLock<u64> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from) as u64 * (32 << 20));
-static SPARE_BYTES: AtomicU64 = AtomicU64::new(0);
+static LIMIT_BYTES: AtomicU64 = AtomicU64::new(64 << 20);
 static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Lets the ranges of this process hold up to `bytes`, if that is more than they get for its cores.
-pub fn spare_for_ranges(bytes: u64) {
-    SPARE_BYTES.store(bytes, Ordering::Relaxed);
+/// Sets the memory that the ranges of this process may hold besides the first of each download. The default is 64 MiB.
+pub fn limit_range_memory(bytes: u64) {
+    LIMIT_BYTES.store(bytes, Ordering::Relaxed);
 }
 
 /// One download's claim on its host's connections.
 pub(super) struct Share {
     host: Arc<Host>,
     fixed: Option<usize>,
+    has_failed: bool,
 }
 
 /// The ranges that a download may have now.
 pub(super) struct Plan {
     pub connections: usize,
+    /// The next range is requested when one has this much left, so that the link stays in use while it waits for its response.
+    pub overlap_bytes: u64,
     /// The least length of a range, and the length while they end evenly.
-    pub short_bytes: u64,
+    short_bytes: u64,
     usual_bytes: u64,
     /// The other connections that a new range runs beside.
     sharers: u64,
-    /// `None` with a fixed number of connections, whose ranges are outside the shared memory.
-    memory_bytes: Option<u64>,
+    memory_bytes: u64,
 }
 
 /// Memory for a range, until this is dropped.
@@ -58,46 +56,50 @@ impl Share {
     /// The download has `rest_bytes` left.
     pub fn new(host: Arc<Host>, fixed: Option<usize>, rest_bytes: u64) -> Self {
         host.width.add_download(rest_bytes);
-        Self { host, fixed }
+        Self { host, fixed, has_failed: false }
     }
 
-    /// `None` if the download is to use its lead alone. One that has left its lead keeps two connections while the host has several,
-    /// because each return to a lead costs a request and a dropped response.
-    pub fn plan(&self, is_on_lead: bool) -> Option<Plan> {
-        if self.host.width.has_quota() {
-            return None;
-        }
-        if let Some(connections) = self.fixed {
-            let (short_bytes, usual_bytes) = (FIXED_RANGE_BYTES, FIXED_RANGE_BYTES);
-            return Some(Plan { connections, short_bytes, usual_bytes, sharers: 1, memory_bytes: None });
-        }
-        let response_time = self.host.bulk_heads.slowest();
+    pub fn host(&self) -> Arc<Host> {
+        self.host.clone()
+    }
+
+    /// Notes that a range has failed. The server may limit its connections, so ranges no longer overlap.
+    pub fn narrow(&mut self) {
+        self.has_failed = true;
+    }
+
+    pub fn plan(&self) -> Plan {
         let Measured {
-            connections: all,
+            connections,
             next_connections,
             bytes_per_second_each,
+            response_time,
             downloads,
             content_bytes,
-            ..
-        } = self.host.width.measured(response_time);
-        if all == 1 || (is_on_lead && all <= downloads) {
-            return None;
-        }
-        let [connections, next] = [all, next_connections].map(|all| all.div_ceil(downloads).max(2));
-        // The first range of a download needs no memory.
-        let fitting = |connections: usize| (memory_bytes() / connections as u64).min(MAX_RANGE_BYTES);
-        let bytes_in = |time: Duration| (bytes_per_second_each * time.as_secs_f64()) as u64;
-        let short = bytes_in(SHORT_RANGE_TIME.max(response_time * RANGE_RESPONSES)).min(fitting(all) * 4 / 5);
-        let short_bytes = short.max(MIN_RANGE_BYTES);
-        let usual = (content_bytes / RANGES_EACH / ((next - 1) * downloads) as u64).min(bytes_in(RANGE_TIME));
-        Some(Plan {
-            connections,
+        } = self.host.width.measured();
+        let [connections, next] =
+            [connections, next_connections].map(|all| self.fixed.unwrap_or(all.div_ceil(downloads)) as u64);
+        let (sharers, memory_bytes) =
+            ((next - 1).max(1), LIMIT_BYTES.load(Ordering::Relaxed) / downloads as u64);
+        // A fifth of the memory is left for ranges that wait for an earlier one.
+        let fitting = |connections: u64| (memory_bytes / connections).min(MAX_RANGE_BYTES) * 4 / 5;
+        let bytes_in = |time: Duration| {
+            bytes_per_second_each.map_or(FIRST_RANGE_BYTES, |rate| (rate * time.as_secs_f64()) as u64)
+        };
+        let short = bytes_in(SHORT_RANGE_TIME.max(response_time * RANGE_RESPONSES));
+        let short_bytes = short.min(fitting(connections)).max(MIN_RANGE_BYTES);
+        let usual = (content_bytes / downloads as u64 / RANGES_EACH / sharers).min(bytes_in(RANGE_TIME));
+        let usual_bytes = usual.min(fitting(sharers)).max(short_bytes);
+        let overlap_rate = bytes_per_second_each.filter(|_| !self.has_failed && self.fixed.is_none());
+        let overlap_bytes = overlap_rate.map_or(0, |_| bytes_in(response_time).min(short_bytes));
+        Plan {
+            connections: connections as usize,
+            overlap_bytes,
             short_bytes,
-            // A fifth of the memory is left for ranges that wait for an earlier one.
-            usual_bytes: usual.min(fitting((next - 1) * downloads) * 4 / 5).max(short_bytes),
-            sharers: next as u64 - 1,
-            memory_bytes: Some(memory_bytes() / downloads as u64),
-        })
+            usual_bytes,
+            sharers,
+            memory_bytes,
+        }
     }
 }
 
@@ -111,9 +113,6 @@ impl Plan {
     /// The length of a range behind others that have `coming_bytes` left. It is longer by what it receives while they do, so each range
     /// ends equally late, however the ranges begin. The last ones, which share `rest_bytes`, end together.
     pub fn range_bytes(&self, coming_bytes: u64, rest_bytes: u64) -> u64 {
-        if self.memory_bytes.is_none() {
-            return self.usual_bytes;
-        }
         let last = (coming_bytes + rest_bytes).div_ceil(self.connections as u64);
         (self.usual_bytes / 2 + coming_bytes / self.sharers)
             .min(last)
@@ -121,27 +120,20 @@ impl Plan {
             .clamp(self.short_bytes, MAX_RANGE_BYTES)
     }
 
-    /// Whether the download may add a range behind `queued` others, which span `ahead_bytes`. The first is free, so that no download
-    /// waits for another.
+    /// Whether the download may add a range behind `queued` others, which span `ahead_bytes`.
     pub fn has_room(&self, queued: usize, ahead_bytes: u64, bytes: u64) -> bool {
         // Runs that were fetched before can be much shorter than a range.
         let ranges = ahead_bytes.div_ceil(self.usual_bytes).min(queued as u64) as usize;
-        match self.memory_bytes {
-            _ if queued == 0 => true,
-            None => ranges < self.connections,
-            // Further ranges would only wait for a slow reader.
-            Some(most) => {
-                ranges < 2 * self.connections
-                    && ahead_bytes < most
-                    && RESERVED_BYTES.load(Ordering::Relaxed) + bytes <= memory_bytes()
-            }
-        }
+        let fits = RESERVED_BYTES.load(Ordering::Relaxed) + bytes <= LIMIT_BYTES.load(Ordering::Relaxed);
+        // Further ranges would only wait for a slow reader.
+        queued == 0 || (ranges < 2 * self.connections && ahead_bytes < self.memory_bytes && fits)
     }
+}
 
-    pub fn reserve(&self, queued: usize, bytes: u64) -> RangeMemory {
-        let bytes = if queued == 0 || self.memory_bytes.is_none() { 0 } else { bytes };
+impl RangeMemory {
+    pub fn reserve(bytes: u64) -> Self {
         RESERVED_BYTES.fetch_add(bytes, Ordering::Relaxed);
-        RangeMemory(bytes)
+        Self(bytes)
     }
 }
 
@@ -149,8 +141,4 @@ impl Drop for RangeMemory {
     fn drop(&mut self) {
         RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
     }
-}
-
-fn memory_bytes() -> u64 {
-    BYTES_OF_CORES.max(SPARE_BYTES.load(Ordering::Relaxed)).clamp(MEMORY_BYTES.0, MEMORY_BYTES.1)
 }

@@ -1,11 +1,11 @@
-//! Says when the rest of an image waits for this node's disk.
+//! Names the limits that the peer has met with an image: one connection to its registry, and this node's disk.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use d7y_command::http;
-use d7y_command::table::amount;
+use d7y_command::table::{amount, short};
 use d7y_peer::status::DiskView;
 use d7y_peer_client::{LocalClient, digest_from_wire};
 use d7y_proto::local::{DiskStatus, LayerStatus};
@@ -14,8 +14,8 @@ use d7y_snapshotter::report::images::ImageView;
 /// The report is useful without the peer's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// The sentence for the image with this manifest. Only root can ask the peer.
-pub async fn explain(snapshotter: SocketAddr, peer: &Path, manifest: &str) -> Option<String> {
+/// The sentences for the image with this manifest. Only root can ask the peer.
+pub async fn explain(snapshotter: SocketAddr, peer: &Path, manifest: &str) -> Option<Vec<String>> {
     let images: Vec<ImageView> =
         serde_json::from_str(&http::get(snapshotter, "/images").await.ok()?.body).ok()?;
     let image = images.into_iter().find(|image| image.manifest == manifest)?;
@@ -26,7 +26,22 @@ pub async fn explain(snapshotter: SocketAddr, peer: &Path, manifest: &str) -> Op
         let task = digest_from_wire(&layer.digest).map(|task| task.to_string());
         task.is_ok_and(|task| image.layers.iter().any(|own| own.digest == task))
     };
-    sentence(&status.disk?, status.layers.iter().filter(is_of_image).map(missing_bytes).sum())
+    let layers = || status.layers.iter().filter(is_of_image);
+    let disk = status.disk.and_then(|disk| sentence(&disk, layers().map(missing_bytes).sum()));
+    Some(one_connection(layers()).into_iter().chain(disk).collect())
+}
+
+fn one_connection<'a>(layers: impl Iterator<Item = &'a LayerStatus>) -> Option<String> {
+    let limited = layers.filter(|layer| layer.had_one_connection);
+    let names = limited.filter_map(|layer| Some(short(&digest_from_wire(&layer.digest).ok()?.to_string())));
+    let names = names.collect::<Vec<_>>();
+    (!names.is_empty()).then(|| {
+        format!(
+            "One connection to the registry limited the download of layer {}. If the registry can serve parallel ranges, add its \
+             host to origin.parallelRanges on the seeds, or on this node if there are none.\n",
+            names.join(", ")
+        )
+    })
 }
 
 /// An estimate, because chunks differ in length.
