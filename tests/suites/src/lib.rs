@@ -4,6 +4,7 @@ pub mod chaos;
 pub mod histories;
 pub mod inside;
 pub mod matrix;
+pub mod origins;
 pub mod preheats;
 pub mod upgrade;
 

@@ -62,6 +62,10 @@ cargo xtask COMMAND
   preheats [OPTIONS]         play random preheats, removals and faults, and check the peers' stores after each exit 0 (root)
       --minutes N            start new histories for so long; default one history
       --seed S               repeat an earlier history
+  origins [OPTIONS]          download from random registries and web servers with containerd or curl and with d7y, and compare their load (root, go)
+      --minutes N            start new cases for so long; default one case
+      --seed S               repeat an earlier case
+      --programs DIR         test the programs in DIR
   inside [OPTIONS]           run the same operations inside a container on d7y and on overlayfs, and compare them (root, go)
       --minutes N            start new comparisons for so long
       --driver erofs|fuse    use only this driver
@@ -119,9 +123,8 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
     };
     match command.as_str() {
         "demo" if rest.iter().any(|arg| arg == "--kubernetes") => rig::kubernetes_demo(rest),
-        "demo" | "bench" | "chaos" | "histories" | "inside" | "matrix" | "preheats" | "workloads" => {
-            rig::run(command, rest)
-        }
+        "demo" | "bench" | "chaos" | "histories" | "inside" | "matrix" | "origins" | "preheats"
+        | "workloads" => rig::run(command, rest),
         "fuzz" => fuzz::run(&fuzz::Plan::parse(rest)?),
         "test" => test::run(&test::Plan::parse(rest)?),
         "judges" => judges::run(rest),

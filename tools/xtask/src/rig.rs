@@ -1,4 +1,4 @@
-//! `cargo xtask demo`, `bench`, `chaos`, `histories`, `inside`, `matrix`, `preheats` and `workloads`: prepares the machine, builds d7y and starts `d7y-bench`.
+//! `cargo xtask demo`, `bench`, `chaos`, `histories`, `inside`, `matrix`, `origins`, `preheats` and `workloads`: prepares the machine, builds d7y and starts `d7y-bench`.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

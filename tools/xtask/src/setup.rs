@@ -136,8 +136,11 @@ pub fn for_rig(command: &str, args: &[String]) -> Result<()> {
         nydus_as_baseline();
         dragonfly()?;
     }
-    if ["histories", "inside", "matrix", "workloads"].contains(&command) {
+    if ["histories", "inside", "matrix", "origins", "workloads"].contains(&command) {
         containerd();
+    }
+    if command == "origins" {
+        packages::ensure(&["curl", "nginx"])?;
     }
     if command == "matrix" {
         packages::ensure(&["python3"])?;

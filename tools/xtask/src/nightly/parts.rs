@@ -75,6 +75,7 @@ fn all() -> Vec<Part> {
         Part::new("workloads", Build::Rig("workloads"), 15, "workloads"),
         // The last comparison may start just before the minutes are over.
         Part::new("inside", Build::Rig("inside"), 22, "inside --minutes 20"),
+        Part::new("origins", Build::Rig("origins"), 23, "origins --minutes 20"),
     ];
     parts.extend((1..=3).map(|number| {
         Part::new(&format!("histories-{number}"), Build::Rig("histories"), 22, "histories --minutes 20")
