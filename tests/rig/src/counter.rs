@@ -18,7 +18,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Barrier, Notify, OwnedSemaphorePermit, watch};
+use tokio::sync::{Barrier, Notify, watch};
 
 use self::body::counted;
 
@@ -115,8 +115,6 @@ pub enum Answer {
     Stall(&'static [u64], Duration),
     /// As the registry does, once as many requests wait as the barrier is for.
     Together(Arc<Barrier>),
-    /// As the registry does, at this many bytes per second. The permit is held until the response ends.
-    Paced(u64, Option<Arc<OwnedSemaphorePermit>>),
 }
 
 /// Decides how a request is answered.
@@ -136,7 +134,7 @@ struct Shared {
     outage: watch::Sender<Option<Duration>>,
     /// Ends the open connections.
     breaker: Notify,
-    upstream: Mutex<SocketAddr>,
+    upstream: SocketAddr,
     http: Client<HttpConnector, Incoming>,
 }
 
@@ -160,7 +158,7 @@ impl Counter {
             rule: Mutex::default(),
             outage: watch::Sender::new(None),
             breaker: Notify::new(),
-            upstream: Mutex::new(upstream),
+            upstream,
             http: Client::builder(TokioExecutor::new()).build_http(),
         });
         let serving = shared.clone();
@@ -188,11 +186,6 @@ impl Counter {
     /// Closes all open connections, with the responses that are under way.
     pub fn break_connections(&self) {
         self.shared.breaker.notify_waiters();
-    }
-
-    /// Sends new requests to another server.
-    pub fn forward_to(&self, upstream: SocketAddr) {
-        *lock(&self.shared.upstream) = upstream;
     }
 
     /// Replaces the rule for new requests; `None` passes everything.
@@ -282,8 +275,7 @@ async fn answer(mut request: Request<Incoming>, client: IpAddr, shared: Arc<Shar
         | Answer::Break(_)
         | Answer::Flip(_)
         | Answer::Outage(..)
-        | Answer::Stall(..)
-        | Answer::Paced(..) => {}
+        | Answer::Stall(..) => {}
     }
     match shared.forward(request).await {
         Ok(mut response) => {
@@ -304,7 +296,7 @@ impl Shared {
     /// The Host header stays the client's, so that the registry's Location headers lead back here.
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Incoming>> {
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-        let upstream = lock(&self.upstream).to_string();
+        let upstream = self.upstream.to_string();
         let uri = Uri::builder().scheme("http").authority(upstream).path_and_query(path);
         *request.uri_mut() = uri.build()?;
         Ok(self.http.request(request).await?)

@@ -13,20 +13,9 @@ use super::{Answer, Asked, BoxedError, Shared};
 
 /// hyper drops what it has buffered when a body fails. This pause lets it send the bytes that were counted.
 const BEFORE_OUTAGE: Duration = Duration::from_secs(1);
-/// A paced body is sent in parts of this length. hyper queues 16 parts, which count as sent.
-const PACED_BYTES: usize = 16 << 10;
 
 pub(super) fn counted(body: Incoming, asked: Asked, answer: &Answer, shared: Arc<Shared>) -> Counted {
-    Counted {
-        body,
-        asked,
-        shared,
-        answer: answer.clone(),
-        sent: 0,
-        breaking: Breaking::No,
-        stall: None,
-        rest: Bytes::new(),
-    }
+    Counted { body, asked, shared, answer: answer.clone(), sent: 0, breaking: Breaking::No, stall: None }
 }
 
 /// A response body on its way to the client.
@@ -38,8 +27,6 @@ pub(super) struct Counted {
     breaking: Breaking,
     answer: Answer,
     stall: Option<Pin<Box<Sleep>>>,
-    /// The part of a frame that a paced body has yet to send.
-    rest: Bytes,
 }
 
 /// How far a break on request has come.
@@ -51,10 +38,7 @@ enum Breaking {
 }
 
 impl Counted {
-    fn pass(&mut self, mut data: Bytes) -> Result<Bytes, BoxedError> {
-        if matches!(self.answer, Answer::Paced(..)) {
-            self.rest = data.split_off(data.len().min(PACED_BYTES));
-        }
+    fn pass(&mut self, data: Bytes) -> Result<Bytes, BoxedError> {
         let (breaks_at, flips_at) = match self.answer {
             Answer::Break(offset) | Answer::Outage(offset, _) => (offset.checked_sub(self.sent), None),
             Answer::Flip(offset) => (None, offset.checked_sub(self.sent)),
@@ -84,10 +68,6 @@ impl Counted {
             && offsets.iter().any(|offset| (self.sent..end).contains(offset))
         {
             self.stall = Some(Box::pin(tokio::time::sleep(*time)));
-        }
-        if let Answer::Paced(rate, _) = self.answer {
-            self.stall =
-                Some(Box::pin(tokio::time::sleep(Duration::from_secs_f64(length as f64 / rate as f64))));
         }
         self.sent = end;
         self.shared.count(&self.asked, |_, bytes| *bytes += length);
@@ -122,10 +102,6 @@ impl Body for Counted {
                 return Poll::Ready(Some(Err("broken on request".into())));
             }
         }
-        if !self.rest.is_empty() {
-            let rest = std::mem::take(&mut self.rest);
-            return Poll::Ready(Some(self.pass(rest).map(Frame::data)));
-        }
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(frame.map(|frame| match frame?.into_data() {
             Ok(data) => self.pass(data).map(Frame::data),
@@ -134,7 +110,7 @@ impl Body for Counted {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.breaking == Breaking::No && self.rest.is_empty() && self.body.is_end_stream()
+        self.breaking == Breaking::No && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
