@@ -160,6 +160,12 @@ impl OriginReads {
         std::future::pending().await
     }
 
+    /// True while a read may be waiting for a limit of this cluster, and not for its origin.
+    pub fn holds_back(&self, content: &Content) -> bool {
+        self.origin.budgets().holds_back()
+            || blob_of(content).is_some_and(|blob| self.origin.is_queued(&blob))
+    }
+
     /// True when another registry proves that it has this content, by showing two parts of it. False when no part is known to ask for.
     pub async fn look_at(
         &self,

@@ -278,7 +278,7 @@ impl Opener {
             let headway = tokio::select! {
                 _ = every.tick() => {
                     let mut intake = reporter.meter.intake(content, reporter.waiting_peers());
-                    intake.waits_for_origin &= !self.origin_reads.origin.budgets().holds_back();
+                    intake.waits_for_origin &= !self.origin_reads.holds_back(content);
                     Headway::Intake(intake)
                 }
                 () = reporter.meter.next_bad_reply() => Headway::BadReply,

@@ -229,7 +229,7 @@ impl Origin {
         descriptor: &Descriptor,
         document: &'static str,
     ) -> Result<Vec<u8>, ImageError> {
-        let mut stream = self.for_containers().open_blob(&blob(name, descriptor), 0).await?;
+        let mut stream = self.open_blob(&blob(name, descriptor), 0).await?;
         let mut bytes = Vec::new();
         while let Some(part) = stream.next().await {
             bytes.extend_from_slice(&part?);

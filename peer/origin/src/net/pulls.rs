@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use d7y_types::LayerRef;
+use d7y_types::{LayerRef, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -19,6 +19,8 @@ struct RepositorySlots {
     free: Arc<Semaphore>,
     /// The slots whose response has begun.
     served: watch::Sender<usize>,
+    /// Each blob that waits for a slot holds a strong reference.
+    queued: Mutex<Vec<Weak<Sha256Digest>>>,
 }
 
 /// One download's slot, until this is dropped.
@@ -29,11 +31,17 @@ pub(crate) struct PullSlot {
 }
 
 impl PullSlots {
-    /// The wait has no limit of its own. Each download before this one ends, or fails after its timeouts.
+    /// The wait has no limit of its own. Downloads for the store end, or fail after their timeouts.
     pub async fn acquire(&self, blob: &LayerRef) -> PullSlot {
-        let of = self.of(blob);
+        let (of, waiting) = (self.of(blob), Arc::new(blob.digest));
+        of.queued.lock().retain(|queued| queued.strong_count() > 0);
+        of.queued.lock().push(Arc::downgrade(&waiting));
         let permit = of.free.clone().acquire_owned().await.expect("the slots are never closed");
         PullSlot { of, is_served: false, _permit: permit }
+    }
+
+    pub fn is_queued(&self, blob: &LayerRef) -> bool {
+        self.of(blob).queued.lock().iter().filter_map(Weak::upgrade).any(|queued| *queued == blob.digest)
     }
 
     /// Ends when the registry is sending a blob of this repository in every slot.
@@ -47,7 +55,7 @@ impl PullSlots {
         known.retain(|_, slots| slots.strong_count() > 0);
         known.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let (free, served) = (Arc::new(Semaphore::new(PLAIN_REQUESTS)), watch::Sender::new(0));
-            let slots = Arc::new(RepositorySlots { free, served });
+            let slots = Arc::new(RepositorySlots { free, served, queued: Mutex::default() });
             known.insert(name, Arc::downgrade(&slots));
             slots
         })

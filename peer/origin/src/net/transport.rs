@@ -153,7 +153,9 @@ impl Transport {
             host.sends_storage_headers.store(has_storage_headers(&head.headers), Ordering::Relaxed);
         }
         let idle = match ask.lane {
-            Lane::Blob | Lane::File => self.timeouts.idle.unwrap_or(Duration::MAX),
+            Lane::Blob | Lane::File if patience.bulk_expense == Expense::Download => {
+                self.timeouts.idle.unwrap_or(Duration::MAX)
+            }
             _ => self.timeouts.short_idle(),
         };
         Ok(Reply {
@@ -197,7 +199,9 @@ impl Transport {
         patience: &mut Patience,
     ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
         let limit = match ask.lane {
-            Lane::File => self.timeouts.response.unwrap_or(Duration::MAX),
+            Lane::File if patience.bulk_expense == Expense::Download => {
+                self.timeouts.response.unwrap_or(Duration::MAX)
+            }
             _ => self.timeouts.short_response(),
         };
         let (sent, began) = (ask.client.request(self.request(ask)?), Instant::now());

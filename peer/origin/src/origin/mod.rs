@@ -144,8 +144,8 @@ impl Origin {
         Ok(Self { registries: self.for_proxy()?.registries.clone(), is_for_strangers: false, ..self.clone() })
     }
 
-    /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget, and do not queue
-    /// behind other blobs of their repository.
+    /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget, and a silent
+    /// response is replaced within their deadline.
     #[must_use]
     pub fn for_containers(&self) -> Self {
         Self { bulk_expense: Expense::Request, ..self.clone() }
@@ -228,6 +228,11 @@ impl Origin {
     /// for its turn.
     pub async fn serves_repository(&self, layer: &LayerRef) {
         self.fetcher.transport.pulls.all_served(layer).await;
+    }
+
+    /// True while the download of this blob waits behind others of its repository.
+    pub fn is_queued(&self, layer: &LayerRef) -> bool {
+        self.fetcher.transport.pulls.is_queued(layer)
     }
 
     /// Asks whether this node, with its own credentials, may read the blob of `layer`, without reading it.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use d7y_types::{ByteRange, Expense, LayerRef};
+use d7y_types::{ByteRange, LayerRef};
 use flate2::write::GzDecoder;
 use http::StatusCode;
 use http::header::CONTENT_ENCODING;
@@ -33,6 +33,8 @@ pub(crate) struct Start {
     pub first_end: Option<u64>,
     /// A host without a setting of its own gets that range even if it is no storage.
     pub forces_ranges: bool,
+    /// False for a read that a container or a client is waiting for, or whose pace a client sets.
+    pub takes_slot: bool,
     /// The URL to which the registry has redirected another peer. The registry would refuse this one.
     pub lent_url: Option<Url>,
 }
@@ -137,11 +139,12 @@ impl Protocol for BlobRead {
         if self.position == self.end {
             return Ok(None);
         }
-        let reply = match Box::pin(self.request()).await {
+        let is_rest = self.fork == Some(Fork::Rest);
+        let reply = match Box::pin(self.request(true)).await {
             Err(OriginError::Refused { status, .. })
-                if may_refuse_range(status) && self.start.first_end.take().is_some() =>
+                if may_refuse_range(status) && (self.start.first_end.take().is_some() || is_rest) =>
             {
-                Box::pin(self.request()).await
+                Box::pin(self.request(false)).await
             }
             other => other,
         }?;
@@ -201,7 +204,7 @@ impl BlobRead {
         self.start.lent_url.as_ref().or(self.storage_url.as_ref().filter(|_| self.fork != Some(Fork::Rest)))
     }
 
-    async fn request(&mut self) -> Result<Reply, OriginError> {
+    async fn request(&mut self, may_use_range: bool) -> Result<Reply, OriginError> {
         let direct = self.direct_url().cloned();
         let (endpoint, patience) = self.route.next().await?;
         let target = Target { endpoint, repository: &self.layer.repository };
@@ -212,15 +215,14 @@ impl BlobRead {
         let is_storage = is_forced || self.fetcher.transport.is_storage(to);
         let up_to = |end: u64| ByteRange::new(self.position, end - self.position);
         let want = match (self.fork, self.start.first_end) {
+            _ if !may_use_range => Want::From(0),
             (Some(Fork::Rest), _) if self.position > 0 => Want::Rest(up_to(self.end)),
             (Some(Fork::Range | Fork::Retry), _) => Want::Section(up_to(self.end)),
             (None, Some(end)) if is_storage => Want::Section(up_to(end)),
             (None, Some(end)) if direct.is_none() => Want::First(up_to(end)),
             _ => Want::From(self.position),
         };
-        let is_urgent = patience.bulk_expense == Expense::Request;
-        let needs_slot = self.fork.is_none() && self.slot.is_none() && direct.is_none() && !is_urgent;
-        if needs_slot && !is_storage && !self.fetcher.has_storage_for_blobs(asked) {
+        if self.start.takes_slot && self.fork.is_none() && self.slot.is_none() && !is_storage {
             self.slot = Some(self.fetcher.transport.pulls.acquire(&self.layer).await);
         }
         let blob = ObjectAsk { object, want };

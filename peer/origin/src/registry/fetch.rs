@@ -322,7 +322,7 @@ impl Fetcher {
     }
 
     /// True if the last blob of this URL's host came from storage, so that a request is unlikely to occupy the registry for long.
-    pub fn has_storage_for_blobs(&self, url: &Url) -> bool {
+    fn has_storage_for_blobs(&self, url: &Url) -> bool {
         self.transport.hosts.get(&host_and_port(url)).has_storage_for_blobs.load(Ordering::Relaxed)
     }
 }
@@ -333,6 +333,8 @@ impl ObjectAsk<'_> {
             (Object::Blob(_), Want::From(_) | Want::Rest(_)) => Lane::Blob,
             (Object::Blob(_), Want::Section(_) | Want::First(_)) => Lane::Bulk,
             (Object::Blob(_), Want::Part(_)) if is_storage => Lane::Parts,
+            // A check of access must not wait behind ranges.
+            (Object::Blob(_), Want::Part(ByteRange { length: 1, .. })) => Lane::Quick,
             (Object::Blob(_), Want::Part(_)) => Lane::PlainParts(Expense::Request),
             (Object::Blob(_), Want::Head) => Lane::Quick,
             (Object::Manifest(_) | Object::Passed(_), _) => Lane::Manifests,

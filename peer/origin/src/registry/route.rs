@@ -1,6 +1,6 @@
 use std::collections::VecDeque;
 
-use crate::error::{FEW, OriginError};
+use crate::error::{FEW, OriginError, Wait};
 use crate::net::Patience;
 use crate::read::resume::Retry;
 use crate::registry::endpoints::Endpoint;
@@ -114,6 +114,10 @@ impl Retry for Route {
                 return Ok(());
             }
             tracing::warn!(endpoint, %error, "a registry mirror failed; trying the next mirror or the registry itself");
+            // A silent mirror must not use up the time that the registry has.
+            if matches!(error, OriginError::Timeout { wait: Wait::Progress, .. }) {
+                self.patience.arrived();
+            }
             self.again.extend(is_passing.then_some(self.at));
             self.at = self.round.pop_front().unwrap_or(self.registry());
             return Ok(());

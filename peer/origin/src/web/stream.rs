@@ -133,10 +133,14 @@ impl Protocol for WebRead {
             _ => Part::From(*position),
         };
         let must_match = is_exact && !matches!(part, Part::From(_));
+        let is_rest = matches!(part, Part::Rest(_));
         let mut reply = client.ask(part, patience).await?;
-        if reply.has_asked_for_range && may_refuse_range(reply.status) && first_end.take().is_some() {
+        if reply.has_asked_for_range
+            && may_refuse_range(reply.status)
+            && (first_end.take().is_some() || is_rest)
+        {
             drop(reply);
-            reply = client.ask(Part::From(*position), patience).await?;
+            reply = client.ask(Part::From(0), patience).await?;
         }
         if self.is_open_ended && reply.ends_at(*position) {
             return Ok(None);

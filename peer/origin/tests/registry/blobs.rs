@@ -1,5 +1,5 @@
-use d7y_origin::Origin;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
+use d7y_origin::{Origin, RangedBlob, RegistryConfig};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
@@ -191,6 +191,20 @@ async fn a_response_that_trickles_is_read_to_its_end() {
 }
 
 #[tokio::test]
+async fn a_mirror_that_falls_silent_is_left_for_the_registry() {
+    let ((registry, layer), (mirror, _)) =
+        (serving(Access::Open, SIZE).await, serving(Access::Open, SIZE).await);
+    mirror.always(Turn::Stall(1000));
+    let mut config = crate::config();
+    config.timeouts.no_progress = std::time::Duration::from_secs(2);
+    config
+        .registries
+        .push(RegistryConfig { mirrors: vec![mirror.host()], ..RegistryConfig::new(registry.host()) });
+    assert_reads(&Origin::new(config).unwrap(), &layer, &content(SIZE)).await;
+    assert_eq!((mirror.seen().len(), registry.seen().len()), (1, 1));
+}
+
+#[tokio::test]
 async fn a_refusal_holds_back_its_own_repository_and_no_other() {
     for status in [429, 503] {
         let (registry, refused) = serving(Access::Open, 1).await;
@@ -212,13 +226,14 @@ async fn a_repository_gets_three_downloads_at_once() {
     let (origin, mut open) = (origin(), Vec::new());
     for _ in 0..3 {
         assert!(origin.serves_repository(&layer).now_or_never().is_none());
-        open.push(origin.open_blob(&layer, 0).await.unwrap());
+        open.push(RangedBlob::open(&origin, &layer, 0, None).await.unwrap());
     }
     origin.serves_repository(&layer).await;
-    let mut fourth = std::pin::pin!(origin.open_blob(&layer, 0));
+    let mut fourth = std::pin::pin!(RangedBlob::open(&origin, &layer, 0, None));
     let others = async {
-        assert_reads(&origin, &registry.add_blob("other", content(9)), &content(9)).await;
-        assert_reads(&origin.for_containers(), &layer, &content(SIZE)).await;
+        RangedBlob::open(&origin, &registry.add_blob("other", content(9)), 0, None).await.unwrap();
+        assert_reads(&origin, &layer, &content(SIZE)).await;
+        assert!(origin.is_queued(&layer));
     };
     tokio::select! {
         biased;
@@ -227,6 +242,7 @@ async fn a_repository_gets_three_downloads_at_once() {
     }
     open.pop();
     fourth.await.unwrap();
+    assert!(!origin.is_queued(&layer));
 }
 
 /// By its address as image names have it, and as containerd's labels do: without brackets and port.

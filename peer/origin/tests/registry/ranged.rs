@@ -93,6 +93,20 @@ async fn storage_is_known_by_its_headers_or_by_a_redirect_within_the_registry() 
 }
 
 #[tokio::test]
+async fn a_proxy_before_a_bucket_may_refuse_every_range() {
+    for (status, is_blob) in [(400, true), (416, false), (403, false), (501, true)] {
+        let proxy = Server::start(move |it| match it.header("range") {
+            Some(_) => Reply::status(status),
+            None => served(it).with("x-amz-request-id", "1"),
+        });
+        let origin = origin();
+        assert!(copies(&origin, &proxy, is_blob, 0).await < 1.1);
+        // The host is known as storage now.
+        copies(&origin, &proxy, is_blob, 77).await;
+    }
+}
+
+#[tokio::test]
 async fn the_setting_puts_a_host_into_either_class() {
     let with = |server: &Server, class| {
         Origin::new(OriginConfig { parallel_ranges: [(server.host.clone(), class)].into(), ..config() })
