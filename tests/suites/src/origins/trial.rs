@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use d7y_rig::client::{Client, Ctr, Wanted};
 use d7y_rig::cluster::{Cluster, Extra};
 use d7y_rig::command::{command, output, output_within};
+use d7y_rig::daemon::Daemon;
 use d7y_rig::host::Link;
 use d7y_rig::lab::Lab;
 use d7y_rig::node::{Node, Snapshotter};
@@ -54,7 +55,9 @@ impl Trial<'_> {
         let others =
             (2..=seeds).map(|it| cluster.another_seed(lab, lab.host(&format!("seed{it}"), Link(None))?));
         let others = others.collect::<Result<Vec<_>>>()?;
+        let mut daemons = vec![cluster.scheduler.daemon.clone()];
         for seed in others.iter().chain([&cluster.seed]) {
+            daemons.push(seed.service.daemon.clone());
             origin.introduce(&seed.host);
             seed.wait_connected()?;
         }
@@ -63,13 +66,15 @@ impl Trial<'_> {
             origin.introduce(&peer.host);
             peer.wait_connected()?;
             let get = peer.d7y(lab, &["get", &origin.file_url])?;
-            return Ok(observe(&origin, || self.download(get, &peer.host.dir)));
+            daemons.push(peer.service.daemon.clone());
+            return survived(observe(&origin, || self.download(get, &peer.host.dir)), &daemons);
         }
         let extra = Extra { containerd: lab.places.containerd_2().unwrap_or_default(), ..Extra::default() };
         let node = cluster.node(lab, "node", Link(None), &extra)?;
         origin.introduce(&node.peer.host);
         node.peer.wait_connected()?;
-        Ok(observe(&origin, || self.run_image(&origin, &node.node, Snapshotter::D7y)))
+        daemons.extend([node.peer.service.daemon.clone(), node.snapshotter.daemon.clone()]);
+        survived(observe(&origin, || self.run_image(&origin, &node.node, Snapshotter::D7y)), &daemons)
     }
 
     fn run_image(&self, origin: &Origin, node: &Node, snapshotter: Snapshotter) -> Result<String> {
@@ -95,4 +100,12 @@ impl Trial<'_> {
 fn observe(origin: &Origin, download: impl FnOnce() -> Result<String>) -> Outcome {
     let began = Instant::now();
     Outcome { checksum: download(), took: began.elapsed(), ledger: origin.drained_ledger() }
+}
+
+/// After a crash the client downloads without d7y, which would keep all bounds.
+fn survived(outcome: Outcome, daemons: &[Daemon]) -> Result<Outcome> {
+    match daemons.iter().find(|daemon| daemon.ended().is_some()) {
+        Some(daemon) => bail!("{} has ended:\n{}", daemon.name(), daemon.log_tail()),
+        None => Ok(outcome),
+    }
 }
