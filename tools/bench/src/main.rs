@@ -13,7 +13,7 @@ use d7y_rig::lab::Lab;
 use d7y_rig::places::Places;
 use d7y_rig::{flows, interrupt};
 use d7y_suites::inside::workloads;
-use d7y_suites::{chaos, histories, inside, matrix, preheats, upgrade};
+use d7y_suites::{chaos, histories, inside, matrix, origins, preheats, upgrade};
 
 #[derive(Parser, Debug)]
 #[command(about = "Starts d7y clusters on this machine and measures them")]
@@ -42,6 +42,7 @@ enum Command {
     Matrix(matrix::Options),
     Miss(miss::Options),
     Models(models::Options),
+    Origins(origins::Options),
     Preheats(preheats::Options),
     Report(report::Options),
     Rollout(rollout::Options),
@@ -88,6 +89,7 @@ fn main() -> ExitCode {
         Command::Matrix(options) => matrix::run(&options),
         Command::Miss(options) => miss::run(&options),
         Command::Models(options) => models::run(&options),
+        Command::Origins(options) => Places::find().and_then(|places| origins::run(places, &options)),
         Command::Preheats(options) => preheats::run(&options),
         Command::Report(options) => report::run(&options),
         Command::Rollout(options) => rollout::run(&options).map(drop),
