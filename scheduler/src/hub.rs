@@ -12,7 +12,7 @@ use d7y_proto::scheduler as wire;
 use d7y_scheduler_core::{
     Action, Budgets, Event, Granted, Grievance, PeerInfo, Refusal, Scheduler, Settings,
 };
-use d7y_types::{OriginBudget, PeerId, Role, Sha256Digest};
+use d7y_types::{EACH_REPOSITORY, OriginBudget, PeerId, Role, Sha256Digest};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -61,6 +61,7 @@ struct Session {
     incarnation: String,
     address: String,
     is_certified: bool,
+    is_seed: bool,
     reach: Reach,
     observed: Observed,
     /// The callers that wait for this peer's answers, by the id of their query.
@@ -152,6 +153,7 @@ impl Hub {
             incarnation,
             address,
             is_certified: info.is_certified,
+            is_seed: info.role == Role::Seed,
             reach,
             observed: Observed::default(),
             queries: HashMap::new(),
@@ -170,7 +172,9 @@ impl Hub {
         state.crowd += 1;
         state.budgets.gone(&member.peer);
         let budgets = state.budgets.limits();
-        if !budgets.is_empty() {
+        if seed && state.has_several_seeds() {
+            state.tell_budgets(|session| session.is_seed);
+        } else if !budgets.is_empty() {
             outbox.push(Outgoing::Budgets(budgets));
         }
         for grant in state.preheats.grants_for(&member.peer, seed) {
@@ -229,14 +233,10 @@ impl Hub {
         let mut state = self.state.lock();
         let before = state.budgets.limits();
         state.budgets.set(budgets);
-        let budgets = state.budgets.limits();
-        if budgets != before {
+        if state.budgets.limits() != before {
             self.metrics.forget_budgets();
             self.metrics.show_budgets(&state.budgets);
-            state
-                .sessions
-                .values()
-                .for_each(|session| session.outbox.push(Outgoing::Budgets(budgets.clone())));
+            state.tell_budgets(|_| true);
         }
     }
 
@@ -388,6 +388,22 @@ impl State {
         let Some(liar) = self.sessions.get(liar) else { return };
         for session in reporters.into_iter().filter_map(|peer| self.sessions.get(peer)) {
             session.tell_if_several(Outgoing::Quarantined { address: liar.address.clone() });
+        }
+    }
+
+    fn has_several_seeds(&self) -> bool {
+        self.sessions.values().filter(|session| session.is_seed).nth(1).is_some()
+    }
+
+    /// Several seeds share the downloads of one plain pull from each repository. A single one keeps that limit by itself.
+    fn tell_budgets(&self, is_told: impl Fn(&Session) -> bool) {
+        let of_hosts = self.budgets.limits();
+        let shared = self.has_several_seeds().then(|| OriginBudget::of_plain_pull(EACH_REPOSITORY));
+        let of_seeds: Arc<[_]> = of_hosts.iter().cloned().chain(shared).collect();
+        for session in self.sessions.values().filter(|session| is_told(session)) {
+            session
+                .outbox
+                .push(Outgoing::Budgets(if session.is_seed { &of_seeds } else { &of_hosts }.clone()));
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use d7y_peer_core::{Event, SessionState};
 use d7y_peer_engine::cluster::{Routes, SessionId};
 use d7y_proto::scheduler::BudgetDemand;
-use d7y_types::OriginBudget;
+use d7y_types::{EACH_REPOSITORY, OriginBudget};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -42,7 +42,8 @@ impl<'a> Router<'a> {
             let deadline = self.gather_until.into_iter().chain(self.lookup_until).min();
             tokio::select! {
                 (host, demand) = self.context.budgets().next_demand() => {
-                    if let Some(owner) = self.budget_owners.get(&host) {
+                    let budget = if OriginBudget::is_of_repository(&host) { EACH_REPOSITORY } else { &host };
+                    if let Some(owner) = self.budget_owners.get(budget) {
                         self.context.cluster.demand(*owner, BudgetDemand::at(host, demand));
                     }
                     continue;

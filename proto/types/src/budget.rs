@@ -3,6 +3,11 @@
 use std::num::NonZeroU64;
 use std::ops::{Index, IndexMut};
 
+/// containerd downloads this many layers of an image at once.
+pub const PLAIN_DOWNLOADS: usize = 3;
+/// In the place of a host, this gives each `registry/repository` a budget of its own. It covers only blobs that a registry serves itself.
+pub const EACH_REPOSITORY: &str = "*/*";
+
 /// The most that all peers of a cluster together ask of one host; nothing for no limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OriginBudget {
@@ -12,6 +17,19 @@ pub struct OriginBudget {
     pub bytes_per_second: Option<NonZeroU64>,
     /// Downloads at a time.
     pub connections: Option<NonZeroU64>,
+}
+
+impl OriginBudget {
+    /// The downloads of a plain pull, for one repository or for [`EACH_REPOSITORY`].
+    pub fn of_plain_pull(repository: &str) -> Self {
+        let connections = NonZeroU64::new(PLAIN_DOWNLOADS as u64);
+        Self { host: repository.to_owned(), requests_per_second: None, bytes_per_second: None, connections }
+    }
+
+    /// True if this name of a budget is no host.
+    pub fn is_of_repository(name: &str) -> bool {
+        name.contains('/')
+    }
 }
 
 /// The things that a budget is spent on.

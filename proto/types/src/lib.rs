@@ -20,7 +20,7 @@ mod request;
 pub mod volume;
 
 pub use address::{AddressError, advertised, deserialize_address, is_address};
-pub use budget::{BudgetDemand, Expense, Expenses, OriginBudget};
+pub use budget::{BudgetDemand, EACH_REPOSITORY, Expense, Expenses, OriginBudget, PLAIN_DOWNLOADS};
 pub use content::{Content, FileRef, FileVersion, TaskId};
 pub use digest::{ChunkHash, DigestError, Sha256Digest};
 pub use failure::{FailureCode, OpenFailure, chain};

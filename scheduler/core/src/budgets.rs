@@ -14,10 +14,14 @@ use d7y_types::{BudgetDemand, Expense, Expenses, OriginBudget, PeerId};
 const SLACK: Duration = Duration::from_millis(100);
 /// The bytes of one turn are at most this part of a second's.
 const TURNS_OF_BYTES: u64 = 100;
+/// The downloads from further repositories are granted at once.
+const MAX_REPOSITORIES: usize = 4096;
 
 #[derive(Debug, Default)]
 pub struct Budgets {
     hosts: BTreeMap<String, HostBudget>,
+    /// By `registry/repository`, while a seed downloads from one or waits for that.
+    repositories: BTreeMap<String, HostBudget>,
 }
 
 /// All that a peer has been granted at a host, ever.
@@ -90,14 +94,23 @@ impl Budgets {
 
     /// Takes in a peer's word. A host without a budget has had one a moment ago, and the peer is about to hear that.
     pub fn demand(&mut self, peer: &PeerId, host: &str, said: BudgetDemand, now: Duration) -> Vec<Granted> {
-        let Some(host) = self.hosts.get_mut(host) else { return Vec::new() };
+        let mut unlimited = None;
+        let new = || HostBudget::new(OriginBudget::of_plain_pull(host));
+        let host = match self.hosts.get_mut(host) {
+            Some(host) => host,
+            None if !OriginBudget::is_of_repository(host) => return Vec::new(),
+            None if self.repositories.len() < MAX_REPOSITORIES => {
+                self.repositories.entry(host.to_owned()).or_insert_with(new)
+            }
+            None => self.repositories.get_mut(host).unwrap_or(unlimited.insert(new())),
+        };
         host.hear(peer, said);
         host.serve(now)
     }
 
     /// A peer's session has ended: its connections are free at the next tick.
     pub fn gone(&mut self, peer: &PeerId) {
-        for host in self.hosts.values_mut() {
+        for host in self.hosts.values_mut().chain(self.repositories.values_mut()) {
             if let Some(account) = host.accounts.remove(peer) {
                 host.connections -= account.connections();
                 host.lines.iter_mut().for_each(|line| line.retain(|waiting| waiting != peer));
@@ -106,7 +119,12 @@ impl Budgets {
     }
 
     pub fn tick(&mut self, now: Duration) -> Vec<Granted> {
-        self.hosts.values_mut().flat_map(|host| host.serve(now)).collect()
+        self.repositories.retain(|_, repository| !repository.accounts.is_empty());
+        self.hosts
+            .values_mut()
+            .chain(self.repositories.values_mut())
+            .flat_map(|host| host.serve(now))
+            .collect()
     }
 }
 

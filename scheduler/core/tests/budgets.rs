@@ -210,3 +210,17 @@ fn no_numbers_of_a_peer_are_too_large_and_nothing_of_them_stays() {
         assert!(budgets.all().all(|(_, used)| (used.waiting_peers, used.connections) == (0, 0)));
     }
 }
+
+#[test]
+fn each_repository_has_the_downloads_of_one_plain_pull() {
+    let (mut budgets, now) = (Budgets::default(), SECOND);
+    let waiting = |count| BudgetDemand { waiting: Expenses([0, count, 0]), ..BudgetDemand::default() };
+    let downloads = |grants: Vec<Granted>| grants.iter().map(|grant| grant.total[Download]).sum::<u64>();
+    assert_eq!(downloads(budgets.demand(&id(0), "registry.example/app", waiting(2), now)), 2);
+    assert_eq!(downloads(budgets.demand(&id(1), "registry.example/app", waiting(4), now)), 1);
+    assert_eq!(downloads(budgets.demand(&id(1), "registry.example/other", waiting(4), now)), 3);
+    assert_eq!(downloads(budgets.demand(&id(1), HOST, waiting(4), now)), 0);
+    budgets.gone(&id(0));
+    assert_eq!(downloads(budgets.tick(now)), 3, "the total of the peer that stays");
+    assert!(budgets.limits().is_empty());
+}

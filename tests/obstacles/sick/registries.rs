@@ -89,7 +89,7 @@ async fn c9_registries_that_drip_leave_the_seed_a_slot_for_another() {
         (first..first + LAYERS).for_each(|files| ask_for(&node, &Layer::push(registry, files)));
     }
     let begun = || dripping.each_ref().map(layers_asked_for);
-    until("eight layers to drip", || begun().iter().sum::<usize>() >= 8).await;
+    until("three layers of each registry to drip", || begun() == [3, 3]).await;
 
     let healthy = FakeRegistry::start().await;
     node.pull(&Layer::push(&healthy, 1)).await;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, OriginError, RangedBlob, cost_of};
+use d7y_origin::{BlobStream, OriginError, RangedBlob};
 use d7y_peer_core::policy::is_origin_the_limit;
 use d7y_types::TaskId;
 use futures_util::StreamExt;
@@ -21,6 +21,14 @@ use crate::progress::meter::Meter;
 
 /// Body parts between the network and the builder: about 16 x 16 KiB.
 const READ_AHEAD: usize = 16;
+
+/// A node of release 1bf23e3d that supplies a blob sends an empty part for this many bytes that it had to receive again.
+const SKIPPED_BYTES: usize = 256 << 10;
+
+/// The bytes that a supplied part has cost the origin.
+pub(super) fn cost_of(part: &[u8]) -> usize {
+    if part.is_empty() { SKIPPED_BYTES } else { part.len() }
+}
 
 pub enum Stream {
     Blob(Box<BlobStream>),
@@ -200,10 +208,8 @@ impl OriginReads {
     pub(super) async fn count_origin_bytes(&self, task: TaskId, part: &[u8]) {
         self.metrics.received(Source::origin, part.len() as u64);
         self.metrics.tally.received(task, Source::origin, part.len() as u64);
-        // Bytes that are skipped are no content, but they take the link.
-        let bytes = cost_of(part);
-        self.rates.back_to_source.pay(bytes).await;
-        self.rates.pay(task, bytes as u64).await;
+        self.rates.back_to_source.pay(part.len()).await;
+        self.rates.pay(task, part.len() as u64).await;
     }
 
     /// Pumps the content into `work` on the blocking pool.
@@ -224,11 +230,11 @@ impl OriginReads {
                 (None, _) | (_, Stream::Local(_)) => {}
                 // What comes through peers is counted and paid for where it is received.
                 (Some(part), Stream::Peers(_)) => {
-                    self.metrics.tally.received(task, Source::node, cost_of(part) as u64)
+                    self.metrics.tally.received(task, Source::node, part.len() as u64)
                 }
                 (Some(part), Stream::Supplied(_)) => meter.received(cost_of(part) as u64),
                 (Some(part), _) => {
-                    meter.received(cost_of(part) as u64);
+                    meter.received(part.len() as u64);
                     self.count_origin_bytes(task, part).await;
                 }
             }

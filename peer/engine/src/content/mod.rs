@@ -53,6 +53,9 @@ use crate::progress::reporter::Reporter;
 use crate::rates::Rates;
 use crate::trust::Trust;
 
+/// A registry refuses a blob sooner than this, and containerd then still gets to pull it.
+const QUEUEING_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// The services and settings that origin reads need.
 #[derive(Clone)]
 pub struct OriginReads {
@@ -150,14 +153,19 @@ impl OriginReads {
         }
     }
 
-    /// Tells the nodes that a blob is coming once it only waits behind others of its repository. Otherwise their containerd would give
-    /// up on d7y, and add its own requests to those that the registry is serving.
+    /// Tells the nodes that a blob is coming while it waits behind others of its repository, here or at the registry. Otherwise their
+    /// containerd would give up on d7y, and add its own requests to those that the registry is serving.
     pub async fn report_queueing(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
-        if let Some(blob) = blob_of(content) {
-            self.origin.serves_repository(&blob).await;
-            reporter.supplied();
+        let is_queued =
+            |blob: LayerRef| self.origin.is_queued(&blob) || self.origin.is_repository_served(&blob);
+        let mut every =
+            tokio::time::interval_at(tokio::time::Instant::now() + QUEUEING_EVERY, QUEUEING_EVERY);
+        loop {
+            every.tick().await;
+            if blob_of(content).is_some_and(is_queued) {
+                reporter.supplied();
+            }
         }
-        std::future::pending().await
     }
 
     /// True while a read may be waiting for a limit of this cluster, and not for its origin.

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d7y_origin::{BlobStream, Contact, Origin, OriginError, RangedBlob, cost_of};
+use d7y_origin::{BlobStream, Contact, Origin, OriginError, RangedBlob};
 use d7y_peer_core::policy::supplying::{MAX_ATTEMPTS, RECONNECT_TIME, SLOW_FAILURE};
 use d7y_transfer::{Supplied, Supply, SupplyRequest};
 use d7y_types::{ByteRange, Content, FailureCode, LayerRef};
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::OriginReads;
-use super::body::Stream;
+use super::body::{Stream, cost_of};
 use super::names::Asker;
 use super::suppliers::{Node, Obstacle};
 use crate::failure::{self, chain};

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use d7y_types::{ByteRange, FileRef, FileVersion};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
-use parking_lot::Mutex;
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::file::signed_url::SignedUrl;
@@ -20,7 +19,7 @@ use crate::origin::Origin;
 use crate::origin::ranged_blob::RangedBlob;
 use crate::read::resume::Resumed;
 use crate::web::access::FileAccess;
-use crate::web::client::{FileClient, RedirectTarget};
+use crate::web::client::{FileClient, KeptTarget};
 use crate::web::stream::WebRead;
 
 /// Consecutive parts of a file, each with its offset.
@@ -33,7 +32,7 @@ pub struct DirectFile {
     file: FileRef,
     access: FileAccess,
     url: SignedUrl,
-    target: Arc<Mutex<Option<RedirectTarget>>>,
+    target: Arc<KeptTarget>,
     /// Set for the client of an endpoint, whose rules have seen only this URL: no redirect is followed.
     is_relayed: bool,
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use d7y_types::{BudgetDemand, Expense, Expenses, Mentions, OriginBudget};
+use d7y_types::{BudgetDemand, EACH_REPOSITORY, Expense, Expenses, LayerRef, Mentions, OriginBudget};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -17,6 +17,8 @@ use crate::error::{OriginError, Wait};
 
 /// A peer may owe this part of a second's bytes, and asks for them from half of that on: the answer comes while it reads on.
 const OWED_PART: u64 = 50;
+/// With more budgets than this, those of idle repositories are forgotten.
+const MAX_BUDGETS: usize = 1024;
 
 /// The turns of all requests of one process.
 #[derive(Debug, Default)]
@@ -63,15 +65,17 @@ pub(crate) struct BudgetTurn {
 
 impl BudgetTurns {
     /// Takes the scheduler's budgets. Whoever waits at a host that has none any more goes on.
-    pub fn set(&self, budgets: Vec<OriginBudget>) {
+    pub fn set(&self, mut budgets: Vec<OriginBudget>) {
         let mut hosts = self.hosts.lock();
         let mut before = std::mem::take(&mut *hosts);
+        if budgets.iter().any(|budget| budget.host == EACH_REPOSITORY) {
+            let repositories =
+                before.keys().filter(|name| OriginBudget::is_of_repository(name) && *name != EACH_REPOSITORY);
+            budgets.extend(repositories.map(|name| OriginBudget::of_plain_pull(name)));
+        }
         for budget in budgets {
             let name = budget.host.clone();
-            let host = before.remove(&name).unwrap_or_else(|| {
-                let (state, paid) = Default::default();
-                Arc::new(HostTurns { name: name.clone(), common: self.common.clone(), state, paid })
-            });
+            let host = before.remove(&name).unwrap_or_else(|| self.new_host(&name, None));
             host.state.lock().limit = Some(budget);
             host.tell();
             hosts.insert(name, host);
@@ -113,7 +117,7 @@ impl BudgetTurns {
 
     /// True while anything waits for a budget: then a slow read says nothing of the origin or the link.
     pub fn holds_back(&self) -> bool {
-        self.hosts.lock().values().any(|host| {
+        self.hosts.lock().values().filter(|host| !OriginBudget::is_of_repository(&host.name)).any(|host| {
             let state = host.state.lock();
             !state.requests.is_empty() || !state.downloads.is_empty() || state.owed_bytes > state.may_owe()
         })
@@ -145,6 +149,30 @@ impl BudgetTurns {
         turn.map_err(|_| OriginError::Timeout { host: host.to_owned(), wait: Wait::Budget })
     }
 
+    /// Waits for a download's turn among the seeds; nothing unless the scheduler gives such turns.
+    pub(crate) async fn turn_in_repository(&self, blob: &LayerRef) -> Option<BudgetTurn> {
+        let name = self.covers(EACH_REPOSITORY).then(|| format!("{}/{}", blob.registry, blob.repository))?;
+        {
+            let mut hosts = self.hosts.lock();
+            if hosts.len() > MAX_BUDGETS {
+                hosts.retain(|name, host| {
+                    Arc::strong_count(host) > 1
+                        || name == EACH_REPOSITORY
+                        || !OriginBudget::is_of_repository(name)
+                });
+            }
+            hosts
+                .entry(name.clone())
+                .or_insert_with(|| self.new_host(&name, Some(OriginBudget::of_plain_pull(&name))));
+        }
+        self.turn(&name, Expense::Download).await
+    }
+
+    fn new_host(&self, name: &str, limit: Option<OriginBudget>) -> Arc<HostTurns> {
+        let state = Mutex::new(Ledger { limit, ..Ledger::default() });
+        Arc::new(HostTurns { name: name.to_owned(), common: self.common.clone(), state, paid: Notify::new() })
+    }
+
     async fn turn(&self, host: &str, expense: Expense) -> Option<BudgetTurn> {
         let Some(host) = self.host(host) else {
             self.mention(host);
@@ -160,8 +188,10 @@ impl BudgetTurns {
     /// A budget under another spelling of a host limits nothing.
     fn mention(&self, host: &str) {
         let hosts = self.hosts.lock();
-        if !hosts.is_empty() && self.unlimited.is_first(host) {
-            let budgets = Vec::from_iter(hosts.keys().map(String::as_str)).join(" ");
+        let budgets =
+            Vec::from_iter(hosts.keys().map(String::as_str).filter(|it| !OriginBudget::is_of_repository(it)));
+        if !budgets.is_empty() && self.unlimited.is_first(host) {
+            let budgets = budgets.join(" ");
             tracing::info!(
                 host,
                 budgets,

@@ -1,77 +1,75 @@
 //! Limits the blobs that are downloaded at once from a repository whose registry serves them itself.
+//!
+//! Several seeds also take turns at their scheduler, because each reads some of an image's layers.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use d7y_types::{LayerRef, Sha256Digest};
+use d7y_types::{LayerRef, PLAIN_DOWNLOADS};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// containerd downloads this many layers of an image at once.
-pub(crate) const PLAIN_REQUESTS: usize = 3;
+use crate::net::budget::{BudgetTurn, BudgetTurns};
 
-/// By registry and repository, for as long as a download has a slot or waits for one.
+/// The downloads that have a slot or wait for one.
 #[derive(Debug, Default)]
-pub(crate) struct PullSlots(Mutex<HashMap<(String, String), Weak<RepositorySlots>>>);
+pub(crate) struct PullSlots(Mutex<Vec<Weak<Pull>>>);
 
 #[derive(Debug)]
-struct RepositorySlots {
+struct Pull {
+    blob: LayerRef,
+    /// Shared by the downloads of one repository.
     free: Arc<Semaphore>,
-    /// The slots whose response has begun.
-    served: watch::Sender<usize>,
-    /// Each blob that waits for a slot holds a strong reference.
-    queued: Mutex<Vec<Weak<Sha256Digest>>>,
+    stage: Mutex<PullStage>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PullStage {
+    Queued,
+    Requested,
+    Served,
 }
 
 /// One download's slot, until this is dropped.
 pub(crate) struct PullSlot {
-    of: Arc<RepositorySlots>,
-    is_served: bool,
-    _permit: OwnedSemaphorePermit,
+    pull: Arc<Pull>,
+    _held: (OwnedSemaphorePermit, Option<BudgetTurn>),
 }
 
 impl PullSlots {
     /// The wait has no limit of its own. Downloads for the store end, or fail after their timeouts.
-    pub async fn acquire(&self, blob: &LayerRef) -> PullSlot {
-        let (of, waiting) = (self.of(blob), Arc::new(blob.digest));
-        of.queued.lock().retain(|queued| queued.strong_count() > 0);
-        of.queued.lock().push(Arc::downgrade(&waiting));
-        let permit = of.free.clone().acquire_owned().await.expect("the slots are never closed");
-        PullSlot { of, is_served: false, _permit: permit }
+    pub async fn acquire(&self, blob: &LayerRef, budgets: &BudgetTurns) -> PullSlot {
+        let pull = {
+            let mut pulls = self.0.lock();
+            pulls.retain(|pull| pull.strong_count() > 0);
+            let other = of_repository(&pulls, blob).next();
+            let free = other.map_or_else(|| Arc::new(Semaphore::new(PLAIN_DOWNLOADS)), |it| it.free.clone());
+            let pull = Arc::new(Pull { blob: blob.clone(), free, stage: Mutex::new(PullStage::Queued) });
+            pulls.push(Arc::downgrade(&pull));
+            pull
+        };
+        let permit = pull.free.clone().acquire_owned().await.expect("the slots are never closed");
+        let turn = budgets.turn_in_repository(blob).await;
+        *pull.stage.lock() = PullStage::Requested;
+        PullSlot { pull, _held: (permit, turn) }
     }
 
     pub fn is_queued(&self, blob: &LayerRef) -> bool {
-        self.of(blob).queued.lock().iter().filter_map(Weak::upgrade).any(|queued| *queued == blob.digest)
+        of_repository(&self.0.lock(), blob)
+            .any(|it| it.blob.digest == blob.digest && *it.stage.lock() == PullStage::Queued)
     }
 
-    /// Ends when the registry is sending a blob of this repository in every slot.
-    pub async fn all_served(&self, blob: &LayerRef) {
-        let of = self.of(blob);
-        let _ = of.served.subscribe().wait_for(|served| *served == PLAIN_REQUESTS).await;
-    }
-
-    fn of(&self, blob: &LayerRef) -> Arc<RepositorySlots> {
-        let (mut known, name) = (self.0.lock(), (blob.registry.clone(), blob.repository.clone()));
-        known.retain(|_, slots| slots.strong_count() > 0);
-        known.get(&name).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let (free, served) = (Arc::new(Semaphore::new(PLAIN_REQUESTS)), watch::Sender::new(0));
-            let slots = Arc::new(RepositorySlots { free, served, queued: Mutex::default() });
-            known.insert(name, Arc::downgrade(&slots));
-            slots
-        })
+    pub fn is_repository_served(&self, blob: &LayerRef) -> bool {
+        of_repository(&self.0.lock(), blob).any(|it| *it.stage.lock() == PullStage::Served)
     }
 }
 
 impl PullSlot {
-    pub fn note_response(&mut self) {
-        if !std::mem::replace(&mut self.is_served, true) {
-            self.of.served.send_modify(|served| *served += 1);
-        }
+    pub fn note_response(&self) {
+        *self.pull.stage.lock() = PullStage::Served;
     }
 }
 
-impl Drop for PullSlot {
-    fn drop(&mut self) {
-        self.of.served.send_modify(|served| *served -= usize::from(self.is_served));
-    }
+fn of_repository(pulls: &[Weak<Pull>], blob: &LayerRef) -> impl Iterator<Item = Arc<Pull>> {
+    let is_same = |it: &Arc<Pull>| it.blob.registry == blob.registry && it.blob.repository == blob.repository;
+    pulls.iter().filter_map(Weak::upgrade).filter(is_same)
 }

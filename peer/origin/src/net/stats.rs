@@ -2,10 +2,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use d7y_types::PLAIN_DOWNLOADS;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::net::pulls::PLAIN_REQUESTS;
 use crate::net::width::HostWidth;
 
 /// Hosts that are counted by name. Redirects may name any number of them; the rest share one entry.
@@ -74,7 +74,7 @@ impl Hosts {
                 name: name.to_owned(),
                 bulk: Arc::new(Semaphore::new(self.bulk_per_host)),
                 parts: Arc::new(Semaphore::new(PARTS_PER_HOST)),
-                plain_parts: Arc::new(Semaphore::new(PLAIN_REQUESTS.min(self.bulk_per_host))),
+                plain_parts: Arc::new(Semaphore::new(PLAIN_DOWNLOADS.min(self.bulk_per_host))),
                 quick: Arc::new(Semaphore::new(QUICK_PER_HOST)),
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),

@@ -224,10 +224,9 @@ impl Origin {
         BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::at(0)).await
     }
 
-    /// Ends when the registry is sending as many blobs of this repository as it is asked for at once. A further blob then only waits
-    /// for its turn.
-    pub async fn serves_repository(&self, layer: &LayerRef) {
-        self.fetcher.transport.pulls.all_served(layer).await;
+    /// True while the registry itself is sending a blob of this repository.
+    pub fn is_repository_served(&self, layer: &LayerRef) -> bool {
+        self.fetcher.transport.pulls.is_repository_served(layer)
     }
 
     /// True while the download of this blob waits behind others of its repository.

@@ -223,7 +223,8 @@ impl BlobRead {
             _ => Want::From(self.position),
         };
         if self.start.takes_slot && self.fork.is_none() && self.slot.is_none() && !is_storage {
-            self.slot = Some(self.fetcher.transport.pulls.acquire(&self.layer).await);
+            let transport = &self.fetcher.transport;
+            self.slot = Some(transport.pulls.acquire(&self.layer, &transport.budgets).await);
         }
         let blob = ObjectAsk { object, want };
         let reply = match &direct {
@@ -248,7 +249,7 @@ impl BlobRead {
 
     /// Makes this read the first range, unless the server has ignored that range or the response is not usable as one.
     fn note_first_response(&mut self, reply: &Reply, is_usable: bool) {
-        self.slot.iter_mut().for_each(PullSlot::note_response);
+        self.slot.iter().for_each(PullSlot::note_response);
         let gives_ranges = is_usable && (is_part(reply) || !reply.has_asked_for_range);
         match self.start.first_end.take().filter(|_| gives_ranges) {
             Some(end) => (self.end, self.fork) = (end, Some(Fork::Range)),

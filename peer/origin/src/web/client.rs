@@ -54,12 +54,19 @@ pub(crate) struct FileClient {
     pub digest: Option<Sha256Digest>,
     pub if_paused: Paused,
     /// Set for the requests of one download, which share the target of a redirect. Hubs ration the requests that redirect.
-    pub target: Option<Arc<Mutex<Option<RedirectTarget>>>>,
+    pub target: Option<Arc<KeptTarget>>,
+}
+
+#[derive(Default)]
+pub(crate) struct KeptTarget {
+    current: Mutex<Option<RedirectTarget>>,
+    /// Held while a failed target is replaced, so that parallel ranges ask the hub once.
+    renewing: tokio::sync::Mutex<()>,
 }
 
 /// The URL that redirects led to, and the version that it showed.
 #[derive(Clone)]
-pub(crate) struct RedirectTarget {
+struct RedirectTarget {
     hop: Hop,
     version: FileVersion,
 }
@@ -154,21 +161,27 @@ impl FileClient {
 
     /// One request, and those that it leads to. The target of a redirect is used again until it fails or shows another version.
     pub async fn ask(&self, part: Part, patience: &mut Patience) -> Result<FileReply, OriginError> {
-        let known = self.target.as_ref().and_then(|target| target.lock().clone());
-        if let Some(RedirectTarget { hop, version }) = known {
-            match self.follow(hop, &part, &part, patience).await {
+        let (mut tried, mut is_denied, mut _renewing) = (None, false, None);
+        // The second round has the target that another request has found meanwhile.
+        while let Some(RedirectTarget { hop, version }) =
+            self.kept().filter(|it| tried.as_ref() != Some(&it.hop.url))
+        {
+            let is_last = tried.replace(hop.url.clone()).is_some();
+            _renewing = None;
+            is_denied = match self.follow(hop, &part, &part, patience).await {
                 Ok(reply) if reply.status.is_success() && reply.head.version() == version => {
                     return Ok(reply);
                 }
-                // A hub may sign a URL for only the range that it was asked for.
-                Ok(reply) if reply.is_denied_by_storage() => {
-                    drop(reply);
-                    match self.resolve(&Part::From(0), &part, patience).await {
-                        Ok(reply) if reply.status.is_success() && reply.hop.speaker == Speaker::Registry => {}
-                        outcome => return outcome,
-                    }
-                }
-                _ => self.keep(None),
+                other => other.is_ok_and(|reply| reply.is_denied_by_storage()),
+            };
+            let Some(target) = self.target.as_ref().filter(|_| !is_last) else { break };
+            _renewing = Some(target.renewing.lock().await);
+        }
+        // A hub may sign a URL for only the range that it was asked for.
+        if is_denied {
+            match self.resolve(&Part::From(0), &part, patience).await {
+                Ok(reply) if reply.status.is_success() && reply.hop.speaker == Speaker::Registry => {}
+                outcome => return outcome,
             }
         }
         match self.resolve(&part, &part, patience).await? {
@@ -183,10 +196,13 @@ impl FileClient {
         }
     }
 
+    fn kept(&self) -> Option<RedirectTarget> {
+        self.target.as_ref()?.current.lock().clone()
+    }
+
     /// True if the file comes from storage, as far as earlier requests have shown.
     pub fn is_at_storage(&self) -> bool {
-        let target = self.target.as_ref().and_then(|target| target.lock().clone());
-        self.is_storage(target.as_ref().map_or(&self.url, |target| &target.hop.url))
+        self.is_storage(self.kept().as_ref().map_or(&self.url, |target| &target.hop.url))
     }
 
     /// True if this URL of the file, or of a redirect from it, is at storage.
@@ -210,7 +226,7 @@ impl FileClient {
 
     fn keep(&self, new: Option<RedirectTarget>) {
         if let Some(target) = &self.target {
-            *target.lock() = new.filter(|RedirectTarget { hop, version }| {
+            *target.current.lock() = new.filter(|RedirectTarget { hop, version }| {
                 hop.url.as_str().len()
                     + hop.cookies.bytes()
                     + version.entity_tag.len()

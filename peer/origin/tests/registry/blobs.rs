@@ -1,6 +1,5 @@
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Turn};
 use d7y_origin::{Origin, RangedBlob, RegistryConfig};
-use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use crate::scripted::NOBODY;
@@ -225,10 +224,9 @@ async fn a_repository_gets_three_downloads_at_once() {
     let (registry, layer) = serving(Access::Open, SIZE).await;
     let (origin, mut open) = (origin(), Vec::new());
     for _ in 0..3 {
-        assert!(origin.serves_repository(&layer).now_or_never().is_none());
+        assert_eq!(origin.is_repository_served(&layer), !open.is_empty());
         open.push(RangedBlob::open(&origin, &layer, 0, None).await.unwrap());
     }
-    origin.serves_repository(&layer).await;
     let mut fourth = std::pin::pin!(RangedBlob::open(&origin, &layer, 0, None));
     let others = async {
         RangedBlob::open(&origin, &registry.add_blob("other", content(9)), 0, None).await.unwrap();

@@ -165,6 +165,19 @@ async fn ranges_that_break_off_or_are_refused_for_a_moment_cost_the_registry_not
     }
 }
 
+#[tokio::test]
+async fn parallel_reads_renew_an_expired_url_once() {
+    let expired = |it: &Asked| it.number > 0 && it.target.ends_with("n=0");
+    let (hub, _storage) =
+        with_storage(move |it| if expired(it) { Reply::status(403).after(9) } else { served(it) });
+    let file = FileRef::new(hub.url("/file"), version(Some(LARGE.len())));
+    let parts = origin().file_parts(&file, &FileAccess::default()).unwrap();
+    let read = async |offset| parts.read(ByteRange::new(offset, 10)).await.unwrap();
+    read(1).await;
+    join_all((1..9).map(read)).await;
+    assert_eq!(hub.asked().len(), 2);
+}
+
 /// Hugging Face refuses a request for all of a very large file, and may sign a URL for only the range that it was asked for.
 #[tokio::test]
 async fn a_hub_serves_only_bounded_ranges() {

@@ -9,6 +9,14 @@ use super::case::PLAIN_AT_ONCE;
 const EXTRA_REQUESTS_PER_BLOB: usize = 1;
 const MOST_COPIES: f64 = 1.05;
 
+/// The extra load that the guarantees state for a case.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stated {
+    pub is_read_twice: bool,
+    /// The new signed URLs that a file's ranges need.
+    pub renewals: usize,
+}
+
 /// All requests in the order of their arrival. For a file, "registry" means its web server.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
@@ -41,25 +49,26 @@ impl Ledger {
     }
 
     /// Describes each bound that these requests exceed, given those of a plain client for the same blobs.
-    pub fn excesses(&self, plain: &Self, blobs: &[(String, u64)]) -> Vec<String> {
-        let mut found = Vec::new();
+    pub fn excesses(&self, plain: &Self, blobs: &[(String, u64)], stated: Stated) -> Vec<String> {
+        let (mut found, extra_requests) = (Vec::new(), EXTRA_REQUESTS_PER_BLOB + stated.renewals);
+        let pulls = 1 + usize::from(stated.is_read_twice);
         for (name, bytes) in blobs {
             let [ours, theirs] =
                 [self, plain].map(|it| it.at_registry().filter(|it| it.is_for(name)).count());
-            if ours > theirs + EXTRA_REQUESTS_PER_BLOB {
+            if ours > theirs * pulls + extra_requests {
                 found.push(format!("{ours} requests to the registry for {name:.8}, against {theirs}"));
             }
             let [ours, theirs] = [self, plain].map(|it| it.bytes(name) as f64 / *bytes as f64);
-            if ours > MOST_COPIES * theirs.max(1.0) {
+            if ours > MOST_COPIES * theirs.max(1.0) * pulls as f64 {
                 found.push(format!("{ours:.2} copies of {name:.8}, against {theirs:.2}"));
             }
         }
         let [ours, theirs] = [self, plain].map(|it| it.at_registry().count());
-        if ours > theirs + EXTRA_REQUESTS_PER_BLOB * blobs.len() {
+        if ours > theirs * pulls + extra_requests * blobs.len() {
             found.push(format!("{ours} requests to the registry in all, against {theirs}"));
         }
         let [ours, theirs] = [self, plain].map(Self::most_at_once);
-        if ours > theirs.max(PLAIN_AT_ONCE) {
+        if ours > theirs.max(PLAIN_AT_ONCE) * pulls {
             found.push(format!("{ours} requests for blobs at once at the registry, against {theirs}"));
         }
         found
@@ -132,7 +141,8 @@ mod tests {
             (vec![Entry::default(), Entry::default(), get(100)], "3 requests to the registry in all"),
             (vec![Entry { at_once: 4, ..get(100) }], "4 requests for blobs at once"),
         ] {
-            let found = Ledger { entries }.excesses(&plain, &[("a".into(), 100)]).join("; ");
+            let found =
+                Ledger { entries }.excesses(&plain, &[("a".into(), 100)], Stated::default()).join("; ");
             assert!(found.starts_with(expected) && found.is_empty() == expected.is_empty(), "{found}");
         }
     }

@@ -10,6 +10,9 @@
 //! - The registry has no more requests for blobs at once than the three of a plain pull, so other clients queue no sooner.
 //! - A large blob that is redirected to storage is read in ranges.
 //!
+//! The manual states three exceptions. A first response after 15 s makes containerd pull too. nginx's cache fetches a file for the
+//! HEAD that checks access. And a file's ranges need a new signed URL when the last one has expired.
+//!
 //! The origins speak HTTP/1.1 without TLS or logins, and the cluster has one node. `tests/e2e/privileged/registries.rs` has
 //! the registries that fail.
 
@@ -29,8 +32,9 @@ use d7y_rig::lab::{Lab, random_bytes};
 use d7y_rig::places::Places;
 
 pub use case::Case;
-use case::{MIB, Route};
+use case::{Kind, MIB, Route};
 use content::Content;
+use ledger::Stated;
 use trial::{Outcome, Trial};
 
 /// The limit for the plain client. It ends a case that hangs, and measures nothing.
@@ -39,6 +43,8 @@ const PLAIN_LIMIT: Duration = Duration::from_secs(300);
 const GRACE: Duration = Duration::from_secs(60);
 /// The documented size above which d7y reads from storage in ranges.
 const RANGES_ABOVE: u64 = 16 * MIB;
+/// The documented time after which containerd pulls a layer of which no data has come.
+const FALLBACK_AFTER: Duration = Duration::from_secs(15);
 /// A finding shows this many requests. The saved logs have all.
 const SHOWN_REQUESTS: usize = 40;
 
@@ -127,7 +133,8 @@ fn compare(trial: &Trial<'_>, seeds: usize, plain: &Outcome) -> Result<()> {
     let outcome = trial.through_d7y(seeds)?;
     let name = if seeds == 1 { "d7y with one seed peer" } else { "d7y with two seed peers" };
     println!("    {name}: {}", summary(&outcome, trial.content));
-    let mut found = outcome.ledger.excesses(&plain.ledger, &trial.content.blobs);
+    let mut found =
+        outcome.ledger.excesses(&plain.ledger, &trial.content.blobs, stated(trial.case, &outcome));
     for (name, _) in trial.content.blobs.iter().filter(|(_, bytes)| *bytes > RANGES_ABOVE) {
         if matches!(trial.case.route, Route::Redirect { .. }) && outcome.ledger.requests_to_storage(name) == 1
         {
@@ -147,6 +154,20 @@ fn compare(trial: &Trial<'_>, seeds: usize, plain: &Outcome) -> Result<()> {
     std::fs::write(trial.lab.dir().join("origin-plain.log"), plain.ledger.to_string())?;
     let shown = Vec::from_iter(requests.lines().take(SHOWN_REQUESTS)).join("\n");
     bail!("{name}:\n  - {}\nThe first requests in origin.log:\n{shown}", found.join("\n  - "))
+}
+
+fn stated(case: &Case, outcome: &Outcome) -> Stated {
+    match (case.kind, &case.route) {
+        (Kind::Image, _) => {
+            // The rig and the daemons need up to a second besides.
+            let is_late = case.delay.is_some_and(|delay| delay + Duration::from_secs(1) > FALLBACK_AFTER);
+            Stated { is_read_twice: is_late, renewals: 0 }
+        }
+        (Kind::File, Route::Redirect { life, .. }) => {
+            Stated { is_read_twice: false, renewals: outcome.took.div_duration_f64(*life) as usize }
+        }
+        (Kind::File, route) => Stated { is_read_twice: matches!(route, Route::NginxCache), renewals: 0 },
+    }
 }
 
 fn summary(outcome: &Outcome, content: &Content) -> String {

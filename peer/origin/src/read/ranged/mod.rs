@@ -31,16 +31,9 @@ use crate::net::Host;
 const SMALL_BYTES: u64 = 16 << 20;
 /// A range that is still arriving this long after its first byte has failed. It was planned to last a few seconds.
 const OVERDUE: Duration = Duration::from_secs(30);
-/// An empty part of a download stands for this many bytes that had to be received again.
-const SKIPPED_BYTES: usize = 256 << 10;
 
 /// The bytes of a download in order, unverified. It ends after the last byte, or after an error.
 pub type BodyStream = BoxStream<'static, Result<Bytes, OriginError>>;
-
-/// The bytes that a part of a download has cost its origin. A node of release 1bf23e3d that supplies a blob can send empty parts.
-pub fn cost_of(part: &[u8]) -> usize {
-    if part.is_empty() { SKIPPED_BYTES } else { part.len() }
-}
 
 /// Parts of the content that the caller fetches ahead of a download. A download in ranges takes them from there instead of the origin.
 pub trait Fetched: Send + Sync {
