@@ -33,11 +33,8 @@ async fn a_large_layer_is_read_in_ranges_where_that_is_configured_and_possible()
     }
 }
 
-async fn seed_and_node(cluster: &Cluster, registry: &FakeRegistry, has_ranges: bool) -> (Peer, Peer) {
-    let settings = seed_with(|config: &mut Config| {
-        config.origin = loopback_origin();
-        config.origin.parallel_ranges.insert(registry.host(), has_ranges);
-    });
+async fn seed_and_node(cluster: &Cluster) -> (Peer, Peer) {
+    let settings = seed_with(|config: &mut Config| config.origin = loopback_origin());
     let seed = cluster.start_with("seed", &[], settings).await;
     let node = cluster.start("node", Role::Node, &[&seed]).await;
     (seed, node)
@@ -49,7 +46,7 @@ async fn layers_that_wait_for_their_turn_count_as_supplied() {
     let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
     let references: Vec<_> = (1..12).map(|files| TestLayer::noise(files, 1 << 16).push(&registry)).collect();
     registry.always(Turn::Drip(10));
-    let (_seed, node) = seed_and_node(&cluster, &registry, false).await;
+    let (_seed, node) = seed_and_node(&cluster).await;
     let opened = references.iter().map(|layer| node.client.open_if_supplied(layer, SOON / 100, SOON));
     for opened in futures_util::future::join_all(opened).await {
         assert_eq!(crate::refused(opened).0, Reason::Deadline);
@@ -59,13 +56,15 @@ async fn layers_that_wait_for_their_turn_count_as_supplied() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_learns_that_one_connection_was_the_limit() {
-    for has_ranges in [false, true] {
-        let (registry, cluster, layer) = (FakeRegistry::start().await, Cluster::new(), TestLayer::plain(17));
+    // Ranges would not help the smaller layer.
+    for mebibytes in [17, 3] {
+        let (registry, cluster, layer) =
+            (FakeRegistry::start().await, Cluster::new(), TestLayer::plain(mebibytes));
         let reference = layer.push(&registry);
         registry.always(Turn::Drip(300_000));
-        let (seed, node) = seed_and_node(&cluster, &registry, has_ranges).await;
+        let (seed, node) = seed_and_node(&cluster).await;
         node.assert_reads(&reference, &layer).await;
         seed.assert_metric(FROM_ORIGIN, reference.size as f64).await;
-        assert_eq!(node.client.status(SOON).await.unwrap().layers[0].had_one_connection, !has_ranges);
+        assert_eq!(node.client.status(SOON).await.unwrap().layers[0].had_one_connection, mebibytes > 16);
     }
 }

@@ -287,6 +287,11 @@ impl Width {
         };
     }
 
+    /// True during the pause of the trials that follows a refusal.
+    pub fn is_backed_off(&self, now: Duration) -> bool {
+        self.backed_off.is_some_and(|at| now < at + BACK_OFF)
+    }
+
     /// Begins a trial, if the connections are the limit.
     fn begin(&mut self, direction: Direction, now: Duration) {
         let (connections, before) = (self.connections, self.last);

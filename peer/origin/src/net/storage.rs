@@ -36,9 +36,7 @@ impl Transport {
     pub fn configured_class(&self, to: RequestUrls<'_>) -> Option<bool> {
         let names =
             [to.url, to.asked].map(|url| [host_and_port(url), url.host_str().unwrap_or_default().into()]);
-        let setting =
-            |name: &String| self.parallel_ranges.iter().find(|(host, _)| host.eq_ignore_ascii_case(name));
-        names.iter().flatten().find_map(setting).map(|(_, is_storage)| *is_storage)
+        names.iter().flatten().find_map(|name| self.parallel_ranges.get(name)).copied()
     }
 }
 
@@ -63,7 +61,7 @@ mod tests {
 
     #[test]
     fn storage_is_known_by_its_url_or_by_the_setting() {
-        let settings = [("Fast.example", true), ("cache.example:8443", false)];
+        let settings = [("Fast.example", true), ("cache.example:8443", false), ("docker.io", true)];
         let parallel_ranges = settings.map(|(host, class)| (host.to_owned(), class)).into();
         let origin = Origin::new(OriginConfig { parallel_ranges, ..OriginConfig::default() }).unwrap();
         let blob = "https://registry.example/v2/app/blobs/sha256:00";
@@ -77,6 +75,7 @@ mod tests {
             (blob, format!("https://cache.example:8443/00{signed}"), true, false),
             (blob, format!("https://cache.example/00{signed}"), true, true),
             ("https://cache.example:8443/a", format!("https://bucket.example/a{signed}"), false, false),
+            ("https://registry-1.docker.io/a", "https://registry-1.docker.io/a".into(), true, true),
             ("https://web.example/a", "https://mirror.example/a".into(), false, false),
             ("https://hub.example/a", "https://cdn.example/a?auth_key=1".into(), false, true),
             ("https://fast.example:5000/a", "https://fast.example:5000/a".into(), false, true),

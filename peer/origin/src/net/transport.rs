@@ -174,6 +174,7 @@ impl Transport {
         let pause = match (head.status, asked) {
             _ if ask.if_paused == Paused::WaitAsProbe => return,
             (StatusCode::TOO_MANY_REQUESTS, _) if ask.lane != Lane::Manifests => {
+                host.width.back_off();
                 if let Some(wait) = asked.filter(|wait| patience.bears_reset(*wait)) {
                     let login = ask.headers.get(AUTHORIZATION);
                     self.resets.note(ask.url, login, Instant::now() + wait);
@@ -187,7 +188,6 @@ impl Transport {
             (StatusCode::SERVICE_UNAVAILABLE, Some(asked)) => asked,
             _ => return,
         };
-        host.width.back_off();
         let pause = pause.min(self.max_retry_after).min(patience.max_retry_after());
         self.pauses.note(ask.url, None, Instant::now() + pause);
     }

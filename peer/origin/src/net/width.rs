@@ -29,6 +29,8 @@ pub(crate) struct Measured {
     pub next_connections: usize,
     /// `None` before the first sample.
     pub bytes_per_second_each: Option<f64>,
+    /// The host has recently refused or failed a request.
+    pub is_backed_off: bool,
     /// The longest recent wait for the head of a response.
     pub response_time: Duration,
     /// The downloads that use ranges; at least 1.
@@ -52,6 +54,7 @@ impl HostWidth {
             connections: width.connections(),
             next_connections: width.next_connections(),
             bytes_per_second_each: Some(width.bytes_per_second_each()).filter(|rate| *rate > 0.0),
+            is_backed_off: width.is_backed_off(self.began.elapsed()),
             response_time: *response_time,
             downloads: (*downloads).max(1),
             content_bytes: *content_bytes,

@@ -19,7 +19,7 @@ use crate::net::addresses::Reach;
 use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, content_range};
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
-use crate::registry::endpoints::{Endpoint, Registries, check_repository};
+use crate::registry::endpoints::{Endpoint, Registries, check_repository, host_in_urls};
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::helper::Helpers;
 use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens, Want};
@@ -102,7 +102,11 @@ impl Origin {
             pulls: Default::default(),
             resets: Default::default(),
             pauses: Default::default(),
-            parallel_ranges: config.parallel_ranges,
+            parallel_ranges: config
+                .parallel_ranges
+                .iter()
+                .map(|(host, class)| (host_in_urls(host), *class))
+                .collect(),
             budgets,
             timeouts: config.timeouts,
             proxies,

@@ -317,6 +317,11 @@ fn canonical(registry: &str) -> String {
     if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name }
 }
 
+/// The host of a registry as its URLs have it.
+pub(crate) fn host_in_urls(registry: &str) -> String {
+    Some(canonical(registry)).filter(|name| name != HUB).unwrap_or_else(|| HUB_ENDPOINT.into())
+}
+
 /// True for a name by which a registry can be asked: `host` or `host:port`.
 pub fn is_registry(name: &str) -> bool {
     parse_host(&canonical(name), Scheme::Https).is_some()

@@ -38,7 +38,7 @@ fn one_connection<'a>(layers: impl Iterator<Item = &'a LayerStatus>) -> Option<S
     (!names.is_empty()).then(|| {
         format!(
             "One connection to the registry limited the download of layer {}. If the registry can serve parallel ranges, add its \
-             host to origin.parallelRanges on the seeds, or on this node if there are none.\n",
+             host to origin.parallelRanges on the seeds, or on this node if there are none, and restart them.\n",
             names.join(", ")
         )
     })

@@ -165,7 +165,6 @@ impl<R: Response> Ranged<R> {
             range.task.join_next().await;
             range.may_resume = true;
         }
-        self.share.iter_mut().for_each(Share::narrow);
         self.resume(0, Fork::Retry);
     }
 

@@ -33,7 +33,6 @@ pub fn limit_range_memory(bytes: u64) {
 pub(super) struct Share {
     host: Arc<Host>,
     fixed: Option<usize>,
-    has_failed: bool,
 }
 
 /// The ranges that a download may have now.
@@ -56,16 +55,11 @@ impl Share {
     /// The download has `rest_bytes` left.
     pub fn new(host: Arc<Host>, fixed: Option<usize>, rest_bytes: u64) -> Self {
         host.width.add_download(rest_bytes);
-        Self { host, fixed, has_failed: false }
+        Self { host, fixed }
     }
 
     pub fn host(&self) -> Arc<Host> {
         self.host.clone()
-    }
-
-    /// Notes that a range has failed. The server may limit its connections, so ranges no longer overlap.
-    pub fn narrow(&mut self) {
-        self.has_failed = true;
     }
 
     pub fn plan(&self) -> Plan {
@@ -73,6 +67,7 @@ impl Share {
             connections,
             next_connections,
             bytes_per_second_each,
+            is_backed_off,
             response_time,
             downloads,
             content_bytes,
@@ -83,14 +78,16 @@ impl Share {
             ((next - 1).max(1), LIMIT_BYTES.load(Ordering::Relaxed) / downloads as u64);
         // A fifth of the memory is left for ranges that wait for an earlier one.
         let fitting = |connections: u64| (memory_bytes / connections).min(MAX_RANGE_BYTES) * 4 / 5;
-        let bytes_in = |time: Duration| {
-            bytes_per_second_each.map_or(FIRST_RANGE_BYTES, |rate| (rate * time.as_secs_f64()) as u64)
+        let bytes_in = |time: Duration| match bytes_per_second_each {
+            // The rate includes the waits that the host has asked for. Short ranges would only use up its quota sooner.
+            _ if is_backed_off => MAX_RANGE_BYTES,
+            rate => rate.map_or(FIRST_RANGE_BYTES, |rate| (rate * time.as_secs_f64()) as u64),
         };
         let short = bytes_in(SHORT_RANGE_TIME.max(response_time * RANGE_RESPONSES));
         let short_bytes = short.min(fitting(connections)).max(MIN_RANGE_BYTES);
         let usual = (content_bytes / downloads as u64 / RANGES_EACH / sharers).min(bytes_in(RANGE_TIME));
         let usual_bytes = usual.min(fitting(sharers)).max(short_bytes);
-        let overlap_rate = bytes_per_second_each.filter(|_| !self.has_failed && self.fixed.is_none());
+        let overlap_rate = bytes_per_second_each.filter(|_| !is_backed_off && self.fixed.is_none());
         let overlap_bytes = overlap_rate.map_or(0, |_| bytes_in(response_time).min(short_bytes));
         Plan {
             connections: connections as usize,
