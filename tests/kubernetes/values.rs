@@ -53,7 +53,8 @@ fn values_select_what_is_rendered() {
     let Some(program) = crate::tool("helm") else { return };
     let optional =
         ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
-    let table: [(&str, &[&str], &[&str]); 16] = [
+    let table: [(&str, &[&str], &[&str]); 17] = [
+        ("origin.parallelRanges.cache=false,node.peer.labels.gpu=a100", &["parallelRanges", "a100"], &[]),
         ("node.peer.hub.endpoint=https://hub", &["requiresRepublish: true", "https://hub"], &["hubEndpoint"]),
         (GOSSIP, &["--gossip-secrets=", "key: index.key"], &["StatefulSet", "Deployment", "d7y-manager"]),
         (

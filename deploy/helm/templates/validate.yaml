@@ -8,7 +8,8 @@ The daemons' keys and types are read from the tables of the configuration refere
   {{- $type := get .types .key }}
   {{- if kindIs "invalid" .value }}
   {{- else if and (eq $type "section") (kindIs "map" .value) }}
-    {{- range $name, $value := .value }}
+    {{- /* A section without listed keys, such as labels, takes any. */}}
+    {{- range $name, $value := ternary .value dict (hasKey .types (print .key ".")) }}
       {{- $key := print $.key "." $name }}
       {{- if not (hasKey $.types $key) }}{{ fail (printf "%s.%s is not a setting; see docs/reference/configuration.md" $.path $name) }}{{ end }}
       {{- template "d7y.check" (dict "value" $value "key" $key "types" $.types "path" (print $.path "." $name)) }}
@@ -40,6 +41,7 @@ The daemons' keys and types are read from the tables of the configuration refere
     {{- $key := $daemon }}
     {{- range splitList "." (index (splitList "`" .) 1) }}
       {{- $_ := set $types $key "section" }}
+      {{- $_ = set $types (print $key ".") "has keys" }}
       {{- $key = print $key "." . }}
     {{- end }}
     {{- $_ := set $types $key (index (splitList " | " .) 1) }}
