@@ -156,13 +156,11 @@ impl OriginReads {
     /// Tells the nodes that a blob is coming while it waits behind others of its repository, here or at the registry. Otherwise their
     /// containerd would give up on d7y, and add its own requests to those that the registry is serving.
     pub async fn report_queueing(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
-        let is_queued =
-            |blob: LayerRef| self.origin.is_queued(&blob) || self.origin.is_repository_served(&blob);
         let mut every =
             tokio::time::interval_at(tokio::time::Instant::now() + QUEUEING_EVERY, QUEUEING_EVERY);
         loop {
             every.tick().await;
-            if blob_of(content).is_some_and(is_queued) {
+            if blob_of(content).is_some_and(|blob| self.origin.is_behind_others(&blob)) {
                 reporter.supplied();
             }
         }

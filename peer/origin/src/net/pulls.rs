@@ -58,8 +58,9 @@ impl PullSlots {
             .any(|it| it.blob.digest == blob.digest && *it.stage.lock() == PullStage::Queued)
     }
 
-    pub fn is_repository_served(&self, blob: &LayerRef) -> bool {
-        of_repository(&self.0.lock(), blob).any(|it| *it.stage.lock() == PullStage::Served)
+    pub fn is_behind_others(&self, blob: &LayerRef) -> bool {
+        let has = |stage| of_repository(&self.0.lock(), blob).any(|it| *it.stage.lock() == stage);
+        has(PullStage::Served) || (self.is_queued(blob) && !has(PullStage::Requested))
     }
 }
 

@@ -228,9 +228,10 @@ impl Origin {
         BlobStream::open(self.fetcher.clone(), layer.clone(), route, Start::at(0)).await
     }
 
-    /// True while the registry itself is sending a blob of this repository.
-    pub fn is_repository_served(&self, layer: &LayerRef) -> bool {
-        self.fetcher.transport.pulls.is_repository_served(layer)
+    /// True while the registry itself is sending a blob of this repository, or this blob waits for other seeds' downloads. Requests
+    /// without a response do not count, because this peer's route may be broken.
+    pub fn is_behind_others(&self, layer: &LayerRef) -> bool {
+        self.fetcher.transport.pulls.is_behind_others(layer)
     }
 
     /// True while the download of this blob waits behind others of its repository.

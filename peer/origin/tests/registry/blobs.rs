@@ -224,7 +224,7 @@ async fn a_repository_gets_three_downloads_at_once() {
     let (registry, layer) = serving(Access::Open, SIZE).await;
     let (origin, mut open) = (origin(), Vec::new());
     for _ in 0..3 {
-        assert_eq!(origin.is_repository_served(&layer), !open.is_empty());
+        assert_eq!(origin.is_behind_others(&layer), !open.is_empty());
         open.push(RangedBlob::open(&origin, &layer, 0, None).await.unwrap());
     }
     let mut fourth = std::pin::pin!(RangedBlob::open(&origin, &layer, 0, None));
@@ -241,6 +241,24 @@ async fn a_repository_gets_three_downloads_at_once() {
     open.pop();
     fourth.await.unwrap();
     assert!(!origin.is_queued(&layer));
+}
+
+#[tokio::test]
+async fn a_blob_behind_unanswered_requests_is_not_on_its_way() {
+    let (registry, layer) = serving(Access::Open, SIZE).await;
+    registry.always(Turn::StallHead);
+    let origin = origin();
+    let downloads = join_all((0..4).map(|_| RangedBlob::open(&origin, &layer, 0, None)));
+    let queued = async {
+        while registry.seen().len() < 3 || !origin.is_queued(&layer) {
+            tokio::task::yield_now().await;
+        }
+        assert!(!origin.is_behind_others(&layer));
+    };
+    tokio::select! {
+        _ = downloads => panic!("the downloads have ended"),
+        () = queued => {}
+    }
 }
 
 /// By its address as image names have it, and as containerd's labels do: without brackets and port.
