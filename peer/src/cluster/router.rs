@@ -125,9 +125,11 @@ impl<'a> Router<'a> {
             }
         }
         let owners = best.iter().map(|(host, (_, session, _))| ((*host).to_owned(), *session)).collect();
-        for (host, former) in std::mem::replace(&mut self.budget_owners, owners) {
-            if self.budget_owners.get(&host) != Some(&former) {
-                self.context.cluster.demand(former, BudgetDemand { host, ..BudgetDemand::default() });
+        for (budget, former) in std::mem::replace(&mut self.budget_owners, owners) {
+            if self.budget_owners.get(&budget) != Some(&former) {
+                for host in self.context.budgets().demanded_under(&budget) {
+                    self.context.cluster.demand(former, BudgetDemand { host, ..BudgetDemand::default() });
+                }
             }
         }
         // Lifting keeps the count of running downloads for the next session. Setting repeats every demand, now to its new owner.

@@ -83,6 +83,14 @@ impl BudgetTurns {
         before.values().for_each(HostTurns::lift);
     }
 
+    /// The names under which this peer makes its demands for a scheduler's budget.
+    pub fn demanded_under(&self, budget: &str) -> Vec<String> {
+        if budget != EACH_REPOSITORY {
+            return vec![budget.to_owned()];
+        }
+        self.hosts.lock().keys().filter(|name| OriginBudget::is_of_repository(name)).cloned().collect()
+    }
+
     /// The session has ended: nothing waits. Downloads are still counted, for the next one.
     pub fn lift(&self) {
         self.hosts.lock().values().for_each(HostTurns::lift);
@@ -353,6 +361,17 @@ mod tests {
         assert_eq!(said(&turns), Some((0, 0, 1)));
         drop(turn);
         assert_eq!(said(&turns), Some((0, 0, 0)));
+    }
+
+    #[test]
+    fn the_budget_for_each_repository_covers_their_demands() {
+        let turns = BudgetTurns::default();
+        let repository = format!("{HOST}/app");
+        let shared = [EACH_REPOSITORY, &repository].map(OriginBudget::of_plain_pull);
+        turns.set([budget(0, 1), shared.into()].concat());
+        assert_eq!(turns.demanded_under(HOST), [HOST]);
+        let names = turns.demanded_under(EACH_REPOSITORY);
+        assert!(names.contains(&repository) && !names.contains(&HOST.to_owned()), "{names:?}");
     }
 
     #[tokio::test]
