@@ -383,6 +383,8 @@ async fn the_scheduler_hears_of_completion_and_eviction_and_tasks_are_closed() {
     let small = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::mib(7);
     let node = join_with(&cluster, scheduler.address, "node", small).await;
     node.assert_reads(&first_reference, &first).await;
+    // The gauges change at a tick, and no task was open before this one either.
+    scheduler.wait_for_metric("tasks", 1.0).await;
     scheduler.wait_for_metric("open_tasks", 0.0).await;
     assert_eq!(scheduler.metric("tasks").await, 1.0);
 
