@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use d7y_chassis::{HumanDuration, Secret, Shutdown, ShutdownConfig, Tasks};
 use d7y_manager::{Clock, ListenConfig, Timestamp};
 use d7y_manager_client::ManagerConfig;
+use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::SOON;
@@ -56,6 +57,18 @@ impl Drop for Daemon {
     }
 }
 
+/// Replaces [`any`] with a port that no other test gets while its daemon is down, so that the daemon can restart on it.
+pub fn reserve(listen: &mut SocketAddr) {
+    if *listen == any() {
+        // A bound socket that does not listen refuses connections, and shares its port with a listener.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(any()).unwrap();
+        *listen = socket.local_addr().unwrap();
+        std::mem::forget(socket);
+    }
+}
+
 pub struct Scheduler {
     pub address: SocketAddr,
     pub metrics: SocketAddr,
@@ -72,6 +85,7 @@ impl Scheduler {
         (config.server.listen, config.metrics.listen) = (any(), any());
         (config.settle, config.cluster) = (HumanDuration::from_millis(0), in_cluster());
         change(&mut config);
+        reserve(&mut config.server.listen);
         let (daemon, addresses) = Daemon::start(config.shutdown.clone(), |tasks| async move {
             d7y_scheduler::run(config, &tasks).await.expect("the scheduler starts")
         })
@@ -119,6 +133,7 @@ impl Manager {
         };
         config.discovery.refresh = HumanDuration::from_millis(100);
         change(&mut config);
+        reserve(&mut config.grpc.listen);
         let clock = Clock::of(move || Timestamp::now().minus(behind));
         let (daemon, running) = Daemon::start(config.shutdown.clone(), |tasks| async move {
             d7y_manager::start_by(clock, config, &tasks).await.expect("the manager starts")

@@ -167,7 +167,8 @@ impl Peer {
         until("it knows all seeds", async || self.running.knows_seeds()).await;
     }
 
-    async fn start(config: Config) -> Self {
+    async fn start(mut config: Config) -> Self {
+        crate::daemon::reserve(&mut config.transfer.listen);
         let (socket, store) = (config.local.socket.clone(), config.store.directory.clone());
         let (daemon, running) = Daemon::start(config.shutdown.clone(), |tasks| async move {
             d7y_peer::start(config, tasks).await.expect("the peer starts")
