@@ -409,7 +409,10 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
     let mut lost = false;
     loop {
         tokio::time::sleep(STORE_WATCH).await;
-        crate::care::memory::release_unused();
+        // Not while buffers are in use, so that a running transfer takes no new page faults.
+        if d7y_chassis::buffers::release_unused() {
+            d7y_chassis::heap::trim();
+        }
         metrics.kept(&store.usage());
         metrics.asked_of_origins(&origin.stats(), origin.budgets().waited());
         lost = look_at_directories(&store, &health, lost).await;

@@ -53,7 +53,6 @@
 pub mod access;
 mod background;
 pub mod cache;
-pub mod clock;
 pub mod cluster;
 mod config;
 mod content;
@@ -80,4 +79,5 @@ mod testing;
 pub use config::{EngineConfig, EngineParts, PrivateContent};
 pub use content::names::Asker;
 pub use content::{blob_of, is_named_by_diff_id};
+pub use d7y_chassis::clock;
 pub use engine::Engine;

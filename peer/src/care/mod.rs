@@ -4,7 +4,6 @@ pub mod buffer;
 pub mod dedup;
 pub mod erofs_cache;
 pub mod load;
-pub mod memory;
 pub mod reboot;
 pub mod scrub;
 pub mod written;

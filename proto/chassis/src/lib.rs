@@ -7,10 +7,12 @@
 
 mod backoff;
 pub mod buffers;
+pub mod clock;
 pub mod config;
 pub mod daemon;
 mod descriptors;
 pub mod durable;
+pub mod heap;
 pub mod listen;
 pub mod metrics;
 pub mod notify;

@@ -90,7 +90,12 @@ pub(super) fn prepare(
         Driver::Fuse => None,
     };
     let loader = Loader::in_tree(&tree);
-    drop((tree, share));
+    drop(tree);
+    // The next layer may get another thread, which cannot reuse this one's heap. An index of one permit leaves little behind.
+    if share.num_permits() > 1 {
+        d7y_chassis::heap::trim();
+    }
+    drop(share);
     let backing = slot.backing(&device, backing);
     let [first_number, first_wide] =
         [Width::Narrow, Width::Wide].map(|of| (width == of).then_some(numbers.first()));
