@@ -44,6 +44,8 @@ s5cmd cat s3://models/presigned | cmp - m/sub/*
 (
     SEEDS=127.0.0.1:4400,127.0.0.1:4500,127.0.0.1:4600 PORT+=([seed2]=44 [seed3]=45 [seed4]=46 [three]=47)
     peer seed2; peer seed3; peer seed4; gateway three 'replicas: 2'
+    # A new seed also asks those seeds for a file that have not answered it yet, and they keep a copy.
+    for n in 2 3 4; do await grep 'all seed peers have answered' seed$n.log; done
     as writer 4701; s5cmd cp m/sub/* s3://models/replicated
     copies() { is "$(for n in 2 3 4; do echo $(($(received seed$n origin) > 0))$(($(received seed$n seed) > 100000)); done | sort | xargs)" = "$1"; }
     await copies "00 01 10"

@@ -114,7 +114,11 @@ impl SeedBook {
         let named = self.addresses().into_iter().filter(|address| *address != self.own_address);
         let named = named.map(|address| Seed { id: ids.get(&address).cloned(), address: address.into() });
         let others: Vec<_> = named.filter(|seed| seed.id.as_ref() != Some(self.me.name())).collect();
-        self.known.send_if_modified(|known| std::mem::replace(&mut known.others, others) != known.others);
+        let is_new =
+            self.known.send_if_modified(|known| std::mem::replace(&mut known.others, others) != known.others);
+        if is_new && self.are_known() {
+            tracing::info!(seeds = self.known.borrow().others.len(), "all seed peers have answered");
+        }
     }
 
     fn addresses(&self) -> Vec<String> {
