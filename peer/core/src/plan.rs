@@ -1,5 +1,9 @@
 use std::sync::Arc;
 
+/// A parent, as numbered by the caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ParentId(pub u32);
+
 /// A peer to fetch from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Parent {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use d7y_types::{Moment, TaskId};
 
-use crate::action::Action;
-use crate::directory::{Directory, Inquiry};
+use crate::peer::action::Action;
+use crate::peer::directory::{Directory, Inquiry};
 use crate::plan::Plan;
 
 pub struct Agenda<'a> {

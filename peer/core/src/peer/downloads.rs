@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use d7y_types::{Lane, Moment, TaskId};
 
 use super::{Core, Task};
-use crate::action::Action;
+use crate::peer::action::Action;
+use crate::peer::readers::{ReaderId, Since};
 use crate::policy::{DEMANDS_FOR, STREAM_LASTS};
-use crate::readers::{ReaderId, Since};
 
 /// Of one task.
 #[derive(Debug, Default)]

@@ -8,13 +8,13 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{FailureCode, Lane, Moment, OpenFailure, Role, TaskId};
 
 use super::{Core, Task};
-use crate::action::{Action, Errand};
-use crate::back_to_source::{Act, End, Holders, Reason, act, is_alone};
-use crate::directory::Inquiry;
-use crate::event::{Consent, Layout, Stock};
+use crate::jobs::preheat::Standstill;
+use crate::origin::back_to_source::{Act, End, Holders, Reason, act, is_alone};
+use crate::peer::action::{Action, Errand};
+use crate::peer::directory::Inquiry;
+use crate::peer::event::{Consent, Layout, Stock};
 use crate::plan::{Lease, Parent};
 use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD, STILL_SENDING};
-use crate::preheat::Standstill;
 
 #[derive(Debug)]
 pub(super) struct Run {

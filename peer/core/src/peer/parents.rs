@@ -6,15 +6,14 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{Moment, Role, TaskId};
 
 use super::{Core, SpanTable};
-use crate::action::{Action, Charge, Fault};
 use crate::bits::Bits;
-use crate::event::LinkEvent;
-use crate::import::ZoneLinks;
-use crate::plan::Parent;
-use crate::planner::ParentId;
+use crate::peer::action::{Action, Charge, Fault};
+use crate::peer::event::LinkEvent;
+use crate::pieces::import::ZoneLinks;
+use crate::pieces::spans::Supplier;
+use crate::plan::{Parent, ParentId};
 use crate::planner::supplied::SpanAction;
 use crate::policy::{DENIES_FOR, MAP_TAKES};
-use crate::spans::Supplier;
 
 /// A look at the map of a node that may have told the scheduler that it has all of a task.
 #[derive(Debug, Default)]

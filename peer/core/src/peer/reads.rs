@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use d7y_types::{Lane, OpenFailure, Span, TaskId};
 
 use super::{Core, SpanTable, Task};
-use crate::action::Action;
 use crate::bits::Bits;
-use crate::event::{Arrival, Layout, Stock};
-use crate::planner::ParentId;
+use crate::peer::action::Action;
+use crate::peer::event::{Arrival, Layout, Stock};
+use crate::peer::readers::{ReaderId, Since};
+use crate::plan::ParentId;
 use crate::planner::supplied::SpanRead;
-use crate::readers::{ReaderId, Since};
 
 impl Core {
     pub(super) fn stored(&mut self, id: TaskId, frame_bytes: Vec<u32>, present: &Bits, layout: Layout) {

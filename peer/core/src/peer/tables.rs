@@ -6,17 +6,17 @@ use std::time::Duration;
 use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
 
 use super::agenda::Agenda;
-use crate::action::{Action, Charge, Order};
-use crate::directory::Inquiry;
-use crate::event::Headway;
-use crate::handover::{Intake, LeasedRead, Offer};
-use crate::kind::{Kind, ReadTerms};
-use crate::opening::{Opening, Refusal, Sign, Step};
+use crate::origin::handover::{Intake, LeasedRead, Offer};
+use crate::origin::kind::{Kind, ReadTerms};
+use crate::peer::action::{Action, Charge, Order};
+use crate::peer::directory::Inquiry;
+use crate::peer::event::Headway;
+use crate::peer::opening::{Opening, Refusal, Sign, Step};
+use crate::peer::retries::{Retries, Retry};
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
     COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST,
 };
-use crate::retries::{Retries, Retry};
 
 #[derive(Debug)]
 pub(super) struct Search {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use d7y_types::{Moment, TaskId};
 
 use super::Planner;
+use crate::pieces::spans::Supplier;
 use crate::policy::LONGEST_START;
-use crate::spans::Supplier;
 
 impl Planner {
     /// Holds the background lane back for a start that will read this many more pieces.

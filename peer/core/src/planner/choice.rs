@@ -2,10 +2,10 @@
 
 use d7y_types::{Lane, Moment};
 
-use crate::ParentId;
-use crate::by_parent::ByParent;
-use crate::parent::{Parent, Window};
-use crate::pieces::Pieces;
+use crate::pieces::by_parent::ByParent;
+use crate::pieces::parent::{Parent, Window};
+use crate::pieces::state::Pieces;
+use crate::plan::ParentId;
 use crate::policy::FAR_COST;
 
 /// The inputs to the choice of a parent, apart from the holders of the piece.

@@ -1,13 +1,13 @@
-//! The rules by which reads wait for relays. [`crate::crowd`] gives the reason.
+//! The rules by which reads wait for relays. [`crate::pieces::crowd`] gives the reason.
 
 use std::time::Duration;
 
 use d7y_types::{Lane, Moment};
 
-use crate::crowd::RelayWait;
-use crate::pieces::Pieces;
+use crate::pieces::crowd::RelayWait;
+use crate::pieces::state::Pieces;
+use crate::pieces::turn::Turn;
 use crate::policy::{CROWD_RESTS, CROWD_WAIT};
-use crate::turn::Turn;
 
 impl Pieces {
     /// A piece has come from a seed or from another zone. If a node has it or the one before it, others read the same, and waiting is worth another try.

@@ -3,9 +3,9 @@
 use d7y_types::{Lane, Moment};
 
 use super::Planner;
-use crate::disk_waits::DiskBacklog;
+use crate::disk::disk_waits::DiskBacklog;
+use crate::pieces::tasks::TaskNumber;
 use crate::policy::{TRICKLE, TRICKLE_WHEN_FULL};
-use crate::tasks::TaskNumber;
 
 impl Planner {
     pub(super) fn waits_for_buffer(&self, lane: Lane) -> bool {

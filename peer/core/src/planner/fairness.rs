@@ -5,7 +5,7 @@ use std::time::Duration;
 use d7y_types::Lane;
 
 use super::{ParentId, Planner};
-use crate::parent::Window;
+use crate::pieces::parent::Window;
 use crate::policy::DEMAND_BACKLOG;
 
 impl Planner {

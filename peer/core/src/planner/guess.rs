@@ -7,14 +7,14 @@ use std::ops::Range;
 use d7y_types::Lane;
 
 use super::Planner;
-use crate::parent::guess;
-use crate::pieces::{PieceState, Pieces};
+use crate::pieces::parent::guess;
+use crate::pieces::spans::Supplier;
+use crate::pieces::state::{PieceState, Pieces};
+use crate::pieces::tasks::TaskNumber;
 use crate::policy::{
     GROUP_BACKLOG, GROUP_PIECE_BYTES, GROUP_PIECES, GUESS_FROM_BYTES, GUESS_LOOKS,
     HELD_GROUP_BYTES_PER_SECOND, MOST_SCAN_BYTES, SCAN_FROM_BYTES, SCAN_TIME,
 };
-use crate::spans::Supplier;
-use crate::tasks::TaskNumber;
 
 impl Planner {
     /// Prefetches after a miss on this node, if the task is a seekable layer.

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use d7y_types::{Lane, Moment};
 
 use super::{InFlight, ParentId, Planner};
-use crate::owed::Unwanted;
-use crate::parent::Parent;
+use crate::pieces::owed::Unwanted;
+use crate::pieces::parent::Parent;
+use crate::pieces::tasks::TaskNumber;
 use crate::policy::{GIVEN_UP, STALL_LOOKS};
-use crate::tasks::TaskNumber;
 
 impl Planner {
     /// Pieces that have come, and that these parents were asked for as well. The one that sent a piece is among them.

@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use d7y_types::{Lane, Moment, Span, TaskId};
 
 use super::{ParentId, Planner, Request};
+use crate::pieces::spans::{SpanState, SpanTerms, Supplier};
+use crate::pieces::tasks::TaskNumber;
 use crate::policy::{
     BULK_READS, DEMAND_READS, FIRST_READS, GAP_PART, MOST_PREFETCH_READS, Policy, SPANS_IDLE,
 };
-use crate::spans::{SpanState, SpanTerms, Supplier};
-use crate::tasks::TaskNumber;
 
 /// One request to an origin.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use d7y_types::Sha256Digest;
 use d7y_types::rendezvous::NameHash;
 
 use super::*;
-use crate::owed::Unwanted;
+use crate::pieces::owed::Unwanted;
 use crate::policy::{GIVEN_UP, STALL, STALLED, TWICE};
 
 const TASK: TaskId = Sha256Digest([7; 32]);

@@ -7,13 +7,13 @@ use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
-use crate::by_parent::ByParent;
-use crate::parent::Parent;
-use crate::pieces::{PieceState, Pieces};
+use crate::pieces::by_parent::ByParent;
+use crate::pieces::parent::Parent;
+use crate::pieces::state::{PieceState, Pieces};
+use crate::pieces::streams::{Seat, Streams};
+use crate::pieces::tasks::TaskNumber;
+use crate::pieces::turn::Turn;
 use crate::policy::{ALONE, BEHIND_RELAYS, DOWNLOAD_WAITS, GATHERING, GIVEN_UP, LAST, RELAYS, SLOW};
-use crate::streams::{Seat, Streams};
-use crate::tasks::TaskNumber;
-use crate::turn::Turn;
 
 impl Planner {
     /// Has the pieces from this one on fetched in their order, as far as they are wanted in this lane or in that of preheats.

@@ -4,12 +4,12 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{ParentId, Planner};
 use crate::Bits;
-use crate::by_parent::ByParent;
-use crate::import::{Import, ImportCheck, Progress, ZoneLinks};
-use crate::parent::Parent;
-use crate::pieces::{PieceState, Pieces};
+use crate::pieces::by_parent::ByParent;
+use crate::pieces::import::{Import, ImportCheck, Progress, ZoneLinks};
+use crate::pieces::parent::Parent;
+use crate::pieces::state::{PieceState, Pieces};
+use crate::pieces::tasks::TaskNumber;
 use crate::policy::{ALONE, BEHIND_RELAYS, GATHERING, IMPORT_CHECKS};
-use crate::tasks::TaskNumber;
 
 /// The holders in this peer's zone that the count of a piece's copies does not describe.
 struct Nearby {

@@ -14,6 +14,7 @@ const ORDERS: &[(&str, &str)] = &[
         "tools/installer/src/",
         "node kubernetes setup containerd_command mirror cluster doctor installed containerd",
     ),
+    ("peer/core/src/", "peer planner pieces origin|serving|jobs|disk plan|bits policy"),
     ("peer/origin/src/", "bucket|hub|image forward file origin registry|tree web read net error config"),
     (
         "peer/src/",

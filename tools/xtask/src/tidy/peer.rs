@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use super::sources::Tree;
 
 const CORE: &str = "peer/core/src/";
-const POLICY: &str = "peer/core/src/policy.rs";
-const POLICY_PARTS: &str = "peer/core/src/policy/";
+const POLICY: &str = "peer/core/src/policy/";
 const ENGINE: &str = "peer/engine/src/";
 /// The one file of the engine that sleeps, between two tries to reach a parent.
 const DIALLING: &str = "peer/engine/src/fetch/links.rs";
@@ -69,10 +68,12 @@ fn policy(path: &str, line: &str) -> Option<&'static str> {
     let is_wait = rest.split('=').next().is_some_and(|kind| kind.contains("Duration"));
     let is_carried_out = path.starts_with(ENGINE) || path.starts_with("peer/src/jobs/");
     let is_misplaced = match path.starts_with(CORE) {
-        true => path != POLICY && !path.starts_with(POLICY_PARTS),
+        true => !path.starts_with(POLICY),
         false => is_carried_out && is_wait && !name.ends_with("_TIMEOUT") && !name.ends_with("_EVERY"),
     };
-    is_misplaced.then_some("policy belongs into peer/core/src/policy.rs; the engine has only …_TIMEOUT, and …_EVERY for its looks")
+    is_misplaced.then_some(
+        "policy belongs into peer/core/src/policy; the engine has only …_TIMEOUT, and …_EVERY for its looks",
+    )
 }
 
 fn sleep(path: &str, line: &str) -> Option<&'static str> {

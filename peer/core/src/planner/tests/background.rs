@@ -1,5 +1,5 @@
 use super::*;
-use crate::disk_waits::DiskBacklog;
+use crate::disk::disk_waits::DiskBacklog;
 
 const PIECE_BYTES: u32 = 1_000_000;
 

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use d7y_types::{OpenFailure, TaskId};
 
-use crate::handover::Offer;
-use crate::kind::ReadTerms;
-use crate::plan::Parent;
+use crate::origin::handover::Offer;
+use crate::origin::kind::ReadTerms;
+use crate::peer::readers::ReaderId;
+use crate::plan::{Parent, ParentId};
+use crate::planner::Request;
 use crate::planner::supplied::SpanRead;
-use crate::planner::{ParentId, Request};
-use crate::readers::ReaderId;
 
 /// Something to be done, in the order given. None waits for another.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use d7y_types::Moment;
 use d7y_types::rendezvous::mix;
 
-use crate::plan::Zoning;
+use crate::Bits;
+use crate::plan::{ParentId, Zoning};
 use crate::policy::{IMPORT_LAG, MAX_LINKS};
-use crate::{Bits, ParentId};
 
 /// A [`Zoning`] in terms of the links that are connected.
 #[derive(Debug)]

@@ -3,12 +3,20 @@
 //! A task passes through the files of this module in their order: `tables` comes by its table, `reads` and `downloads` note what is wanted of it,
 //! `parents` keeps the links and asks for pieces, `origin` sees to those that nobody holds.
 
+pub(crate) mod action;
 mod agenda;
+pub(crate) mod directory;
 mod downloads;
+pub(crate) mod event;
+pub(crate) mod links;
+pub(crate) mod opening;
 mod origin;
 mod owed;
 mod parents;
+pub(crate) mod readers;
 mod reads;
+pub(crate) mod retries;
+pub(crate) mod seeds;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,15 +28,15 @@ use d7y_types::{Lane, Moment, OpenFailure, Role, TaskId};
 
 use self::agenda::Agenda;
 use self::tables::Searching;
-use crate::action::Action;
-use crate::back_to_source::BackToSource;
-use crate::directory::{Directory, Inquiry};
-use crate::event::{Event, Headway, Layout, Stock, TaskEvent};
-use crate::links::Links;
-use crate::plan::{Parent, Plan, Zoning};
-use crate::planner::{ParentId, Planner};
+use crate::origin::back_to_source::BackToSource;
+use crate::peer::action::Action;
+use crate::peer::directory::{Directory, Inquiry};
+use crate::peer::event::{Event, Headway, Layout, Stock, TaskEvent};
+use crate::peer::links::Links;
+use crate::peer::readers::{ReaderId, Readers, Since};
+use crate::plan::{Parent, ParentId, Plan, Zoning};
+use crate::planner::Planner;
 use crate::policy::{Limits, Policy, STOCK_EVERY};
-use crate::readers::{ReaderId, Readers, Since};
 
 /// The state of all decisions of one peer. The same events at the same moments give the same actions.
 #[derive(Debug)]

@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use d7y_types::{Lane, Moment, Span};
 
-use crate::ParentId;
-use crate::plan::{Lease, Parent, Plan};
+use crate::pieces::unheld::Unheld;
+use crate::plan::{Lease, Parent, ParentId, Plan};
 use crate::policy::{
     ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_GAP_BYTES, SPAN_TIME, SPANS_IDLE,
     TELL_AGAIN, UNANSWERED, UNASKED_BYTES, UNASKED_TRIPS, doubling,
 };
-use crate::unheld::Unheld;
 
 /// The peer that reads a layer's spans for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,23 +6,20 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use self::choice::{Choice, Terms, choose};
-use crate::background::Background;
-use crate::by_parent::ByParent;
-use crate::disk_waits::DiskBacklog;
-use crate::hedge::Hedge;
-use crate::link_speed::LinkSpeed;
-use crate::owed::Owed;
-use crate::parent::{Parent, guess};
-use crate::pieces::{PieceState, Pieces};
+use crate::disk::disk_waits::DiskBacklog;
+use crate::pieces::background::Background;
+use crate::pieces::by_parent::ByParent;
+use crate::pieces::hedge::Hedge;
+use crate::pieces::link_speed::LinkSpeed;
+use crate::pieces::owed::Owed;
+use crate::pieces::parent::{Parent, guess};
+use crate::pieces::span_window::SpanWindow;
+use crate::pieces::state::{PieceState, Pieces};
+use crate::pieces::tasks::{TaskNumber, Tasks, interleave_demands};
+use crate::pieces::turn::Turn;
+use crate::plan::ParentId;
 use crate::policy::{BEHIND_RELAYS, GROUP_BACKLOG, LOOK_PAST, Limits, STALL_LOOKS, WAKE};
-use crate::span_window::SpanWindow;
-use crate::tasks::{TaskNumber, Tasks, interleave_demands};
-use crate::turn::Turn;
 use crate::{Bits, plan};
-
-/// A parent, as numbered by the caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ParentId(pub u32);
 
 /// Pieces to ask of one parent in one message.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,20 +3,21 @@ use std::ops::Range;
 
 use d7y_types::{Lane, Moment, Role};
 
-use crate::bulk::Bulk;
-use crate::by_parent::ByParent;
-use crate::crowd::Crowd;
-use crate::import::Zone;
+use crate::Bits;
+use crate::pieces::bulk::Bulk;
+use crate::pieces::by_parent::ByParent;
+use crate::pieces::crowd::Crowd;
+use crate::pieces::import::Zone;
+use crate::pieces::runs::SequentialRuns;
+use crate::pieces::spans::SpanState;
+use crate::pieces::streams::Streams;
+use crate::pieces::turn::Turn;
+use crate::pieces::unheld::Unheld;
+use crate::plan::ParentId;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, GROUP_PIECE_BYTES, GROUP_PIECES, GROUPS_FROM_PIECES,
     MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES, SMALL_FILE_BYTES,
 };
-use crate::runs::SequentialRuns;
-use crate::spans::SpanState;
-use crate::streams::Streams;
-use crate::turn::Turn;
-use crate::unheld::Unheld;
-use crate::{Bits, ParentId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PieceState {

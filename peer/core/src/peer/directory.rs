@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use d7y_types::{Moment, Role, TaskId};
 
-use crate::event::SessionState;
+use crate::peer::event::SessionState;
+use crate::peer::seeds::{Seeds, outranks};
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{SCHEDULER_RETURNS, SCHEDULERS_WORD};
-use crate::seeds::{Seeds, outranks};
 
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -186,7 +186,7 @@ mod tests {
     use d7y_types::Sha256Digest;
 
     use super::*;
-    use crate::seeds::Seed;
+    use crate::peer::seeds::Seed;
     use SessionState::{Begun, Ended, Heard, Left};
 
     const TASK: TaskId = Sha256Digest([7; 32]);

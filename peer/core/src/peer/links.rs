@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use d7y_types::Moment;
 
-use crate::plan::Parent;
-use crate::planner::ParentId;
+use crate::plan::{Parent, ParentId};
 use crate::policy::{FORGET, GOOD_FOR_A_LIE, HANGS, LIAR, LIES, MAX_LINKS, MOST_HANGS, QUARANTINE, REDIAL};
 
 #[derive(Debug, Default)]

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use d7y_types::{Lane, Moment, OpenFailure, Span, TaskId};
 
 use crate::bits::Bits;
-use crate::disk_waits::DiskBacklog;
-use crate::handover::Intake;
-use crate::kind::Kind;
-use crate::opening::{Refusal, Sign};
-use crate::plan::{Parent, Plan};
-use crate::planner::ParentId;
+use crate::disk::disk_waits::DiskBacklog;
+use crate::origin::handover::Intake;
+use crate::origin::kind::Kind;
+use crate::peer::opening::{Refusal, Sign};
+use crate::peer::readers::ReaderId;
+use crate::peer::seeds::Seeds;
+use crate::plan::{Parent, ParentId, Plan};
 use crate::planner::supplied::SpanRead;
-use crate::readers::ReaderId;
-use crate::seeds::Seeds;
 
 /// Something that has happened. One about a task, link or reader that the core does not know, or no longer, changes nothing.
 #[derive(Debug)]

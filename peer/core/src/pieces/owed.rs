@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use d7y_types::TaskId;
 
-use crate::ParentId;
-use crate::tasks::TaskNumber;
+use crate::pieces::tasks::TaskNumber;
+use crate::plan::ParentId;
 
 /// The pieces that parents need no longer send, by parent and task.
 pub type Unwanted = BTreeMap<(ParentId, TaskId), Vec<u32>>;

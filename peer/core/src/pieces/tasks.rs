@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use d7y_types::TaskId;
 
-use crate::pieces::Pieces;
+use crate::pieces::state::Pieces;
 
 /// A task's number within a planner: a queue of a million pieces holds this instead of a digest. Not used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

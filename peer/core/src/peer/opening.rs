@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
 
-use crate::action::{Action, Charge};
+use crate::peer::action::{Action, Charge};
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{
     DENIES_FOR, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT, RIDE_OUT_FIRST, RIDE_OUT_MOST, ROUND_FIRST,

@@ -3,7 +3,7 @@
 
 use std::ops::Index;
 
-use crate::ParentId;
+use crate::plan::ParentId;
 
 #[derive(Debug)]
 pub(crate) struct ByParent<T> {

@@ -1,0 +1,4 @@
+//! Decisions while a disk is slower than the network (`docs/adr/0063`).
+
+pub(crate) mod disk_waits;
+pub(crate) mod upload_order;

@@ -1,0 +1,19 @@
+//! The planner's view of one task, and of one parent.
+
+pub(crate) mod background;
+pub(crate) mod bulk;
+pub(crate) mod by_parent;
+pub(crate) mod crowd;
+pub(crate) mod hedge;
+pub(crate) mod import;
+pub(crate) mod link_speed;
+pub(crate) mod owed;
+pub(crate) mod parent;
+pub(crate) mod runs;
+pub(crate) mod span_window;
+pub(crate) mod spans;
+pub(crate) mod state;
+pub(crate) mod streams;
+pub(crate) mod tasks;
+pub(crate) mod turn;
+pub(crate) mod unheld;
