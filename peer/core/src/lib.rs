@@ -11,7 +11,7 @@
 //! | `origin` | which peer reads an origin, and when a client goes there itself ([`Delivery`], [`Detours`]) |
 //! | `serving` | the line of followers of a new task ([`Relay`], [`Signs`], [`Silence`]), and what is refused under load ([`Shedder`]) |
 //! | `jobs` | the retries of preheats ([`Attempts`]) and the [`Completion`] of images |
-//! | `disk` | what happens while a disk is slower than the network |
+//! | `disk` | what waits in memory while a disk is slower than the network ([`BufferRules`]) |
 //! | [`policy`] | every wait, limit and factor, with its reason |
 
 mod bits;
@@ -26,8 +26,11 @@ pub mod policy;
 mod serving;
 
 pub use bits::Bits;
+pub use disk::buffer::{BufferRules, DiskLag, DiskState, OfferedPiece};
+pub use disk::buffered::{BufferedPieces, BufferedTask, Key, Piece, Place, StoredBytes};
 pub use disk::disk_waits::{DiskBacklog, DiskWaits};
 pub use disk::upload_order::UploadOrder;
+pub use disk::writeback::{DirtyPages, FlushStep};
 pub use jobs::completion::Completion;
 pub use jobs::preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};
 pub use origin::fallback::{Await, Delivery, Detour, Detours, Fallback, PeerFailure, Stall, WholeFile};

@@ -1,4 +1,7 @@
 //! Decisions while a disk is slower than the network (`docs/adr/0063`).
 
+pub(crate) mod buffer;
+pub(crate) mod buffered;
 pub(crate) mod disk_waits;
 pub(crate) mod upload_order;
+pub(crate) mod writeback;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// While the disk is behind, one window of pieces that no reader waits for is requested this often, so that a steady reader starves nothing.
-pub(crate) const TRICKLE: Duration = Duration::from_secs(1);
+/// A download that waits for the disk still takes a piece, or a window of pieces, this often. A steady reader would otherwise starve it, and
+/// its origin, its parent and its followers would time out.
+pub const TRICKLE: Duration = Duration::from_secs(1);
 /// The same while half of the buffer is unread. A window from each of many parents can be more than the disk takes in a second.
 pub(crate) const TRICKLE_WHEN_FULL: Duration = Duration::from_secs(5);
 /// The longest that discarded pieces wait for the write buffer to drain before they are requested again.
@@ -12,7 +13,7 @@ pub const REFILL_AFTER: Duration = Duration::from_secs(60);
 pub const REFILLS_AT_ONCE: usize = 2;
 /// The most times that one wait for a whole task requests its discarded pieces again. A program that keeps reading a file causes new rounds.
 pub const REFILL_ROUNDS: u32 = 64;
-/// The longest that a seed keeps requesting the pieces of a new file that it has discarded. Readers can still ask for them afterwards.
+/// The longest that a peer keeps requesting the pieces of a new file that it has discarded. Readers can still ask for them afterwards.
 pub const REFILL_LASTS: Duration = Duration::from_secs(6 * 3600);
 
 /// A node tells a seed this often that a program waits for the pieces of a file.

@@ -1,6 +1,7 @@
 //! Every wait, limit and factor by which a peer decides when to ask whom, each with its reason. What carries the decisions out
 //! (`peer/engine/src`, `peer/src/jobs`) knows only how long a socket may take and how often something is looked at.
 
+mod buffer;
 mod completion;
 mod disk;
 mod early;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use d7y_types::{FailureCode, Lane, OpenFailure};
 
+pub use self::buffer::*;
 pub use self::completion::*;
 pub use self::disk::*;
 pub use self::early::*;

@@ -4,16 +4,22 @@ use std::fs::File;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
-use std::time::Instant;
 
 use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
+use d7y_chassis::clock::now;
+use d7y_peer_core::policy::TRICKLE;
+use d7y_peer_core::{BufferedTask, Key, OfferedPiece, Piece, Place, StoredBytes};
 use parking_lot::ReentrantMutexGuard;
 use tokio::time::timeout;
 
-use super::pieces::{Key, Piece, PieceFiles, Place, TRICKLE, Task, WriteTarget};
-use super::state::{BufferState, WriteBuffer};
-use super::writeback::DirtyRange;
+use super::flush::DirtyRange;
+use super::state::{PieceFiles, Rules, WriteBuffer, WriteTarget};
+use crate::form::Forms;
 use crate::room::Kept;
+
+/// A shorter piece would waste too much of a pooled buffer.
+const POOLED_FROM_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub struct Backlog {
@@ -36,14 +42,6 @@ pub struct Cursor {
 /// A program's wait for a later piece. The download gets more of the buffer while it exists.
 #[derive(Debug)]
 pub struct WaitingReader(Arc<Backlog>);
-
-/// The phase of the task whose piece is offered to the buffer.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum TaskPhase<'a> {
-    Staged,
-    /// With the layer's share of the store's limit.
-    Committed(&'a Arc<Kept>),
-}
 
 impl Backlog {
     pub(crate) fn new(buffer: &Arc<WriteBuffer>) -> Arc<Self> {
@@ -72,17 +70,13 @@ impl Backlog {
     /// Notes that the readers have had these pieces.
     pub fn note_read(&self, numbers: Range<u32>) {
         if self.has_buffered() {
-            self.buffer.change(|state| state.pieces.note_read(self.key, numbers, Instant::now()));
+            self.buffer.change(|state| state.pieces.note_read(self.key, numbers, now()));
         }
     }
 
     /// Notes that a command writes its own copy of the task now. The store's copy would take half of a shared disk from it.
     pub fn note_saved(&self) {
-        self.change(|state, key| {
-            let now = Instant::now();
-            state.note_saving(now);
-            state.pieces.add_task(key, &self.target).saved_at = Some(now);
-        });
+        self.change(|state, key| state.note_saved(key, now()));
     }
 
     pub fn has_data(&self, number: u32) -> bool {
@@ -116,7 +110,7 @@ impl Backlog {
     /// The pieces that were discarded since the last call. `None` if children need no new map.
     pub fn take_changes(&self) -> Option<Vec<u32>> {
         self.look(|task| task.changes.as_ref().map(drop))?;
-        self.change(|state, key| state.pieces.add_task(key, &self.target).changes.take())
+        self.change(|state, key| state.pieces.add_task(key).changes.take())
     }
 
     /// Whether a download in order may take another piece now.
@@ -126,23 +120,24 @@ impl Backlog {
 
     /// The same while this many bytes of earlier pieces are still being verified.
     pub(crate) fn has_room_after(&self, coming_bytes: u64) -> bool {
-        !self.has_buffered() || self.buffer.read(|state| self.has_room_in(state, coming_bytes))
+        !self.has_buffered() || self.buffer.read(|state| state.has_room(self.key, coming_bytes, now()))
     }
 
     /// Waits until [`Self::has_room`].
     pub async fn room(&self) {
         while !self.has_room() {
-            let _ = timeout(TRICKLE / 4, self.buffer.wait_until(|state| self.has_room_in(state, 0))).await;
+            let _ = timeout(TRICKLE / 4, self.buffer.wait_until(|state| state.has_room(self.key, 0, now())))
+                .await;
         }
     }
 
     /// Waits until each buffered piece of the task is written or discarded.
     pub async fn drained(&self) {
-        self.buffer.wait_until(|state| state.pieces.task(self.key).is_none_or(Task::is_empty)).await;
+        self.buffer.wait_until(|state| state.pieces.task(self.key).is_none_or(BufferedTask::is_empty)).await;
     }
 
     pub fn reader_waits(self: &Arc<Self>) -> WaitingReader {
-        self.change(|state, key| state.pieces.add_task(key, &self.target).waiting_readers += 1);
+        self.change(|state, key| state.pieces.add_task(key).waiting_readers += 1);
         WaitingReader(self.clone())
     }
 
@@ -152,32 +147,18 @@ impl Backlog {
         cursor
     }
 
-    /// Takes a copy of a chunk if the disk is behind. False if the caller is to write it.
-    pub(crate) fn offer(
-        &self,
-        number: u32,
-        piece: impl FnOnce() -> Piece,
-        may_discard: bool,
-        phase: TaskPhase<'_>,
-    ) -> bool {
-        if self.target.bypasses.load(Ordering::Relaxed) || !self.buffer.read(BufferState::wants_pieces) {
+    /// Takes a copy of a chunk if the disk is behind. False if the caller is to write it. A staging area passes no `layer`.
+    pub(crate) fn offer(&self, number: u32, forms: Forms<'_>, layer: Option<&Arc<Kept>>) -> bool {
+        if self.target.bypasses.load(Ordering::Relaxed)
+            || !self.buffer.read(|state| state.wants_pieces(now()))
+        {
             return false;
         }
-        let piece = piece();
+        let (piece, may_discard) = (piece_of(forms.frame, forms.data), forms.may_discard);
+        let layer = layer.map(|kept| kept.clone() as Arc<dyn StoredBytes>);
+        self.buffer.targets.lock().entry(self.key).or_insert_with(|| self.target.clone());
         self.offered.fetch_add(1, Ordering::AcqRel);
-        self.change(|state, key| {
-            let task = state.pieces.add_task(key, &self.target);
-            task.offered_at = Some(Instant::now());
-            let is_committed = task.is_committed();
-            match phase {
-                // A piece that is staged after the commit was not compared with the index.
-                TaskPhase::Staged if is_committed => return false,
-                TaskPhase::Staged => {}
-                TaskPhase::Committed(kept) => state.pieces.commit(key, kept),
-            }
-            state.pieces.make_room(piece.bytes(), state.limit_bytes)
-                && state.pieces.insert(key, number, piece, may_discard)
-        })
+        self.change(|state, key| state.offer(OfferedPiece { key, number, piece, may_discard, layer }, now()))
     }
 
     pub fn place(&self, number: u32) -> Place {
@@ -201,7 +182,7 @@ impl Backlog {
     pub(crate) fn wrote(&self, file: &Arc<File>, offset: u64, bytes: usize) {
         let (file, uncaches) = (Arc::downgrade(file), self.uncaches.load(Ordering::Relaxed));
         let range = offset..offset + bytes as u64;
-        self.buffer.note_dirty(DirtyRange { file, range, uncaches, since: Instant::now() });
+        self.buffer.note_dirty(DirtyRange { file, range, uncaches });
     }
 
     /// From now on pages are freed once they have reached the disk.
@@ -217,7 +198,7 @@ impl Backlog {
     /// Forgets all pieces from this one on. The caller holds [`Self::pause`].
     pub(crate) fn cut(&self, first: u32) {
         if self.has_buffered() {
-            self.buffer.change(|state| state.pieces.cut(self.key, first));
+            self.buffer.change(|state| state.pieces.cut(self.key, first, now()));
         }
     }
 
@@ -228,9 +209,9 @@ impl Backlog {
     /// Makes the first `confirmed` staged pieces those of a layer. The caller holds [`Self::pause`].
     pub(crate) fn commit(&self, confirmed: u32, kept: &Arc<Kept>) {
         self.change(|state, key| {
-            state.pieces.add_task(key, &self.target);
-            state.pieces.cut(key, confirmed);
-            state.pieces.commit(key, kept);
+            state.pieces.add_task(key);
+            state.pieces.cut(key, confirmed, now());
+            state.pieces.commit(key, kept.clone());
         });
     }
 
@@ -238,15 +219,11 @@ impl Backlog {
         self.arrivals() > 0
     }
 
-    fn has_room_in(&self, state: &BufferState, coming_bytes: u64) -> bool {
-        state.pieces.has_room(self.key, coming_bytes, state.limit_bytes, Instant::now())
-    }
-
-    fn look<T>(&self, look: impl FnOnce(&Task) -> Option<T>) -> Option<T> {
+    fn look<T>(&self, look: impl FnOnce(&BufferedTask) -> Option<T>) -> Option<T> {
         self.has_buffered().then(|| self.buffer.read(|state| look(state.pieces.task(self.key)?)))?
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut BufferState, Key) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut Rules, Key) -> T) -> T {
         self.buffer.change(|state| change(state, self.key))
     }
 }
@@ -254,6 +231,7 @@ impl Backlog {
 impl Drop for Backlog {
     fn drop(&mut self) {
         self.change(|state, key| state.pieces.remove_task(key));
+        self.buffer.targets.lock().remove(&self.key);
     }
 }
 
@@ -265,7 +243,7 @@ impl Cursor {
 
     fn set(&self, next: Option<u32>) {
         self.backlog.change(|state, key| {
-            state.pieces.add_task(key, &self.backlog.target);
+            state.pieces.add_task(key);
             state.pieces.set_cursor(key, self.id, next);
         });
     }
@@ -279,6 +257,33 @@ impl Drop for Cursor {
 
 impl Drop for WaitingReader {
     fn drop(&mut self) {
-        self.0.change(|state, key| state.pieces.add_task(key, &self.0.target).waiting_readers -= 1);
+        self.0.change(|state, key| state.pieces.add_task(key).waiting_readers -= 1);
     }
+}
+
+impl StoredBytes for Kept {
+    fn add(&self, bytes: u64) {
+        Self::add(self, bytes);
+    }
+
+    fn subtract(&self, bytes: u64) {
+        Self::subtract(self, bytes);
+    }
+}
+
+/// Copies the forms. An uncompressed frame shares the memory of its data.
+fn piece_of(frame: Option<&[u8]>, data: Option<&[u8]>) -> Piece {
+    let copy = data.map(copy_of);
+    let is_same = frame.zip(data).is_some_and(|(frame, data)| std::ptr::eq(frame, data) || frame == data);
+    Piece { frame: if is_same { copy.clone() } else { frame.map(copy_of) }, data: copy }
+}
+
+/// A full buffer discards one piece for each that it takes, so the pool spares the long pieces of files their page faults.
+fn copy_of(bytes: &[u8]) -> Bytes {
+    if bytes.len() < POOLED_FROM_BYTES {
+        return Bytes::copy_from_slice(bytes);
+    }
+    let mut copy = Buffer::new(bytes.len());
+    copy.copy_from_slice(bytes);
+    copy.freeze()
 }

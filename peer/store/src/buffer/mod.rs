@@ -1,22 +1,20 @@
 //! Keeps a slow disk out of the way of readers and containers (`docs/adr/0063`).
 //!
-//! A verified piece is written to the page cache at once while the disk keeps up. [`Writeback`] sends those pages to the disk in short
-//! steps, and knows when too many are waiting. From then on pieces wait in memory, in [`BufferedPieces`], where readers and uploads find them.
-//! One thread of the [`WriteBuffer`] does both: it waits for a step, and then moves as many pieces to the page cache as the disk has taken.
-//! Each layer or file uses the buffer through its [`Backlog`].
+//! The core's [`BufferRules`](d7y_peer_core::BufferRules) decide which pieces wait in memory, where readers and uploads find them. One thread
+//! of the [`WriteBuffer`] sends written pages to the disk in short steps, and then moves as many pieces to the page cache as the disk has
+//! taken. Each layer or file uses the buffer through its [`Backlog`].
 
 mod backlog;
-mod pieces;
+mod flush;
 mod state;
-mod writeback;
 
+pub(crate) use d7y_peer_core::Piece;
+pub use d7y_peer_core::{DiskLag, DiskState, Place};
 use d7y_types::Content;
 
-pub(crate) use self::backlog::TaskPhase;
 pub use self::backlog::{Backlog, Cursor, WaitingReader};
-pub use self::pieces::Place;
-pub(crate) use self::pieces::{Piece, PieceFiles};
-pub use self::state::{DiskLag, DiskState, WriteBuffer};
+pub(crate) use self::state::PieceFiles;
+pub use self::state::WriteBuffer;
 
 /// A shorter file goes to the page cache at once. Programs need all of it before they go on, and it must not wait behind weights.
 const LEAST_FILE_BYTES: u64 = 16 << 20;

@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering;
 use d7y_image::{Chunk, Codec};
 
 use super::{Keep, Staging};
-use crate::buffer::{Backlog, Piece, PieceFiles, Place, TaskPhase, is_worth_buffering};
+use crate::buffer::{Backlog, Piece, PieceFiles, Place, is_worth_buffering};
 use crate::error::StoreError;
+use crate::form::Forms;
 
 impl Staging {
     /// The pieces that wait in memory for the disk.
@@ -48,11 +49,8 @@ impl Staging {
             let data = self.device_for(&chunk).filter(|_| !is_borrowed).map(|_| data);
             // Loaders read a file's header again, and ranges of the origin are compared with it.
             let may_discard = number > 0 && self.may_discard.load(Ordering::Relaxed);
-            let piece = || Piece::copy_of(Some(frame), data);
-            if !is_borrowed
-                && self.may_buffer(&chunk)
-                && self.backlog.offer(number, piece, may_discard, TaskPhase::Staged)
-            {
+            let forms = Forms { frame: Some(frame), data, may_discard };
+            if !is_borrowed && self.may_buffer(&chunk) && self.backlog.offer(number, forms, None) {
                 return Ok(());
             }
             self.write(&chunk, frame, data)

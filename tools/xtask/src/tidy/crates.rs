@@ -22,7 +22,7 @@ const USES: &[(&str, &[&str])] = &[
     ("peer/transfer", &["chassis", "identity", "types", "width"]),
     ("peer/origin", &["types", "width"]),
     ("proto/local-client", &["proto", "types"]),
-    ("peer/store", &["chassis", "image", "types"]),
+    ("peer/store", &["chassis", "image", "peer-core", "types"]),
     (
         "peer/engine",
         &[

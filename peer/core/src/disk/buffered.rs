@@ -5,30 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use d7y_chassis::buffers::Buffer;
-use parking_lot::{Mutex, ReentrantMutex};
+use d7y_types::Moment;
 
-use crate::error::StoreError;
-use crate::room::Kept;
-
-/// A task counts as being read for this long after a read of a buffered piece.
-const READ_LASTS: Duration = Duration::from_secs(5);
-/// A download without room still takes a piece this often. Its origin, its parent and its followers would otherwise time out.
-pub(super) const TRICKLE: Duration = Duration::from_secs(1);
-/// This part of the buffer keeps the pieces that were read last. A piece counts as read from its first byte on, and the kernel reads the
-/// rest in further requests.
-const PART_OF_LAST_READ: u64 = 8;
-const OVERFLOW_LASTS: Duration = Duration::from_secs(2);
-const POOLED_FROM_BYTES: usize = 256 << 10;
+use crate::policy::{OVERFLOW_LASTS, PART_OF_LAST_READ, READ_LASTS, TRICKLE};
 
 /// The forms of a chunk that are to be written.
 #[derive(Debug, Clone)]
-pub(crate) struct Piece {
+pub struct Piece {
     pub frame: Option<Bytes>,
     pub data: Option<Bytes>,
 }
@@ -42,25 +28,18 @@ pub enum Place {
     Nowhere,
 }
 
-/// The files of a layer, or of its staging area.
-pub(crate) trait PieceFiles: Send + Sync {
-    fn write_buffered(&self, number: u32, piece: &Piece) -> Result<(), StoreError>;
+/// A committed layer's share of the store's limit, which includes its buffered pieces.
+pub trait StoredBytes: std::fmt::Debug + Send + Sync {
+    fn add(&self, bytes: u64);
+    fn subtract(&self, bytes: u64);
 }
 
-#[derive(Debug, Default)]
-pub(super) struct WriteTarget {
-    /// Held during the write of a buffered piece, and while the files are cut or committed.
-    pub writing: ReentrantMutex<()>,
-    pub destination: Mutex<Option<Weak<dyn PieceFiles>>>,
-    /// No further piece of the task is buffered.
-    pub bypasses: AtomicBool,
-}
-
-pub(super) type Key = u64;
+/// A layer or file, as numbered by the caller.
+pub type Key = u64;
 
 #[derive(Debug, Default)]
-pub(super) struct BufferedPieces {
-    tasks: HashMap<Key, Task>,
+pub struct BufferedPieces {
+    tasks: HashMap<Key, BufferedTask>,
     /// The tasks that have pieces here. They take turns at the disk.
     waiting: BTreeSet<Key>,
     last_written: Key,
@@ -70,27 +49,26 @@ pub(super) struct BufferedPieces {
     bytes: u64,
     held_bytes: u64,
     discarded_bytes: u64,
-    discarded_at: Option<Instant>,
+    discarded_at: Option<Moment>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Task {
+pub struct BufferedTask {
     entries: BTreeMap<u32, BufferedPiece>,
     held: BTreeSet<u32>,
     held_bytes: u64,
     discarded: BTreeSet<u32>,
     /// The next piece of each reader that takes the staged pieces in order.
     cursors: HashMap<u64, u32>,
-    read_at: Option<Instant>,
+    read_at: Option<Moment>,
     /// When the last piece arrived, whether or not the buffer had room for it.
-    pub offered_at: Option<Instant>,
-    /// The layer's share of the store's limit. A staging area counts its pieces itself.
-    kept: Option<Arc<Kept>>,
-    target: Arc<WriteTarget>,
+    pub(super) offered_at: Option<Moment>,
+    /// A staging area counts its pieces itself.
+    kept: Option<Arc<dyn StoredBytes>>,
     /// Present when the layer's offered pieces have changed without an announcement, with those that were discarded.
     pub changes: Option<Vec<u32>>,
     /// When a command last read the task for a copy of its own.
-    pub saved_at: Option<Instant>,
+    pub(super) saved_at: Option<Moment>,
     /// The programs that wait for a piece that is not staged or not signed yet.
     pub waiting_readers: u32,
 }
@@ -105,31 +83,13 @@ struct BufferedPiece {
 }
 
 impl Piece {
-    /// Copies the forms. An uncompressed frame shares the memory of its data.
-    pub fn copy_of(frame: Option<&[u8]>, data: Option<&[u8]>) -> Self {
-        let copy = data.map(copy_of);
-        let is_same = frame.zip(data).is_some_and(|(frame, data)| std::ptr::eq(frame, data) || frame == data);
-        Self { frame: if is_same { copy.clone() } else { frame.map(copy_of) }, data: copy }
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         let [frame, data] = [&self.frame, &self.data].map(|form| form.as_deref().unwrap_or_default());
         (data.len() + if std::ptr::eq(frame, data) { 0 } else { frame.len() }) as u64
     }
 }
 
-/// A full buffer discards one piece for each that it takes, so the pool spares the long pieces of files their page faults. Short ones would
-/// waste too much of a pooled buffer.
-fn copy_of(bytes: &[u8]) -> Bytes {
-    if bytes.len() < POOLED_FROM_BYTES {
-        return Bytes::copy_from_slice(bytes);
-    }
-    let mut copy = Buffer::new(bytes.len());
-    copy.copy_from_slice(bytes);
-    copy.freeze()
-}
-
-impl Task {
+impl BufferedTask {
     pub fn piece(&self, number: u32) -> Option<&Piece> {
         Some(&self.entries.get(&number)?.piece)
     }
@@ -178,15 +138,15 @@ impl BufferedPieces {
     }
 
     /// True while readers outrun the disk by more than the buffer.
-    pub fn is_overflowing(&self) -> bool {
-        self.bytes > 0 && self.discarded_at.is_some_and(|at| at.elapsed() < OVERFLOW_LASTS)
+    pub fn is_overflowing(&self, now: Moment) -> bool {
+        self.bytes > 0 && self.discarded_at.is_some_and(|at| now.since(at) < OVERFLOW_LASTS)
     }
 
-    pub fn add_task(&mut self, key: Key, target: &Arc<WriteTarget>) -> &mut Task {
-        self.tasks.entry(key).or_insert_with(|| Task { target: target.clone(), ..Task::default() })
+    pub fn add_task(&mut self, key: Key) -> &mut BufferedTask {
+        self.tasks.entry(key).or_default()
     }
 
-    pub fn task(&self, key: Key) -> Option<&Task> {
+    pub fn task(&self, key: Key) -> Option<&BufferedTask> {
         self.tasks.get(&key)
     }
 
@@ -215,34 +175,34 @@ impl BufferedPieces {
     ///
     /// All downloads share half of the buffer, or a quarter while readers outrun the disk. Beyond that, one that is being read may hold
     /// a part of what is still free. So no number of stalled downloads fills the buffer.
-    pub fn has_room(&self, key: Key, coming_bytes: u64, limit: u64, now: Instant) -> bool {
+    pub(super) fn has_room(&self, key: Key, coming_bytes: u64, limit: u64, now: Moment) -> bool {
         let Some(task) = self.tasks.get(&key) else { return true };
-        let shared_bytes = if self.is_overflowing() { limit / 4 } else { limit / 2 };
+        let shared_bytes = if self.is_overflowing(now) { limit / 4 } else { limit / 2 };
         let free_bytes = (limit - limit / PART_OF_LAST_READ).saturating_sub(self.held_bytes);
         let own_bytes = match task.waiting_readers {
-            0 if task.read_at.is_some_and(|at| now - at < READ_LASTS) => free_bytes / 2,
+            0 if task.read_at.is_some_and(|at| now.since(at) < READ_LASTS) => free_bytes / 2,
             0 => free_bytes.min(1),
             _ => free_bytes,
         };
         self.bytes == 0
             || self.held_bytes + coming_bytes <= shared_bytes
             || task.held_bytes + coming_bytes < own_bytes
-            || (coming_bytes == 0 && task.offered_at.is_none_or(|at| now - at >= TRICKLE))
+            || (coming_bytes == 0 && task.offered_at.is_none_or(|at| now.since(at) >= TRICKLE))
     }
 
     /// Discards expendable pieces until `bytes` more fit. False if they do not.
-    pub fn make_room(&mut self, bytes: u64, limit: u64) -> bool {
+    pub(super) fn make_room(&mut self, bytes: u64, limit: u64, now: Moment) -> bool {
         while self.bytes + bytes > limit {
             let has_spare = self.bytes - self.held_bytes > limit / PART_OF_LAST_READ;
             let oldest = self.expendable.first_key_value().filter(|_| has_spare);
             let Some((_, &(key, number))) = oldest else { return false };
-            self.discard(key, number);
+            self.discard(key, number, now);
         }
         true
     }
 
     /// The caller has made room. False if the task is unknown.
-    pub fn insert(&mut self, key: Key, number: u32, piece: Piece, may_discard: bool) -> bool {
+    pub(super) fn insert(&mut self, key: Key, number: u32, piece: Piece, may_discard: bool) -> bool {
         let earlier = self.remove(key, number);
         let known = earlier.as_ref().map_or(&piece, |earlier| &earlier.piece);
         let piece = Piece {
@@ -262,7 +222,7 @@ impl BufferedPieces {
         true
     }
 
-    pub fn note_read(&mut self, key: Key, numbers: Range<u32>, now: Instant) {
+    pub fn note_read(&mut self, key: Key, numbers: Range<u32>, now: Moment) {
         let Some(task) = self.tasks.get_mut(&key) else { return };
         task.read_at = Some(now);
         task.entries.range_mut(numbers.clone()).for_each(|(_, entry)| entry.is_read = true);
@@ -288,12 +248,13 @@ impl BufferedPieces {
     /// have to get those from the busy disk, if the kernel has freed their pages.
     ///
     /// Of the tasks that were saved since `saving_since`, only pieces are written that were read and cannot be discarded.
-    pub fn next_to_write(
+    pub(super) fn next_to_write(
         &mut self,
-        saving_since: Option<Instant>,
+        saving_since: Option<Moment>,
         ahead_bytes: u64,
-    ) -> Option<(Key, u32, Arc<WriteTarget>)> {
-        let keeps_unread = self.is_overflowing() && self.held_bytes < ahead_bytes;
+        now: Moment,
+    ) -> Option<(Key, u32)> {
+        let keeps_unread = self.is_overflowing(now) && self.held_bytes < ahead_bytes;
         let mut turns =
             self.waiting.range(self.last_written + 1..).chain(self.waiting.range(..=self.last_written));
         let next = turns.find_map(|key| {
@@ -307,7 +268,7 @@ impl BufferedPieces {
             let is_saved = saving_since.is_some() && task.saved_at >= saving_since;
             let is_stuck =
                 task.entries.get(&number).is_some_and(|entry| entry.is_read && entry.rank.is_none());
-            (!is_saved || is_stuck).then(|| (*key, number, task.target.clone()))
+            (!is_saved || is_stuck).then_some((*key, number))
         })?;
         self.last_written = next.0;
         Some(next)
@@ -331,30 +292,30 @@ impl BufferedPieces {
         self.tasks.entry(key).and_modify(|task| _ = task.discarded.remove(&number));
     }
 
-    pub fn discard(&mut self, key: Key, number: u32) {
+    pub fn discard(&mut self, key: Key, number: u32, now: Moment) {
         let Some((entry, task)) = self.remove(key, number).zip(self.tasks.get_mut(&key)) else { return };
         task.discarded.insert(number);
         task.changes.get_or_insert_default().push(number);
         self.discarded_bytes += entry.piece.bytes();
-        self.discarded_at = Some(Instant::now());
+        self.discarded_at = Some(now);
     }
 
     /// Forgets all pieces from this one on.
-    pub fn cut(&mut self, key: Key, first: u32) {
+    pub fn cut(&mut self, key: Key, first: u32, now: Moment) {
         let Some(task) = self.tasks.get_mut(&key) else { return };
         let numbers: Vec<u32> = task.entries.range(first..).map(|(number, _)| *number).collect();
         if task.is_committed() {
-            return numbers.into_iter().for_each(|number| self.discard(key, number));
+            return numbers.into_iter().for_each(|number| self.discard(key, number, now));
         }
         task.discarded.split_off(&first);
         numbers.into_iter().for_each(|number| drop(self.remove(key, number)));
     }
 
     /// The task's pieces count as the layer's from now on.
-    pub fn commit(&mut self, key: Key, kept: &Arc<Kept>) {
+    pub fn commit(&mut self, key: Key, kept: Arc<dyn StoredBytes>) {
         if let Some(task) = self.tasks.get_mut(&key).filter(|task| !task.is_committed()) {
             kept.add(task.pieces().map(|(_, piece)| piece.bytes()).sum());
-            (task.kept, task.changes) = (Some(kept.clone()), None);
+            (task.kept, task.changes) = (Some(kept), None);
         }
     }
 

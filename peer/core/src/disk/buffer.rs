@@ -1,0 +1,272 @@
+//! [`BufferRules`]: whether a verified piece goes to the page cache or waits in memory, and what the disk gets next.
+//!
+//! The store carries the decisions out, and so does the simulator.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_types::Moment;
+
+use super::buffered::{BufferedPieces, Key, Piece, StoredBytes};
+use super::writeback::{DirtyPages, FlushStep, Writeback};
+use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_LASTS, STARTS_LAST};
+
+#[derive(Debug)]
+pub struct BufferRules<P> {
+    pub pieces: BufferedPieces,
+    limit_bytes: u64,
+    /// The first and the last read of the commands that are saving files.
+    saving: Option<Range<Moment>>,
+    /// The first and the last layer of the pulls that are starting containers.
+    starting: Option<Range<Moment>>,
+    writeback: Writeback<P>,
+    /// Set by tests, in which the disk then takes nothing.
+    is_frozen: bool,
+    behind_since: Option<Moment>,
+    behind_for: Duration,
+}
+
+#[derive(Debug)]
+pub struct OfferedPiece {
+    pub key: Key,
+    pub number: u32,
+    pub piece: Piece,
+    /// It can be fetched again.
+    pub may_discard: bool,
+    /// `None` while the task is being staged.
+    pub layer: Option<Arc<dyn StoredBytes>>,
+}
+
+/// How far the disk is behind the downloads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DiskLag {
+    #[default]
+    None,
+    /// Downloads that no reader waits for should pause.
+    Behind,
+    /// Half of the buffer is held, so prefetches should pause too.
+    Full,
+}
+
+/// The figures of a store's disk since the start of the process.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DiskState {
+    pub write_bytes_per_second: Option<u64>,
+    pub buffered_bytes: u64,
+    pub limit_bytes: u64,
+    pub discarded_bytes: u64,
+    /// The time for which downloads were faster than the disk.
+    pub behind_for: Duration,
+}
+
+impl<P> Default for BufferRules<P> {
+    fn default() -> Self {
+        let (pieces, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for) =
+            Default::default();
+        Self { pieces, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for }
+    }
+}
+
+impl<P> BufferRules<P> {
+    /// Sets the most bytes that may wait in memory. With 0, as at first, every piece goes to the page cache at once.
+    pub fn set_limit(&mut self, bytes: u64, now: Moment) {
+        if !self.is_frozen {
+            self.limit_bytes = bytes;
+            self.pieces.make_room(0, bytes, now);
+        }
+    }
+
+    /// For tests: while `limit_bytes` is set, the disk seems to take nothing, and the buffer has this size.
+    pub fn freeze(&mut self, limit_bytes: Option<u64>) {
+        self.is_frozen = limit_bytes.is_some();
+        self.limit_bytes = limit_bytes.unwrap_or(self.limit_bytes);
+    }
+
+    /// True when a new piece should be offered.
+    pub fn wants_pieces(&self, now: Moment) -> bool {
+        // After a short stall, one thread could not write both the backlog and the new pieces.
+        let is_queued =
+            self.pieces.bytes() > 0 && (self.is_far_behind(now) || self.saving_since(now).is_some());
+        self.limit_bytes > 0 && (self.is_frozen || !self.disk_has_room(now) || is_queued)
+    }
+
+    /// Takes a piece if there is room for it. False if the caller is to write it.
+    pub fn offer(&mut self, offered: OfferedPiece, now: Moment) -> bool {
+        let OfferedPiece { key, number, piece, may_discard, layer } = offered;
+        let task = self.pieces.add_task(key);
+        task.offered_at = Some(now);
+        match layer {
+            // A piece that is staged after the commit was not compared with the index.
+            None if task.is_committed() => return false,
+            None => {}
+            Some(layer) => self.pieces.commit(key, layer),
+        }
+        self.pieces.make_room(piece.bytes(), self.limit_bytes, now)
+            && self.pieces.insert(key, number, piece, may_discard)
+    }
+
+    /// Whether a download in order may take another piece, while `coming_bytes` of it are still being verified.
+    pub fn has_room(&self, key: Key, coming_bytes: u64, now: Moment) -> bool {
+        self.pieces.has_room(key, coming_bytes, self.limit_bytes, now)
+    }
+
+    /// Notes that a command writes its own copy of a task now. The store's copy would take half of a shared disk from it.
+    pub fn note_saved(&mut self, key: Key, now: Moment) {
+        self.saving = Some(self.saving_since(now).unwrap_or(now)..now);
+        self.pieces.add_task(key).saved_at = Some(now);
+    }
+
+    /// Notes that a pull has got a layer, so that a container is probably about to be created.
+    pub fn note_start(&mut self, now: Moment) {
+        let series = self.starting.take().filter(|starting| now < starting.end + START_LASTS);
+        self.starting = Some(series.map_or(now, |starting| starting.start)..now);
+    }
+
+    /// Notes a write to the page cache.
+    pub fn note_dirty(&mut self, place: P, bytes: u64, now: Moment) {
+        self.writeback.note(DirtyPages { place, bytes, since: now });
+    }
+
+    /// The pages that are to go to the disk now. The caller reports the end of their write with [`Self::end_flush`].
+    pub fn begin_flush(&mut self, now: Moment) -> Option<FlushStep<P>> {
+        self.is_flush_due(now).then(|| self.writeback.begin_step(now))
+    }
+
+    pub fn end_flush(&mut self, step: &FlushStep<P>, now: Moment) {
+        self.writeback.end_step(step, now);
+    }
+
+    /// The piece that is to move to the page cache now. The first one after a flush needs no room there, so that writes past the buffer
+    /// cannot starve it.
+    pub fn next_to_write(&mut self, is_first: bool, now: Moment) -> Option<(Key, u32)> {
+        // When memory has become short, the page cache is the better place: the kernel can free it.
+        if self.pieces.bytes() > self.limit_bytes {
+            return self.pieces.next_to_write(None, 0, now);
+        }
+        let may_write = self.disk_has_room(now) || (is_first && !self.yields_to_start(now));
+        let (saving_since, ahead_bytes) = (self.saving_since(now), self.limit_bytes / 2);
+        (!self.is_frozen && may_write).then(|| self.pieces.next_to_write(saving_since, ahead_bytes, now))?
+    }
+
+    /// To be called after each change of the pieces, because it also counts the time for which the disk is behind.
+    pub fn update_lag(&mut self, now: Moment) -> DiskLag {
+        self.behind_for = self.state(now).behind_for;
+        self.behind_since = self.is_in_use().then_some(now);
+        match self.pieces.held_bytes() {
+            held if held > self.limit_bytes / 2 => DiskLag::Full,
+            held if held > self.behind_bytes() || self.pieces.is_overflowing(now) => DiskLag::Behind,
+            _ => DiskLag::None,
+        }
+    }
+
+    pub fn state(&self, now: Moment) -> DiskState {
+        DiskState {
+            write_bytes_per_second: self.writeback.bytes_per_second(),
+            buffered_bytes: self.pieces.bytes(),
+            limit_bytes: self.limit_bytes,
+            discarded_bytes: self.pieces.discarded_bytes(),
+            behind_for: self.behind_for + self.behind_since.map_or(Duration::ZERO, |since| now.since(since)),
+        }
+    }
+
+    /// True while more than a short burst waits in memory, whether or not it was read.
+    pub fn is_in_use(&self) -> bool {
+        self.pieces.bytes() > self.behind_bytes() / 2
+    }
+
+    /// True while pieces wait for a disk that is slower than the downloads. False after a stall of a fast disk.
+    pub fn is_far_behind(&self, now: Moment) -> bool {
+        let bytes = self.pieces.bytes();
+        self.is_in_use()
+            && (self.is_frozen || bytes > self.limit_bytes / 4 || self.writeback.is_slow_for(bytes, now))
+    }
+
+    /// True when the disk has taken enough of what was written.
+    pub fn disk_has_room(&self, now: Moment) -> bool {
+        self.writeback.has_room(self.most_dirty_bytes(), now)
+    }
+
+    pub fn is_flush_due(&self, now: Moment) -> bool {
+        self.writeback.is_due(self.most_dirty_bytes()) && !self.yields_to_start(now)
+    }
+
+    /// True while something is left to flush or to write, now or later.
+    pub fn has_work(&self) -> bool {
+        self.writeback.is_due(self.most_dirty_bytes()) || (self.pieces.bytes() > 0 && !self.is_frozen)
+    }
+
+    /// True while the store leaves a slow disk alone, because each of a start's syncs would wait behind a step.
+    fn yields_to_start(&self, now: Moment) -> bool {
+        let lasts =
+            |starting: &Range<Moment>| now < (starting.end + START_LASTS).min(starting.start + STARTS_LAST);
+        self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0, now)
+    }
+
+    fn saving_since(&self, now: Moment) -> Option<Moment> {
+        self.saving.as_ref().filter(|saving| now.since(saving.end) < SAVING_LASTS).map(|saving| saving.start)
+    }
+
+    fn behind_bytes(&self) -> u64 {
+        BEHIND_BYTES.min(self.limit_bytes / 4)
+    }
+
+    /// The kernel throttles a writer whose cgroup has about a seventh of its memory dirty.
+    fn most_dirty_bytes(&self) -> u64 {
+        if self.limit_bytes == 0 { u64::MAX } else { self.limit_bytes / 2 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    const NOW: Moment = Moment::after_start(Duration::from_secs(100));
+
+    /// A buffer of 4 GiB that holds 64 MiB, after 100 steps at the disk's rate.
+    fn after_a_stall(disk_bytes_per_second: f64) -> BufferRules<()> {
+        let (mut rules, mut now) =
+            (BufferRules { limit_bytes: 4 << 30, ..Default::default() }, Moment::START);
+        for _ in 0..100 {
+            rules.note_dirty((), 32 << 20, now);
+            let step = rules.writeback.begin_step(now);
+            now += Duration::from_secs_f64(f64::from(32 << 20) / disk_bytes_per_second);
+            rules.end_flush(&step, now);
+        }
+        let piece = Piece { frame: None, data: Some(Bytes::from(vec![1; 1 << 20])) };
+        rules.pieces.add_task(0);
+        (0..64).for_each(|number| assert!(rules.pieces.insert(0, number, piece.clone(), false)));
+        rules
+    }
+
+    #[test]
+    fn only_a_slow_disk_is_left_to_a_start_and_not_for_long() {
+        for (rate, seconds_ago, writes) in [
+            (125e6, &[0][..], false),
+            (125e6, &[8, 4, 0], false),
+            (125e6, &[30, 0], false),
+            (125e6, &[5], true),
+            (125e6, &[16, 12, 8, 4, 0], true),
+            (900e6, &[0], true),
+        ] {
+            let mut rules = after_a_stall(rate);
+            rules.note_dirty((), 256 << 20, NOW);
+            seconds_ago.iter().for_each(|seconds| rules.note_start(NOW - Duration::from_secs(*seconds)));
+            let work = [rules.is_flush_due(NOW), rules.next_to_write(true, NOW).is_some()];
+            assert_eq!(work, [writes; 2], "{rate} {seconds_ago:?}");
+            assert!(rules.has_work(), "the thread must stay to resume");
+        }
+    }
+
+    #[test]
+    fn new_pieces_pass_the_backlog_only_of_a_fast_disk() {
+        for (rate, is_slow) in [(900e6, false), (125e6, true), (12.5e6, true)] {
+            let mut rules = after_a_stall(rate);
+            assert_eq!([rules.is_far_behind(NOW), rules.wants_pieces(NOW)], [is_slow; 2], "{rate}");
+            rules.note_saved(0, NOW);
+            assert!(rules.wants_pieces(NOW), "a saved file's copy waits");
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! [`Writeback`]: the pages that the store has written and the disk has not taken yet, and the disk's rate.
+//!
+//! The kernel would let a fifth of the memory become dirty, and write it all at once. Every `fsync` on that disk then waits behind it.
+//! So does the end of any container, because unmounting an overlay syncs the whole file system.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use d7y_types::Moment;
+
+use crate::policy::{
+    DIRTY_BYTES, DIRTY_EXPIRY, DIRTY_TIME, DISK_IDLE, FIRST_DISK_RATE, LEAST_STEP_BYTES, LONGEST_STALL,
+    RATE_SECONDS, RECENT_STEPS, SLOW_DISK_BYTES_PER_SECOND, STEP_BYTES, STEP_OVERDUE, STEP_TIME,
+};
+
+/// `P` says where pages are. Only the caller needs that.
+#[derive(Debug)]
+pub(super) struct Writeback<P> {
+    /// The oldest first.
+    ranges: VecDeque<DirtyPages<P>>,
+    /// Includes the step that is running.
+    dirty_bytes: u64,
+    step_began: Option<Moment>,
+    /// The bytes and the seconds of recent steps.
+    measured: (f64, f64),
+    /// The same for each of the last steps, the latest first.
+    recent: VecDeque<(f64, f64)>,
+    last_write: Option<Moment>,
+    /// The end of an idle time, until a step has measured later writes. The first guess applies meanwhile.
+    stale_since: Option<Moment>,
+}
+
+#[derive(Debug)]
+pub struct DirtyPages<P> {
+    pub place: P,
+    pub bytes: u64,
+    pub since: Moment,
+}
+
+/// The pages that go to the disk together.
+#[derive(Debug)]
+pub struct FlushStep<P> {
+    pub ranges: Vec<DirtyPages<P>>,
+    pub bytes: u64,
+}
+
+impl<P> Default for Writeback<P> {
+    fn default() -> Self {
+        let (ranges, recent, last_write, stale_since) = Default::default();
+        Self {
+            ranges,
+            dirty_bytes: 0,
+            step_began: None,
+            measured: FIRST_DISK_RATE,
+            recent,
+            last_write,
+            stale_since,
+        }
+    }
+}
+
+impl<P> Writeback<P> {
+    pub fn note(&mut self, written: DirtyPages<P>) {
+        while let Some(old) = self.ranges.pop_front_if(|old| written.since.since(old.since) >= DIRTY_EXPIRY) {
+            self.dirty_bytes -= old.bytes;
+        }
+        let was_idle =
+            self.last_write.replace(written.since).is_some_and(|at| written.since.since(at) >= DISK_IDLE);
+        if was_idle && self.step_began.is_none() && !self.is_slow_for(0, written.since) {
+            self.stale_since = Some(written.since);
+        }
+        self.dirty_bytes += written.bytes;
+        self.ranges.push_back(written);
+    }
+
+    /// True while the page cache may take another piece. `most` limits the dirty bytes further.
+    pub fn has_room(&self, most: u64, now: Moment) -> bool {
+        self.dirty_bytes < self.allowance(most)
+            && self.step_began.is_none_or(|began| now.since(began) < STEP_OVERDUE)
+    }
+
+    /// A few pages are left to the kernel, which merges them better.
+    pub fn is_due(&self, most: u64) -> bool {
+        self.dirty_bytes >= self.allowance(most) / 2
+    }
+
+    pub fn begin_step(&mut self, now: Moment) -> FlushStep<P> {
+        let (mut step, wanted) = (FlushStep { ranges: Vec::new(), bytes: 0 }, self.step_bytes());
+        while step.bytes < wanted
+            && let Some(next) = self.ranges.pop_front()
+        {
+            step.bytes += next.bytes;
+            step.ranges.push(next);
+        }
+        self.step_began = Some(now);
+        step
+    }
+
+    pub fn end_step(&mut self, step: &FlushStep<P>, now: Moment) {
+        self.dirty_bytes -= step.bytes;
+        let Some(began) = self.step_began.take() else { return };
+        // A short step shows the disk's latency, and not its rate. A quick one may have had old pages that the kernel has written.
+        let is_new = step.ranges.iter().all(|dirty| Some(dirty.since) >= self.stale_since);
+        if (is_new || now.since(began) >= STEP_TIME) && step.bytes >= self.step_bytes() / 2 {
+            if self.stale_since.take().is_some() {
+                self.measured = (0.0, 0.0);
+            }
+            let ((bytes, seconds), took) = (self.measured, now.since(began).as_secs_f64().max(1e-5));
+            self.recent.truncate(RECENT_STEPS - 1);
+            self.recent.push_front((step.bytes as f64, took));
+            // Quick steps count as whole ones, so that the rate recovers after as many steps as it needs to fall.
+            let weight = (-took.max(STEP_TIME.as_secs_f64()) / RATE_SECONDS).exp();
+            self.measured = (bytes * weight + step.bytes as f64, seconds * weight + took);
+        }
+    }
+
+    pub fn bytes_per_second(&self) -> Option<u64> {
+        (!self.recent.is_empty()).then(|| (self.measured.0 / self.measured.1) as u64)
+    }
+
+    /// True for a slow disk, and for one that needs over a second for these bytes. Fast disks stall now and then, so the slowest of the last steps does not count.
+    pub fn is_slow_for(&self, bytes: u64, now: Moment) -> bool {
+        let slowest = self.recent.iter().min_by(|one, other| (one.0 / one.1).total_cmp(&(other.0 / other.1)));
+        let left_out = slowest.map_or((0.0, 0.0), |(bytes, seconds)| (-bytes, -seconds));
+        let others = self.recent.iter().fold(left_out, |sum, step| (sum.0 + step.0, sum.1 + step.1));
+        let has_hung = self.step_began.is_some_and(|began| now.since(began) >= LONGEST_STALL);
+        has_hung
+            || (self.recent.len() > 1 && others.0 / others.1 < SLOW_DISK_BYTES_PER_SECOND.max(bytes as f64))
+    }
+
+    fn allowance(&self, most: u64) -> u64 {
+        self.bytes_in(DIRTY_TIME).min(most).clamp(DIRTY_BYTES.start, DIRTY_BYTES.end)
+    }
+
+    fn step_bytes(&self) -> u64 {
+        let usual = self.bytes_in(STEP_TIME).clamp(STEP_BYTES.start, STEP_BYTES.end);
+        usual.min(self.bytes_in(STEP_OVERDUE / 2).max(LEAST_STEP_BYTES))
+    }
+
+    fn bytes_in(&self, time: Duration) -> u64 {
+        let (bytes, seconds) = if self.stale_since.is_some() { FIRST_DISK_RATE } else { self.measured };
+        (bytes / seconds * time.as_secs_f64()) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PIECE: u64 = 256 << 10;
+
+    /// Writes as fast as it is allowed to, on a disk of this rate. Returns the dirty bytes and the bytes of the last step.
+    fn saturate(writeback: &mut Writeback<()>, now: &mut Moment, bytes_per_second: f64) -> (u64, u64) {
+        let (end, mut last) = (*now + Duration::from_secs(20), (0, 0));
+        while *now < end {
+            while writeback.has_room(u64::MAX, *now) {
+                writeback.note(DirtyPages { place: (), bytes: PIECE, since: *now });
+            }
+            let step = writeback.begin_step(*now);
+            last = (writeback.dirty_bytes, step.bytes);
+            *now += Duration::from_secs_f64(0.001 + step.bytes as f64 / bytes_per_second);
+            writeback.end_step(&step, *now);
+        }
+        last
+    }
+
+    #[test]
+    fn dirty_bytes_and_steps_follow_the_rate_up_and_down() {
+        let (mut writeback, mut now) = (Writeback::<()>::default(), Moment::START);
+        assert_eq!(writeback.bytes_per_second(), None);
+        for rate in [125e6, 12.5e6, 400e6, 12.5e6] {
+            let (dirty, step) = saturate(&mut writeback, &mut now, rate);
+            assert!((0.45..0.55).contains(&(dirty as f64 / rate)), "{dirty} dirty bytes at {rate}");
+            assert!(
+                step == STEP_BYTES.start || (0.04..0.07).contains(&(step as f64 / rate)),
+                "a step of {step} bytes at {rate}"
+            );
+        }
+    }
+
+    #[test]
+    fn steps_shrink_on_a_busy_disk_and_grow_again() {
+        let (mut writeback, mut now) = (Writeback::<()>::default(), Moment::START);
+        let steps = [1e6, 12.5e6].map(|rate| saturate(&mut writeback, &mut now, rate).1);
+        assert_eq!(steps, [LEAST_STEP_BYTES, STEP_BYTES.start]);
+    }
+
+    #[test]
+    fn a_disk_that_became_slow_while_idle_gets_no_long_step() {
+        for (rate, has_old_pages) in [(12.5e6, false), (12.5e6, true), (900e6, false), (900e6, true)] {
+            let (mut writeback, mut now) = (Writeback::<()>::default(), Moment::START);
+            saturate(&mut writeback, &mut now, 900e6);
+            let resumed = now + DISK_IDLE * 2;
+            now = resumed;
+            for _ in 0..200 {
+                let piece = || DirtyPages { place: (), bytes: PIECE, since: now };
+                writeback.note(piece());
+                while writeback.has_room(u64::MAX, now) {
+                    writeback.note(piece());
+                }
+                let step = writeback.begin_step(now);
+                let new = step
+                    .ranges
+                    .iter()
+                    .filter(|dirty| has_old_pages || dirty.since >= resumed)
+                    .map(|dirty| dirty.bytes);
+                let took = Duration::from_secs_f64(0.001 + new.sum::<u64>() as f64 / rate);
+                assert!(took < STEP_OVERDUE, "a step of {took:?} at {rate}");
+                now += took;
+                writeback.end_step(&step, now);
+                assert!(
+                    now.since(resumed) < STEP_OVERDUE * 2 || writeback.is_slow_for(0, now) == (rate < 100e6)
+                );
+            }
+            let measured = writeback.bytes_per_second().unwrap() as f64;
+            assert!((0.9..=1.0).contains(&(measured / rate)), "{measured} at {rate}");
+        }
+    }
+
+    #[test]
+    fn one_stall_does_not_make_a_disk_slow() {
+        for (milliseconds, is_slow) in [
+            (&[3000][..], false),
+            (&[3000, 3], false),
+            (&[3, 3, 3, 3000], false),
+            (&[3000, 3, 3000], true),
+            (&[160, 160], true),
+            (&[160, 160, 3, 3, 3, 3], false),
+        ] {
+            let (mut writeback, mut now) = (Writeback::<()>::default(), Moment::START);
+            for took in milliseconds {
+                writeback.note(DirtyPages { place: (), bytes: 32 << 20, since: now });
+                let step = writeback.begin_step(now);
+                now += Duration::from_millis(*took);
+                writeback.end_step(&step, now);
+            }
+            assert_eq!(writeback.is_slow_for(400 << 20, now), is_slow, "{milliseconds:?}");
+            let _step = writeback.begin_step(now);
+            assert!(writeback.is_slow_for(0, now + LONGEST_STALL));
+        }
+    }
+
+    #[test]
+    fn a_step_that_does_not_end_stops_further_writes() {
+        let (mut writeback, now) = (Writeback::<()>::default(), Moment::START);
+        let _step = writeback.begin_step(now);
+        assert!(writeback.has_room(u64::MAX, now) && !writeback.has_room(u64::MAX, now + STEP_OVERDUE));
+    }
+
+    #[test]
+    fn pages_that_the_kernel_has_written_are_forgotten() {
+        let (mut writeback, now) = (Writeback::<()>::default(), Moment::START);
+        for since in [now, now + DIRTY_EXPIRY] {
+            writeback.note(DirtyPages { place: (), bytes: PIECE, since });
+        }
+        assert_eq!(writeback.dirty_bytes, PIECE);
+    }
+}

@@ -1,0 +1,43 @@
+//! The limits of the write buffer, and of the pages that the disk has not taken yet (`docs/adr/0063`).
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// Downloads that no reader waits for pause while this many bytes are held, or a quarter of the buffer. That keeps the disk busy.
+pub(crate) const BEHIND_BYTES: u64 = 32 << 20;
+/// The store's copies of saved files are not written until no command has read one for this long.
+pub const SAVING_LASTS: Duration = Duration::from_secs(2);
+/// A slow disk is left to a container's start for this long after each pulled layer. containerd and runc sync about 25 times in it.
+pub(crate) const START_LASTS: Duration = Duration::from_secs(5);
+/// Pulls that follow each other without a pause stop the store's writes for at most this long.
+pub(crate) const STARTS_LAST: Duration = Duration::from_secs(15);
+/// A task counts as being read for this long after a read of a buffered piece.
+pub(crate) const READ_LASTS: Duration = Duration::from_secs(5);
+/// This part of the buffer keeps the pieces that were read last. A piece counts as read from its first byte on, and the kernel reads the
+/// rest in further requests.
+pub(crate) const PART_OF_LAST_READ: u64 = 8;
+/// Readers count as outrunning the disk for this long after a discard.
+pub(crate) const OVERFLOW_LASTS: Duration = Duration::from_secs(2);
+
+/// The dirty pages may keep the disk busy for this long, which is what they add to a container's exit.
+pub(crate) const DIRTY_TIME: Duration = Duration::from_millis(500);
+pub(crate) const DIRTY_BYTES: Range<u64> = 4 << 20..256 << 20;
+/// One step keeps the disk busy for this long, which is what it adds to another program's `fsync`. Other writers make a step take longer.
+/// The next one is then smaller, so the store yields to them.
+pub(crate) const STEP_TIME: Duration = Duration::from_millis(50);
+pub(crate) const STEP_BYTES: Range<u64> = 2 << 20..32 << 20;
+/// The size of a step on a disk that other writers keep so busy that a usual one would be overdue.
+pub(crate) const LEAST_STEP_BYTES: u64 = 256 << 10;
+/// A step that takes this long shows that the disk has become slower, before its end corrects the rate.
+pub(crate) const STEP_OVERDUE: Duration = Duration::from_millis(400);
+/// The rate is an average over about this much of the disk's busy time.
+pub(crate) const RATE_SECONDS: f64 = 1.0;
+/// The steps that show whether the disk is slow or has only stalled, and the time after which a stall counts as slow.
+pub(crate) const RECENT_STEPS: usize = 5;
+pub(crate) const LONGEST_STALL: Duration = Duration::from_secs(5);
+/// Until the first steps, the rate is taken for 32 MiB/s, with the weight of one step.
+pub(crate) const FIRST_DISK_RATE: (f64, f64) = (1.6 * (1 << 20) as f64, 0.05);
+/// A fast disk that has been idle for this long is measured again. Its burst credit may have ended, or other writers may have begun.
+pub(crate) const DISK_IDLE: Duration = Duration::from_secs(5);
+/// By default, the kernel has written a page after this time.
+pub(crate) const DIRTY_EXPIRY: Duration = Duration::from_secs(35);
