@@ -131,21 +131,27 @@ impl Downloader {
         Err(FetchError::Deadline)
     }
 
-    /// Has a seed fetch again what it has discarded of a new file: from nodes if they have it, and otherwise from the origin.
+    /// Fetches again what this peer has discarded of a new file: from peers if they have it, and otherwise from the origin.
     pub(crate) fn refill_after_discards(self: &Arc<Self>, file: &Arc<Layer>) {
-        if !self.config.seed
+        if !(self.config.seed || self.config.background)
             || !file.reference().is_verbatim()
             || file.readable().is_full()
             || file.backlog().arrivals() == 0
         {
             return;
         }
-        let (this, file) = (self.clone(), file.clone());
-        background::spawn(&self.tasks, "refill a file", async move {
-            file.backlog().drained().await;
-            if file.backlog().has_discarded() {
-                let _ = tokio::time::timeout(REFILL_LASTS, this.make_whole(&file, Lane::Preheat)).await;
+        let (this, backlog, file) = (self.clone(), file.backlog().clone(), Arc::downgrade(file));
+        let refill = async move {
+            backlog.drained().await;
+            // Other nodes wait for a seed. On a node, a command that saves further files needs the disk first.
+            if !this.config.seed {
+                this.store.buffer().drained().await;
             }
+            let file = file.upgrade().filter(|_| backlog.has_discarded())?;
+            Some(this.make_whole(&file, Lane::Preheat).await)
+        };
+        background::spawn(&self.tasks, "refill a file", async move {
+            let _ = tokio::time::timeout(REFILL_LASTS, refill).await;
         });
     }
 
