@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use d7y_origin::testing::Turn;
 use d7y_peer::Role;
 use d7y_proto::file_from_wire;
-use d7y_proto::local::GetFile;
+use d7y_proto::local::{GetFile, ReadFile, Reason};
 use d7y_transfer::{Open, Opened};
 use futures_util::future::join_all;
 
@@ -75,6 +76,35 @@ async fn a_new_file_passes_a_seed_and_a_node_for_one_more_copy() {
     assert!(node.file(&wanted).await.unwrap() == content);
     assert!(seed.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
     node.assert_metric(FROM_ORIGIN, 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_fetches_what_it_has_discarded_without_being_asked() {
+    let (cluster, _origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let (node, wanted) = (cluster.start_with("node", &[], with_origin(Role::Node)).await, wanted(&file));
+    freeze(&node);
+    assert_loads(&node, &wanted, &content).await;
+    thaw(&node);
+    let is_complete = async || {
+        let layers = node.client.status(SOON).await.unwrap().layers;
+        layers.first().is_some_and(|file| file.chunks_present == file.chunks)
+    };
+    until("the file is complete", is_complete).await;
+    assert!(node.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_of_a_discarded_piece_fails_with_the_refusal_of_its_origin() {
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let (node, wanted) = (cluster.start_with("node", &[], with_origin(Role::Node)).await, wanted(&file));
+    let (progress, _) = node.client.get_file(wanted.clone(), Duration::ZERO, SOON).await.unwrap();
+    let wanted = GetFile { file: progress.file, ..wanted };
+    freeze(&node);
+    assert_loads(&node, &wanted, &content).await;
+    origin.always(Turn::status(404));
+    let ask = ReadFile { wanted: Some(wanted), offset: 4 << 20, length: 4096, ..ReadFile::default() };
+    let error = node.client.read_file(ask, SOON).await.unwrap_err();
+    assert_eq!(error.reason(), Reason::NotFound, "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

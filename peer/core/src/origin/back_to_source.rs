@@ -1,6 +1,6 @@
 //! Back to source: who reads an origin again for pieces that somebody wants and no peer holds, and when.
 //!
-//! A case begins when readers (or a preheat) wait here, or when another peer asks. One peer reads ([`act`]): with a scheduler,
+//! A case begins when readers (or a preheat) wait here, or when another peer asks. One peer reads (`act`): with a scheduler,
 //! the holder of the origin lease; without one, the seed that wins the rendezvous. That peer is asked early:
 //! it would be the one to read in any case, and is asked by all. Who holds the lease itself waits for a part of its
 //! patience, because a parent that was killed or restarted mostly comes back with what it held. Only after all of the
@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d7y_types::rendezvous::NameHash;
-use d7y_types::{FailureCode, Moment, OpenFailure, Role, TaskId};
+use d7y_types::{FailureCode, Moment, OpenFailure, TaskId};
 
-use crate::plan::{Lease, Parent, Plan};
+use crate::plan::Lease;
 use crate::policy::{
-    ASK_AFTER, CHANGED, FORGET, MOST_PAUSE, MOST_SILENCE, Policy, REPORTED, UNANSWERED, UNHELD, doubling,
+    ASK_AFTER, CHANGED, FORGET, MOST_PAUSE, MOST_SILENCE, Policy, REPORTED, UNANSWERED, doubling,
 };
 
 /// The reason for which a back-to-source attempt is due.
@@ -103,6 +103,8 @@ struct Case {
     failure: Option<(OpenFailure, Moment)>,
     /// Until when it stands for who comes later, too.
     stands_until: Moment,
+    /// The last time at which readers were refused. No holder came back for those, so later readers do not wait for one.
+    refused_at: Option<Moment>,
     /// The time at which another peer agreed to go back to source.
     agreed: Option<Moment>,
     /// The last moment at which a reader waited, here or at a peer that asked.
@@ -186,17 +188,19 @@ impl BackToSource {
     /// Tasks that the origin does not have either, and why: their readers have waited for as long as somebody who has them may take
     /// to come back, and are to be told. The wait for a task that `goes_on` does not end, so its origin is tried again.
     pub fn given_up(&mut self, now: Moment, goes_on: impl Fn(TaskId) -> bool) -> Vec<(TaskId, OpenFailure)> {
-        let patience = self.policy.patience;
+        let policy = self.policy;
+        let is_final = |code: FailureCode| code.is_definite() || code == FailureCode::Changed;
         let given_up = self.cases.iter_mut().filter_map(|(task, case)| {
-            let (failure, at) = case.failure.as_ref().filter(|(failure, _)| failure.code.is_definite())?;
+            let (failure, at) = case.failure.as_ref().filter(|(failure, _)| is_final(failure.code))?;
             // What was found out before they came stands until the origin may be read again; and not when somebody else sees to it.
-            let stands = *at >= case.unheld_since || now < case.stands_until;
+            let stands = *at >= case.unheld_since || now < case.stands_until || case.has_changed(now);
             let is_tried = case.running.is_some() || case.agreed.is_some_and(|agreed| agreed >= *at);
+            let is_known = case.refused_at.is_some_and(|at| now.since(at) < FORGET);
+            let patience = if is_known { policy.ask_after() } else { policy.patience };
             let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= patience;
             let is_over = stands && !is_tried && have_waited && !goes_on(*task);
             is_over.then(|| {
-                // Who comes back waits anew.
-                case.waits = None;
+                (case.waits, case.refused_at) = (None, Some(now));
                 (*task, failure.clone())
             })
         });
@@ -297,7 +301,7 @@ impl BackToSource {
     pub fn begin_anew(&mut self, task: TaskId, now: Moment) {
         let pause = self.policy.first_pause_after_a_read();
         let Some(case) = self.cases.get_mut(&task).filter(|case| !case.has_changed(now)) else { return };
-        (case.not_before, case.delay) = (now, pause);
+        (case.not_before, case.delay, case.refused_at) = (now, pause, None);
         self.ask_anew(task, now);
     }
 
@@ -351,6 +355,7 @@ impl BackToSource {
             changed_until: None,
             failure: None,
             stands_until: now,
+            refused_at: None,
             agreed: None,
             reader_seen: None,
             is_outage: false,
@@ -358,87 +363,6 @@ impl BackToSource {
             alone_delay: delay,
         })
     }
-}
-
-/// Those who may still give what another peer wants and this one lacks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Holders {
-    /// This disk, from an earlier boot or another task.
-    Here,
-    /// A parent that is connected.
-    Connected,
-    /// Nobody who is connected.
-    Nobody,
-    /// No parent is known.
-    Unknown,
-}
-
-impl Policy {
-    /// The time in which nothing more may come of it before the origin is read for the rest. A node is asked only where no seed is left: one of them
-    /// may be back soon.
-    pub fn fill_for(self, role: Role, holders: Holders) -> Duration {
-        match (holders, role) {
-            (Holders::Here | Holders::Connected, _) => self.patience,
-            (_, Role::Node) => self.turn_after(),
-            (Holders::Nobody, Role::Seed) => UNHELD,
-            (Holders::Unknown, Role::Seed) => Duration::ZERO,
-        }
-    }
-}
-
-/// A peer's next step for a task that no peer holds whole.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Act {
-    /// Nobody is to be asked, or nobody may read yet.
-    Wait,
-    /// This peer is to read, later.
-    AwaitTurn,
-    /// Ask these to read the origin again, one after the other until one of them sees to it.
-    Ask(Vec<Parent>),
-    /// The same; this peer reads when none of them does.
-    AskOrRead(Vec<Parent>),
-    /// The same; this peer reads when one of them does not answer and no other sees to it, unless the scheduler has named somebody by then.
-    ReadIfSilent(Vec<Parent>),
-    /// Fetch what is missing where it can be had, then read the origin for the rest.
-    Fill,
-    Read,
-}
-
-/// The step to take for this reason. `seeds` are the seeds that are known without a scheduler, in an order that is the same on every peer.
-pub fn act(plan: &Plan, seeds: Vec<Parent>, role: Role, reason: Reason) -> Act {
-    match (&plan.lease, reason) {
-        (_, Reason::Alone) => Act::Read,
-        (Lease::Myself, Reason::Asked) => Act::Fill,
-        (Lease::Myself, Reason::Early) => Act::AwaitTurn,
-        (Lease::Myself, Reason::Turn | Reason::Readers) => Act::Read,
-        (Lease::Other(parent), Reason::Early | Reason::Turn | Reason::Readers) => {
-            Act::Ask(vec![parent.clone()])
-        }
-        (_, Reason::Asked) if role == Role::Seed || !plan.leased => Act::Fill,
-        // It may be this peer alone that does not reach them: the scheduler believes two.
-        (Lease::Nobody, Reason::Early | Reason::Turn | Reason::Readers) if plan.leased => {
-            holders(plan).map_or(Act::Wait, Act::ReadIfSilent)
-        }
-        _ if plan.leased => Act::Wait,
-        (_, Reason::Readers) => Act::AskOrRead(seeds),
-        _ => Act::Ask(seeds),
-    }
-}
-
-/// True when only this peer has trouble with the `silent` parents, judging by the scheduler's plan since the complaint: if other peers had
-/// trouble too, it would name another parent.
-pub fn is_alone(plan: &Plan, silent: &[Parent]) -> bool {
-    !matches!(plan.lease, Lease::Other(_)) && silent.iter().any(|parent| plan.ask.contains(parent))
-}
-
-/// The scheduler knows of somebody who has all of it, and a piece does not come from there: its disk may have changed it. Who
-/// is asked looks, and says what it has no more.
-fn holders(plan: &Plan) -> Option<Vec<Parent>> {
-    let (seeds, nodes): (Vec<_>, Vec<_>) = plan.ask.iter().cloned().partition(|parent| parent.seed);
-    let mut holders = [seeds, nodes].concat();
-    // Each may take its time not to answer.
-    holders.truncate(2);
-    Some(holders).filter(|holders| !holders.is_empty())
 }
 
 impl Case {

@@ -9,7 +9,8 @@ use d7y_types::{FailureCode, Lane, Moment, OpenFailure, Role, TaskId};
 
 use super::{Core, Task};
 use crate::jobs::preheat::Standstill;
-use crate::origin::back_to_source::{Act, End, Holders, Reason, act, is_alone};
+use crate::origin::act::{Act, Holders, act, is_alone};
+use crate::origin::back_to_source::{End, Reason};
 use crate::peer::action::{Action, Errand};
 use crate::peer::directory::Inquiry;
 use crate::peer::event::{Consent, Layout, Stock};

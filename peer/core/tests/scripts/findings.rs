@@ -226,6 +226,22 @@ fn c12_a_read_has_parents_whatever_became_of_an_earlier_caller() {
 }
 
 #[test]
+fn readers_of_lost_pieces_fail_and_later_ones_do_not_wait_again() {
+    for answer in ["404", "401", "misnamed", "otherwise"] {
+        play(&format!(
+            "node
+            0 ms scheduler names lease me
+            0 ms origin answers {answer}
+            0 ms me reads 3
+            until 9900 ms never refuses
+            by 10500 ms refuses 3
+            11000 ms me reads 4
+            by 12500 ms refuses 4"
+        ));
+    }
+}
+
+#[test]
 fn c13_a_refusal_of_one_registry_does_not_stand_for_the_next_image() {
     play(
         "node

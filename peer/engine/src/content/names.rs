@@ -44,7 +44,7 @@ impl Names {
         Self(Mutex::new(LruCache::new(MAX_TASKS)))
     }
 
-    /// Under `access`, or, without one, under what is known of this very name. True for a new one.
+    /// Under `access`, or, without one, under what is known of this very name. True for a new name, or a new login.
     pub fn note(&self, content: &Content, access: Option<FileAccess>) -> bool {
         self.put(content, access, false)
     }
@@ -58,7 +58,7 @@ impl Names {
         let mut names = self.0.lock();
         let names = names.get_or_insert_mut(content.task(), Vec::new);
         let known = names.iter().position(|name| name.content == *content).map(|at| names.remove(at));
-        let is_new = known.is_none();
+        let is_new = known.as_ref().is_none_or(|name| access.as_ref().is_some_and(|new| *new != name.access));
         let is_hearsay = is_heard && known.as_ref().is_none_or(|name| name.is_hearsay);
         let was_read = known.as_ref().is_some_and(|name| name.was_read);
         let access = access.or_else(|| known.map(|name| name.access)).unwrap_or_else(FileAccess::of_stranger);

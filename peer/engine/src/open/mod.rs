@@ -172,6 +172,10 @@ impl Opener {
     ) -> Result<Open, OpenFailure> {
         if self.names.note(file, Some(access)) {
             self.forget_expiry(file);
+            // A refusal of an earlier URL or login says nothing about this one.
+            if self.store.peek(file.task()).is_some_and(|known| !known.readable().is_full()) {
+                self.fetcher.tell(file.task(), TaskEvent::Renewed).await;
+            }
         }
         self.rates.charge(file.task(), file.application());
         self.open(file, Asker::Command).await

@@ -391,9 +391,9 @@ impl Reader {
             }
         } else if self.is_download {
             let brought = self.sources.downloader.make_next_readable(task, range, lane(self.priority)).await;
-            return Ok(brought.map_err(unavailable)?.uncached);
+            return Ok(brought.map_err(with_cause)?.uncached);
         }
-        Ok(self.sources.downloader.make_readable(task, range, None).await.map_err(unavailable)?.uncached)
+        Ok(self.sources.downloader.make_readable(task, range, None).await.map_err(with_cause)?.uncached)
     }
 
     /// The next bytes, so many at most.
@@ -446,6 +446,17 @@ fn assemble_into(layer: &Layer, offset: u64, uncached: &Uncached, out: &mut [u8]
         }
     }
     Ok(())
+}
+
+/// Keeps an origin's refusal, so that the client renews its URL or fails, and does not wait for this peer.
+fn with_cause(error: FetchError) -> OpenFailure {
+    match error {
+        FetchError::Refused(failure) if failure.code == FailureCode::Changed => {
+            OpenFailure::new(FailureCode::Misnamed, failure.message)
+        }
+        FetchError::Refused(failure) => failure,
+        other => unavailable(other),
+    }
 }
 
 pub(super) fn unavailable(error: FetchError) -> OpenFailure {

@@ -23,7 +23,7 @@ const OURS: [HeaderName; 11] = [
 ];
 
 /// With what right a file is read.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct FileAccess {
     pub(crate) headers: HeaderMap,
     /// Another peer has named the URL: what only this machine can reach is not for it.
