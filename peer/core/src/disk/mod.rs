@@ -3,5 +3,4 @@
 pub(crate) mod buffer;
 pub(crate) mod buffered;
 pub(crate) mod disk_waits;
-pub(crate) mod upload_order;
 pub(crate) mod writeback;

@@ -55,3 +55,16 @@ pub(crate) const SCAN_TIME: Duration = Duration::from_millis(100);
 pub(crate) const MOST_SCAN_BYTES: u64 = 5 << 20;
 /// From a parent with this rate, 200 Mbit/s, a miss in a seekable layer also fetches what the parent has of its group.
 pub(crate) const HELD_GROUP_BYTES_PER_SECOND: f64 = 25_000_000.0;
+
+/// Reads of a file are sequential once this many bytes were read in a row.
+pub(crate) const SEQUENTIAL_BYTES: u64 = 256 << 10;
+/// A read continues a run if it starts this close to the run's end: the kernel sends its read-ahead as parallel requests. A mount has
+/// two windows of 4 MiB under way.
+pub(crate) const RUN_SLACK_BYTES: u64 = 8 << 20;
+/// A sequential run is fetched ahead by this many times its length, up to a limit. Nodes can trade only what is wanted, and need a few
+/// pieces for each of them.
+pub(crate) const AHEAD_FACTOR: u64 = 8;
+pub(crate) const MOST_AHEAD_BYTES: u64 = 48 << 20;
+/// The runs that are remembered of one file, for loaders with several threads, and of all files.
+pub(crate) const RUNS_PER_FILE: usize = 16;
+pub(crate) const MOST_RUNS: usize = 1024;

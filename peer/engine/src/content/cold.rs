@@ -12,18 +12,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_chassis::tasks::Tasks;
-use d7y_image::{Chunk, Codec};
+use d7y_image::Chunk;
 use d7y_peer_core::policy::{
-    COLD_FAILURE_STANDS, COLD_RANGE_BYTES, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGE_WAITS,
-    COLD_RANGES_AHEAD, COLD_REQUESTS,
+    COLD_FAILURE_STANDS, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGE_WAITS, COLD_RANGES_AHEAD,
+    COLD_REQUESTS, RUN_PIECES, second_range_bytes,
 };
-use d7y_peer_core::{DiskWaits, UploadOrder};
+use d7y_peer_core::{DiskWaits, ReadRuns};
 use d7y_store::{FrameLocation, Layer};
 use d7y_types::{ByteRange, Content, PackId, TaskId};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
 use super::OriginReads;
+use super::known::range_of;
 use super::names::Asker;
 use crate::cluster::seeds::SeedBook;
 use crate::{background, clock};
@@ -42,7 +43,7 @@ pub struct ColdReads {
 #[derive(Default)]
 struct ColdState {
     waits: DiskWaits,
-    order: UploadOrder,
+    runs: ReadRuns,
     /// By their first piece.
     ranges: BTreeMap<(TaskId, u32), ColdRange>,
     /// The files that are read only from the disk, and since when.
@@ -52,10 +53,9 @@ struct ColdState {
 struct ColdRange {
     pack: PackId,
     pieces: Range<u32>,
-    bytes: ByteRange,
-    piece_bytes: u64,
-    /// `None` until it has arrived and is verified.
-    data: Option<Bytes>,
+    bytes: u64,
+    /// The pieces, once they have arrived and are verified.
+    data: Option<Vec<Bytes>>,
     /// Whether the page cache had the first piece that an upload would have waited for.
     is_cached: Option<bool>,
     late_at: Instant,
@@ -100,8 +100,10 @@ impl ColdReads {
             return Ok(None);
         }
         // Ranges after scattered pieces would take the memory, expire unused, and never be requested again.
-        let is_in_order = self.state.lock().order.note(layer.digest(), number);
-        if is_in_order || layer.content_bytes() <= self.reads.store.buffer().disk_state().limit_bytes / 2 {
+        let run_bytes = self.state.lock().runs.note(layer.digest(), ByteRange::new(frame.offset, length));
+        if run_bytes >= RUN_PIECES * length
+            || layer.content_bytes() <= self.reads.store.buffer().disk_state().limit_bytes / 2
+        {
             self.request_after(layer, number);
         }
         let mut buffer = Buffer::new(length as usize);
@@ -132,8 +134,8 @@ impl ColdReads {
                 return None;
             }
             if let Some(data) = &range.data {
-                let at = (u64::from(number - range.pieces.start) * range.piece_bytes) as usize;
-                let bytes = data.slice_ref(data.get(at..at + frame.length as usize)?);
+                let piece = &data[(number - range.pieces.start) as usize];
+                let bytes = piece.slice_ref(piece.get(..frame.length as usize)?);
                 let is_first = range.sent.is_empty();
                 range.sent.insert(number);
                 range.used_at = Instant::now();
@@ -167,58 +169,37 @@ impl ColdReads {
         let Ok(chunks) = layer.chunks() else { return };
         let disk = self.reads.store.buffer().disk_state();
         let most_bytes = disk.limit_bytes.saturating_sub(disk.buffered_bytes);
-        let range_bytes = COLD_RANGE_BYTES.min(most_bytes / 4 / u64::from(COLD_RANGES_AHEAD));
-        let length = (range_bytes / chunks[0].bytes()).max(1) as u32;
+        let length = (second_range_bytes(most_bytes) / chunks[0].bytes()).max(1) as u32;
         let window =
             number + 1..layer.chunk_count().min((number + 1).saturating_add(length * COLD_RANGES_AHEAD));
         let mut state = self.state.lock();
         while !state.abandoned.contains_key(&task)
             && let Some(pieces) = self.reads.second_reads.next_unread(layer, window.clone(), length)
         {
-            let (first, last) = (chunks[pieces.start as usize], chunks[pieces.end as usize - 1]);
-            let bytes = ByteRange::new(
-                first.device_range().offset,
-                last.device_range().end() - first.device_range().offset,
-            );
+            let bytes = range_of(layer, &chunks, &pieces).length;
             // Later ranges leave room for the next one of each file.
             let room = if pieces.start <= number + length { most_bytes } else { most_bytes / 4 * 3 };
-            if !state.make_room(bytes.length, room) {
+            if !state.make_room(bytes, room) {
                 return;
             }
             self.reads.second_reads.note(layer, pieces.clone());
-            let coming: u64 =
-                state.ranges.values().filter(|it| it.data.is_none()).map(|it| it.bytes.length).sum();
+            let coming: u64 = state.ranges.values().filter(|it| it.data.is_none()).map(|it| it.bytes).sum();
             let (used_at, sent) = (Instant::now(), HashSet::new());
-            let late_at = used_at
-                + COLD_RANGE_LATENCY
-                + Duration::from_secs_f64((coming + bytes.length) as f64 / disk_rate);
-            state.ranges.insert(
-                (task, pieces.start),
-                ColdRange {
-                    pack: layer.pack(),
-                    pieces: pieces.clone(),
-                    bytes,
-                    piece_bytes: first.bytes(),
-                    data: None,
-                    is_cached: None,
-                    late_at,
-                    used_at,
-                    sent,
-                },
-            );
-            let fetch = self.clone().fetch(
-                layer.clone(),
-                chunks[pieces.start as usize..pieces.end as usize].to_vec(),
-                pieces.start,
-            );
+            let late_at =
+                used_at + COLD_RANGE_LATENCY + Duration::from_secs_f64((coming + bytes) as f64 / disk_rate);
+            let (pack, data, is_cached) = (layer.pack(), None, None);
+            let range =
+                ColdRange { pack, pieces: pieces.clone(), bytes, data, is_cached, late_at, used_at, sent };
+            state.ranges.insert((task, pieces.start), range);
+            let fetch = self.clone().fetch(layer.clone(), chunks.clone(), pieces);
             background::spawn(&self.tasks, "read a cold range", fetch);
         }
     }
 
-    async fn fetch(self: Arc<Self>, layer: Arc<Layer>, chunks: Vec<Chunk>, first: u32) {
-        let (task, _turn) = (layer.digest(), self.requests.acquire().await);
+    async fn fetch(self: Arc<Self>, layer: Arc<Layer>, chunks: Arc<[Chunk]>, pieces: Range<u32>) {
+        let (task, first, _turn) = (layer.digest(), pieces.start, self.requests.acquire().await);
         let is_abandoned = self.state.lock().abandoned.contains_key(&task);
-        let data = if is_abandoned { None } else { Box::pin(self.read_origin(&layer, chunks)).await };
+        let data = if is_abandoned { None } else { Box::pin(self.read_origin(&layer, chunks, pieces)).await };
         let mut state = self.state.lock();
         match data {
             Some(data) => {
@@ -235,35 +216,28 @@ impl ColdReads {
         self.settled.notify_all();
     }
 
-    /// The verified bytes of consecutive pieces, with the padding of the file's last one.
-    async fn read_origin(&self, layer: &Layer, chunks: Vec<Chunk>) -> Option<Bytes> {
+    async fn read_origin(
+        &self,
+        layer: &Layer,
+        chunks: Arc<[Chunk]>,
+        pieces: Range<u32>,
+    ) -> Option<Vec<Bytes>> {
         let name = self.reads.names.of(layer.reference()).into_iter().find(|name| name.refusal.is_none())?;
         let Content::File(file) = &name.content else { return None };
         let origin = self.reads.named_by(if name.is_hearsay { Asker::Peer } else { Asker::Local }).origin;
-        let (start, end) = (chunks.first()?.device_range().offset, chunks.last()?.device_range().end());
-        let range = ByteRange::new(start, end.min(layer.content_bytes()) - start);
-        let mut data = origin.read_file_range(file, &name.access, range).await.inspect_err(|error| {
+        let range = range_of(layer, &chunks, &pieces);
+        let data = origin.read_file_range(file, &name.access, range).await.inspect_err(|error| {
             tracing::info!(task = %layer.digest(), %error, "failed to read a range from the origin; uploading it from the slow disk");
         }).ok()?;
-        self.reads.count_origin_bytes(layer.digest(), &data).await;
         self.reads.metrics.cold_bytes.inc_by(data.len() as u64);
-        let verify = move || {
-            data.resize((end - start) as usize, 0);
-            let is_even = chunks[..chunks.len() - 1].iter().all(|chunk| chunk.bytes() == chunks[0].bytes());
-            let is_right = |chunk: &Chunk| {
-                let piece = &data[(chunk.device_range().offset - start) as usize..][..chunk.bytes() as usize];
-                chunk.codec == Codec::Zero || blake3::hash(piece).as_bytes() == &chunk.hash.0
-            };
-            (is_even && chunks.iter().all(is_right)).then(|| data.into())
-        };
-        tokio::task::spawn_blocking(verify).await.ok()?
+        self.reads.verified_pieces(layer, chunks, pieces, data).await.ok()
     }
 }
 
 impl ColdState {
     /// Frees ranges that uploads have used, the least recent first, until `bytes` more fit. False if they do not.
     fn make_room(&mut self, bytes: u64, most_bytes: u64) -> bool {
-        while self.ranges.values().map(|range| range.bytes.length).sum::<u64>() + bytes > most_bytes {
+        while self.ranges.values().map(|range| range.bytes).sum::<u64>() + bytes > most_bytes {
             let used = self.ranges.iter().filter(|(_, range)| range.sent.len() * 2 > range.pieces.len());
             let Some((&oldest, _)) = used.min_by_key(|(_, range)| range.used_at) else { return false };
             self.ranges.remove(&oldest);

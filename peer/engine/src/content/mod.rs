@@ -11,6 +11,7 @@ mod copy;
 mod early;
 mod file;
 pub mod key;
+mod known;
 mod layer;
 mod local;
 pub mod names;

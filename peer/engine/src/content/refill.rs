@@ -1,18 +1,22 @@
 //! Reads the missing pieces of a file whose index is known from its origin.
+//!
+//! A few gaps get a response each. Many gaps, as a slow disk leaves them, are read in closed ranges. Where that fails, one response
+//! covers them all.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_origin::{FileAccess, FileParts, RangeUse, is_resumable};
-use d7y_peer_core::policy::COLD_RANGE_BYTES;
+use d7y_origin::{FileAccess, FileParts, OriginError, ProtocolFault, RangeUse};
+use d7y_peer_core::policy::{FEW_GAPS, REFILL_RANGES, second_range_bytes};
 use d7y_store::{Layer, Place};
-use d7y_types::{ByteRange, Content, FailureCode, FileRef};
+use d7y_types::FileRef;
 use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::content::body::{Body, Stream};
+use super::known::{check, range_of};
+use crate::content::body::Body;
 use crate::content::file::fill;
 use crate::content::{Missing, OriginReads};
 use crate::failure::{self, OpenFailure};
@@ -20,30 +24,14 @@ use crate::fetch::Fetcher;
 use crate::pipeline::{keep_verified, wait_for_room};
 use crate::progress::meter::Meter;
 
-/// A run of at most this many stored pieces between missing ones is read too. A new response would waste more, because the last one is
-/// read ahead. A slow disk leaves many such runs.
-const BRIDGED_PIECES: usize = 32;
-/// A file with at most this many gaps gets a request for each.
-const FEW_GAPS: usize = 8;
-/// The ranges of discarded pieces that are requested at once. Together they deliver more than a slow disk takes.
-const RANGES_AT_ONCE: usize = 4;
-/// Each of them is held in memory, and has up to this part of the write buffer's limit, or this many bytes if that is more.
-const PART_OF_BUFFER: u64 = 32;
-const LEAST_RANGE_BYTES: u64 = 2 << 20;
+#[derive(Clone)]
+struct Refill {
+    reads: OriginReads,
+    file: Arc<Layer>,
+    fetcher: Fetcher,
+}
 
 impl OriginReads {
-    /// True for a file whose origin may be read a second time to spare a reader a slow disk. Budgets and rate limits forbid that, and
-    /// without a digest or a version the second response could be another file.
-    pub fn may_read_twice(&self, content: &Content) -> bool {
-        let Content::File(file) = content else { return false };
-        file.has_origin()
-            && file.blob().is_none()
-            && is_resumable(&file.version, file.digest)
-            && !self.origin.budgets().covers(file.host())
-            && self.rates.back_to_source.portion() == usize::MAX
-            && self.rates.portion(file.task()).is_none()
-    }
-
     /// True for a discarded piece of a file that was not requested from the origin again yet.
     pub(crate) fn awaits_refill(&self, file: &Layer, number: u32) -> bool {
         file.reference().is_verbatim()
@@ -60,110 +48,106 @@ impl OriginReads {
         missing: Missing<'_>,
     ) -> Result<(), OpenFailure> {
         let Missing { fetcher, first: wanted } = missing;
-        for Range { start: mut next, end } in [wanted.clone(), 0..wanted.start] {
-            if let Some(parts) =
-                self.origin.file_parts(file, access).filter(|_| task.backlog().has_discarded())
-            {
-                next = Box::pin(self.read_ranges(task, parts, next..end, fetcher)).await?;
+        let refill = Refill { reads: self.clone(), file: task.clone(), fetcher: fetcher.clone() };
+        let begins_gap = |number: &u32| !task.has_data(*number) && task.has_data(number - 1);
+        let is_scattered = task.backlog().has_discarded()
+            || (1..task.chunk_count()).filter(begins_gap).nth(FEW_GAPS).is_some();
+        for mut pieces in [wanted.clone(), 0..wanted.start] {
+            if let Some(parts) = self.origin.file_parts(file, access).filter(|_| is_scattered) {
+                match Box::pin(refill.by_ranges(parts, pieces.clone())).await? {
+                    None => continue,
+                    // Each response then begins at the file's first byte.
+                    Some(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
+                        pieces = 0..wanted.end
+                    }
+                    Some(_) => {}
+                }
             }
-            while let Some(first) = (next..end).find(|number| !task.has_data(*number)) {
+            while let Some(gap) = refill.next_gap(&mut pieces, u32::MAX) {
+                let last = pieces.clone().rfind(|number| is_scattered && !task.has_data(*number));
+                let span = gap.start..last.map_or(gap.end, |last| last + 1);
+                pieces.start = span.end;
                 let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-                let from = chunks[first as usize].device_range().offset;
-                let stream = self.open_file(file, access, from, RangeUse::default()).await?;
-                next = self.fill_from(stream, task, first..end, fetcher).await?;
+                let from = range_of(task, &chunks, &span).offset;
+                let (stream, refill) =
+                    (self.open_file(file, access, from, RangeUse::default()).await?, refill.clone());
+                self.pump(task.digest(), stream, &Meter::default(), move |body| refill.by_body(span, body))
+                    .await?;
             }
         }
         Ok(())
     }
+}
 
-    /// Reads the missing ones of these pieces in closed ranges. A response that runs to the end of the file is read ahead, so with many gaps
-    /// the origin would send some bytes a third time. Returns the beginning of the first range that has failed, or the end.
-    async fn read_ranges(
+impl Refill {
+    /// Takes the next run of missing pieces, of at most this length, and all before it.
+    fn next_gap(&self, pieces: &mut Range<u32>, most: u32) -> Option<Range<u32>> {
+        let first = pieces.find(|number| !self.file.has_data(*number))?;
+        let end = pieces.end.min(first.saturating_add(most));
+        pieces.start = (first + 1..end).find(|number| self.file.has_data(*number)).unwrap_or(end);
+        Some(first..pieces.start)
+    }
+
+    /// A response that runs to the end of the file is read ahead, so with many gaps the origin would send some bytes a third time. Returns
+    /// the origin's error for the first range that has failed.
+    async fn by_ranges(
         &self,
-        task: &Arc<Layer>,
         parts: FileParts,
         mut pieces: Range<u32>,
-        fetcher: &Fetcher,
-    ) -> Result<u32, OpenFailure> {
-        let end = pieces.end;
-        let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-        let range_bytes = (self.store.buffer().disk_state().limit_bytes / PART_OF_BUFFER)
-            .clamp(LEAST_RANGE_BYTES, COLD_RANGE_BYTES);
+    ) -> Result<Option<OriginError>, OpenFailure> {
+        let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
+        let range_bytes = second_range_bytes(self.reads.store.buffer().disk_state().limit_bytes);
         let next_range = || {
-            let first = pieces.find(|number| !task.has_data(*number))?;
-            let length = ((range_bytes / chunks[0].bytes()) as u32).clamp(1, pieces.end - first);
-            let missing = (first + 1..first + length).take_while(|number| !task.has_data(*number));
-            let last = missing.last().unwrap_or(first);
-            pieces.start = last + 1;
-            let start = chunks[first as usize].device_range().offset;
-            let end = chunks[last as usize].device_range().end().min(task.content_bytes());
-            let parts = parts.clone();
-            let read = async move { (first..last + 1, parts.read(ByteRange::new(start, end - start)).await) };
-            Some(AbortOnDropHandle::new(tokio::spawn(read)))
+            let gap = self.next_gap(&mut pieces, (range_bytes / chunks[0].bytes()).max(1) as u32)?;
+            let (parts, range) = (parts.clone(), range_of(&self.file, &chunks, &gap));
+            Some(AbortOnDropHandle::new(tokio::spawn(async move { (gap, parts.read(range).await) })))
         };
-        let mut ranges = stream::iter(std::iter::from_fn(next_range)).buffered(RANGES_AT_ONCE);
+        let mut ranges = stream::iter(std::iter::from_fn(next_range)).buffered(REFILL_RANGES);
         while let Some(read) = ranges.next().await {
-            let (mut run, data) = read.map_err(|panic| OpenFailure::internal(&panic))?;
-            let Ok(data) = data else { return Ok(run.start) };
-            self.count_origin_bytes(task.digest(), &data).await;
-            let (data, start) = (Bytes::from(data), chunks[run.start as usize].device_range().offset);
-            while let Some(first) = run.find(|number| !task.has_data(*number)) {
-                let rest = data.slice((chunks[first as usize].device_range().offset - start) as usize..);
-                let length = rest.len() as u64;
-                let stream = Stream::local(stream::iter([Ok(rest)]).boxed(), length);
-                run.start = self.fill_from(stream, task, first..run.end, fetcher).await?;
-            }
+            let (gap, data) = match read.map_err(|panic| OpenFailure::internal(&panic))? {
+                (gap, Ok(data)) => (gap, data),
+                (_, Err(error)) => return Ok(Some(error)),
+            };
+            let (data, this) = (
+                self.reads.verified_pieces(&self.file, chunks.clone(), gap.clone(), data).await?,
+                self.clone(),
+            );
+            let keep =
+                move || gap.zip(data).try_for_each(|(number, piece): (u32, Bytes)| this.keep(number, &piece));
+            tokio::task::spawn_blocking(keep).await.map_err(|panic| OpenFailure::internal(&panic))??;
         }
-        Ok(end)
+        Ok(None)
     }
 
-    async fn fill_from(
-        &self,
-        stream: Stream,
-        task: &Arc<Layer>,
-        pieces: Range<u32>,
-        fetcher: &Fetcher,
-    ) -> Result<u32, OpenFailure> {
-        let (this, to, fetcher) = (self.clone(), task.clone(), fetcher.clone());
-        let fill = move |body| this.fill_pieces(&to, pieces, body, &fetcher);
-        self.pump(task.digest(), stream, &Meter::default(), fill).await
-    }
-
-    /// Keeps the missing ones of these pieces. Returns the beginning of the first long run that is here already.
-    fn fill_pieces(
-        &self,
-        task: &Arc<Layer>,
-        pieces: Range<u32>,
-        mut body: Body,
-        fetcher: &Fetcher,
-    ) -> Result<u32, OpenFailure> {
-        let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-        let begins_gap = |number: &u32| !task.has_data(*number) && task.has_data(number - 1);
-        let has_many_gaps = (1..task.chunk_count()).filter(begins_gap).nth(FEW_GAPS).is_some();
-        let bridged = if has_many_gaps { BRIDGED_PIECES } else { 0 };
+    /// Blocks.
+    fn by_body(&self, pieces: Range<u32>, mut body: Body) -> Result<(), OpenFailure> {
+        let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
         for (number, chunk) in pieces.clone().zip(&chunks[pieces.start as usize..]) {
-            if (number..pieces.end).take(bridged + 1).all(|next| task.has_data(next)) {
-                return Ok(number);
-            }
-            wait_for_room(task.backlog());
             let mut data = Buffer::new(chunk.bytes() as usize);
             let filled = fill(&mut body, &mut data).map_err(|error| match body.failure.take() {
                 Some(origin) => failure::of_origin(&origin),
                 None => OpenFailure::internal(&error),
             })?;
             data[filled..].fill(0);
-            self.second_reads.note(task, number..number + 1);
-            if task.has_data(number) {
-                continue;
-            }
-            if blake3::hash(&data).as_bytes() != &chunk.hash.0 {
-                let problem = "the origin sent data that does not match the file's index";
-                return Err(OpenFailure::new(FailureCode::Changed, problem));
-            }
-            let uncached = keep_verified(&self.store, task, number, Some(&data), &data);
-            let uncached = uncached.map_err(|error| OpenFailure::internal(&error))?;
-            fetcher.settled_from_origin(task, number, uncached);
+            check(chunk, &data)?;
+            self.keep(number, &data)?;
         }
-        Ok(pieces.end)
+        Ok(())
+    }
+
+    /// Blocks while the write buffer has no room.
+    fn keep(&self, number: u32, verified: &[u8]) -> Result<(), OpenFailure> {
+        let Self { reads, file, fetcher } = self;
+        wait_for_room(file.backlog());
+        reads.second_reads.note(file, number..number + 1);
+        if !file.has_data(number) {
+            let uncached = keep_verified(&reads.store, file, number, Some(verified), verified);
+            fetcher.settled_from_origin(
+                file,
+                number,
+                uncached.map_err(|error| OpenFailure::internal(&error))?,
+            );
+        }
+        Ok(())
     }
 }

@@ -20,7 +20,6 @@ mod pods;
 mod prefetch;
 pub mod reader;
 mod sent;
-mod sequential;
 pub mod whole;
 
 use std::collections::HashSet;

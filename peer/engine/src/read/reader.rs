@@ -9,17 +9,17 @@ use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::Chunk;
 use d7y_origin::FileAccess;
-use d7y_peer_core::Stall;
 use d7y_peer_core::policy::{FAR_AHEAD_BYTES, REOPENINGS};
+use d7y_peer_core::{ReadRuns, Stall};
 use d7y_store::{Layer, Place, Staging, Store};
 use d7y_types::{ByteRange, Content, FailureCode, Priority};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::pods::PodReads;
-use super::sequential::SequentialReads;
 use crate::failure::{OpenFailure, no_room};
 use crate::fetch::downloader::Downloader;
 use crate::fetch::{FetchError, Uncached};
@@ -53,14 +53,14 @@ pub(crate) struct Sources {
     rates: Arc<Rates>,
     pods: Arc<PodReads>,
     downloader: Arc<Downloader>,
-    sequential: Arc<SequentialReads>,
+    runs: Arc<Mutex<ReadRuns>>,
 }
 
 impl Sources {
     pub fn new(store: &Arc<Store>, rates: &Arc<Rates>, opener: &Arc<Opener>) -> Self {
         let (store, rates, (_, downloader)) = (store.clone(), rates.clone(), opener.parts());
         let pods = Arc::new(PodReads::new(&store, opener));
-        Self { store, rates, pods, downloader, sequential: Arc::default() }
+        Self { store, rates, pods, downloader, runs: Arc::default() }
     }
 
     /// Waits for the index of a file that the caller may read.
@@ -128,7 +128,8 @@ impl Sources {
             match reader.state.clone() {
                 State::Closed => reader.open().await?,
                 State::Known { task, .. } => {
-                    if let Some(bytes) = self.sequential.note(task.digest(), range) {
+                    let ahead = self.runs.lock().ahead_of(task.digest(), range);
+                    if let Some(bytes) = ahead {
                         reader.is_download = true;
                         let ahead = bytes.min(task.content_bytes().saturating_sub(range.offset));
                         reader.fetch_ahead(&task, ByteRange::new(range.offset, ahead)).await?;
