@@ -247,7 +247,7 @@ impl BufferedPieces {
     /// While readers outrun the disk, up to `ahead_bytes` of new files that they have not reached stay in memory. A reader would otherwise
     /// have to get those from the busy disk, if the kernel has freed their pages.
     ///
-    /// Of the tasks that were saved since `saving_since`, only pieces are written that were read and cannot be discarded.
+    /// Of the tasks that were saved since `saving_since`, only pieces are written that the command cannot free by reading them.
     pub(super) fn next_to_write(
         &mut self,
         saving_since: Option<Moment>,
@@ -266,8 +266,10 @@ impl BufferedPieces {
                 false => *task.held.first().unwrap_or(first),
             };
             let is_saved = saving_since.is_some() && task.saved_at >= saving_since;
-            let is_stuck =
-                task.entries.get(&number).is_some_and(|entry| entry.is_read && entry.rank.is_none());
+            let entry = &task.entries[&number];
+            // A command that resumes a file waits for a later piece, and never reads the earlier ones that fill the buffer.
+            let is_in_the_way = task.waiting_readers > 0 && task.held_bytes > ahead_bytes / 2;
+            let is_stuck = !entry.may_discard || (entry.is_read && entry.rank.is_none()) || is_in_the_way;
             (!is_saved || is_stuck).then_some((*key, number))
         })?;
         self.last_written = next.0;

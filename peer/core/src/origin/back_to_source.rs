@@ -195,9 +195,8 @@ impl BackToSource {
             // What was found out before they came stands until the origin may be read again; and not when somebody else sees to it.
             let stands = *at >= case.unheld_since || now < case.stands_until || case.has_changed(now);
             let is_tried = case.running.is_some() || case.agreed.is_some_and(|agreed| agreed >= *at);
-            let is_known = case.refused_at.is_some_and(|at| now.since(at) < FORGET);
-            let patience = if is_known { policy.ask_after() } else { policy.patience };
-            let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= patience;
+            let have_waited =
+                case.is_waiting(now) && now.since(case.unheld_since) >= case.patience(policy, now);
             let is_over = stands && !is_tried && have_waited && !goes_on(*task);
             is_over.then(|| {
                 (case.waits, case.refused_at) = (None, Some(now));
@@ -370,6 +369,15 @@ impl Case {
         self.waits.is_some_and(|(_, seen)| now.since(seen) < REPORTED)
     }
 
+    /// The time for which readers wait for a holder to come back.
+    fn patience(&self, policy: Policy, now: Moment) -> Duration {
+        if self.refused_at.is_some_and(|at| now.since(at) < FORGET) {
+            policy.ask_after()
+        } else {
+            policy.patience
+        }
+    }
+
     fn has_changed(&self, now: Moment) -> bool {
         self.changed_until.is_some_and(|until| now < until)
     }
@@ -388,7 +396,7 @@ impl Case {
         let reasons = [
             (Reason::Alone, may_read && alone && now >= self.alone_not_before && waits.is_some()),
             (Reason::Asked, may_try && self.asked),
-            (Reason::Readers, may_try && has_waited(policy.patience)),
+            (Reason::Readers, may_try && has_waited(self.patience(policy, now))),
             (Reason::Turn, may_try && may_ask && has_waited(policy.turn_after())),
             // Costs the origin nothing that would not be read: pieces that come meanwhile are no reason to wait longer.
             (Reason::Early, may_ask && waits.is_some() && self.has_been_unheld(policy.ask_after(), now)),

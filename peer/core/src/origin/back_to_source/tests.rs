@@ -1,4 +1,8 @@
+use d7y_types::Role;
+
 use super::*;
+use crate::origin::act::{Act, Holders, act};
+use crate::plan::{Parent, Plan};
 
 use Reason::{Alone, Asked, Early, Readers, Turn};
 
