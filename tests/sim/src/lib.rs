@@ -7,6 +7,7 @@
 
 mod agenda;
 mod disk;
+pub mod histories;
 mod incident;
 mod network;
 mod peer;

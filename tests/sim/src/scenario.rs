@@ -19,19 +19,19 @@ const ILLNESSES: [Condition; 7] = [
 ];
 
 /// Numbers that look like chance and are the same for the same scenario.
-struct Draws(u64);
+pub(crate) struct Draws(pub u64);
 
 impl Draws {
-    fn below(&mut self, end: u64) -> u64 {
+    pub fn below(&mut self, end: u64) -> u64 {
         self.0 = mix(self.0);
         ((u128::from(self.0) * u128::from(end)) >> 64) as u64
     }
 
-    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize]
     }
 
-    fn milliseconds(&mut self, below: Duration) -> Duration {
+    pub fn milliseconds(&mut self, below: Duration) -> Duration {
         Duration::from_millis(self.below(below.as_millis() as u64 + 1))
     }
 }
