@@ -103,7 +103,7 @@ struct Case {
     failure: Option<(OpenFailure, Moment)>,
     /// Until when it stands for who comes later, too.
     stands_until: Moment,
-    /// The last time at which readers were refused. No holder came back for those, so later readers do not wait for one.
+    /// The last time at which readers were refused. No holder came back for those, so readers that follow soon do not wait for one.
     refused_at: Option<Moment>,
     /// The time at which another peer agreed to go back to source.
     agreed: Option<Moment>,
@@ -195,8 +195,7 @@ impl BackToSource {
             // What was found out before they came stands until the origin may be read again; and not when somebody else sees to it.
             let stands = *at >= case.unheld_since || now < case.stands_until || case.has_changed(now);
             let is_tried = case.running.is_some() || case.agreed.is_some_and(|agreed| agreed >= *at);
-            let have_waited =
-                case.is_waiting(now) && now.since(case.unheld_since) >= case.patience(policy, now);
+            let have_waited = case.is_waiting(now) && now.since(case.unheld_since) >= case.patience(policy);
             let is_over = stands && !is_tried && have_waited && !goes_on(*task);
             is_over.then(|| {
                 (case.waits, case.refused_at) = (None, Some(now));
@@ -370,12 +369,9 @@ impl Case {
     }
 
     /// The time for which readers wait for a holder to come back.
-    fn patience(&self, policy: Policy, now: Moment) -> Duration {
-        if self.refused_at.is_some_and(|at| now.since(at) < FORGET) {
-            policy.ask_after()
-        } else {
-            policy.patience
-        }
+    fn patience(&self, policy: Policy) -> Duration {
+        let follows_refusal = self.refused_at.is_some_and(|at| self.unheld_since.since(at) < policy.patience);
+        if follows_refusal { policy.ask_after() } else { policy.patience }
     }
 
     fn has_changed(&self, now: Moment) -> bool {
@@ -396,7 +392,7 @@ impl Case {
         let reasons = [
             (Reason::Alone, may_read && alone && now >= self.alone_not_before && waits.is_some()),
             (Reason::Asked, may_try && self.asked),
-            (Reason::Readers, may_try && has_waited(self.patience(policy, now))),
+            (Reason::Readers, may_try && has_waited(self.patience(policy))),
             (Reason::Turn, may_try && may_ask && has_waited(policy.turn_after())),
             // Costs the origin nothing that would not be read: pieces that come meanwhile are no reason to wait longer.
             (Reason::Early, may_ask && waits.is_some() && self.has_been_unheld(policy.ask_after(), now)),
