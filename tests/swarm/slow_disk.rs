@@ -7,6 +7,7 @@ use d7y_peer::Role;
 use d7y_proto::file_from_wire;
 use d7y_proto::local::{GetFile, ReadFile, Reason};
 use d7y_transfer::{Open, Opened};
+use d7y_types::rendezvous::mix;
 use futures_util::future::join_all;
 
 use crate::SOON;
@@ -24,6 +25,11 @@ fn freeze(peer: &Peer) {
 
 fn thaw(peer: &Peer) {
     peer.running.write_buffer.freeze(None);
+}
+
+async fn is_complete(node: &Peer) -> bool {
+    let layers = node.client.status(SOON).await.unwrap().layers;
+    layers.first().is_some_and(|file| file.chunks_present == file.chunks)
 }
 
 /// Reads as a mount does: in order, while another request waits for the whole file.
@@ -85,11 +91,7 @@ async fn a_node_fetches_what_it_has_discarded_without_being_asked() {
     freeze(&node);
     assert_loads(&node, &wanted, &content).await;
     thaw(&node);
-    let is_complete = async || {
-        let layers = node.client.status(SOON).await.unwrap().layers;
-        layers.first().is_some_and(|file| file.chunks_present == file.chunks)
-    };
-    until("the file is complete", is_complete).await;
+    until("the file is complete", async || is_complete(&node).await).await;
     assert!(node.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
 }
 
@@ -105,6 +107,60 @@ async fn a_read_of_a_discarded_piece_fails_with_the_refusal_of_its_origin() {
     let ask = ReadFile { wanted: Some(wanted), offset: 4 << 20, length: 4096, ..ReadFile::default() };
     let error = node.client.read_file(ask, SOON).await.unwrap_err();
     assert_eq!(error.reason(), Reason::NotFound, "{error}");
+}
+
+/// The short form of the simulator's histories.
+#[tokio::test(flavor = "multi_thread")]
+async fn generated_loads_end_complete_or_with_a_refusal() {
+    for seed in 0..6 {
+        println!("seed {seed}");
+        play_load(seed).await;
+    }
+}
+
+async fn play_load(seed: u64) {
+    let scaled = |salt: u64, least: f64, most: f64| {
+        (least * (most / least).powf((mix(seed * 8 + salt + 1) % 1000) as f64 / 1000.0)) as usize
+    };
+    let (bytes, buffer_bytes) = (scaled(0, 12e6, 48e6), scaled(1, 4e6, 40e6) as u64);
+    let (cluster, origin, content, file) = Cluster::new().with_file(bytes).await;
+    let mut peers = vec![
+        cluster.start_with("first", &[], with_origin([Role::Node, Role::Seed][seed as usize % 2])).await,
+    ];
+    if seed % 2 == 1 {
+        peers.push(cluster.start("node", Role::Node, &[&peers[0]]).await);
+    }
+    peers.iter().for_each(|peer| peer.running.write_buffer.freeze(Some(buffer_bytes)));
+    let node = peers.last().unwrap();
+    let (progress, _) = node.client.get_file(wanted(&file), Duration::ZERO, SOON).await.unwrap();
+    let wanted = GetFile { file: progress.file, deadline_ms: SOON.as_millis() as u32, ..wanted(&file) };
+    for (offset, part) in (0..).step_by(512 << 10).zip(content.chunks(512 << 10)) {
+        assert!(read(node, wanted.clone(), offset, part.len()).await == part, "at {offset}");
+        assert!(node.running.write_buffer.disk_state().buffered_bytes <= buffer_bytes);
+    }
+    let is_gone = seed / 2 == 2;
+    match seed / 2 {
+        0 => {}
+        1 => origin.always(Turn::IgnoreRange(usize::MAX)),
+        _ => origin.always(Turn::status(404)),
+    }
+    peers.iter().for_each(thaw);
+    if !is_gone {
+        until("the file is complete", async || is_complete(node).await).await;
+    }
+    for offset in (2..6).map(|salt| scaled(salt, 1e6, bytes as f64 - 4096.0)) {
+        let ask = ReadFile {
+            wanted: Some(wanted.clone()),
+            offset: offset as u64,
+            length: 4096,
+            ..ReadFile::default()
+        };
+        match node.client.read_file(ask, SOON).await {
+            Ok(_) => assert!(read(node, wanted.clone(), offset, 4096).await == content[offset..][..4096]),
+            Err(error) => assert!(is_gone && error.reason() == Reason::NotFound, "{error}"),
+        }
+    }
+    assert!(peers[0].metric(FROM_ORIGIN).await <= 2.0 * bytes as f64);
 }
 
 #[tokio::test(flavor = "multi_thread")]
