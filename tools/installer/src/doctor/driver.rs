@@ -19,9 +19,9 @@ pub fn check(settings: &Settings, machine: &impl Machine, probed: io::Result<Fil
     let kernel =
         probed.unwrap_or_else(|error| FileBackedErofs::KernelRefuses(format!("the probe failed: {error}")));
     let (choice, run) = (settings.snapshotter.driver, &settings.snapshotter.run_directory);
-    let mend = || way_to_erofs(settings, machine, &kernel);
+    let advice = || way_to_erofs(settings, machine, &kernel);
     let Some(driver) = Driver::of(choice, &kernel) else {
-        return vec![Check::failed(NAME, format!("{kernel}, and driver is erofs"), mend())];
+        return vec![Check::failed(NAME, format!("{kernel}, and driver is erofs"), advice())];
     };
     let restart = Mend::run("systemctl restart d7y-snapshotter");
     let mut checks = vec![match (choice, &kernel, machine.driver_in_use(run)) {
@@ -37,7 +37,7 @@ pub fn check(settings: &Settings, machine: &impl Machine, probed: io::Result<Fil
             Check::warning(NAME, format!("the driver is EROFS, as configured, but {kernel}"), auto)
         }
         (DriverChoice::Auto, ..) => {
-            Check::warning(NAME, format!("the driver is FUSE, because {kernel}"), mend())
+            Check::warning(NAME, format!("the driver is FUSE, because {kernel}"), advice())
         }
     }];
     if kernel == FileBackedErofs::ZeroFills && driver == Driver::Fuse && machine.has_erofs_containers(run) {
