@@ -64,6 +64,7 @@ async fn the_second_node_takes_from_the_first_what_it_has() {
     let one = join(&cluster, scheduler.address, "one", Role::Node).await;
     one.assert_reads(&reference, &layer).await;
     // The scheduler names the first node only after it has heard of its chunks.
+    scheduler.wait_for_metric("tasks", 1.0).await;
     scheduler.wait_for_metric("open_tasks", 0.0).await;
     let from_seed = seed.metric("d7y_peer_uploaded_bytes_total").await;
     let two = join(&cluster, scheduler.address, "two", Role::Node).await;
@@ -122,10 +123,12 @@ async fn a_node_that_has_a_rotten_frame_makes_it_anew_or_says_that_it_cannot() {
     let trusting = |config: &mut Config| config.index_trust.signing_key = Secret::new(SEED_KEY);
     let one = join_with(&cluster, scheduler.address, "one", trusting).await;
     let two = join_with(&cluster, scheduler.address, "two", trusting).await;
-    for (layer, reads) in [(TestLayer::noise(20, 12 * 4096), 1), (TestLayer::random(20, 50_000), 2)] {
+    let cases = [(TestLayer::noise(20, 12 * 4096), 1), (TestLayer::random(20, 50_000), 2)];
+    for (tasks, (layer, reads)) in (1..).zip(cases) {
         let registry = FakeRegistry::start().await;
         let reference = layer.push(&registry);
         one.assert_reads(&reference, &layer).await;
+        scheduler.wait_for_metric("tasks", f64::from(tasks)).await;
         scheduler.wait_for_metric("open_tasks", 0.0).await;
         one.damage_pack(&reference);
         let read = tokio::time::timeout(Duration::from_secs(24), two.assert_reads(&reference, &layer));
