@@ -11,7 +11,7 @@ use d7y_peer_client::Answer;
 use d7y_peer_engine::access::user::Requester;
 use d7y_proto::file_from_wire;
 use d7y_proto::local::{CacheRoom, HoldFiles, Reason, response};
-use d7y_store::{FileRoom, Shortage};
+use d7y_store::{Room, Shortage};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
@@ -22,7 +22,7 @@ use crate::services::Services;
 pub async fn room(services: &Services) -> Answer {
     let cache = services.engine.cache.clone();
     match tokio::task::spawn_blocking(move || cache.room_for_files()).await {
-        Ok(FileRoom { bytes, .. }) => Answer::of(response::Kind::CacheRoom(CacheRoom { bytes })),
+        Ok(Room { bytes, .. }) => Answer::of(response::Kind::CacheRoom(CacheRoom { bytes })),
         Err(panic) => Answer::failure(Reason::Internal, panic.to_string()),
     }
 }
@@ -67,7 +67,7 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
     done()
 }
 
-fn lack_of_room(bytes: u64, room: FileRoom) -> String {
+fn lack_of_room(bytes: u64, room: Room) -> String {
     let remedy = match room.bound {
         Shortage::Limit => "raise store.limit",
         Shortage::Floor => "free disk space or lower store.keepFreePercent",

@@ -10,7 +10,7 @@ use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_peer_engine::progress::{Open, Outcome, Progress};
 use d7y_peer_engine::{Asker, clock};
-use d7y_store::{Layer, NoSpace, PreheatHold, Reservation, Shortage};
+use d7y_store::{Hold, Layer, NoSpace, Reservation, Shortage};
 use d7y_types::{Content, FailureCode, Role};
 use tokio::sync::watch;
 
@@ -30,7 +30,7 @@ pub(super) struct TaskDownload<'a> {
     pub services: &'a Services,
     pub holdings: &'a Holdings,
     pub job: &'a Job,
-    pub hold: &'a PreheatHold,
+    pub hold: &'a Hold,
     pub content: &'a Content,
     pub report: &'a (dyn Fn(DownloadEvent<'_>) + Sync),
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use d7y_peer_core::policy::{PREHEAT_ROUNDS, ROOM_COMES};
 use d7y_proto::scheduler::{LayerProgress, PreheatState};
-use d7y_store::{PinError, PreheatHold, Shortage, Store};
+use d7y_store::{Hold, PinError, Shortage, Store};
 use d7y_types::Content;
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
@@ -24,7 +24,7 @@ pub(super) struct Fetch<'a> {
     services: &'a Services,
     holdings: &'a Holdings,
     job: &'a Arc<Job>,
-    hold: &'a PreheatHold,
+    hold: &'a Hold,
     /// The numbers of the parts that have not failed.
     parts: BTreeSet<u32>,
     /// The result of setting the job's pin, once a pass has ended.
@@ -32,12 +32,7 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'a> Fetch<'a> {
-    pub fn new(
-        services: &'a Services,
-        holdings: &'a Holdings,
-        job: &'a Arc<Job>,
-        hold: &'a PreheatHold,
-    ) -> Self {
+    pub fn new(services: &'a Services, holdings: &'a Holdings, job: &'a Arc<Job>, hold: &'a Hold) -> Self {
         let parts = (0..).zip(&job.plan.parts).map(|(number, _)| number).collect();
         Self { services, holdings, job, hold, parts, pinned: None }
     }
@@ -92,7 +87,7 @@ impl<'a> Fetch<'a> {
         let this = &*self;
         let downloads = stream::iter(wanted).map(|number| async move {
             let downloaded = this.download(number).await;
-            this.tasks_of(number).iter().for_each(|content| this.hold.settle(content.task()));
+            this.tasks_of(number).iter().for_each(|content| this.hold.expect(content.task(), 0));
             let error = downloaded.err()?;
             this.job.fail(number, &error);
             Some(number)

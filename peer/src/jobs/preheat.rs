@@ -14,7 +14,7 @@ use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::{
     Answer, Check, PeerMessage, Preheat, PullGrant, Query, Removal, peer_message, query,
 };
-use d7y_store::{PreheatHold, Store};
+use d7y_store::{Hold, Store};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -123,7 +123,7 @@ impl Preheater {
         });
     }
 
-    async fn carry_out(&self, job: &Arc<Job>, hold: PreheatHold) {
+    async fn carry_out(&self, job: &Arc<Job>, hold: Hold) {
         let mut fetch = Fetch::new(&self.services, &self.holdings, job, &hold);
         let passes = async {
             loop {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytesize::ByteSize;
 use d7y_peer_engine::blob_of;
-use d7y_store::{Misfit, PreheatHold, Shortage, Store, StoreError};
+use d7y_store::{Hold, Misfit, Shortage, Store, StoreError};
 use d7y_types::{Compression, Content, Role, TaskId};
 
 const TOO_SMALL: &str =
@@ -13,12 +13,7 @@ const CROWDED: &str = "it does not fit into this peer's store beside the pinned 
                        remove one with `d7y preheat rm NAME`, preheat less at once, or raise store.limit";
 
 /// Counts the `missing` tasks towards the store's limit, or returns the reason why none of them is downloaded.
-pub(super) fn admit(
-    store: &Store,
-    role: Role,
-    hold: &PreheatHold,
-    missing: &[&Content],
-) -> Result<(), String> {
+pub(super) fn admit(store: &Store, role: Role, hold: &Hold, missing: &[&Content]) -> Result<(), String> {
     let sizes: HashMap<TaskId, u64> =
         missing.iter().map(|it| (it.task(), sure_bytes(store, role, it))).collect();
     store.budget().admit_preheat(hold, &sizes).map_err(|misfit| match misfit {
@@ -35,7 +30,7 @@ pub(super) fn admit(
 }
 
 /// The message for a download that the store has refused.
-pub(super) fn explain(store: &Store, hold: &PreheatHold, shortage: Shortage) -> String {
+pub(super) fn explain(store: &Store, hold: &Hold, shortage: Shortage) -> String {
     match (shortage, store.budget().has_other_preheats(hold)) {
         (Shortage::Limit, true) => CROWDED.to_owned(),
         (Shortage::Limit, false) => TOO_SMALL.to_owned(),

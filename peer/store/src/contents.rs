@@ -1,11 +1,11 @@
 //! [`Contents`]: the tasks that the store has, and their directories. The store adds to them, and its `Budget` evicts from them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
@@ -15,9 +15,9 @@ use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::format;
-use crate::holds::Holds;
+use crate::holds::{Holds, Owner};
 use crate::layer::Layer;
-use crate::room::{OfImages, Short};
+use crate::room::Shortage;
 use crate::segments::Segments;
 use crate::staging::StagingArea;
 
@@ -37,21 +37,22 @@ pub(crate) struct Contents {
     /// The small files that are in use, or were a moment ago. Taken before the catalogue of `segments`.
     pub loaded: Mutex<HashMap<Sha256Digest, Arc<Layer>>>,
     pub segments: Arc<Segments>,
-    pub pinned: Mutex<HashSet<Sha256Digest>>,
-    pub held: Holds,
+    pub holds: Arc<Holds>,
     /// Held by who gives a layer its name on disk or takes it away, for as long as the disk takes; taken before `layers`,
     /// which readers need and which nobody holds while he waits for the disk.
     pub naming: Mutex<()>,
     pub clock: AtomicU64,
-    pub images: OfImages,
-    /// Of all in `layers` but those that `images` spares.
+    /// The layers of images stay whatever the limit is, and count towards `spared_bytes`.
+    pub spares_images: AtomicBool,
+    pub spared_bytes: Arc<AtomicU64>,
+    /// Of all others in `layers`.
     pub layer_bytes: Arc<AtomicU64>,
     pub staged: AtomicU64,
     pub staged_bytes: Arc<AtomicU64>,
     pub buffer: Arc<WriteBuffer>,
     /// Files of which a part is here.
     pub unfinished: Unfinished,
-    pub short: Short,
+    pub last_shortage: Mutex<Shortage>,
     /// The last write that was refused, for want of anything but room.
     pub refused: Mutex<Option<Refused>>,
     pub lock: Mutex<Lock>,
@@ -73,17 +74,17 @@ impl Contents {
             options,
             layers: Mutex::default(),
             loaded: Mutex::default(),
-            pinned: Mutex::default(),
-            held: Holds::default(),
+            holds: Arc::default(),
             naming: Mutex::default(),
             clock: AtomicU64::new(1),
-            images: OfImages::default(),
+            spares_images: AtomicBool::new(false),
+            spared_bytes: Arc::default(),
             layer_bytes: Arc::default(),
             staged: AtomicU64::new(0),
             staged_bytes: area.total_bytes,
             buffer: area.buffer,
             unfinished,
-            short: Short::default(),
+            last_shortage: Mutex::new(Shortage::Limit),
             refused: Mutex::default(),
             lock: Mutex::new(lock),
         })
@@ -108,8 +109,22 @@ impl Contents {
         StagingArea { total_bytes: self.staged_bytes.clone(), buffer: self.buffer.clone() }
     }
 
-    pub fn total_of(&self, layer: Sha256Digest) -> &Arc<AtomicU64> {
-        if self.images.spares(layer) { &self.images.bytes } else { &self.layer_bytes }
+    pub fn peek(&self, task: Sha256Digest) -> Option<Arc<Layer>> {
+        let layer = self.layers.lock().get(&task).cloned();
+        layer.or_else(|| self.loaded.lock().get(&task).cloned())
+    }
+
+    pub fn is_mounted(&self, task: Sha256Digest) -> bool {
+        self.holds.has(task, Owner::Mount)
+    }
+
+    /// True for a layer of an image that does not count towards the limit.
+    pub fn spares(&self, task: Sha256Digest) -> bool {
+        self.spares_images.load(Ordering::Relaxed) && self.holds.has(task, Owner::Image)
+    }
+
+    fn total_of(&self, layer: Sha256Digest) -> &Arc<AtomicU64> {
+        if self.spares(layer) { &self.spared_bytes } else { &self.layer_bytes }
     }
 
     /// After a change of what is spared.

@@ -69,7 +69,7 @@ impl Contents {
 
     pub(crate) fn noted<T>(&self, written: Result<T, StoreError>) -> Result<T, StoreError> {
         if let Err(StoreError::Full(shortage)) = &written {
-            *self.short.last.lock() = *shortage;
+            *self.last_shortage.lock() = *shortage;
         }
         if let Err(StoreError::Io { path, source }) = &written
             && let Some(errno) = Errno::from_io_error(source)

@@ -1,48 +1,208 @@
-//! Files that a pod's volume uses. They are never evicted, and a volume is admitted only if all its files fit.
+//! [`Holds`]: the table of all claims on tasks. A claim delays or prevents a task's eviction, and may reserve a size for it.
 //!
-//! Holds are kept in memory. Their owners renew them after a restart of the peer.
+//! A task need not be in the store to have claims. Pins and keep times are also on disk (`budget/pins.rs`). The owners of the other
+//! claims renew them after a restart. Only the mark of `d7y task pin` is not here, because it is deleted with its task (`retained`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
 
-use d7y_types::Sha256Digest;
+use d7y_types::{Sha256Digest, TaskId};
 use parking_lot::Mutex;
 
-/// The size of each held task, and the number of its holds.
-#[derive(Debug, Default)]
-pub(crate) struct Holds(Arc<Mutex<HashMap<Sha256Digest, (u64, usize)>>>);
+use crate::room::Shortage;
 
-/// Ends when it is dropped.
+/// The least size of each task in bytes, or 0 where only its stored bytes count.
+pub(crate) type Sizes = HashMap<TaskId, u64>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Holds {
+    /// No other lock is taken while this one is held.
+    claims: Mutex<HashMap<TaskId, Vec<TaskClaim>>>,
+    last_id: AtomicU64,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TaskClaim {
+    pub owner: Owner,
+    /// The end in seconds since 1970.
+    pub until: Option<u64>,
+    /// The least size that the task will have.
+    pub bytes: u64,
+    /// The last shortage for which the store has refused the task's data.
+    pub refusal: Option<Shortage>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Mount,
+    Volume(u64),
+    Image,
+    /// `d7y preheat --pin-until` for the content with this id.
+    Pin(Sha256Digest),
+    /// The keep time of a preheat that has succeeded.
+    Keep(Sha256Digest),
+    RunningPreheat {
+        id: u64,
+        will_be_kept: bool,
+    },
+    /// Other peers still lack the task.
+    Followers,
+}
+
+/// The order of eviction: lower ranks go first. A task has the highest rank of its claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Cache,
+    Wanted,
+    Kept,
+    Pinned,
+    Image,
+    /// It is never evicted.
+    InUse,
+}
+
+/// The claims of one volume or running preheat. They end when this is dropped.
 #[derive(Debug)]
 pub struct Hold {
-    holds: Holds,
-    tasks: Vec<Sha256Digest>,
+    holds: Arc<Holds>,
+    owner: Owner,
 }
 
 impl Holds {
-    pub fn has(&self, task: Sha256Digest) -> bool {
-        self.0.lock().contains_key(&task)
+    /// Adds claims for the owner that `owner` makes of a new id.
+    pub fn hold(self: &Arc<Self>, owner: impl FnOnce(u64) -> Owner, sizes: &Sizes) -> Hold {
+        let owner = owner(self.last_id.fetch_add(1, Ordering::Relaxed));
+        let claims = sizes.iter().map(|(task, bytes)| (*task, TaskClaim { bytes: *bytes, ..owner.into() }));
+        self.replace(|it| it == owner, claims);
+        Hold { holds: self.clone(), owner }
     }
 
-    pub fn sizes(&self) -> HashMap<Sha256Digest, u64> {
-        self.0.lock().iter().map(|(task, (bytes, _))| (*task, *bytes)).collect()
+    /// Replaces the tasks of one owner, and returns the earlier ones.
+    pub fn set(&self, owner: Owner, tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskId> {
+        let claims: Vec<_> = tasks.into_iter().map(|task| (task, owner.into())).collect();
+        self.replace(|it| it == owner, claims)
     }
 
-    pub fn add(&self, files: &HashMap<Sha256Digest, u64>) -> Hold {
-        let mut held = self.0.lock();
-        for (task, bytes) in files {
-            held.entry(*task).or_insert((*bytes, 0)).1 += 1;
+    /// Replaces the claims of these owners in one step, and returns the tasks that they had.
+    pub fn replace(
+        &self,
+        is_replaced: impl Fn(Owner) -> bool,
+        new: impl IntoIterator<Item = (TaskId, TaskClaim)>,
+    ) -> Vec<TaskId> {
+        let (mut all, mut before) = (self.claims.lock(), Vec::new());
+        all.retain(|task, claims| {
+            before.extend(claims.extract_if(.., |claim| is_replaced(claim.owner)).map(|_| *task));
+            !claims.is_empty()
+        });
+        new.into_iter().for_each(|(task, claim)| all.entry(task).or_default().push(claim));
+        before
+    }
+
+    pub fn change(&self, task: TaskId, change: impl FnMut(&mut TaskClaim)) {
+        self.claims.lock().get_mut(&task).into_iter().flatten().for_each(change);
+    }
+
+    /// The task's claims that have not ended.
+    pub fn on(&self, task: TaskId) -> impl Iterator<Item = TaskClaim> + use<> {
+        self.claims.lock().get(&task).cloned().into_iter().flatten().filter(TaskClaim::lasts)
+    }
+
+    /// The claims of these owners that have not ended.
+    pub fn of(&self, is_wanted: impl Fn(Owner) -> bool) -> Vec<(TaskId, TaskClaim)> {
+        let all = self.claims.lock();
+        let claims = all.iter().flat_map(|(task, claims)| claims.iter().map(|claim| (*task, *claim)));
+        claims.filter(|(_, claim)| is_wanted(claim.owner) && claim.lasts()).collect()
+    }
+
+    /// The tasks of these owners, each with the largest size that one of them has reserved.
+    pub fn sizes(&self, is_wanted: impl Fn(Owner) -> bool) -> Sizes {
+        let mut sizes = Sizes::new();
+        for (task, claim) in self.of(is_wanted) {
+            let bytes = sizes.entry(task).or_default();
+            *bytes = claim.bytes.max(*bytes);
         }
-        Hold { holds: Self(self.0.clone()), tasks: files.keys().copied().collect() }
+        sizes
+    }
+
+    pub fn has(&self, task: TaskId, owner: Owner) -> bool {
+        self.on(task).any(|claim| claim.owner == owner)
+    }
+
+    pub fn rank(&self, task: TaskId) -> Rank {
+        self.on(task).map(|claim| claim.owner.rank()).max().unwrap_or(Rank::Cache)
+    }
+}
+
+impl TaskClaim {
+    fn lasts(&self) -> bool {
+        self.until.is_none_or(|until| until > now())
+    }
+}
+
+impl From<Owner> for TaskClaim {
+    fn from(owner: Owner) -> Self {
+        Self { owner, until: None, bytes: 0, refusal: None }
+    }
+}
+
+impl Owner {
+    pub fn rank(self) -> Rank {
+        match self {
+            Self::Mount | Self::Volume(_) => Rank::InUse,
+            Self::Image => Rank::Image,
+            Self::Pin(_) => Rank::Pinned,
+            Self::Keep(_) | Self::RunningPreheat { will_be_kept: true, .. } => Rank::Kept,
+            Self::RunningPreheat { .. } | Self::Followers => Rank::Wanted,
+        }
+    }
+
+    /// True for the claims that no other preheat may evict.
+    pub fn is_lasting_preheat(self) -> bool {
+        matches!(self.rank(), Rank::Kept | Rank::Pinned)
+    }
+
+    pub fn is_running_preheat(self) -> bool {
+        matches!(self, Self::RunningPreheat { .. })
+    }
+}
+
+impl Hold {
+    /// Sets the least size that a task will have. With 0, only its stored bytes count, as when its download has ended.
+    pub fn expect(&self, task: TaskId, bytes: u64) {
+        self.change(task, |claim| claim.bytes = bytes);
+    }
+
+    /// The shortage for which the store has refused data of the task since the last [`Self::forget_refusal`].
+    pub fn refusal(&self, task: TaskId) -> Option<Shortage> {
+        self.holds.on(task).find(|claim| claim.owner == self.owner)?.refusal
+    }
+
+    pub fn forget_refusal(&self, task: TaskId) {
+        self.change(task, |claim| claim.refusal = None);
+    }
+
+    pub(crate) fn sizes(&self) -> Sizes {
+        self.holds.sizes(|owner| owner == self.owner)
+    }
+
+    fn change(&self, task: TaskId, change: impl Fn(&mut TaskClaim)) {
+        self.holds.change(task, |claim| {
+            if claim.owner == self.owner {
+                change(claim);
+            }
+        });
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        let mut held = self.holds.0.lock();
-        for task in &self.tasks {
-            held.entry(*task).and_modify(|(_, count)| *count -= 1);
-        }
-        held.retain(|_, (_, count)| *count > 0);
+        self.holds.set(self.owner, []);
     }
+}
+
+/// Seconds since 1970.
+pub(crate) fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }

@@ -1,12 +1,10 @@
 //! The store's share of its disk, and the room that is left there for others.
 
-use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 /// Free space that is left to others on the file system, so that d7y is never what fills a disk.
@@ -24,55 +22,6 @@ pub enum Shortage {
     Disk,
     /// The data would take the free space too near to the kubelet's eviction threshold.
     Floor,
-}
-
-/// The order of eviction: lower ranks go first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Rank {
-    Cache,
-    /// Other peers still lack it, or a preheat without a keep time needs it.
-    Wanted,
-    /// A preheat keeps it, or will keep it when it succeeds.
-    Kept,
-    Pinned,
-    /// An image of this node has it.
-    Image,
-}
-
-/// The layers that may go, of those that nobody has mounted.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Idle {
-    pub unused_for: Duration,
-    /// Higher ranks stay.
-    pub most_rank: Rank,
-    /// Larger ones stay.
-    pub most_bytes: u64,
-}
-
-/// A disk that others have filled takes no layer away that was used so lately: the layers of an image that is being started
-/// are opened one after the other, and pinned once all are mounted. Without this they would push each other out.
-const SPARED: Duration = Duration::from_secs(60);
-
-/// The last shortage, and the layers that are spared while the disk is short.
-#[derive(Debug)]
-pub(crate) struct Short {
-    pub last: Mutex<Shortage>,
-    pub spared: Mutex<Duration>,
-}
-
-impl Default for Short {
-    fn default() -> Self {
-        Self { last: Mutex::new(Shortage::Limit), spared: Mutex::new(SPARED) }
-    }
-}
-
-impl Short {
-    pub fn lets_go(&self, shortage: Shortage) -> Idle {
-        let unused_for = if shortage == Shortage::Limit { Duration::ZERO } else { *self.spared.lock() };
-        // Only a configured limit evicts the layers of images.
-        let most_rank = if shortage == Shortage::Limit { Rank::Image } else { Rank::Pinned };
-        Idle { unused_for, most_rank, most_bytes: u64::MAX }
-    }
 }
 
 /// When a layer was used last: its place among the uses of all, and the time.
@@ -112,44 +61,6 @@ impl LastUse {
 
     pub fn ago(&self) -> Duration {
         self.at.lock().elapsed()
-    }
-}
-
-/// The layers that images of this node have, and whether they stay whatever the limit is.
-#[derive(Debug, Default)]
-pub(crate) struct OfImages {
-    known: Mutex<(BTreeSet<Sha256Digest>, bool)>,
-    /// The bytes of the layers that are spared.
-    pub bytes: Arc<AtomicU64>,
-    /// The part of the file system that the cache leaves free, or 0.
-    pub keep_free_percent: AtomicU64,
-    /// The tasks that other peers still lack.
-    pub lacked: Mutex<HashSet<Sha256Digest>>,
-}
-
-impl OfImages {
-    /// Returns the layers that were added or removed.
-    pub fn set(&self, layers: BTreeSet<Sha256Digest>) -> Vec<Sha256Digest> {
-        let mut known = self.known.lock();
-        let before = std::mem::replace(&mut known.0, layers);
-        before.symmetric_difference(&known.0).copied().collect()
-    }
-
-    pub fn spare(&self, spared: bool) {
-        self.known.lock().1 = spared;
-    }
-
-    pub fn are_spared(&self) -> bool {
-        self.known.lock().1
-    }
-
-    pub fn has(&self, layer: Sha256Digest) -> bool {
-        self.known.lock().0.contains(&layer)
-    }
-
-    pub fn spares(&self, layer: Sha256Digest) -> bool {
-        let known = self.known.lock();
-        known.1 && known.0.contains(&layer)
     }
 }
 
@@ -223,15 +134,12 @@ impl Space {
 
 /// The size of the file system that holds a directory, or will.
 pub fn file_system_bytes(directory: &Path) -> Option<u64> {
-    let existing = directory.ancestors().find(|ancestor| ancestor.exists())?;
-    let stat = rustix::fs::statvfs(existing).ok()?;
-    stat.f_blocks.checked_mul(stat.f_frsize)
+    Some(Space::of(directory.ancestors().find(|ancestor| ancestor.exists())?)?.total_bytes)
 }
 
 /// The bytes that can still be written to the file system of a path.
 pub fn free_bytes(path: &Path) -> Option<u64> {
-    let stat = rustix::fs::statvfs(path).ok()?;
-    stat.f_bavail.checked_mul(stat.f_frsize)
+    Some(Space::of(path)?.free_bytes)
 }
 
 /// The bytes that one layer keeps; part of a running total while the layer is in the store.

@@ -14,6 +14,7 @@ use crate::disk;
 use crate::error::StoreError;
 use crate::form::Forms;
 use crate::format;
+use crate::holds::Owner;
 use crate::layer::Layer;
 
 /// The result of looking for a chunk on this disk.
@@ -99,7 +100,7 @@ impl Store {
         let paths = layer.paths();
         let whole = layer.is_small()
             || [paths.index, paths.device, paths.device_bits].iter().all(|path| path.exists());
-        if whole || self.contents.pinned.lock().contains(&layer.digest()) || !self.holds(layer) {
+        if whole || self.contents.is_mounted(layer.digest()) || !self.holds(layer) {
             return false;
         }
         tracing::warn!(layer = %layer.digest(), "a layer was deleted from the store by another process; it will be downloaded again");
@@ -147,7 +148,7 @@ impl Store {
         if layer.has_spans()
             && forms.frame.is_some()
             && !self.contents.options.devices
-            && !self.contents.pinned.lock().contains(&layer.digest())
+            && !self.contents.is_mounted(layer.digest())
         {
             self.budget.make_room(frame.len() as u64, layer.digest())?;
             return self.contents.noted(layer.writer().keep(number, Forms { data: None, ..forms }));
@@ -217,30 +218,28 @@ impl Store {
 
     /// Layers that must not be evicted: those that are mounted. Replaces the earlier set, and returns it.
     pub fn pin(&self, digests: impl IntoIterator<Item = Sha256Digest>) -> HashSet<Sha256Digest> {
-        std::mem::replace(&mut self.contents.pinned.lock(), digests.into_iter().collect())
+        self.contents.holds.set(Owner::Mount, digests).into_iter().collect()
     }
 
     pub fn pinned_tasks(&self) -> BTreeSet<Sha256Digest> {
-        self.contents.pinned.lock().iter().copied().collect()
+        self.contents.holds.sizes(|owner| owner == Owner::Mount).into_keys().collect()
     }
 
     /// Finds a layer without counting that as a use.
     pub fn peek(&self, digest: Sha256Digest) -> Option<Arc<Layer>> {
-        let layer = self.contents.layers.lock().get(&digest).cloned();
-        layer.or_else(|| self.contents.loaded.lock().get(&digest).cloned())
+        self.contents.peek(digest)
     }
 
     pub fn pinned(&self) -> Vec<Arc<Layer>> {
-        let pinned = self.contents.pinned.lock().clone();
-        self.layers().into_iter().filter(|layer| pinned.contains(&layer.digest())).collect()
+        self.layers().into_iter().filter(|layer| self.contents.is_mounted(layer.digest())).collect()
     }
 
     /// Lets go of what is held in memory of layers that are not mounted and that nobody has used for a while.
     pub fn rest(&self, unused_for: Duration) {
         self.rest_small(unused_for);
-        let pinned = self.contents.pinned.lock().clone();
-        let idle =
-            |layer: &Arc<Layer>| !pinned.contains(&layer.digest()) && !layer.last_use.is_within(unused_for);
+        let idle = |layer: &Arc<Layer>| {
+            !self.contents.is_mounted(layer.digest()) && !layer.last_use.is_within(unused_for)
+        };
         self.layers().iter().filter(|layer| idle(layer)).for_each(|layer| layer.table.rest());
     }
 
@@ -274,7 +273,7 @@ impl Store {
         }
         let _naming = self.contents.naming.lock();
         let mut layers = self.contents.layers.lock();
-        if self.contents.pinned.lock().contains(&layer.digest()) {
+        if self.contents.is_mounted(layer.digest()) {
             return Ok(false);
         }
         if !layers.get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer)) {

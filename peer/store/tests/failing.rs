@@ -10,7 +10,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use d7y_image::{Chunk, Codec};
-use d7y_store::{PinError, PreheatContent, RESERVE_BYTES, Shortage, Staging, Store, StoreError};
+use d7y_store::{PinError, PreheatContent, RESERVE_BYTES, Room, Shortage, Staging, Store, StoreError};
 use d7y_types::{ChunkHash, Content, FileRef, FileVersion};
 use fixture::scratch::{Scratch, run};
 use fixture::{CHUNK_BYTES, commit, fixture, new_store, open};
@@ -146,7 +146,7 @@ fn the_cache_gives_up_space_before_the_kubelet_evicts_pods() {
 
         leave_free(1);
         assert!(store.holds(&of_image), "a full disk takes no image away");
-        assert_eq!(store.budget().room_for_images(), (0, Shortage::Disk));
+        assert_eq!(store.budget().room_for_images(), Room { bytes: 0, bound: Shortage::Disk });
     }
 }
 
@@ -202,7 +202,7 @@ fn images_are_stored_beside_a_pinned_cache_that_fills_the_default_limit() {
     commit(&store, &fixture(2), 4).retain().unwrap();
     store.budget().set_images([layer.digest()]);
     store.budget().set_limit(1);
-    assert_eq!(store.budget().room_for_images(), (0, Shortage::Limit));
+    assert_eq!(store.budget().room_for_images(), Room { bytes: 0, bound: Shortage::Limit });
     store.budget().spare_images(true);
     let missing = layer.missing_chunks();
     store.keep(&layer, 0, &image.frames[0], &image.data[0]).unwrap();

@@ -63,3 +63,15 @@ fn what_is_beyond_a_quota_goes_once_it_is_idle_and_one_file_that_is_too_large_co
     store.budget().relieve_disk();
     assert_eq!(held(&store, &tasks), [false, true, true, false]);
 }
+
+#[test]
+fn quota_spares_the_files_of_a_volume() {
+    let (_directory, store) = new_store(1 << 30);
+    let tasks = [file(1, "a", 10), file(2, "a", 10), file(3, "a", 10)];
+    tasks.iter().for_each(|task| keep(&store, task, task.pieces.len()));
+    let _volume = store.budget().hold(&[(tasks[0].id(), 10 * PIECE_BYTES)].into());
+    store.budget().set_quotas([("a".to_owned(), QUOTA)]);
+    store.budget().spare_for(Duration::ZERO);
+    store.budget().relieve_disk();
+    assert_eq!(held(&store, &tasks), [true, false, true]);
+}

@@ -187,7 +187,7 @@ impl Completer {
         }
         let store = self.store.clone();
         let room = tokio::task::spawn_blocking(move || store.budget().room_for_images()).await;
-        let (mut room_bytes, bound) = room.unwrap_or((0, Shortage::Disk));
+        let (mut room_bytes, bound) = room.map_or((0, Shortage::Disk), |room| (room.bytes, room.bound));
         let (mut incomplete, all_room_bytes) = (Vec::new(), room_bytes);
         for (content, stored) in missing {
             let (task, now) = (content.task(), clock::now());

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
 use d7y_proto::scheduler::inventory::State;
-use d7y_store::{DiskState, FileRoom, Hold, InUse, Layer, Page, Removed, Store, Tenure, Usage};
+use d7y_store::{DiskState, Hold, InUse, Layer, Page, Removed, Room, Store, Tenure, Usage};
 use d7y_types::{Content, FileRef, FileVersion, TaskId};
 
 use crate::cluster::Cluster;
@@ -112,12 +112,12 @@ impl Cache {
     }
 
     /// Blocks.
-    pub fn room_for_files(&self) -> FileRoom {
+    pub fn room_for_files(&self) -> Room {
         self.store.budget().room_for_files()
     }
 
     /// Keeps the files of a pod's volume, by task and size, from eviction. Blocks.
-    pub fn hold_if_fitting(&self, files: &HashMap<TaskId, u64>) -> Result<Hold, FileRoom> {
+    pub fn hold_if_fitting(&self, files: &HashMap<TaskId, u64>) -> Result<Hold, Room> {
         self.store.budget().hold_if_fitting(files)
     }
 

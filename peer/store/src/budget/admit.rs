@@ -78,8 +78,8 @@ impl Budget {
         let owed = self.owed_bytes.load(Ordering::Relaxed);
         let wanted = bytes.saturating_add(self.reservations.on_own_disk()).saturating_add(owed);
         let mut free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
-        if free < wanted && wanted - free <= self.cache_bytes(self.staying_bytes()) {
-            let (_evicting, which) = (self.evicting.lock(), self.contents.short.lets_go(Shortage::Disk));
+        if free < wanted && wanted - free <= self.evictable_bytes() {
+            let (_evicting, which) = (self.evicting.lock(), self.lets_go(Shortage::Disk));
             for spared in [Some(last), None] {
                 while free < wanted
                     && let Ok(Some(freed)) = self.evict_oldest(spared, which)

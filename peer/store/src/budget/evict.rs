@@ -9,20 +9,31 @@ use d7y_types::{Content, Sha256Digest};
 
 use super::Budget;
 use crate::error::StoreError;
+use crate::holds::Rank;
 use crate::layer::Layer;
-use crate::room::{Idle, RESERVE_BYTES, Rank, Shortage, free_bytes};
+use crate::room::Shortage;
 
 /// Of too many tasks those up to this size go first: a directory of small files is not to push a model or a preheated image out.
 const SMALL_BYTES: u64 = 1 << 20;
 const IN_USE: Duration = Duration::from_secs(1);
 
+/// The layers that may be evicted.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Idle {
+    pub unused_for: Duration,
+    /// Higher ranks stay.
+    pub most_rank: Rank,
+    /// Larger ones stay.
+    pub most_bytes: u64,
+}
+
 impl Budget {
     /// Each task has open files and some memory, however small it is.
     pub(crate) fn keep_few(&self, user: Sha256Digest) -> Result<(), StoreError> {
         let _evicting = self.evicting.lock();
-        let any = Idle { unused_for: Duration::ZERO, most_rank: Rank::Image, most_bytes: u64::MAX };
+        let any = self.lets_go(Shortage::Limit);
         // Not those that somebody is about to read.
-        let unused_for = IN_USE.min(*self.contents.short.spared.lock());
+        let unused_for = IN_USE.min(*self.spared_for.lock());
         // A search among small tasks must not take a preheated one while large ones are left.
         for which in [Idle { unused_for, most_bytes: SMALL_BYTES, most_rank: Rank::Wanted }, any] {
             while self.contents.layers.lock().len() >= self.most_tasks.load(Ordering::Relaxed)
@@ -40,13 +51,6 @@ impl Budget {
     /// A lower limit is reached with the next chunks: each evicts until there is room again.
     pub fn set_limit(&self, limit_bytes: u64) {
         self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
-    }
-
-    /// False when a task of this size would not fit even if all that is kept went for it. Asks the file system.
-    pub fn could_keep(&self, bytes: u64) -> bool {
-        let free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
-        let room = free.saturating_add(self.usage().kept_bytes).saturating_sub(RESERVE_BYTES);
-        bytes <= room.min(self.limit_bytes.load(Ordering::Relaxed))
     }
 
     /// The bytes that count towards the limit.
@@ -99,12 +103,12 @@ impl Budget {
 
     /// The reason why something was not kept last.
     pub fn last_shortage(&self) -> Shortage {
-        *self.contents.short.last.lock()
+        *self.contents.last_shortage.lock()
     }
 
     /// For how long layers are spared after their last use when the disk is short; a minute when not set.
     pub fn spare_for(&self, used_within: Duration) {
-        *self.contents.short.spared.lock() = used_within;
+        *self.spared_for.lock() = used_within;
     }
 
     /// Drops the part of a registry's blob that a cancelled download has left.
@@ -128,8 +132,22 @@ impl Budget {
         self.leave_room_for_pods();
     }
 
+    pub(super) fn lets_go(&self, shortage: Shortage) -> Idle {
+        // Only a configured limit evicts the layers of images.
+        let (unused_for, most_rank) = match shortage {
+            Shortage::Limit => (Duration::ZERO, Rank::Image),
+            Shortage::Disk | Shortage::Floor => (*self.spared_for.lock(), Rank::Pinned),
+        };
+        Idle { unused_for, most_rank, most_bytes: u64::MAX }
+    }
+
+    pub(super) fn rank(&self, layer: &Layer) -> Rank {
+        let stays = layer.is_retained() || self.contents.spares(layer.digest());
+        if stays { Rank::InUse } else { self.contents.holds.rank(layer.digest()) }
+    }
+
     fn shortage(&self, bytes: u64, user: Sha256Digest) -> Option<Shortage> {
-        if self.exceeds_limit(bytes) && !self.contents.images.spares(user) {
+        if self.exceeds_limit(bytes) && !self.contents.spares(user) {
             return Some(Shortage::Limit);
         }
         self.is_disk_short(bytes).then_some(Shortage::Disk)
@@ -151,7 +169,7 @@ impl Budget {
         let _evicting = self.evicting.lock();
         while let Some(shortage) = shortage() {
             if !self.contents.unfinished.drop_idle(user)
-                && self.evict_oldest(user, self.contents.short.lets_go(shortage))?.is_none()
+                && self.evict_oldest(user, self.lets_go(shortage))?.is_none()
             {
                 return Err(StoreError::Full(self.refuse(user, shortage)));
             }
@@ -175,7 +193,7 @@ impl Budget {
             return self.evict_one(user, which);
         }
         let layer = self.oldest(&self.contents.layers.lock(), user, which);
-        let layer = layer.map(|layer| (self.rank(layer.digest()), layer.last_use()));
+        let layer = layer.map(|layer| (self.rank(&layer), layer.last_use()));
         let mut spared = self.protected_tasks();
         let is_segment_next = match self.contents.segments.oldest(which.unused_for, &spared) {
             Some(last_use) => layer.is_none_or(|layer| (Rank::Cache, last_use) <= layer),
@@ -246,15 +264,11 @@ impl Budget {
         user: Option<Sha256Digest>,
         which: Idle,
     ) -> Option<Arc<Layer>> {
-        let pinned = self.contents.pinned.lock();
-        let idle =
-            layers.values().filter(|layer| Some(layer.digest()) != user && !pinned.contains(&layer.digest()));
-        idle.filter(|layer| !layer.is_retained() && layer.device_bytes() <= which.most_bytes)
-            .filter(|layer| {
-                !self.contents.images.spares(layer.digest()) && !self.contents.held.has(layer.digest())
-            })
+        layers
+            .values()
+            .filter(|layer| Some(layer.digest()) != user && layer.device_bytes() <= which.most_bytes)
             .filter(|layer| !layer.last_use.is_within(which.unused_for))
-            .map(|layer| (self.rank(layer.digest()), layer))
+            .map(|layer| (self.rank(layer), layer))
             .filter(|(rank, _)| *rank <= which.most_rank)
             .min_by_key(|(rank, layer)| (*rank, layer.last_use.place()))
             .map(|(_, layer)| layer.clone())

@@ -10,9 +10,10 @@ use std::sync::atomic::Ordering;
 use d7y_types::{Content, Sha256Digest};
 
 use super::Budget;
+use super::evict::Idle;
 use crate::error::StoreError;
-use crate::layer::Layer;
-use crate::room::{Idle, RESERVE_BYTES, Rank, Shortage, Space};
+use crate::holds::{Owner, Rank};
+use crate::room::{RESERVE_BYTES, Shortage, Space};
 
 /// A sweep frees this much more than the floor, so that the next one is not due at once.
 const SWEEP_PERCENT: u64 = 2;
@@ -25,27 +26,24 @@ const LEAST_CACHE_BYTES: u64 = 1 << 30;
 impl Budget {
     /// The layers that images of this node have. Replaces the earlier set.
     pub fn set_images(&self, layers: impl IntoIterator<Item = Sha256Digest>) {
-        let changed = self.contents.images.set(layers.into_iter().collect());
-        let stored = self.contents.layers.lock();
-        for layer in changed.iter().filter_map(|task| stored.get(task)) {
-            layer.kept.join(self.contents.total_of(layer.digest()));
-        }
+        self.contents.holds.set(Owner::Image, layers);
+        self.contents.count_anew();
     }
 
     /// Lets the layers of images stay whatever the limit is. False until this is called.
     pub fn spare_images(&self, spared: bool) {
-        self.contents.images.spare(spared);
+        self.contents.spares_images.store(spared, Ordering::Relaxed);
         self.contents.count_anew();
     }
 
     /// Sets the part of the file system that the cache leaves free. It is 0 until this is called.
     pub fn keep_free(&self, percent: u8) {
-        self.contents.images.keep_free_percent.store(percent.into(), Ordering::Relaxed);
+        self.keep_free_percent.store(percent.into(), Ordering::Relaxed);
     }
 
     /// True for a layer that goes before the kubelet begins to remove images.
     pub fn yields_to_pods(&self, layer: Sha256Digest) -> bool {
-        self.floor_percent() > 0 && !self.contents.images.has(layer)
+        self.floor_percent() > 0 && !self.contents.holds.has(layer, Owner::Image)
     }
 
     /// The free bytes of the file system below which a layer goes. Whoever keeps a copy of it there leaves as many.
@@ -79,35 +77,11 @@ impl Budget {
 
     /// The tasks that other peers still lack, which are evicted after the rest of the cache. Replaces the earlier set.
     pub fn set_lacked(&self, tasks: impl IntoIterator<Item = Sha256Digest>) {
-        *self.contents.images.lacked.lock() = tasks.into_iter().collect();
+        self.contents.holds.set(Owner::Followers, tasks);
     }
 
     pub fn is_lacked(&self, task: Sha256Digest) -> bool {
-        self.contents.images.lacked.lock().contains(&task)
-    }
-
-    /// The bytes that the layers of images can still get by evicting the cache, and the bound that they would reach. Asks the file system.
-    pub fn room_for_images(&self) -> (u64, Shortage) {
-        let staying = self.staying_bytes();
-        let free = Space::of(&self.contents.options.directory).map_or(u64::MAX, |space| space.free_bytes);
-        let on_disk = free.saturating_add(self.cache_bytes(staying)).saturating_sub(RESERVE_BYTES);
-        let to_limit = self.limit_bytes.load(Ordering::Relaxed).saturating_sub(staying);
-        match self.contents.images.are_spared() || on_disk < to_limit {
-            true => (on_disk, Shortage::Disk),
-            false => (to_limit, Shortage::Limit),
-        }
-    }
-
-    /// The bytes of the tasks that a full disk does not evict.
-    pub(super) fn staying_bytes(&self) -> u64 {
-        let stays = |layer: &Layer| self.is_needed(layer.digest()) || layer.is_retained();
-        self.contents.all().iter().filter(|it| stays(it)).map(|it| it.kept_bytes()).sum()
-    }
-
-    /// The bytes of all other tasks.
-    pub(super) fn cache_bytes(&self, staying_bytes: u64) -> u64 {
-        let staged_bytes = self.contents.staged_bytes.load(Ordering::Relaxed);
-        self.usage().kept_bytes.saturating_sub(staying_bytes + staged_bytes)
+        self.contents.holds.has(task, Owner::Followers)
     }
 
     /// Evicts idle cache until `bytes` more fit above the floor. False when they do not. Asks the file system.
@@ -179,14 +153,7 @@ impl Budget {
         if content.is_verbatim() {
             return !content.is_blob() && self.can_give_up_cache(space);
         }
-        !self.is_needed(task) && self.can_give_up_cache(space)
-    }
-
-    /// True for a layer that an image has or that is mounted, and for a file of a pod's volume.
-    pub(super) fn is_needed(&self, task: Sha256Digest) -> bool {
-        self.contents.images.has(task)
-            || self.contents.held.has(task)
-            || self.contents.pinned.lock().contains(&task)
+        self.contents.holds.rank(task) < Rank::Image && self.can_give_up_cache(space)
     }
 
     /// Returns the bytes that are free afterwards.
@@ -202,7 +169,7 @@ impl Budget {
         let Some(_evicting) = self.evicting.try_lock().or_else(|| waits.then(|| self.evicting.lock())) else {
             return space.free_bytes;
         };
-        let which = Idle { most_rank, ..self.contents.short.lets_go(Shortage::Floor) };
+        let which = Idle { most_rank, ..self.lets_go(Shortage::Floor) };
         let mut free_bytes = space.free_bytes;
         while free_bytes < wanted_free_bytes
             && self.can_give_up_cache(space)
@@ -213,9 +180,10 @@ impl Budget {
         free_bytes
     }
 
-    /// The part of `bytes`, which are free or evictable, that files can take before the floor refuses them.
-    pub(super) fn room_above_floor(&self, space: Space, bytes: u64) -> u64 {
-        bytes.saturating_sub(self.refusal_bytes(space)).max(least_cache_bytes(space))
+    /// The part of `bytes`, which are free or evictable, that files can take before the floor refuses them. Volumes have `reserved_bytes`.
+    pub(super) fn room_above_floor(&self, space: Space, bytes: u64, reserved_bytes: u64) -> u64 {
+        let within_least = least_cache_bytes(space).saturating_sub(reserved_bytes);
+        bytes.saturating_sub(self.refusal_bytes(space)).max(within_least)
     }
 
     /// The free bytes below which writes are refused.
@@ -235,17 +203,15 @@ impl Budget {
 
     fn exceeds_least_cache(&self, space: Space, more_bytes: u64) -> bool {
         let (kept, least) = (self.kept_bytes().saturating_add(more_bytes), least_cache_bytes(space));
+        let of_images = || self.taken(self.contents.holds.sizes(|owner| owner == Owner::Image)).of_limit;
         // Spared layers are not in that count.
-        if kept <= least || self.contents.images.are_spared() {
-            return kept > least;
-        }
-        let of_images =
-            self.contents.all().into_iter().filter(|layer| self.contents.images.has(layer.digest()));
-        kept.saturating_sub(of_images.map(|layer| layer.kept_bytes()).sum()) > least
+        kept > least
+            && (self.contents.spares_images.load(Ordering::Relaxed)
+                || kept.saturating_sub(of_images()) > least)
     }
 
     fn floor_percent(&self) -> u64 {
-        self.contents.images.keep_free_percent.load(Ordering::Relaxed)
+        self.keep_free_percent.load(Ordering::Relaxed)
     }
 }
 

@@ -1,25 +1,23 @@
 //! [`Budget`]: how much the store may keep, and what it evicts to stay within that.
 //!
 //! `evict` keeps the limits on bytes and tasks, `images` the part of the disk that must stay free, and `quotas` each application's limit.
-//! `preheats` protects preheated tasks, `running` and `pins` list them, and `removal` removes them on request.
+//! `fit` decides whether content fits beside the claims in `holds`. `preheats` and `pins` make the claims of preheats.
 //! `reservations` lists the space that `admit` has set aside for downloads in progress.
-//! `volumes` admits the files of pods' volumes, which are never evicted.
 
 pub(crate) mod admit;
 mod evict;
+pub(crate) mod fit;
 mod images;
 pub(crate) mod outlook;
 pub(crate) mod pins;
-pub(crate) mod preheats;
+mod preheats;
 mod quotas;
 pub(crate) mod removal;
 pub(crate) mod reservations;
-pub(crate) mod running;
-pub(crate) mod volumes;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use d7y_types::TaskId;
@@ -27,6 +25,7 @@ use parking_lot::Mutex;
 
 use crate::contents::Contents;
 use crate::error::StoreError;
+use crate::holds::Rank;
 use crate::room::FreeSpace;
 use crate::segments::Moment;
 
@@ -35,6 +34,9 @@ use crate::segments::Moment;
 const MOST_TASKS: usize = 16_384;
 /// In segments: 9 MiB of catalogue, and 16 MiB of tables to be read at a start.
 const MOST_SMALL_TASKS: usize = 262_144;
+/// A short disk evicts no layer that was used this recently. An image's layers are opened one after the other, and claimed only when
+/// all are mounted, so they would otherwise evict each other.
+const SPARED: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy)]
 pub struct Usage {
@@ -59,9 +61,14 @@ pub struct Budget {
     free: FreeSpace,
     /// In bytes, by application.
     quotas: Mutex<HashMap<String, u64>>,
-    pins: pins::Pins,
-    kept: pins::Pins,
-    preheats: running::RunningPreheats,
+    /// The part of the file system that the cache leaves free, or 0.
+    keep_free_percent: AtomicU64,
+    spared_for: Mutex<Duration>,
+    /// Held while a list of `pins` is written, so that eviction never waits for the disk.
+    listing: Mutex<()>,
+    /// Which downloads have lacked room since the last [`Self::only_preheats_lacked_room`].
+    refused_preheat: AtomicBool,
+    refused_other: AtomicBool,
     reservations: reservations::Reservations,
     /// Held from a check of the free space until its reservation is made. Taken before `evicting`.
     admitting: Mutex<()>,
@@ -80,16 +87,18 @@ pub struct Budget {
 impl Budget {
     pub(crate) fn new(contents: &Arc<Contents>) -> Self {
         let [evicted_layers, lacked_room, beside_bytes, leaving_bytes] = Default::default();
-        Self {
+        let budget = Self {
             contents: contents.clone(),
             limit_bytes: AtomicU64::new(contents.options.limit_bytes),
             most_tasks: AtomicUsize::new(MOST_TASKS),
             most_small_tasks: AtomicUsize::new(MOST_SMALL_TASKS),
             free: FreeSpace::default(),
             quotas: Mutex::default(),
-            pins: pins::Pins::open(contents.options.directory.join("pins")),
-            kept: pins::Pins::open(contents.options.directory.join("kept")),
-            preheats: running::RunningPreheats::default(),
+            keep_free_percent: AtomicU64::new(0),
+            spared_for: Mutex::new(SPARED),
+            listing: Mutex::default(),
+            refused_preheat: AtomicBool::new(false),
+            refused_other: AtomicBool::new(false),
             reservations: reservations::Reservations::default(),
             admitting: Mutex::default(),
             owed_bytes: AtomicU64::new(0),
@@ -98,14 +107,16 @@ impl Budget {
             beside_bytes,
             leaving_bytes,
             evicting: Mutex::default(),
-        }
+        };
+        budget.read_lists();
+        budget
     }
 
     /// Without the counts of reused and damaged chunks, which the store adds.
     pub(crate) fn usage(&self) -> Usage {
         let with_directory = self.contents.layers.lock().len();
         Usage {
-            kept_bytes: self.kept_bytes() + self.contents.images.bytes.load(Ordering::Relaxed),
+            kept_bytes: self.kept_bytes() + self.contents.spared_bytes.load(Ordering::Relaxed),
             limit_bytes: self.limit_bytes.load(Ordering::Relaxed),
             layers: with_directory + self.contents.segments.len(),
             evicted_layers: self.evicted_layers.load(Ordering::Relaxed),
@@ -142,8 +153,8 @@ impl Budget {
         let loaded: Vec<_> = self.contents.loaded.lock().values().cloned().collect();
         let used = loaded.iter().filter(|layer| layer.last_use() > written);
         used.for_each(|layer| self.contents.segments.note_use(layer.digest()));
-        let kept = self.protected_tasks().into_iter().chain(self.contents.held.sizes().into_keys());
-        kept.for_each(|task| self.contents.segments.note_use(task));
+        let kept = self.contents.holds.sizes(|owner| owner.rank() >= Rank::Kept);
+        kept.into_keys().for_each(|task| self.contents.segments.note_use(task));
         let before = self.contents.segments.len();
         let Some(bytes) = self.contents.segments.evict(self.moment(), spared)? else { return Ok(None) };
         let tasks = before.saturating_sub(self.contents.segments.len());

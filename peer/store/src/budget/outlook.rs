@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use d7y_types::TaskId;
 
 use super::Budget;
+use crate::holds::{Owner, Rank};
 use crate::layer::Layer;
 use crate::room::free_bytes;
 
@@ -31,16 +32,16 @@ pub enum Tenure {
 impl Budget {
     /// The tasks that are not at rest in segments, the one that was used last first. Asks the file system.
     pub fn outlook(&self) -> Vec<(Arc<Layer>, Tenure)> {
-        let (mut all, mounted) = (self.contents.all(), self.contents.pinned.lock().clone());
+        let mut all = self.contents.all();
         all.sort_by_cached_key(|task| (task.last_use(), task.digest()));
         let to_limit = self.limit_bytes.load(Ordering::Relaxed).saturating_sub(self.kept_bytes());
         let free = free_bytes(&self.contents.options.directory).unwrap_or(u64::MAX);
         let (mut disk, mut older) = (None, 0_u64);
         let mut tenure = |task: &Layer| match (task.digest(), self.preheat_tenure(task.digest())) {
-            (id, _) if mounted.contains(&id) || self.contents.held.has(id) => Tenure::Mounted,
+            (id, _) if self.contents.holds.rank(id) == Rank::InUse => Tenure::Mounted,
             _ if task.is_retained() => Tenure::Pinned,
             (_, Some(tenure)) => tenure,
-            (id, _) if self.contents.images.spares(id) => Tenure::Image,
+            (id, _) if self.contents.spares(id) => Tenure::Image,
             (id, _) => {
                 let (floor, sweep) = *disk.get_or_insert_with(|| (self.floor_bytes(id), self.sweep_bytes()));
                 let on_disk = free.saturating_sub(floor).saturating_add(older.saturating_sub(sweep));
@@ -55,9 +56,9 @@ impl Budget {
 
     /// The pin or the keep time, whichever ends later.
     fn preheat_tenure(&self, task: TaskId) -> Option<Tenure> {
-        match (self.pins.end(task), self.kept.end(task)) {
-            (Some(pinned), kept) if Some(pinned) >= kept => Some(Tenure::PinnedUntil(pinned)),
-            (_, kept) => kept.map(Tenure::KeptUntil),
-        }
+        let ends =
+            self.contents.holds.on(task).map(|claim| (claim.until, matches!(claim.owner, Owner::Pin(_))));
+        let (until, is_pin) = ends.max()?;
+        until.map(if is_pin { Tenure::PinnedUntil } else { Tenure::KeptUntil })
     }
 }

@@ -1,16 +1,17 @@
-//! A list on disk of the tasks that preheats protect until a given time.
+//! The claims of preheats that last until a given time, and their lists on disk.
 //!
-//! The store has two: the file `pins` for `d7y preheat --pin-until`, and the file `kept` for the keep times of successful preheats.
+//! The file `pins` is for `d7y preheat --pin-until`, and the file `kept` for the keep times of successful preheats.
 //! Each has one line for each task of each preheat.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
-use std::time::SystemTime;
+use std::sync::atomic::Ordering;
 
 use d7y_chassis::durable::{self, Readers};
 use d7y_types::Sha256Digest;
-use parking_lot::Mutex;
+
+use super::Budget;
+use crate::holds::{Owner, Sizes, TaskClaim, now};
 
 /// The part of the store's limit that pins may take. In the rest, the layers of a new image must not have to evict each other.
 const MAX_PERCENT: u64 = 80;
@@ -41,12 +42,12 @@ pub enum PinError {
     Io(io::Error),
 }
 
-#[derive(Debug)]
-pub(super) struct Pins {
-    /// Locked during a change, so that eviction never waits for the disk.
-    file: Mutex<PathBuf>,
-    ends: Mutex<Ends>,
-}
+/// The name of a file, and the owner that each id in it stands for.
+#[derive(Clone, Copy)]
+struct List(&'static str, fn(Sha256Digest) -> Owner);
+
+const PINS: List = List("pins", Owner::Pin);
+const KEPT: List = List("kept", Owner::Keep);
 
 impl PreheatContent {
     /// The id is made of these tasks in their order.
@@ -74,47 +75,26 @@ impl PreheatContent {
     }
 }
 
-impl Pins {
-    pub fn open(file: PathBuf) -> Self {
-        let text = durable::read(&file).unwrap_or_else(|error| {
-            tracing::warn!(%error, file = %file.display(), "failed to read a list of preheated content; that content is ordinary cache now");
-            None
-        });
-        let parse = |line: &str| {
-            let mut words = line.split(' ');
-            Some(((words.next()?.parse().ok()?, words.next()?.parse().ok()?), words.next()?.parse().ok()?))
-        };
-        let ends = String::from_utf8_lossy(&text.unwrap_or_default()).lines().filter_map(parse).collect();
-        Self { file: Mutex::new(file), ends: Mutex::new(ends) }
-    }
-
-    /// Replaces the content's time. `sizes` has the bytes of each task in the store.
-    pub fn set(
-        &self,
-        content: &PreheatContent,
-        until: u64,
-        sizes: &[(Sha256Digest, u64)],
-        limit_bytes: u64,
-    ) -> Result<(), PinError> {
-        let pinned_bytes = |ends: &Ends, now: u64| -> u64 {
-            sizes.iter().filter(|(task, _)| end(ends, *task, now).is_some()).map(|(_, bytes)| bytes).sum()
-        };
-        self.change(|ends, now| {
-            let before = pinned_bytes(ends, now);
-            ends.retain(|(_, id), _| *id != content.id);
-            ends.extend(content.keys().map(|key| (key, until)));
+impl Budget {
+    /// Pins the content until a time in seconds since 1970, and waits for the disk.
+    ///
+    /// Replaces an earlier pin of the same content. A layer that several images share stays pinned until the last of their times.
+    pub fn pin_until(&self, content: &PreheatContent, until: u64) -> Result<(), PinError> {
+        let pinned_bytes =
+            |ends: &Ends| self.taken(ends.keys().map(|(task, _)| (*task, 0)).collect::<Sizes>()).of_limit;
+        self.change_list(PINS, |ends| {
             // A pin can always be ended, also after the limit was lowered.
-            match pinned_bytes(ends, now) > before.max(limit_bytes / 100 * MAX_PERCENT) {
-                true => Err(PinError::TooLarge),
-                false => Ok(()),
-            }
+            let most = pinned_bytes(ends).max(self.limit_bytes.load(Ordering::Relaxed) / 100 * MAX_PERCENT);
+            ends.retain(|(_, id), _| *id != content.id);
+            ends.extend(content.keys().filter(|_| until > now()).map(|key| (key, until)));
+            if pinned_bytes(ends) > most { Err(PinError::TooLarge) } else { Ok(()) }
         })
     }
 
-    /// Sets each content's time, unless it has a later one.
-    pub fn extend(&self, contents: &[(&PreheatContent, u64)]) -> Result<(), PinError> {
-        self.change(|ends, _| {
-            for (content, until) in contents {
+    /// Keeps each content at least until its time in seconds since 1970, and waits for the disk once.
+    pub fn keep_until(&self, contents: &[(&PreheatContent, u64)]) -> Result<(), PinError> {
+        self.change_list(KEPT, |ends| {
+            for (content, until) in contents.iter().filter(|(_, until)| *until > now()) {
                 for key in content.keys() {
                     let end = ends.entry(key).or_default();
                     *end = (*end).max(*until);
@@ -124,50 +104,66 @@ impl Pins {
         })
     }
 
-    pub fn remove(&self, content: &PreheatContent) -> Result<(), PinError> {
-        self.change(|ends, _| {
+    /// Ends the content's keep time and its pin, and waits for the disk. Other preheats still protect the tasks that they share with it.
+    pub fn release_preheated(&self, content: &PreheatContent) -> Result<(), PinError> {
+        let remove = |ends: &mut Ends| {
             ends.retain(|(_, id), _| *id != content.id);
             Ok(())
-        })
+        };
+        self.change_list(KEPT, remove).and(self.change_list(PINS, remove))
     }
 
-    /// The end of the task's pin, if it is pinned now.
-    pub fn end(&self, task: Sha256Digest) -> Option<u64> {
-        end(&self.ends.lock(), task, now())
+    pub(super) fn read_lists(&self) {
+        let parse = |line: &str| {
+            let mut words = line.split(' ');
+            Some(((words.next()?.parse().ok()?, words.next()?.parse().ok()?), words.next()?.parse().ok()?))
+        };
+        for list in [PINS, KEPT] {
+            let file = self.contents.options.directory.join(list.0);
+            let text = durable::read(&file).unwrap_or_else(|error| {
+                tracing::warn!(%error, file = %file.display(), "failed to read a list of preheated content; that content is ordinary cache now");
+                None
+            });
+            let ends = String::from_utf8_lossy(&text.unwrap_or_default()).lines().filter_map(parse).collect();
+            self.set_list(list, ends);
+        }
     }
 
-    pub fn tasks(&self) -> Vec<Sha256Digest> {
-        let now = now();
-        self.ends.lock().iter().filter(|(_, end)| **end > now).map(|((task, _), _)| *task).collect()
-    }
-
-    /// Applies a change once the disk has it. `change` gets the entries that have not ended, and the time.
-    fn change(&self, change: impl FnOnce(&mut Ends, u64) -> Result<(), PinError>) -> Result<(), PinError> {
-        let file = self.file.lock();
-        let (mut ends, now) = (self.ends.lock().clone(), now());
-        ends.retain(|_, end| *end > now);
-        let before = ends.clone();
-        change(&mut ends, now)?;
-        ends.retain(|_, end| *end > now);
+    /// Applies a change once the disk has it. `change` gets the entries that have not ended.
+    fn change_list(
+        &self,
+        list: List,
+        change: impl FnOnce(&mut Ends) -> Result<(), PinError>,
+    ) -> Result<(), PinError> {
+        let _listing = self.listing.lock();
+        let claims = self.contents.holds.of(|owner| list.id(owner).is_some()).into_iter();
+        let before: Ends =
+            claims.filter_map(|(task, claim)| Some(((task, list.id(claim.owner)?), claim.until?))).collect();
+        let mut ends = before.clone();
+        change(&mut ends)?;
         if ends == before {
             return Ok(());
         }
         if ends.len() > MAX_PINS {
             return Err(PinError::TooMany);
         }
-        let text: String =
-            ends.iter().map(|((task, content), end)| format!("{task} {content} {end}\n")).collect();
+        let text: String = ends.iter().map(|((task, id), end)| format!("{task} {id} {end}\n")).collect();
+        let file = self.contents.options.directory.join(list.0);
         durable::replace(&file, text.as_bytes(), Readers::None).map_err(PinError::Io)?;
-        *self.ends.lock() = ends;
+        self.set_list(list, ends);
         Ok(())
+    }
+
+    fn set_list(&self, list: List, ends: Ends) {
+        let claim = |((task, id), end)| (task, TaskClaim { until: Some(end), ..(list.1)(id).into() });
+        self.contents.holds.replace(|owner| list.id(owner).is_some(), ends.into_iter().map(claim));
     }
 }
 
-fn end(ends: &Ends, task: Sha256Digest, now: u64) -> Option<u64> {
-    let own = ends.range((task, Sha256Digest([0; 32]))..=(task, Sha256Digest([u8::MAX; 32])));
-    own.map(|(_, end)| *end).max().filter(|end| *end > now)
-}
-
-fn now() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+impl List {
+    /// The content's id, if the owner belongs to this list.
+    fn id(self, owner: Owner) -> Option<Sha256Digest> {
+        let (Owner::Pin(id) | Owner::Keep(id)) = owner else { return None };
+        ((self.1)(id) == owner).then_some(id)
+    }
 }

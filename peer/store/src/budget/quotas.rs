@@ -7,6 +7,7 @@ use d7y_types::Content;
 
 use super::Budget;
 use crate::error::StoreError;
+use crate::holds::Rank;
 use crate::layer::Layer;
 
 impl Budget {
@@ -43,7 +44,7 @@ impl Budget {
     }
 
     fn is_idle(&self, file: &Layer) -> bool {
-        !file.last_use.is_within(*self.contents.short.spared.lock())
+        !file.last_use.is_within(*self.spared_for.lock())
     }
 
     fn evict_beyond(
@@ -66,7 +67,7 @@ impl Budget {
                 continue;
             }
             let evicted = self.evict(|layers| {
-                let stays = file.is_retained() || self.contents.pinned.lock().contains(&file.digest());
+                let stays = self.rank(&file) == Rank::InUse;
                 layers
                     .get(&file.digest())
                     .filter(|held| Arc::ptr_eq(held, &file) && !stays && may_go(held))

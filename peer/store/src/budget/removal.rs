@@ -4,6 +4,7 @@ use d7y_types::TaskId;
 
 use super::Budget;
 use crate::error::StoreError;
+use crate::holds::Owner;
 
 /// The result of a request to remove a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl Budget {
             return Ok(Removed::Freed(slot.map_or(0, |slot| slot.bytes.into())));
         }
         // A container may have mounted it meanwhile.
-        let is_mounted = || self.contents.pinned.lock().contains(&task);
+        let is_mounted = || self.contents.is_mounted(task);
         let freed = self.delete(|layers| layers.get(&task).filter(|_| !is_mounted()).cloned())?;
         Ok(match freed {
             None if is_mounted() => Removed::Stays(InUse::Mounted),
@@ -61,12 +62,12 @@ impl Budget {
     }
 
     fn use_of(&self, task: TaskId, own_holds: usize) -> Option<InUse> {
-        let is_mounted = self.contents.pinned.lock().contains(&task);
+        let holds = &self.contents.holds;
         let uses = [
-            (self.contents.images.has(task), InUse::Image),
-            (is_mounted, InUse::Mounted),
-            (self.contents.held.has(task), InUse::Volume),
-            (self.preheats.count(task) > own_holds, InUse::RunningPreheat),
+            (holds.has(task, Owner::Image), InUse::Image),
+            (holds.has(task, Owner::Mount), InUse::Mounted),
+            (holds.on(task).any(|claim| matches!(claim.owner, Owner::Volume(_))), InUse::Volume),
+            (self.running_preheats(task) > own_holds, InUse::RunningPreheat),
             (self.is_kept_or_pinned(task), InUse::OtherPreheat),
         ];
         uses.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
