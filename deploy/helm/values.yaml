@@ -104,8 +104,8 @@ seed:
   # that is as fast as the link, or put store.directory on a local NVMe with `extraVolumes`.
   volumeSize: 50Gi
   config: {}
-  # New data waits for a slow disk in a buffer of up to an eighth of the memory limit, or else of the node's memory.
-  # The request leaves that out. For models on a slow disk, request several GiB.
+  # New data waits for a slow disk in a buffer of up to an eighth of the memory limit, or else of the node's memory,
+  # and at most 4 GiB. The request leaves that out. For models on a slow disk, request several GiB.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
   extraEnv: []

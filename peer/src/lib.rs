@@ -25,7 +25,6 @@ mod services;
 mod start;
 mod supervisor;
 
-pub use care::buffer::limit_range_memory;
 pub use cluster::report::{doctor_file, snapshotter_marker};
 pub use config::{Config, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role};
 pub use daemon::DAEMON;

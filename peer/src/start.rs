@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
 use crate::care::scrub::Scrubber;
-use crate::care::{buffer, erofs_cache, load, reboot, written};
+use crate::care::{erofs_cache, load, memory, reboot, written};
 use crate::cluster::Observed;
 use crate::cluster::control::Control;
 use crate::cluster::gossip::Gossip;
@@ -192,7 +192,7 @@ fn start_maintenance(
     supervise(tasks, "dedup", crate::care::dedup::run(services.clone(), store.clone()));
     supervise(tasks, "verify images", reboot::verify_images(services.clone(), store.clone()));
     supervise(tasks, "scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
-    supervise(tasks, "write buffer", buffer::follow_memory(services.clone(), store.clone()));
+    supervise(tasks, "write buffer", memory::follow_memory(services.clone(), store.clone()));
     supervise(tasks, "load", load::watch(services.clone(), shedding));
     supervise(tasks, "written", written::watch(services.clone(), store.clone()));
     supervise(
@@ -298,8 +298,8 @@ fn serve_peers(
         stopping: shutdown.stopping(),
         under_way: Arc::new(shutdown.drain_guard()),
     };
-    let limits =
-        ServerLimits { upload: services.rates.upload.clone(), kernel_tls, ..ServerLimits::default() };
+    let (upload, memory) = (services.rates.upload.clone(), services.origin.memory().clone());
+    let limits = ServerLimits { upload, memory, kernel_tls, ..ServerLimits::default() };
     let serving = d7y_transfer::serve(listener, identity, services.engine.uploads.clone(), limits, stop);
     run(tasks, "transfer server", serving);
 }

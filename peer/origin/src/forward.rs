@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use d7y_memory::MemoryBudget;
 use d7y_types::{Expense, FileRef};
 use http::header::{ACCEPT_ENCODING, PROXY_AUTHORIZATION, TE, USER_AGENT};
 use http::request::Parts;
@@ -49,6 +50,7 @@ pub struct Forwarder {
     direct: OnceLock<Option<Origin>>,
     /// For the requests that are this peer's own.
     budgets: Arc<BudgetTurns>,
+    memory: MemoryBudget,
 }
 
 #[derive(Debug)]
@@ -99,8 +101,8 @@ impl Origin {
             with_own_ca.insert(host, Clients::new(trust, &connector)?);
         }
         let default = Clients::new(system, &connector)?;
-        let (config, budgets) = (self.config.clone(), self.budgets().clone());
-        Ok(Forwarder { default, with_own_ca, connector, config, direct: OnceLock::new(), budgets })
+        let (config, budgets, memory) = (self.config.clone(), self.budgets().clone(), self.memory().clone());
+        Ok(Forwarder { default, with_own_ca, connector, config, direct: OnceLock::new(), budgets, memory })
     }
 }
 
@@ -207,8 +209,8 @@ impl Forwarder {
         let make = || {
             let mut config = OriginConfig::clone(&self.config);
             (config.max_connections_per_host, config.retry.attempts) = (DIRECT_CONNECTIONS, NonZeroU32::MIN);
-            Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, self.budgets.clone())
-                .ok()
+            let (budgets, memory) = (self.budgets.clone(), self.memory.clone());
+            Origin::within(self.connector.proxies.reach.clone(), config, &own_variable, budgets, memory).ok()
         };
         Ok(DirectFile::relayed(
             self.direct.get_or_init(make).as_ref().ok_or_else(missing_ca)?,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_identity::{Party, Quota, Quotas, Share};
+use d7y_memory::{MemoryBudget, Reserved};
 use d7y_types::Lane;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
@@ -107,6 +108,7 @@ pub(crate) struct LaneReceivers {
     started: Vec<(usize, BatchRead)>,
     batches: Share,
     demanded: Share,
+    budget: MemoryBudget,
     cancelled: Cancelled,
     credit: Credit,
     keeps_up: Arc<AtomicBool>,
@@ -118,7 +120,7 @@ enum BatchRead {
     Running(JoinHandle<Filled>),
 }
 
-pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) {
+pub(crate) fn lanes(of_hosts: &Memory, party: &Party, budget: MemoryBudget) -> (Lanes, LaneReceivers) {
     let [one, two, three, four] = Lane::ALL.map(|_| mpsc::channel(QUEUE_FRAMES));
     let queues = [one.0, two.0, three.0, four.0];
     let memory = Arc::new(Semaphore::new(QUEUE_BYTES));
@@ -129,6 +131,7 @@ pub(crate) fn lanes(of_hosts: &Memory, party: &Party) -> (Lanes, LaneReceivers) 
         started: Vec::new(),
         batches: of_hosts.batches.share(party),
         demanded: of_hosts.demanded.share(party),
+        budget,
         cancelled: cancelled.clone(),
         credit: credit.clone(),
         keeps_up: Arc::clone(&keeps_up),
@@ -191,9 +194,8 @@ impl LaneReceivers {
     /// The next batch of the highest lane down to `lowest`, ready to be sent, with that lane. `None` when all senders are gone and
     /// these lanes are empty. Cancelling this loses nothing.
     ///
-    /// Up to `batches` are read at once, counting this one. A higher lane overtakes those that were read ahead, unless its quota is used up.
-    /// While `takes_regions` returns true, long
-    /// frames stay in the page cache.
+    /// Up to `batches` are read at once, counting this one. A higher lane overtakes those that were read ahead, unless its quota or the
+    /// memory budget is used up. While `takes_regions` returns true, long frames stay in the page cache.
     pub async fn next_batch(
         &mut self,
         lowest: Lane,
@@ -207,15 +209,15 @@ impl LaneReceivers {
             let Some(lane) = self.wait_for_lane(lowest).await else { return Ok(None) };
             let bytes = self.choose(lane);
             let quota = if bytes > FREE_BYTES { Some(self.share(lane).wait_for(bytes).await) } else { None };
-            self.start(lane, Filled::new(bytes, takes_regions(), quota));
+            self.start(lane, Filled::new(bytes, takes_regions(), quota, &self.budget));
         }
         while let Some(lane) = self.waiting_lane(lowest).filter(|lane| self.place(*lane) < batches) {
             let bytes = self.choose(lane);
-            let quota = self.share(lane).try_take(bytes);
+            let quota = self.share(lane).try_take(bytes).filter(|_| bytes as u64 <= self.budget.free_bytes());
             if quota.is_none() && bytes > FREE_BYTES {
                 break;
             }
-            self.start(lane, Filled::new(bytes, takes_regions(), quota));
+            self.start(lane, Filled::new(bytes, takes_regions(), quota, &self.budget));
         }
         if let BatchRead::Running(reading) = &mut self.started[0].1 {
             self.started[0].1 = BatchRead::Done(reading.await.map_err(std::io::Error::from)?);
@@ -307,7 +309,7 @@ pub(crate) struct Filled {
     marks: Vec<UnderWay>,
     /// Credit that was spent on pieces which the disk did not give: the client never takes them.
     refunds: Vec<u32>,
-    _quota: Option<Quota>,
+    _memory: (Option<Quota>, Reserved),
 }
 
 /// A frame that the disk no longer gives is answered as missing: the receiver asks another peer. So is one that the receiver
@@ -335,7 +337,7 @@ fn fill(batch: Vec<Queued>, mut filled: Filled, cancelled: &Cancelled) -> Filled
 }
 
 impl Filled {
-    fn new(bytes: usize, takes_regions: bool, quota: Option<Quota>) -> Self {
+    fn new(bytes: usize, takes_regions: bool, quota: Option<Quota>, budget: &MemoryBudget) -> Self {
         let (regions, servings, marks, refunds) = Default::default();
         Self {
             buffer: Buffer::new(bytes),
@@ -346,7 +348,7 @@ impl Filled {
             servings,
             marks,
             refunds,
-            _quota: quota,
+            _memory: (quota, budget.reserve(bytes as u64)),
         }
     }
 
@@ -426,69 +428,4 @@ fn read_coded(
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::{IpAddr, Ipv4Addr};
-    use std::task::{Context, Waker};
-
-    use super::*;
-
-    #[test]
-    fn a_few_short_frames_wait_for_no_neighbour_that_has_used_up_the_address() {
-        let (memory, party) = (Memory::default(), Party::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
-        let _neighbours = memory.queues.take(&party, HOST_QUEUE_BYTES).unwrap();
-        let (lanes, _receivers) = lanes(&memory, &party);
-        let is_queued = |bytes| {
-            let (header, payload) = (Header::new(Kind::Have, 0, 0, bytes), vec![0; bytes]);
-            let sending = std::pin::pin!(lanes.send(Lane::Demand, header, &payload));
-            sending.poll(&mut Context::from_waker(Waker::noop())).is_ready()
-        };
-        assert!(!is_queued(FREE_BYTES + 1));
-        assert_eq!((0..100).take_while(|_| is_queued(FREE_BYTES)).count(), FREE_FRAMES);
-    }
-
-    #[tokio::test]
-    async fn higher_lanes_overtake_batches_that_were_read_ahead() {
-        let (lanes, mut receivers) =
-            lanes(&Memory::default(), &Party::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
-        let queue = async |lane, mark| {
-            lanes.send(lane, Header::new(Kind::Have, 0, 0, BATCH_BYTES), &vec![mark; BATCH_BYTES]).await
-        };
-        let mut next = async || {
-            let (_, filled) = receivers.next_batch(Lane::Background, 3, || false).await.unwrap().unwrap();
-            (filled.parts().0[HEADER_BYTES], receivers.started.len())
-        };
-        for mark in 1..=3 {
-            queue(Lane::Background, mark).await;
-        }
-        assert_eq!(next().await, (1, 2));
-        queue(Lane::Prefetch, 4).await;
-        queue(Lane::Demand, 5).await;
-        assert_eq!(
-            [next().await, next().await, next().await, next().await],
-            [(5, 3), (4, 2), (2, 1), (3, 0)]
-        );
-    }
-
-    #[tokio::test]
-    async fn without_quota_nothing_is_read_ahead_and_short_frames_still_overtake() {
-        let (memory, party) = (Memory::default(), Party::from(IpAddr::from(Ipv4Addr::LOCALHOST)));
-        let (lanes, mut receivers) = lanes(&memory, &party);
-        let _neighbours = [
-            memory.batches.take(&party, HOST_BATCH_BYTES - 2 * (HEADER_BYTES + BATCH_BYTES)).unwrap(),
-            memory.demanded.take(&party, HOST_BATCH_BYTES).unwrap(),
-        ];
-        let queue = async |lane, mark, bytes| {
-            lanes.send(lane, Header::new(Kind::Have, 0, 0, bytes), &vec![mark; bytes]).await
-        };
-        let mut next = async || {
-            let (_, filled) = receivers.next_batch(Lane::Background, 3, || false).await.unwrap().unwrap();
-            (filled.parts().0[HEADER_BYTES], receivers.started.len())
-        };
-        for mark in 1..=3 {
-            queue(Lane::Background, mark, BATCH_BYTES).await;
-        }
-        assert_eq!(next().await, (1, 1));
-        queue(Lane::Demand, 4, 1).await;
-        assert_eq!([next().await, next().await, next().await], [(4, 2), (2, 1), (3, 0)]);
-    }
-}
+mod tests;

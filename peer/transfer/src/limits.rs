@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use d7y_memory::MemoryBudget;
 use tokio_util::sync::CancellationToken;
 
 use crate::provider::UnderWay;
@@ -32,6 +33,8 @@ pub struct ServerLimits {
     /// A client that takes no byte of what it asked for, or says nothing while a piece waits for credit, for this long is cut off.
     pub stall: Duration,
     pub upload: Throttle,
+    /// Batches reserve from it, and are read ahead only while it has room.
+    pub memory: MemoryBudget,
     /// Let the kernel encrypt, where it can, so that frames are sent with `sendfile` as on plaintext connections.
     pub kernel_tls: bool,
 }
@@ -45,6 +48,7 @@ impl Default for ServerLimits {
             hello: Duration::from_secs(5),
             stall: Duration::from_secs(60),
             upload: Throttle::default(),
+            memory: MemoryBudget::default(),
             kernel_tls: false,
         }
     }

@@ -149,7 +149,7 @@ impl<P: Provider> Server<P> {
                 () = async { stopping.cancelled().await; tokio::time::sleep(LAST_CALL).await } => Ok(()),
             };
         }
-        let (lanes, receivers) = lanes(&memory, &party);
+        let (lanes, receivers) = lanes(&memory, &party, limits.memory.clone());
         // Without a first request, the order is kept in any case.
         let joined = Joined { slots, members: members.clone(), is_ordered: first != Some(Kind::Bind as u8) };
         let mut sending = std::pin::pin!(write_lanes(receivers, output, joined, provider.clone()));

@@ -8,6 +8,7 @@ use d7y_image::{
     BuildError, BuildOptions, Checkpoint, ChunkSink, LayerIndex, build_erofs_layer, build_layer,
     rebuild_layer,
 };
+use d7y_memory::Reserved;
 use d7y_origin::{BlobStream, Origin, RangedBlob};
 use d7y_peer_core::policy::REPLIES;
 use d7y_store::{Bitmap, Layer, StoreError};
@@ -23,9 +24,11 @@ use crate::progress::Provenance;
 use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
 
-/// A layer gets two workers, and one more for each this many bytes of its blob: an image's many small layers are built at
-/// the same time, and each worker has about 2 MiB of tables and buffers.
+/// A layer gets two workers. It gets one more for each this many bytes of its blob while the memory budget has room, because an
+/// image's many small layers are built at the same time.
 const BYTES_PER_WORKER: u64 = 16 << 20;
+/// The memory of a worker's tables and buffers.
+const WORKER_BYTES: u64 = 2 << 20;
 
 /// A build that came to its end: its error is the layer's or the reply's, not the origin's.
 pub(super) type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
@@ -108,13 +111,13 @@ impl OriginReads {
         let staging = stage(&self.store, &layer.into()).await?;
         reporter.staging(&staging);
         let is_uncompressed = self.store.keeps_uncompressed(layer.size);
-        let options = self.options_for(layer, is_uncompressed);
         let (this, reference, reports) = (self.clone(), layer.clone(), reporter.clone());
         let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
         if !matches!(stream, Stream::Peers(_)) {
             reporter.came(|| Provenance::Registry(layer.into()));
         }
+        let (options, _memory) = self.options_for(layer, is_uncompressed);
         self.pump(layer.task(), stream, &reporter.meter, move |body| {
             let mut sink = StagingSink::new(this.store.clone(), staging, reports.clone());
             let is_the_limit = body.is_the_limit.clone();
@@ -186,7 +189,7 @@ impl OriginReads {
         let mut sink = MissingSink { is_part: true, ..sink };
         let blob = self.origin.open_blob(name, checkpoint.blob_offset()).await;
         let blob = blob.map_err(|error| failure::of_origin(&error))?;
-        let options = self.options_for(name, sink.is_uncompressed());
+        let (options, _memory) = self.options_for(name, sink.is_uncompressed());
         let work = move |mut body: Body| {
             let chunks = sink.chunks.clone();
             let built = rebuild_layer(&checkpoint, &chunks, &mut body, &mut sink, &options);
@@ -228,7 +231,7 @@ impl OriginReads {
         blob: Stream,
     ) -> Result<ReadAgain, OpenFailure> {
         let (this, reference) = (self.clone(), name.clone());
-        let options = self.options_for(name, sink.is_uncompressed());
+        let (options, _memory) = self.options_for(name, sink.is_uncompressed());
         let work = move |body| {
             let built = this.build(&reference, body, &mut sink, &options)?;
             Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
@@ -272,10 +275,13 @@ impl OriginReads {
         BuildOptions { zstd_level: Some(self.zstd_level), ..BuildOptions::default() }
     }
 
-    fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> BuildOptions {
-        let options = self.options();
-        let workers = options.workers.min(2 + (layer.size / BYTES_PER_WORKER) as usize);
-        BuildOptions { workers, zstd_level: options.zstd_level.filter(|_| !is_uncompressed), ..options }
+    fn options_for(&self, layer: &LayerRef, is_uncompressed: bool) -> (BuildOptions, Reserved) {
+        let (options, memory) = (self.options(), self.origin.memory());
+        let more =
+            (layer.size / BYTES_PER_WORKER).min((memory.free_bytes() / WORKER_BYTES).saturating_sub(2));
+        let (workers, zstd_level) =
+            (options.workers.min(2 + more as usize), options.zstd_level.filter(|_| !is_uncompressed));
+        (BuildOptions { workers, zstd_level, ..options }, memory.reserve(workers as u64 * WORKER_BYTES))
     }
 
     fn build(

@@ -107,13 +107,13 @@ impl OriginReads {
             with_metadata: Arc::default(),
         };
         Self {
+            workers: Workers::new(origin.memory().clone()),
             origin,
             store: store.clone(),
             trust,
             metrics,
             rates,
             ranges,
-            workers: Workers::default(),
             names,
             slots: Arc::default(),
             suppliers: Arc::default(),

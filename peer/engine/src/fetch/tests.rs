@@ -21,7 +21,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
     };
     let context = FetchContext {
         background: true,
-        workers: Default::default(),
+        workers: crate::pipeline::Workers::new(Default::default()),
         policy: d7y_peer_core::Policy { patience: Duration::from_secs(10) },
         ranges,
         download: d7y_transfer::Throttle::default(),

@@ -173,8 +173,13 @@ mod tests {
             }
             let mut padded = piece.to_vec();
             padded.resize(piece.len().next_multiple_of(BLOCK_BYTES as usize), 0);
-            let mut writes =
-                FilePieces::new(store.clone(), staging.clone(), offset, &Workers::default(), drop);
+            let mut writes = FilePieces::new(
+                store.clone(),
+                staging.clone(),
+                offset,
+                &Workers::new(Default::default()),
+                drop,
+            );
             writes.push(padded.into()).and_then(|()| writes.flush()).unwrap();
         }
         assert_eq!(digest.thread.is_some(), content.len() > INLINE_BYTES);

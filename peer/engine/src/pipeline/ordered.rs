@@ -131,10 +131,12 @@ impl<T, E> Sequence<T, E> {
 mod tests {
     use std::sync::mpsc::channel;
 
+    use d7y_memory::MemoryBudget;
+
     use super::*;
 
     fn ordered() -> Ordered<u32, &'static str> {
-        Ordered::new(&Workers::of(4, 1000), || "panicked")
+        Ordered::new(&Workers::of(4, 1000, MemoryBudget::default()), || "panicked")
     }
 
     #[tokio::test]
@@ -166,6 +168,19 @@ mod tests {
         open.send(()).unwrap();
         assert_eq!(full.next().await, Some(Ok(0)));
         assert!(full.workers.has_room());
+    }
+
+    #[tokio::test]
+    async fn full_memory_budget_leaves_one_step_at_a_time() {
+        let (memory, (open, gate)) = (MemoryBudget::reservable(2000), channel());
+        let mut ordered = Ordered::<u32, &str>::new(&Workers::of(4, 1000, memory.clone()), || "panicked");
+        let others = memory.reserve(memory.free_bytes() - 1);
+        ordered.submit(1, move || gate.recv().map(|()| || Ok(0)).unwrap());
+        assert!(!ordered.has_room());
+        drop(others);
+        assert!(ordered.has_room());
+        open.send(()).unwrap();
+        assert_eq!(ordered.next().await, Some(Ok(0)));
     }
 
     #[tokio::test]

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::available_parallelism;
 
+use d7y_memory::{MemoryBudget, Reserved};
 use parking_lot::Mutex;
 
 /// The budget for each thread: two of the longest pieces of a file.
@@ -16,18 +16,12 @@ const BYTES_PER_THREAD: usize = 2 << 20;
 #[derive(Clone)]
 pub struct Workers {
     queue: Arc<Mutex<Queue>>,
-    charged_bytes: Arc<AtomicUsize>,
-    budget_bytes: usize,
+    /// The workers' own limit, and the process's.
+    budgets: [MemoryBudget; 2],
 }
 
-/// Bytes that count against the budget until this is dropped.
-pub struct Charge(Arc<AtomicUsize>, usize);
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Ordering::Relaxed);
-    }
-}
+/// Bytes that count against both budgets until this is dropped.
+pub type Charge = [Reserved; 2];
 
 type Work = Box<dyn FnOnce() + Send>;
 
@@ -39,28 +33,25 @@ struct Queue {
     most: usize,
 }
 
-impl Default for Workers {
-    fn default() -> Self {
+impl Workers {
+    pub fn new(memory: MemoryBudget) -> Self {
         // The count respects the cgroup's limit. Two more threads keep the cores busy while others wait for the disk.
         let threads = available_parallelism().map_or(1, usize::from) + 2;
-        Self::of(threads, threads * BYTES_PER_THREAD)
+        Self::of(threads, threads * BYTES_PER_THREAD, memory)
     }
-}
 
-impl Workers {
-    pub(super) fn of(most: usize, budget_bytes: usize) -> Self {
-        let (awaited, others, charged_bytes) = Default::default();
+    pub(super) fn of(most: usize, budget_bytes: usize, memory: MemoryBudget) -> Self {
+        let (awaited, others) = Default::default();
         let queue = Arc::new(Mutex::new(Queue { awaited, others, threads: 0, most }));
-        Self { queue, charged_bytes, budget_bytes }
+        Self { queue, budgets: [MemoryBudget::reservable(budget_bytes as u64), memory] }
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.charged_bytes.load(Ordering::Relaxed) < self.budget_bytes
+        self.budgets.iter().all(|budget| budget.free_bytes() > 0)
     }
 
     pub(super) fn charge(&self, bytes: usize) -> Charge {
-        self.charged_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Charge(self.charged_bytes.clone(), bytes)
+        self.budgets.each_ref().map(|budget| budget.reserve(bytes as u64))
     }
 
     /// Runs it on the blocking pool; what a reader waits for comes first.
@@ -101,7 +92,7 @@ mod tests {
     #[tokio::test]
     async fn what_readers_wait_for_comes_first_and_a_panic_holds_nobody_up() {
         let (turns, (done, order), (open, gate)) =
-            (Workers::of(1, 0), mpsc::channel(), mpsc::channel::<()>());
+            (Workers::of(1, 0, MemoryBudget::default()), mpsc::channel(), mpsc::channel::<()>());
         turns.take(false, move || gate.recv().unwrap());
         for (name, is_awaited) in [("a", false), ("b", true), ("panics", true), ("c", true), ("d", false)] {
             let done = done.clone();

@@ -2,6 +2,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use d7y_memory::MemoryBudget;
 use d7y_types::PLAIN_DOWNLOADS;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -37,6 +38,7 @@ pub struct HostStats {
 #[derive(Debug)]
 pub(crate) struct Hosts {
     bulk_per_host: usize,
+    pub memory: MemoryBudget,
     by_name: Mutex<HashMap<String, Arc<Host>>>,
 }
 
@@ -54,6 +56,7 @@ pub(crate) struct Host {
     pub requests: AtomicU64,
     pub bytes: AtomicU64,
     pub width: HostWidth,
+    pub memory: MemoryBudget,
     pub has_answered: AtomicBool,
     /// Its last successful response had the headers of an object store.
     pub sends_storage_headers: AtomicBool,
@@ -62,8 +65,8 @@ pub(crate) struct Host {
 }
 
 impl Hosts {
-    pub fn new(bulk_per_host: usize) -> Self {
-        Self { bulk_per_host, by_name: Mutex::default() }
+    pub fn new(bulk_per_host: usize, memory: MemoryBudget) -> Self {
+        Self { bulk_per_host, memory, by_name: Mutex::default() }
     }
 
     pub fn get(&self, name: &str) -> Arc<Host> {
@@ -79,6 +82,7 @@ impl Hosts {
                 requests: AtomicU64::new(0),
                 bytes: AtomicU64::new(0),
                 width: HostWidth::default(),
+                memory: self.memory.clone(),
                 has_answered: AtomicBool::new(false),
                 sends_storage_headers: AtomicBool::new(false),
                 has_storage_for_blobs: AtomicBool::new(false),

@@ -10,6 +10,7 @@ pub mod ranged_blob;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use d7y_memory::MemoryBudget;
 use d7y_types::{ByteRange, Expense, LayerRef, Sha256Digest};
 use http::StatusCode;
 
@@ -67,7 +68,13 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::within(Reach::of(config.tenant_hosts()), config, variable, Arc::default())
+        Self::within(
+            Reach::of(config.tenant_hosts()),
+            config,
+            variable,
+            Arc::default(),
+            MemoryBudget::default(),
+        )
     }
 
     /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless
@@ -76,7 +83,13 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn guarded(config: OriginConfig) -> Result<Self, ConfigError> {
-        Self::within(Reach::guarded(config.hosts()), config, &own_variable, Arc::default())
+        Self::within(
+            Reach::guarded(config.hosts()),
+            config,
+            &own_variable,
+            Arc::default(),
+            MemoryBudget::default(),
+        )
     }
 
     pub(crate) fn within(
@@ -84,6 +97,7 @@ impl Origin {
         config: OriginConfig,
         variable: Environment<'_>,
         budgets: Arc<BudgetTurns>,
+        memory: MemoryBudget,
     ) -> Result<Self, ConfigError> {
         let faults = config.faults();
         if !faults.is_empty() {
@@ -98,7 +112,7 @@ impl Origin {
             CredentialStore::new(config.docker_config.or_else(|| default_docker_config(variable)), helpers);
         let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
         let transport = Arc::new(Transport {
-            hosts: Hosts::new(slots),
+            hosts: Hosts::new(slots, memory),
             pulls: Default::default(),
             resets: Default::default(),
             pauses: Default::default(),
@@ -183,6 +197,11 @@ impl Origin {
         &self.fetcher.transport.budgets
     }
 
+    /// The budget from which ranges reserve their memory. The rest of the process uses it too.
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.fetcher.transport.hosts.memory
+    }
+
     /// Clients that reach nothing that only this machine can reach.
     pub(crate) fn strangers(&self) -> Result<Arc<Registries>, OriginError> {
         let made = self
@@ -202,6 +221,7 @@ impl Origin {
                 (*self.config).clone(),
                 &own_variable,
                 self.budgets().clone(),
+                self.memory().clone(),
             )
             .ok()
         };

@@ -296,8 +296,7 @@ impl<'a> Getter<'a> {
         };
         let say_and_make = async || {
             self.progress.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
-            d7y_peer::limit_range_memory();
-            source::origin(&self.config)
+            source::origin(&self.config).inspect(|origin| _ = origin.memory().measure(0))
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
         let Self { args, progress, drain, .. } = self;

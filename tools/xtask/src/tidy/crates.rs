@@ -6,6 +6,7 @@ use super::sources::Tree;
 /// Where a crate is, and the crates of ours that it uses outside of its tests.
 const USES: &[(&str, &[&str])] = &[
     ("proto/types", &[]),
+    ("peer/memory", &[]),
     ("peer/width", &[]),
     ("tests/skip", &[]),
     ("tests/databases", &["skip"]),
@@ -19,8 +20,8 @@ const USES: &[(&str, &[&str])] = &[
     ("snapshotter/fuse", &["types"]),
     ("peer/core", &["types"]),
     ("peer/gossip", &["types"]),
-    ("peer/transfer", &["chassis", "identity", "types", "width"]),
-    ("peer/origin", &["types", "width"]),
+    ("peer/transfer", &["chassis", "identity", "memory", "types", "width"]),
+    ("peer/origin", &["memory", "types", "width"]),
     ("proto/local-client", &["proto", "types"]),
     ("peer/store", &["chassis", "image", "peer-core", "types"]),
     (
@@ -30,6 +31,7 @@ const USES: &[(&str, &[&str])] = &[
             "identity",
             "image",
             "manager-client",
+            "memory",
             "origin",
             "peer-core",
             "pressure",

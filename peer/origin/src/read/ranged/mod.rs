@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d7y_memory::Reserved;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
@@ -22,8 +23,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub use self::share::limit_range_memory;
-use self::share::{FIRST_RANGE_BYTES, Plan, RangeMemory, Share};
+use self::share::{FIRST_RANGE_BYTES, Plan, Share};
 use crate::error::{OriginError, Wait};
 use crate::net::Host;
 
@@ -106,7 +106,7 @@ struct Section {
     /// The bytes that the origin has yet to send.
     coming_bytes: Arc<AtomicU64>,
     task: JoinSet<()>,
-    memory: Option<RangeMemory>,
+    _memory: Reserved,
 }
 
 impl RangeUse {
@@ -134,7 +134,7 @@ impl<R: Response> Ranged<R> {
             position,
             size,
             rest: first.fork(position..size, Fork::Rest),
-            ranges: [Section::start(first, Run::Missing { end }, host.clone(), None)].into(),
+            ranges: [Section::start(first, Run::Missing { end }, host.clone())].into(),
             share: Some(Share::new(host, connections, size - position)),
             fetched,
         };
@@ -171,10 +171,9 @@ impl<R: Response> Ranged<R> {
     /// Ends the failed range at this index with the bytes that it has, and requests its rest.
     fn resume(&mut self, index: usize, kind: Fork) {
         let (failed, Some(share)) = (&mut self.ranges[index], &self.share) else { return };
-        let (end, memory) = (failed.end, failed.memory.take());
+        let end = failed.end;
         failed.end -= failed.coming_bytes.swap(0, Relaxed);
-        let rest =
-            Section::start(self.rest.fork(failed.end..end, kind), Run::Missing { end }, share.host(), memory);
+        let rest = Section::start(self.rest.fork(failed.end..end, kind), Run::Missing { end }, share.host());
         self.ranges.insert(index + 1, Section { is_retry: kind == Fork::Retry, ..rest });
     }
 
@@ -204,30 +203,29 @@ impl<R: Response> Ranged<R> {
         let start = self.ranges.back().map_or(self.position, |range| range.end);
         let coming = self.ranges.iter().map(|range| range.coming_bytes.load(Relaxed)).sum();
         let bytes = plan.range_bytes(coming, self.size - start);
-        if start == self.size || !plan.has_room(self.ranges.len(), start - self.position, bytes) {
+        let fits = bytes <= share.host().memory.free_bytes();
+        if start == self.size || !plan.has_room(self.ranges.len(), start - self.position, fits) {
             return false;
         }
         let wanted = start..self.size.min(start + bytes);
         let missing = Run::Missing { end: wanted.end };
         let run = self.fetched.as_ref().map_or(missing, |fetched| fetched.claim(wanted));
         let (Run::Missing { end } | Run::Fetched { end, .. }) = run;
-        // The first range needs no memory, so that no download waits for another.
-        let memory = (!self.ranges.is_empty()).then(|| RangeMemory::reserve(end - start));
         let response = self.rest.fork(start..end, Fork::Range);
-        self.ranges.push_back(Section::start(response, run, share.host(), memory));
+        self.ranges.push_back(Section::start(response, run, share.host()));
         true
     }
 }
 
 impl Section {
-    fn start(response: impl Response, run: Run, host: Arc<Host>, memory: Option<RangeMemory>) -> Self {
+    fn start(response: impl Response, run: Run, host: Arc<Host>) -> Self {
         let (end, fetched) = match run {
             Run::Missing { end } => (end, None),
             Run::Fetched { end, bytes } => (end, Some(bytes)),
         };
         let ((send, parts), mut task) = (mpsc::unbounded_channel(), JoinSet::new());
         let coming = Arc::new(AtomicU64::new(if fetched.is_some() { 0 } else { end - response.offset() }));
-        let coming_bytes = coming.clone();
+        let (coming_bytes, _memory) = (coming.clone(), host.memory.reserve(end - response.offset()));
         task.spawn(async move {
             if let Some(bytes) = OptionFuture::from(fetched).await.flatten() {
                 return drop(send.send(Ok(bytes)));
@@ -240,7 +238,7 @@ impl Section {
                 let _ = send.send(Err(error));
             }
         });
-        Self { end, parts, is_retry: false, may_resume: false, coming_bytes, task, memory }
+        Self { end, parts, is_retry: false, may_resume: false, coming_bytes, task, _memory }
     }
 
     /// True while it takes up a connection for more than its last `overlap_bytes`.

@@ -4,7 +4,6 @@
 //! follow at the link's rate never make up for that. So ranges are a fixed part of the content, and they end one after the other.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::net::{Host, Measured};
@@ -20,14 +19,8 @@ const SHORT_RANGE_TIME: Duration = Duration::from_millis(250);
 const RANGE_RESPONSES: u32 = 8;
 const MIN_RANGE_BYTES: u64 = 256 << 10;
 const MAX_RANGE_BYTES: u64 = 16 << 20;
-
-static LIMIT_BYTES: AtomicU64 = AtomicU64::new(64 << 20);
-static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
-
-/// Sets the memory that the ranges of this process may hold besides the first of each download. The default is 64 MiB.
-pub fn limit_range_memory(bytes: u64) {
-    LIMIT_BYTES.store(bytes, Ordering::Relaxed);
-}
+/// A host's ranges get this part of the memory that can be reserved. The rest is for the stages that process their bytes.
+const MEMORY_PART: u64 = 2;
 
 /// One download's claim on its host's connections.
 pub(super) struct Share {
@@ -47,9 +40,6 @@ pub(super) struct Plan {
     sharers: u64,
     memory_bytes: u64,
 }
-
-/// Memory for a range, until this is dropped.
-pub(super) struct RangeMemory(u64);
 
 impl Share {
     /// The download has `rest_bytes` left.
@@ -75,7 +65,7 @@ impl Share {
         let [connections, next] =
             [connections, next_connections].map(|all| self.fixed.unwrap_or(all.div_ceil(downloads)) as u64);
         let (sharers, memory_bytes) =
-            ((next - 1).max(1), LIMIT_BYTES.load(Ordering::Relaxed) / downloads as u64);
+            ((next - 1).max(1), self.host.memory.reservable_bytes() / MEMORY_PART / downloads as u64);
         // A fifth of the memory is left for ranges that wait for an earlier one.
         let fitting = |connections: u64| (memory_bytes / connections).min(MAX_RANGE_BYTES) * 4 / 5;
         let bytes_in = |time: Duration| match bytes_per_second_each {
@@ -117,25 +107,12 @@ impl Plan {
             .clamp(self.short_bytes, MAX_RANGE_BYTES)
     }
 
-    /// Whether the download may add a range behind `queued` others, which span `ahead_bytes`.
-    pub fn has_room(&self, queued: usize, ahead_bytes: u64, bytes: u64) -> bool {
+    /// Whether the download may add a range behind `queued` others, which span `ahead_bytes`. Its first range need not fit into
+    /// the memory budget, so that no download waits for another.
+    pub fn has_room(&self, queued: usize, ahead_bytes: u64, fits: bool) -> bool {
         // Runs that were fetched before can be much shorter than a range.
         let ranges = ahead_bytes.div_ceil(self.usual_bytes).min(queued as u64) as usize;
-        let fits = RESERVED_BYTES.load(Ordering::Relaxed) + bytes <= LIMIT_BYTES.load(Ordering::Relaxed);
         // Further ranges would only wait for a slow reader.
         queued == 0 || (ranges < 2 * self.connections && ahead_bytes < self.memory_bytes && fits)
-    }
-}
-
-impl RangeMemory {
-    pub fn reserve(bytes: u64) -> Self {
-        RESERVED_BYTES.fetch_add(bytes, Ordering::Relaxed);
-        Self(bytes)
-    }
-}
-
-impl Drop for RangeMemory {
-    fn drop(&mut self) {
-        RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
     }
 }

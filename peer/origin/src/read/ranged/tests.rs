@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use d7y_memory::MemoryBudget;
 use futures_util::TryStreamExt;
 use parking_lot::Mutex;
 use tokio::time::{sleep, sleep_until};
@@ -33,6 +34,17 @@ struct Case {
     /// These responses, by the order of their requests, get 0.01 MB/s.
     drips: fn(u64) -> bool,
 }
+
+const CLOUD: Case = Case {
+    mib: 2048,
+    each: 4.5,
+    link: 156.0,
+    expires: 99_999,
+    is_half_fetched: false,
+    most_open: usize::MAX,
+    outage: None,
+    drips: |_| false,
+};
 
 struct Server {
     case: Case,
@@ -127,9 +139,9 @@ impl Fetched for EveryOther {
 }
 
 /// Returns the MB/s of a node that gets the bytes in order over an equal link, the copies that the server has sent, and the number of requests.
-async fn download(case: Case, files: u64) -> (f64, f64, u64) {
+async fn download(case: Case, files: u64, memory: &MemoryBudget) -> (f64, f64, u64) {
     let (began, size) = (Instant::now(), case.mib << 20);
-    let host = Hosts::new(1).get("simulated");
+    let host = Hosts::new(1, memory.clone()).get("simulated");
     let server =
         Arc::new(Server { case, host, began, state: Mutex::new((0, 0, began)), open: Arc::default() });
     let relayed_at = Mutex::new(began);
@@ -157,20 +169,9 @@ async fn download(case: Case, files: u64) -> (f64, f64, u64) {
     (all / 1e6 / (relayed_at.into_inner() - began).as_secs_f64(), sent as f64 / all, requests)
 }
 
-/// One test, because all downloads of a process share their memory.
 #[tokio::test(start_paused = true)]
 async fn ranges_fill_the_link_and_survive_faults() {
-    limit_range_memory(384 << 20);
-    let cloud = Case {
-        mib: 2048,
-        each: 4.5,
-        link: 156.0,
-        expires: 99_999,
-        is_half_fetched: false,
-        most_open: usize::MAX,
-        outage: None,
-        drips: |_| false,
-    };
+    let (cloud, memory) = (CLOUD, MemoryBudget::reservable(768 << 20));
     // A part takes just under 10 ms, so that the timer does not round it up by a tenth.
     let full_link = Case { mib: 400, each: 90.0, link: 13.108, ..cloud };
     let mut failed = Vec::new();
@@ -190,11 +191,35 @@ async fn ranges_fill_the_link_and_survive_faults() {
         ("one range drips", Case { drips: |number| number == 100, ..cloud }, 1, 20.0, 1.0, 400),
         ("every range drips", Case { mib: 256, drips: |_| true, ..cloud }, 1, 2.0, 1.01, 10),
     ] {
-        let (rate, copies, requests) = download(case, files).await;
+        let (rate, copies, requests) = download(case, files, &memory).await;
         let line = format!("{what}: {rate} MB/s, {copies} copies, {requests} requests");
         eprintln!("{line}");
         failed
             .extend((rate < least_rate || copies > most_copies || requests > most_requests).then_some(line));
     }
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ranges_stay_within_the_memory_that_others_leave() {
+    const FILES: u64 = 8;
+    let memory = MemoryBudget::reservable(64 << 20);
+    for taken_mib in [0, 48, 64] {
+        let (_others, mut least_free) = (memory.reserve(taken_mib << 20), u64::MAX);
+        let free = memory.free_bytes();
+        let watch = async {
+            loop {
+                least_free = least_free.min(memory.free_bytes());
+                sleep(FIRST_BYTE).await;
+            }
+        };
+        let (rate, copies, _) = tokio::select! {
+            done = download(Case { mib: 64, ..CLOUD }, FILES, &memory) => done,
+            () = watch => unreachable!(),
+        };
+        assert!(copies <= 1.0 && memory.free_bytes() == free, "{taken_mib}: {copies}");
+        let is_parallel = rate > CLOUD.each * FILES as f64;
+        assert_eq!((is_parallel, least_free < free), (free > 0, free > 0), "{taken_mib}: {rate} MB/s");
+        assert!(taken_mib > 0 || least_free > 0, "ranges must leave memory to the later stages");
+    }
 }

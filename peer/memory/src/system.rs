@@ -1,74 +1,20 @@
-//! Sizes the store's write buffer by the memory of the host and of this process's cgroups (`docs/adr/0063`).
+//! Reads the memory of the host and of this process's cgroups.
 
 use std::fs::read_to_string;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use d7y_store::Store;
-
-use crate::services::Services;
-
-/// The buffer has at most this part of the memory, and this part of what other programs leave.
-const PART_OF_ALL: u64 = 8;
-const PART_OF_SPARE: u64 = 4;
-/// The ranges of origins may take this part of the memory besides, up to this many bytes. Longer ranges cost an origin fewer requests.
-const PART_FOR_RANGES: (u64, u64) = (16, 1 << 30);
 /// The host's memory that counts as taken. It is more than the kubelet's eviction thresholds, of which AKS has the highest with 750 MiB.
 const HOST_RESERVE_BYTES: u64 = 1 << 30;
-/// The interval between readings while the buffer holds pieces: a model's loader can allocate a gigabyte in a second.
-const BUSY_INTERVAL: Duration = Duration::from_millis(100);
-const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The memory of the host, or of a cgroup with a limit.
-#[derive(Debug, PartialEq, Eq)]
-struct Memory {
-    total_bytes: u64,
-    spare_bytes: u64,
-}
-
-/// Never ends.
-pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
-    let mut lag = store.buffer().watch_lag();
-    loop {
-        let buffered = store.buffer().disk_state().buffered_bytes;
-        let limit = tokio::task::spawn_blocking(move || {
-            let memories = memories(Path::new("/"));
-            limit_ranges(&memories);
-            limit_bytes(&memories, buffered)
-        });
-        store.buffer().set_limit(limit.await.unwrap_or(0));
-        services.engine.uploads.free_cold_ranges();
-        services.metrics.note_disk(&store.buffer().disk_state(), services.engine.uploads.disk_wait());
-        if buffered > 0 {
-            tokio::time::sleep(BUSY_INTERVAL).await;
-        } else {
-            let _ = tokio::time::timeout(IDLE_INTERVAL, lag.changed()).await;
-        }
-    }
-}
-
-/// Limits the memory for the ranges of this process's downloads, for a command that has no write buffer.
-pub fn limit_range_memory() {
-    limit_ranges(&memories(Path::new("/")));
-}
-
-fn limit_ranges(memories: &[Memory]) {
-    if let Some(bytes) = memories.iter().map(|memory| memory.total_bytes).min() {
-        d7y_origin::limit_range_memory((bytes / PART_FOR_RANGES.0).min(PART_FOR_RANGES.1));
-    }
-}
-
-/// 0 if the memory is unknown.
-fn limit_bytes(memories: &[Memory], buffered_bytes: u64) -> u64 {
-    let limit = |memory: &Memory| {
-        (memory.total_bytes / PART_OF_ALL).min((memory.spare_bytes + buffered_bytes) / PART_OF_SPARE)
-    };
-    memories.iter().map(limit).min().unwrap_or(0)
+#[derive(Debug)]
+pub(crate) struct Memory {
+    pub total_bytes: u64,
+    pub spare_bytes: u64,
 }
 
 /// Of the host and of this process's cgroups. Empty if the host's memory is unknown.
-fn memories(root: &Path) -> Vec<Memory> {
+pub(crate) fn memories(root: &Path) -> Vec<Memory> {
     host_memory(root).into_iter().flat_map(|host| cgroup_memories(root).into_iter().chain([host])).collect()
 }
 
@@ -114,10 +60,11 @@ fn field(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::MemoryBudget;
 
     const MIB: u64 = 1 << 20;
 
-    /// The limit in MiB on a host of 64 GiB.
+    /// The write buffer's limit in MiB on a host of 64 GiB.
     fn limit(free_mib: u64, buffered_mib: u64, files: &[(&str, &str)]) -> u64 {
         let (root, free) = (tempfile::tempdir().unwrap(), free_mib << 10);
         let host = format!(
@@ -128,17 +75,16 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        limit_bytes(&memories(root.path()), buffered_mib * MIB) / MIB
+        MemoryBudget::default().resize(&memories(root.path()), buffered_mib * MIB) / MIB
     }
 
     #[test]
     fn buffer_shrinks_with_the_hosts_spare_memory() {
         for (free, buffered, expected) in
-            [(50_000, 0, 8192), (5024, 0, 1000), (4024, 1000, 1000), (900, 0, 0)]
+            [(50_000, 0, 4096), (5024, 0, 1000), (4024, 1000, 1000), (900, 0, 0)]
         {
             assert_eq!(limit(free, buffered, &[]), expected, "{free} MiB free");
         }
-        assert_eq!(limit_bytes(&memories(Path::new("/nonexistent")), 0), 0);
     }
 
     #[test]

@@ -1,0 +1,30 @@
+//! Keeps the memory budget and the write buffer's limit up to date.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use d7y_store::Store;
+
+use crate::services::Services;
+
+/// The interval between readings while the buffer holds pieces: a model's loader can allocate a gigabyte in a second.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Never ends.
+pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
+    let mut lag = store.buffer().watch_lag();
+    loop {
+        let buffered = store.buffer().disk_state().buffered_bytes;
+        let memory = services.origin.memory().clone();
+        let limit = tokio::task::spawn_blocking(move || memory.measure(buffered));
+        store.buffer().set_limit(limit.await.unwrap_or(0));
+        services.engine.uploads.free_cold_ranges();
+        services.metrics.note_disk(&store.buffer().disk_state(), services.engine.uploads.disk_wait());
+        if buffered > 0 {
+            tokio::time::sleep(BUSY_INTERVAL).await;
+        } else {
+            let _ = tokio::time::timeout(IDLE_INTERVAL, lag.changed()).await;
+        }
+    }
+}
