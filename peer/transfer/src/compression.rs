@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
+use d7y_width::Meter;
 use tokio::time::Instant;
 use zstd::bulk::{Compressor, Decompressor};
 
@@ -23,8 +24,8 @@ const SAMPLE_BYTES: u64 = 512 << 10;
 const SAMPLE_TIME: Duration = Duration::from_millis(20);
 /// Below this rate on the wire (160 Mbit/s) the link is the limit and not the codec, so raw chunks are not even tried.
 const SLOW_BYTES_PER_SECOND: f64 = 20e6;
-/// The weight of a new sample in the rate of the current choice.
-const GAIN: f64 = 0.25;
+/// The rate of the current choice loses a quarter of its past with each sample.
+const FADING: u32 = 4;
 /// Raw chunks must be this many times as fast: a short sample profits from buffers and bursts, and others need the link too.
 const RAW_MARGIN: f64 = 1.25;
 /// The samples between two trials of the other coding. The pause doubles with each lost trial. The longest is about 1.3 s of transfer.
@@ -79,32 +80,28 @@ pub(crate) fn decode(header: Header, payload: Bytes) -> Result<(Header, Bytes), 
 pub(crate) struct Chooser {
     /// `Coding::Zstd`, or `Coding::Stored` for raw chunks.
     chosen: Coding,
-    /// Content bytes per second with the chosen coding; `None` before the first sample.
-    rate: Option<f64>,
+    /// The average rate of content with the chosen coding.
+    rate: Meter,
     /// The samples until the next trial; `None` during a trial.
     pause: Option<u32>,
     /// The pause that follows the next lost trial.
     next_pause: u32,
-    sample: Sample,
+    /// The current sample, as content and on the wire.
+    content: Meter,
+    wire: Meter,
     /// The time of the last answer, or of the first request after the connection was idle.
     busy_since: Instant,
-}
-
-#[derive(Debug, Default)]
-struct Sample {
-    content_bytes: u64,
-    wire_bytes: u64,
-    time: Duration,
 }
 
 impl Chooser {
     pub fn new(now: Instant) -> Self {
         Self {
             chosen: Coding::Zstd,
-            rate: None,
+            rate: Meter::default(),
             pause: Some(0),
             next_pause: FIRST_PAUSE_SAMPLES,
-            sample: Sample::default(),
+            content: Meter::default(),
+            wire: Meter::default(),
             busy_since: now,
         }
     }
@@ -135,34 +132,27 @@ impl Chooser {
         if asked_for != self.wanted() {
             return;
         }
-        self.sample.content_bytes += u64::from(content_bytes);
-        self.sample.wire_bytes += u64::from(wire_bytes);
-        self.sample.time += took;
-        if self.sample.content_bytes >= SAMPLE_BYTES && self.sample.time >= SAMPLE_TIME {
-            let sample = std::mem::take(&mut self.sample);
-            self.sampled(&sample);
+        self.content.add(content_bytes.into(), took);
+        self.wire.add(wire_bytes.into(), took);
+        let Some(sample) = self.content.sample(SAMPLE_BYTES, SAMPLE_TIME) else { return };
+        let is_slow = std::mem::take(&mut self.wire).bytes_per_second() < SLOW_BYTES_PER_SECOND;
+        let Some(pause) = self.pause else { return self.end_trial(sample) };
+        match is_slow && self.chosen != Coding::Zstd {
+            true => self.rate = sample,
+            false => self.rate.average(sample, FADING),
         }
-    }
-
-    fn sampled(&mut self, sample: &Sample) {
-        let per_second = |bytes: u64| bytes as f64 / sample.time.as_secs_f64();
-        let rate = per_second(sample.content_bytes);
-        let Some(pause) = self.pause else { return self.end_trial(rate) };
-        let is_slow = per_second(sample.wire_bytes) < SLOW_BYTES_PER_SECOND;
-        let has_collapsed = is_slow && self.chosen != Coding::Zstd;
-        self.rate = Some(self.rate.filter(|_| !has_collapsed).map_or(rate, |old| old + GAIN * (rate - old)));
         let is_trial_due =
             if self.chosen == Coding::Zstd { pause == 0 && !is_slow } else { pause == 0 || is_slow };
         self.pause = (!is_trial_due).then(|| pause.saturating_sub(1));
     }
 
-    fn end_trial(&mut self, tried: f64) {
-        let known = self.rate.unwrap_or_default();
+    fn end_trial(&mut self, sample: Meter) {
+        let (tried, known) = (sample.bytes_per_second(), self.rate.bytes_per_second());
         let (raw, compressed) = if self.chosen == Coding::Zstd { (tried, known) } else { (known, tried) };
         let is_raw_better = raw >= SLOW_BYTES_PER_SECOND && raw > compressed * RAW_MARGIN;
         let better = if is_raw_better { Coding::Stored } else { Coding::Zstd };
         if better != self.chosen {
-            (self.chosen, self.rate, self.next_pause) = (better, Some(tried), FIRST_PAUSE_SAMPLES);
+            (self.chosen, self.rate, self.next_pause) = (better, sample, FIRST_PAUSE_SAMPLES);
         }
         self.pause = Some(self.next_pause);
         self.next_pause = (2 * self.next_pause).min(MAX_PAUSE_SAMPLES);

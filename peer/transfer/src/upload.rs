@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use d7y_types::Lane;
+use d7y_width::Meter;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ static BATCHES: LazyLock<usize> =
 /// A link is fast while the socket takes batches at this rate, 2 Gbit/s. A slower one counts too while compression cannot fill it.
 const FAST_BYTES_PER_SECOND: f64 = 250e6;
 /// The rate is measured over this many bytes, which is several times what a socket takes at once from any link.
-const SAMPLE_BYTES: usize = 1 << 20;
+const SAMPLE_BYTES: u64 = 1 << 20;
 
 /// A joined connection's offer to write one batch.
 pub(crate) type FreeSocket = oneshot::Sender<Batch>;
@@ -61,7 +62,7 @@ pub(crate) async fn write_lanes(
     let (is_direct, upload, mut batches) = (output.direct.is_some(), output.upload.clone(), 1);
     // Under an upload limit frames are copied, so that they can be paid for in portions.
     let takes_regions = || is_direct && upload.portion() == usize::MAX;
-    let (mut bytes, mut sending, mut slot, mut numbered) = (0, Duration::ZERO, None::<FreeSocket>, 0_u64);
+    let (mut sent, mut slot, mut numbered) = (Meter::default(), None::<FreeSocket>, 0_u64);
     loop {
         let Members { count, has_failed } = *members.borrow_and_update();
         if has_failed {
@@ -99,10 +100,9 @@ pub(crate) async fn write_lanes(
             batch = refused;
         }
         output.send_batch(batch, &*provider).await?;
-        (bytes, sending) = (bytes + length, sending + began.elapsed());
-        if bytes >= SAMPLE_BYTES {
-            batches = if bytes as f64 > sending.as_secs_f64() * FAST_BYTES_PER_SECOND { *BATCHES } else { 1 };
-            (bytes, sending) = (0, Duration::ZERO);
+        sent.add(length as u64, began.elapsed());
+        if let Some(sample) = sent.sample(SAMPLE_BYTES, Duration::ZERO) {
+            batches = if sample.bytes_per_second() > FAST_BYTES_PER_SECOND { *BATCHES } else { 1 };
         }
     }
     drop((slot, slots));

@@ -7,7 +7,11 @@
 //! A peer has one `Width` for each origin host, and one for all its parents together: a connection that only takes a share of the link
 //! from another parent is no gain.
 
+mod meter;
+
 use std::time::Duration;
+
+pub use meter::Meter;
 
 /// The connections that a client joins to one connection to a parent. Sixteen flows of 5 Gbit/s carry most of 100 Gbit/s.
 pub const JOINED_PER_PARENT: usize = 16;
@@ -239,11 +243,8 @@ impl Width {
         {
             return;
         }
-        let seconds = elapsed.as_secs_f64();
-        let sample = Sample {
-            bytes_per_second: self.bytes as f64 / seconds,
-            busy: self.waited.as_secs_f64() / seconds,
-        };
+        let bytes_per_second = Meter::of(self.bytes, elapsed).bytes_per_second();
+        let sample = Sample { bytes_per_second, busy: self.waited.div_duration_f64(elapsed) };
         (self.began, self.bytes, self.waited) = (now, 0, Duration::ZERO);
         if sample.busy < SATURATED {
             return;

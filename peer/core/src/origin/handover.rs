@@ -6,6 +6,7 @@
 //! if plain pulls by the waiting peers would cost the origin at least as many requests (`docs/adr/0021`).
 
 use d7y_types::Moment;
+use d7y_width::Meter;
 
 use crate::policy::{
     CRAWL_BYTES_PER_SECOND, DRIP_REPORTS, OFFER_AFTER, READS_WITH_HANDOVERS, REST_TIMES, WORTH_RESUMING_BYTES,
@@ -101,7 +102,7 @@ impl LeasedRead {
         let mark = Mark { at: now, bytes: intake.bytes };
         let before = std::mem::replace(&mut self.last, mark);
         let new_bytes = mark.bytes.saturating_sub(before.bytes);
-        self.bytes_per_second = (new_bytes as f64 / now.since(before.at).as_secs_f64().max(1e-3)) as u64;
+        self.bytes_per_second = Meter::of(new_bytes, now.since(before.at)).bytes_per_second() as u64;
         if new_bytes > 0 {
             self.bytes_came_at = now;
             self.drops = self.drops.saturating_add(1);
@@ -125,7 +126,7 @@ impl LeasedRead {
         if now.since(self.bytes_came_at) >= OFFER_AFTER {
             return Some(Offer::Fruitless);
         }
-        let rate = self.last.bytes.saturating_sub(self.at_pace.bytes) as f64 / crawled.as_secs_f64();
+        let rate = Meter::of(self.last.bytes.saturating_sub(self.at_pace.bytes), crawled).bytes_per_second();
         let rest = total_bytes?.saturating_sub(self.last.bytes) as f64 / rate;
         let still_come = self.drops >= DRIP_REPORTS && now.since(self.bytes_came_at) < OFFER_AFTER / 2;
         (still_come && rest > now.since(self.began).as_secs_f64() * REST_TIMES).then_some(Offer::Drips)

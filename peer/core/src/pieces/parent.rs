@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use d7y_types::rendezvous::NameHash;
 use d7y_types::{Lane, Moment, Role};
+use d7y_width::Meter;
 
 use crate::policy::{
     FILL, FIRST_GUESS_BYTES_PER_SECOND, LEAST_BYTES_PER_SECOND, LONGEST_WAY, MOST_STALL, PACE_TIME,
@@ -16,43 +17,6 @@ pub(crate) struct Window {
     pub time: Duration,
 }
 
-/// A parent's recent delivery rate, measured over the time in which it had requests.
-#[derive(Debug)]
-struct Pace {
-    since: Moment,
-    bytes: u64,
-    idle_since: Moment,
-    bytes_per_second: f64,
-    /// The least time that a piece has taken.
-    way: Duration,
-}
-
-impl Default for Pace {
-    fn default() -> Self {
-        let [since, idle_since] = [Moment::default(); 2];
-        Self { since, bytes: 0, idle_since, bytes_per_second: 0.0, way: LONGEST_WAY }
-    }
-}
-
-impl Pace {
-    fn resumes(&mut self, now: Moment) {
-        self.since += now.since(self.idle_since);
-    }
-
-    fn delivers_in(&self, seconds: f64) -> u64 {
-        (self.bytes_per_second * seconds) as u64
-    }
-
-    fn delivered(&mut self, bytes: u64, now: Moment) {
-        (self.bytes, self.idle_since) = (self.bytes + bytes, now);
-        let elapsed = now.since(self.since);
-        if elapsed >= PACE_TIME {
-            self.bytes_per_second = self.bytes as f64 / elapsed.as_secs_f64();
-            (self.since, self.bytes) = (now, 0);
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Parent {
     pub role: Role,
@@ -61,9 +25,13 @@ pub(crate) struct Parent {
     outstanding_bytes: [u64; Lane::COUNT],
     outstanding_pieces: [u32; Lane::COUNT],
     connections: u32,
-    /// Nothing until the first delivery or delay.
+    /// The deliveries of the current sample, over the time in which it had requests, and the last complete sample.
+    meter: Meter,
+    pace: Meter,
+    /// The rate that is expected of it, for the choice between parents. Nothing until the first delivery or delay.
     bytes_per_second: Option<f64>,
-    pace: Pace,
+    /// The least time that a piece has taken.
+    way: Duration,
     /// The time at which the parent last delivered, or was first asked after being idle.
     busy_since: Option<Moment>,
     /// Since when pieces have come late and nothing has come.
@@ -88,8 +56,10 @@ impl Parent {
             outstanding_bytes: [0; Lane::COUNT],
             outstanding_pieces: [0; Lane::COUNT],
             connections: 1,
+            meter: Meter::default(),
+            pace: Meter::default(),
             bytes_per_second: None,
-            pace: Pace::default(),
+            way: LONGEST_WAY,
             busy_since: None,
             late_since: None,
             owes: false,
@@ -113,13 +83,13 @@ impl Parent {
     /// which the parent sends on the first that becomes free.
     pub fn has_room(&self, lane: Lane, bytes: u64, window: Window) -> bool {
         let outstanding = self.outstanding_bytes[lane as usize];
-        let is_far = || !window.time.is_zero() && self.pace.way * 2 > window.time;
-        let is_filled = || outstanding >= self.pace.delivers_in(self.pace.way.as_secs_f64() * FILL);
+        let is_far = || !window.time.is_zero() && self.way * 2 > window.time;
+        let is_filled = || outstanding >= self.pace.bytes_in(self.way.mul_f64(FILL));
         let bytes_of_all = window.bytes * if window.time.is_zero() { 1 } else { u64::from(self.connections) };
         outstanding == 0
             || self.outstanding_pieces[lane as usize] < self.connections + self.connections / 2
             || (is_far() && !is_filled())
-            || outstanding + bytes <= bytes_of_all.max(self.pace.delivers_in(window.time.as_secs_f64()))
+            || outstanding + bytes <= bytes_of_all.max(self.pace.bytes_in(window.time))
     }
 
     /// True when a piece is in flight that a reader waits for, or soon will.
@@ -144,7 +114,6 @@ impl Parent {
     pub fn asked(&mut self, lane: Lane, bytes: u64, now: Moment) {
         if self.outstanding_bytes.iter().all(|n| *n == 0) {
             self.busy_since = Some(now);
-            self.pace.resumes(now);
         }
         self.outstanding_bytes[lane as usize] += bytes;
         self.outstanding_pieces[lane as usize] += 1;
@@ -193,7 +162,7 @@ impl Parent {
 
     /// The time that a reader waits for a piece from this parent.
     pub fn patience(&self) -> Duration {
-        (self.pace.way * 2).clamp(STALL, MOST_STALL)
+        (self.way * 2).clamp(STALL, MOST_STALL)
     }
 
     /// Readers ask others.
@@ -231,14 +200,13 @@ impl Parent {
         self.answered();
         (self.owes, self.stalled_at) = (false, None);
         self.forget(lane, bytes);
-        self.pace.delivered(bytes, now);
-        self.pace.way = self.pace.way.min(now.since(since));
-        if let Some(since) = self.busy_since.replace(now) {
-            let elapsed = now.since(since).max(Duration::from_micros(50));
-            let sample = bytes as f64 / elapsed.as_secs_f64();
-            let shown = self.bytes_per_second.unwrap_or(FIRST_GUESS_BYTES_PER_SECOND);
-            self.bytes_per_second = Some(shown + RATE_GAIN * (sample - shown));
-        }
+        self.way = self.way.min(now.since(since));
+        let Some(took) = self.busy_since.replace(now).map(|since| now.since(since)) else { return };
+        self.meter.add(bytes, took);
+        self.pace = self.meter.sample(0, PACE_TIME).unwrap_or(self.pace);
+        let sample = Meter::of(bytes, took.max(Duration::from_micros(50))).bytes_per_second();
+        let shown = self.bytes_per_second.unwrap_or(FIRST_GUESS_BYTES_PER_SECOND);
+        self.bytes_per_second = Some(shown + RATE_GAIN * (sample - shown));
     }
 }
 

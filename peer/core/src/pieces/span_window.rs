@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use d7y_types::Moment;
+use d7y_width::Meter;
 
 use crate::policy::{LONGEST_ROUND_TRIP, MOST_WINDOW_BYTES, SPANS_IDLE, WINDOW_SAMPLES};
 
@@ -21,7 +22,7 @@ struct SpanSample {
     began: Moment,
     bytes: u64,
     /// Of all requests that began and ended while this one ran.
-    bytes_per_second: f64,
+    rate: Meter,
 }
 
 impl SpanWindow {
@@ -30,11 +31,10 @@ impl SpanWindow {
         if now.since(self.last_end) >= SPANS_IDLE {
             *self = Self::default();
         }
-        let took = now.since(began).max(Duration::from_micros(1));
+        let took = now.since(began);
         let beside: u64 = self.recent.iter().filter(|it| it.began >= began).map(|it| it.bytes).sum();
-        let bytes_per_second = (bytes + beside) as f64 / took.as_secs_f64();
         self.recent.truncate(WINDOW_SAMPLES - 1);
-        self.recent.push_front(SpanSample { began, bytes, bytes_per_second });
+        self.recent.push_front(SpanSample { began, bytes, rate: Meter::of(bytes + beside, took) });
         (self.quickest, self.last_end) = (Some(self.quickest.unwrap_or(took).min(took)), now);
     }
 
@@ -43,7 +43,7 @@ impl SpanWindow {
         let Some(quickest) = self.quickest.filter(|_| now.since(self.last_end) < SPANS_IDLE) else {
             return 0;
         };
-        let rate = self.recent.iter().map(|it| it.bytes_per_second).fold(0.0, f64::max);
-        ((rate * quickest.min(LONGEST_ROUND_TRIP).as_secs_f64()).round() as u64).min(MOST_WINDOW_BYTES)
+        let best = self.recent.iter().map(|it| it.rate.bytes_in(quickest.min(LONGEST_ROUND_TRIP))).max();
+        best.unwrap_or(0).min(MOST_WINDOW_BYTES)
     }
 }

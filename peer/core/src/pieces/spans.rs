@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use d7y_types::{Lane, Moment, Span};
+use d7y_width::Meter;
 
 use crate::pieces::unheld::Unheld;
 use crate::plan::{Lease, Parent, ParentId, Plan};
@@ -81,7 +82,9 @@ pub(crate) struct SpanState {
     rests: BTreeMap<u32, Rest>,
     /// Of all that no reader waits for, after any read that failed.
     bulk_rest: Option<Rest>,
-    pace: OriginPace,
+    /// The origin's recent responses, and the time of its quickest.
+    pace: Meter,
+    quickest: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -94,20 +97,6 @@ impl Rest {
     fn after(before: Option<Self>, most: Duration, now: Moment) -> Self {
         let mut next = before.map_or(UNANSWERED, |rest| rest.next);
         Self { until: now + doubling(&mut next, most), next }
-    }
-}
-
-/// The origin's recent answers; older ones fade.
-#[derive(Debug, Default)]
-struct OriginPace {
-    bytes: u64,
-    time: Duration,
-    quickest: Option<Duration>,
-}
-
-impl OriginPace {
-    fn delivers_in(&self, time: Duration) -> u64 {
-        (u128::from(self.bytes) * time.as_micros() / self.time.as_micros().max(1)) as u64
     }
 }
 
@@ -136,6 +125,7 @@ impl SpanState {
             rests,
             bulk_rest: None,
             pace,
+            quickest: None,
         }
     }
 
@@ -259,10 +249,9 @@ impl SpanState {
         // One bad piece is not to stand before all others.
         let untried = unheld.in_order(lane).find(|piece| is_free(piece) && !self.rests.contains_key(piece));
         let first = untried.or_else(|| unheld.in_order(lane).find(is_free))?;
-        let way = self.pace.quickest.unwrap_or_default();
-        let most = self.pace.delivers_in(SPAN_TIME.max(way * 4)).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
-        let unasked =
-            self.pace.delivers_in(way * UNASKED_TRIPS).clamp(UNASKED_BYTES.start, UNASKED_BYTES.end);
+        let way = self.quickest.unwrap_or_default();
+        let most = self.pace.bytes_in(SPAN_TIME.max(way * 4)).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
+        let unasked = self.pace.bytes_in(way * UNASKED_TRIPS).clamp(UNASKED_BYTES.start, UNASKED_BYTES.end);
         let unasked = if lane == Lane::Demand { unasked } else { 0 };
         let (mut span, mut pieces) = (self.places[first as usize], vec![first]);
         let mut extend = |neighbours: &mut dyn Iterator<Item = u32>, unasked: u64| {
@@ -308,12 +297,8 @@ impl SpanState {
     }
 
     pub fn delivered(&mut self, bytes: u64, took: Duration) {
-        let quickest = Some(self.pace.quickest.unwrap_or(took).min(took));
-        self.pace = OriginPace {
-            bytes: self.pace.bytes / 8 * 7 + bytes,
-            time: self.pace.time / 8 * 7 + took,
-            quickest,
-        };
+        self.quickest = Some(self.quickest.unwrap_or(took).min(took));
+        self.pace.average(Meter::of(bytes, took), 8);
     }
 
     /// Somebody asks for it: what failed before is tried now.

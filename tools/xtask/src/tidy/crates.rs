@@ -18,7 +18,7 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/image", &["types"]),
     ("proto/kubernetes", &["chassis", "identity"]),
     ("snapshotter/fuse", &["types"]),
-    ("peer/core", &["types"]),
+    ("peer/core", &["types", "width"]),
     ("peer/gossip", &["types"]),
     ("peer/transfer", &["chassis", "identity", "memory", "types", "width"]),
     ("peer/origin", &["memory", "types", "width"]),
