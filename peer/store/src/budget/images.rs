@@ -92,8 +92,7 @@ impl Budget {
             return true;
         };
         let (is_preheat, is_within_least) = (self.is_only_preheated(task), bytes <= least_cache_bytes(space));
-        let floor = if is_preheat { self.preheat_floor_bytes(space) } else { self.refusal_bytes(space) };
-        let wanted = floor.saturating_add(bytes);
+        let wanted = self.refusal_bytes(space, is_preheat).saturating_add(bytes);
         space.free_bytes >= wanted
             || (is_within_least && !self.exceeds_least_cache(space, if is_preheat { bytes } else { 0 }))
             || (space.free_bytes + self.kept_bytes() >= wanted
@@ -108,52 +107,25 @@ impl Budget {
         task: Sha256Digest,
     ) -> Result<(), StoreError> {
         self.make_room(bytes, task)?;
-        if self.is_only_preheated(task) {
-            return self.keep_preheat_above_floor(bytes, task);
-        }
-        let percent = self.floor_percent();
-        let Some(space) = self.free.estimate().filter(|space| space.free_bytes < space.percent(percent))
-        else {
+        let (is_preheat, Some(space)) = (self.is_only_preheated(task), self.free.estimate()) else {
             return Ok(());
         };
-        self.evict_cache(space, space.percent(percent), Some(task), Rank::Pinned);
-        if self.is_refused_by_floor(content, task) {
-            return Err(StoreError::Full(self.refuse(Some(task), Shortage::Floor)));
+        let refusal = self.refusal_bytes(space, is_preheat);
+        let floor = space.percent(self.floor_percent()).max(refusal);
+        if space.free_bytes >= floor {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn keep_preheat_above_floor(&self, bytes: u64, task: Sha256Digest) -> Result<(), StoreError> {
-        let is_low = |space: &Space| space.free_bytes < self.preheat_floor_bytes(*space);
-        let Some(space) = self.free.estimate().filter(is_low) else { return Ok(()) };
-        let free_bytes = self.evict_cache(space, self.preheat_floor_bytes(space), Some(task), Rank::Wanted);
-        if is_low(&Space { free_bytes, ..space }) && self.exceeds_least_cache(space, bytes) {
-            return Err(StoreError::Full(self.refuse(Some(task), Shortage::Floor)));
-        }
-        Ok(())
-    }
-
-    /// The free bytes below which a preheat is refused. It stops a little above the floor, because the next sweep would otherwise evict
-    /// kept content for it.
-    fn preheat_floor_bytes(&self, space: Space) -> u64 {
-        match self.floor_percent() {
-            0 => 0,
-            percent => space.percent(percent) + space.percent(1).min(RESERVE_BYTES),
-        }
-    }
-
-    /// True when the floor refuses this content now, by the last known free space.
-    ///
-    /// A blob of the mirror is checked once, with [`Self::reserve_above_floor`], because its client cannot wait for space.
-    fn is_refused_by_floor(&self, content: &Content, task: Sha256Digest) -> bool {
-        let Some(space) = self.free.estimate().filter(|space| space.free_bytes < self.refusal_bytes(*space))
-        else {
-            return false;
+        self.evict_cache(space, floor, Some(task), Rank::Pinned);
+        // A blob of the mirror is checked once, with `reserve_above_floor`, because its client cannot wait for space.
+        let is_exempt = match content.is_verbatim() {
+            true => content.is_blob() && !is_preheat,
+            false => self.contents.holds.rank(task) >= Rank::Image,
         };
-        if content.is_verbatim() {
-            return !content.is_blob() && self.can_give_up_cache(space);
+        let is_low = self.free.estimate().is_some_and(|space| space.free_bytes < refusal);
+        if is_low && !is_exempt && self.exceeds_least_cache(space, if is_preheat { bytes } else { 0 }) {
+            return Err(StoreError::Full(self.refuse(Some(task), Shortage::Floor)));
         }
-        self.contents.holds.rank(task) < Rank::Image && self.can_give_up_cache(space)
+        Ok(())
     }
 
     /// Returns the bytes that are free afterwards.
@@ -172,7 +144,7 @@ impl Budget {
         let which = Idle { most_rank, ..self.lets_go(Shortage::Floor) };
         let mut free_bytes = space.free_bytes;
         while free_bytes < wanted_free_bytes
-            && self.can_give_up_cache(space)
+            && self.exceeds_least_cache(space, 0)
             && let Ok(Some(bytes)) = self.evict_oldest(user, which)
         {
             free_bytes += bytes;
@@ -183,22 +155,22 @@ impl Budget {
     /// The part of `bytes`, which are free or evictable, that files can take before the floor refuses them. Volumes have `reserved_bytes`.
     pub(super) fn room_above_floor(&self, space: Space, bytes: u64, reserved_bytes: u64) -> u64 {
         let within_least = least_cache_bytes(space).saturating_sub(reserved_bytes);
-        bytes.saturating_sub(self.refusal_bytes(space)).max(within_least)
+        bytes.saturating_sub(self.refusal_bytes(space, false)).max(within_least)
     }
 
-    /// The free bytes below which writes are refused.
-    fn refusal_bytes(&self, space: Space) -> u64 {
-        space.percent(self.floor_percent().saturating_sub(REFUSAL_PERCENT))
+    /// The free bytes below which writes are refused. A preheat stops a little above the floor, because the next sweep would otherwise
+    /// evict kept content for it.
+    fn refusal_bytes(&self, space: Space, is_preheat: bool) -> u64 {
+        match self.floor_percent() {
+            percent @ 1.. if is_preheat => space.percent(percent) + space.percent(1).min(RESERVE_BYTES),
+            percent => space.percent(percent.saturating_sub(REFUSAL_PERCENT)),
+        }
     }
 
     /// The file system's space, unless there is no floor or the cache is too small to be given up for it.
     fn crowding_space(&self) -> Option<Space> {
         let space = (self.floor_percent() > 0).then(|| Space::of(&self.contents.options.directory)).flatten();
-        space.filter(|space| self.can_give_up_cache(*space))
-    }
-
-    fn can_give_up_cache(&self, space: Space) -> bool {
-        self.exceeds_least_cache(space, 0)
+        space.filter(|space| self.exceeds_least_cache(*space, 0))
     }
 
     fn exceeds_least_cache(&self, space: Space, more_bytes: u64) -> bool {
