@@ -3,7 +3,6 @@
 //! A request that names no version is resolved at the origin, with the caller's own headers. The caller then gets reports of the
 //! progress until the file is whole. If it is killed, its next request finds the pieces that have arrived.
 
-mod pace;
 mod resolve;
 
 pub(super) use resolve::resolve;
@@ -27,7 +26,6 @@ use d7y_types::{ByteRange, Content, OpenFailure, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use self::pace::{ReportPace, SHORTEST_INTERVAL};
 use self::resolve::Resolved;
 use crate::front::answers::refuse;
 use crate::front::tasks;
@@ -35,6 +33,10 @@ use crate::services::Services;
 
 /// The bytes of a file in one answer.
 const SENT_BYTES: u64 = 4 << 20;
+/// A caller that copies pieces as they arrive copies those of the last two reports after the download. So it gets reports at this
+/// interval near the end of the file. Earlier ones are rarer, because each lists all pieces.
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
+const NEAR_END_BYTES: u64 = 1 << 30;
 /// As many as fit into an answer.
 const MAX_HASHES: usize = 400_000;
 
@@ -70,7 +72,7 @@ pub async fn get(services: &Arc<Services>, wanted: GetFile, requester: Requester
         notice: notice.filter(|_| !is_here),
         was_cached: is_first && is_here,
         is_one_off,
-        pace: ReportPace::new(if continues { interval.max(SHORTEST_INTERVAL) } else { interval }),
+        interval: if continues { interval.max(SHORTEST_INTERVAL) } else { interval },
         options: GetFile { reports_progress: continues, ..options },
     };
     reports.next().await
@@ -90,14 +92,14 @@ struct Reports {
     /// The file was whole on this node before the caller's first request.
     was_cached: bool,
     is_one_off: bool,
-    pace: ReportPace,
+    interval: Duration,
 }
 
 impl Reports {
     /// Waits for the file until the next report is due.
     fn next(mut self) -> BoxFuture<'static, Answer> {
         async move {
-            match self.download.wait(self.pace.interval()).await {
+            match self.download.wait(self.interval).await {
                 Ok(Some(whole)) => blocking(move || self.last(&whole)).await,
                 Ok(None) => blocking(move || Ok(self.so_far())).await,
                 Err(failure) if failure.is_rate_limited && self.options.reports_rate_limit => {
@@ -116,7 +118,9 @@ impl Reports {
         progress.bytes_done = if progress.bytes_total > 0 { bytes.min(progress.bytes_total) } else { bytes };
         progress.waits_for_disk = self.services.engine.files.waits_for_disk();
         let device = pieces.map(|pieces| {
-            self.pace.note(progress.bytes_done, progress.bytes_total);
+            if (1..NEAR_END_BYTES).contains(&progress.bytes_total.saturating_sub(progress.bytes_done)) {
+                self.interval = SHORTEST_INTERVAL;
+            }
             (progress.device_version, progress.piece_bytes) = (pieces.device_version, pieces.piece_bytes);
             progress.pieces_here = pieces.bits;
             pieces.device
