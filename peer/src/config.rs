@@ -349,6 +349,12 @@ impl Config {
     }
 }
 
+impl From<&Config> for OriginConfig {
+    fn from(config: &Config) -> Self {
+        config.origins()
+    }
+}
+
 impl Validate for Config {
     fn validate(&self) -> Vec<Fault> {
         let mut faults = Vec::new();

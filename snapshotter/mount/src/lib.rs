@@ -23,6 +23,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_command::files::Choice;
+use d7y_command::{node_peer, room};
 use d7y_fuse::{FuseDevice, Opens, Session, SessionEnd, Start, mounts};
 use d7y_proto::local::Header;
 use d7y_volume::Request;
@@ -34,8 +36,8 @@ use self::plan::Plan;
 use self::redaction::Redactor;
 use self::renewal::Renewals;
 use self::tree::{Served, Tree};
-use d7y_sources::args::{Choice, headers};
-use d7y_sources::{Source, room};
+use d7y_sources::Source;
+use d7y_sources::args::headers;
 
 /// Each copies from the store to the kernel.
 const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
@@ -136,7 +138,7 @@ async fn mount(args: &Args, headers: Vec<Header>, volume: Option<Request>) -> Re
     if said.bytes() > plan.cache_bytes {
         room::warn(said.bytes(), plan.cache_bytes, NO_ROOM);
     }
-    if let Err(problem) = d7y_sources::node_peer::connect(&config.local.socket).await {
+    if let Err(problem) = node_peer::connect(&config.local.socket).await {
         eprintln!("d7y: {problem}; reading directly from the origin until the peer is available");
     }
     let mount = Mount::new(&args.directory, &config.local.socket, plan)?;
@@ -155,10 +157,11 @@ async fn serve(args: &Args, start: Start) -> Result<()> {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
         .context("cannot raise the limit of open files")?;
-    let config = args.restrict(d7y_sources::node_peer::config_of(plan.config.as_deref())?);
-    let source = Source::new(&args.url, &args.choice, plan.headers.clone(), &config)?;
+    let config = args.restrict(node_peer::config_of(plan.config.as_deref())?);
+    let choice = args.choice.resolve(&config);
+    let source = Source::new(&args.url, &choice, plan.headers.clone())?;
     let policy = Policy {
-        choice: args.choice.clone(),
+        choice,
         redactor: plan.volume.as_ref().map(|it| Redactor::of_volume(&it.access)).unwrap_or_default(),
         socket: renewals.as_ref().and_then(Renewals::socket),
         verifies_first: args.verify_first,

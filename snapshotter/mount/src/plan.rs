@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 
 use anyhow::{Result, bail, ensure};
+use d7y_command::files::Choice;
+use d7y_command::room;
 use d7y_origin::TreeProtocol;
 use d7y_peer::Config;
 use d7y_proto::local::Header;
@@ -10,9 +12,9 @@ use d7y_types::Sha256Digest;
 use d7y_volume::{Reason, Request, Version};
 use serde::{Deserialize, Serialize};
 
-use d7y_sources::args::{Choice, Purpose};
+use d7y_sources::args::Purpose;
 use d7y_sources::found::Found;
-use d7y_sources::{Download, Problem, Source, pinned, room};
+use d7y_sources::{Download, Problem, Source, pinned};
 
 /// The origin is asked for so many of the largest files before they are mounted, and for others at their first read: all of a model, and
 /// not all of a data set.
@@ -40,9 +42,9 @@ impl Plan {
             TreeProtocol::of(url).is_none_or(TreeProtocol::gives_parts_of_one_version),
             "FTP and SFTP cannot be mounted, because a change to a file is detected only at its end, so two versions could mix; use `d7y get`"
         );
-        let text = choice.peer.text()?;
-        let source = Source::new(url, choice, headers.clone(), config)?;
-        let files = pinned::files(&source, url, choice, config).await?;
+        let (text, choice) = (choice.peer.text()?, &choice.resolve(config));
+        let source = Source::new(url, choice, headers.clone())?;
+        let files = pinned::files(&source, url, choice).await?;
         if let Some(Found { path, .. }) = files.iter().find(|file| file.is_archive) {
             let cause = format!("{path:?} is packed in a tar; build the model with `modctl build --raw`");
             let message = format!("{cause}, or use --exclude, or `d7y get`");

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use d7y_command::files::Choice;
 use d7y_peer::Config;
 use d7y_sources::Source;
-use d7y_sources::args::Choice;
 use d7y_volume::{Access, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -54,7 +54,8 @@ impl Renewals {
             if access != current {
                 let request = Request { access, ..self.first.clone() };
                 let (choice, access) = (volume::choice(&self.choice, &request)?, request.access);
-                let source = Source::new(&access.location.source, &choice, volume::headers(&access), config)?;
+                let source =
+                    Source::new(&access.location.source, &choice.resolve(config), volume::headers(&access))?;
                 let text = serde_json::to_vec(&access)?;
                 self.memory.write_all_at(&text, RENEWAL_AT)?;
                 files.renew(source, &access);

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_command::files::Choice;
 use d7y_fuse::mounts;
 use d7y_origin::Origin;
 use d7y_proto::local::Header;
-use d7y_sources::args::{Choice, Purpose, glob};
+use d7y_sources::args::{Purpose, glob};
 use d7y_volume::{AUTHORIZATION, Access, Admission, Progress, Reason, Request};
 use futures_util::{StreamExt, TryStreamExt, stream};
 

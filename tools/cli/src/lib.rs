@@ -30,11 +30,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use d7y_command::printing;
+use d7y_command::{node_peer, printing};
 use d7y_installer::{cluster, containerd_command, doctor, kubernetes, mirror, node, setup};
 use d7y_mount as mount;
 use d7y_snapshotter::volumes::confine;
-use d7y_sources::{self as source, node_peer};
+use d7y_sources as source;
 
 #[derive(Parser, Debug)]
 #[command(name = "d7y", version, about = "Starts containers before their images have been downloaded")]
@@ -136,6 +136,7 @@ pub fn main(version: &'static str) -> ExitCode {
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
         words = dfget::words(words.into_iter().skip(1));
     }
+    source::on_notice(|line| eprintln!("{line}"));
     let is_quick = words.get(1).and_then(|word| word.to_str()).is_some_and(QuickCommand::has_subcommand);
     let known = if is_quick {
         QuickCommand::augment_subcommands(clap::Command::new("d7y")).mut_subcommands(help::with_examples)

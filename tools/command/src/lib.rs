@@ -1,10 +1,13 @@
-//! What the subcommands of `d7y` share, in the CLI and in the installer: output, signals, and requests to a daemon's port.
+//! What the subcommands of `d7y` share, in the CLI and in the installer: flags, output, signals, and requests to a daemon.
 
 // First, so that its macros are those of all other modules.
 #[macro_use]
 pub mod printing;
 
+pub mod files;
 pub mod http;
+pub mod node_peer;
 pub mod output;
+pub mod room;
 pub mod signals;
 pub mod table;

@@ -15,7 +15,7 @@ pub const CACHE_LAYER: &str = "application/vnd.d7y.cache.layer.v1.tar+zstd";
 /// Sets `listed` to the digest of the manifest.
 pub async fn list(name: &ImageName, origin: &Origin, listed: &OnceLock<String>) -> Result<Vec<Found>> {
     let (digest, layers) = origin.artifact(name, &Platform::own()).await?;
-    eprintln!("{name} is {digest}");
+    notice!("{name} is {digest}");
     listed.get_or_init(|| digest.to_string());
     let named: Vec<_> = layers.iter().filter_map(|layer| Some((layer, layer.path()?))).collect();
     ensure!(
@@ -23,7 +23,7 @@ pub async fn list(name: &ImageName, origin: &Origin, listed: &OnceLock<String>) 
         "no layer of {name} has a file name; if it is a container image, run it or mount it as an image volume"
     );
     if named.len() < layers.len() {
-        eprintln!(
+        notice!(
             "d7y: skipping {} of {} layers, which have no file name",
             layers.len() - named.len(),
             layers.len()

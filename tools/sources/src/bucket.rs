@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use d7y_origin::{Forwarder, Listing, SIGNED_FOR, StoreTransport};
-use d7y_peer::Config;
 use d7y_types::FileVersion;
 use d7y_volume::Reason;
 use http::Method;
@@ -19,7 +18,7 @@ use object_store::list::PaginatedListStore;
 use object_store::signer::Signer;
 use tokio::sync::OnceCell;
 
-use super::args::Storage;
+use super::args::Choice;
 use super::download::Download;
 use super::found::{Found, MOST_ENTRIES};
 use super::limits::ListingBudget;
@@ -58,13 +57,8 @@ impl<S: PaginatedListStore + Signer> OtherStore for S {}
 
 impl Bucket {
     /// `name` is what follows one of [`SCHEMES`].
-    pub fn new(
-        scheme: &str,
-        name: &str,
-        flags: &Storage,
-        forwarder: Arc<Forwarder>,
-        config: &Config,
-    ) -> Result<Self> {
+    pub fn new(scheme: &str, name: &str, choice: &Choice, forwarder: Arc<Forwarder>) -> Result<Self> {
+        let flags = &choice.storage;
         let (bucket, key) = name.split_once('/').unwrap_or((name, ""));
         ensure!(!bucket.is_empty() && !bucket.contains([':', '@']), "write {scheme}://BUCKET/KEY");
         let (retry, transport) = (StoreTransport::retry(), StoreTransport(forwarder));
@@ -87,7 +81,7 @@ impl Bucket {
         let token = PodToken::of(flags)?;
         let amazon = || {
             let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-            token.iter().try_fold(builder, |builder, token| token.add_to(builder, config))
+            token.iter().try_fold(builder, |builder, token| token.add_to(builder, &choice.origin))
         };
         let (store, advice) = match scheme {
             "s3" => (

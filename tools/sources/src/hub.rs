@@ -5,11 +5,11 @@ mod cached;
 mod tree;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use d7y_origin::{Hub, Incoming, Permission, RepositoryName as Name, Resolved, read_bounded};
-use d7y_peer::Config;
+use d7y_origin::{Forwarder, Hub, Incoming, Permission, RepositoryName as Name, Resolved, read_bounded};
 use d7y_proto::local::Header;
 use d7y_types::{FileVersion, Sha256Digest, is_commit};
 use d7y_volume::Reason;
@@ -21,7 +21,7 @@ use url::Url;
 
 use self::batch::{Batch, Batches};
 use self::cached::Snapshots;
-use super::args::Choice;
+use super::args::{Choice, HubAccess};
 use super::download::Download;
 use super::found::{Found, agreed, below};
 use super::limits::ListingBudget;
@@ -52,41 +52,24 @@ pub fn last_hub_wait() -> Option<(StatusCode, Duration)> {
 /// Tells the user why the command pauses.
 pub fn report_wait(status: StatusCode, delay: Duration) {
     *LAST_WAIT.lock() = Some((status, delay));
-    eprintln!("d7y: the hub answers {status}; retrying in {:.1} s", delay.as_secs_f32());
+    notice!("d7y: the hub answers {status}; retrying in {:.1} s", delay.as_secs_f32());
 }
 
 impl Repository {
-    /// `name` is what follows `hf://`.
-    pub fn new(hub: Hub, name: &str, args: &Choice, config: &Config) -> Result<Self> {
-        let (name, token) = (Name::parse(name, &args.hf_revision), token(args.hf_token.as_deref()));
-        Self::with_token(hub, name, token, args, config)
-    }
-
-    /// `name` is what follows `opencsg://`. No token of Hugging Face's goes there.
-    pub fn at_opencsg(hub: Hub, name: &str, args: &Choice, config: &Config) -> Result<Self> {
-        let (name, token) = (Name::parse(name, &args.hubs.csg_revision), args.hubs.csg_token.clone());
-        Self::with_token(hub, name, token, args, config)
-    }
-
-    fn with_token(
-        hub: Hub,
-        name: Option<Name>,
-        token: Option<String>,
-        args: &Choice,
-        config: &Config,
-    ) -> Result<Self> {
-        let name = name.context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
+    /// `name` is what follows the scheme.
+    pub fn new(name: &str, access: &HubAccess, args: &Choice, forwarder: Arc<Forwarder>) -> Result<Self> {
+        let name = Name::parse(name, &access.revision).context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let name = Name { revision: args.pinned.clone().unwrap_or(name.revision), ..name };
-        let token = token.filter(|token| !token.trim().is_empty() && !args.hubs.is_anonymous);
+        let token = access.token.as_ref().filter(|token| !token.trim().is_empty());
         let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
         let authorization = authorization.context("the hub's token is more than one line")?;
         Ok(Self {
-            hub: hub.retrying(report_wait),
+            hub: Hub::new(&access.endpoint, forwarder)?.retrying(report_wait),
             authorization,
             name,
             batches: Mutex::default(),
-            snapshots: Snapshots::new(args.purpose, config),
-            budget: ListingBudget::new(config),
+            snapshots: Snapshots::new(args),
+            budget: ListingBudget::new(args),
         })
     }
 
@@ -104,7 +87,7 @@ impl Repository {
         let Name { owner, repository, revision, .. } = &self.name;
         let is_listed = self.snapshot(revision).await.is_some();
         let commit = if is_listed { revision.clone() } else { self.commit().await? };
-        eprintln!("{owner}/{repository}: {revision} is commit {}", commit.escape_debug());
+        notice!("{owner}/{repository}: {revision} is commit {}", commit.escape_debug());
         let snapshot = self.snapshot(&commit).await;
         let entries: Vec<_> = match snapshot {
             Some(snapshot) => {
@@ -279,33 +262,4 @@ fn redirect<B>(answer: &Response<B>) -> Option<String> {
     let server =
         url.map_or_else(|| "a path outside the endpoint".into(), |url| url.origin().ascii_serialization());
     Some(format!("it redirects to {server}"))
-}
-
-/// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
-fn token(given: Option<&str>) -> Option<String> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
-    let given = given.filter(|token| !token.trim().is_empty()).map(str::to_owned);
-    let is_flag = given.is_some() && given != variable("HF_TOKEN");
-    let is_disabled = variable("HF_HUB_DISABLE_IMPLICIT_TOKEN")
-        .is_some_and(|value| ["1", "on", "yes", "true"].contains(&value.to_ascii_lowercase().as_str()));
-    if is_disabled && !is_flag {
-        return None;
-    }
-    given.or_else(|| variable("HUGGING_FACE_HUB_TOKEN")).or_else(kept_token)
-}
-
-/// As `hf auth login` leaves it.
-fn kept_token() -> Option<String> {
-    let places = [
-        ("HF_TOKEN_PATH", ""),
-        ("HF_HOME", "/token"),
-        ("XDG_CACHE_HOME", "/huggingface/token"),
-        ("HOME", "/.cache/huggingface/token"),
-    ];
-    let path = places.iter().find_map(|(variable, rest)| Some(std::env::var(variable).ok()? + rest))?;
-    let path = match path.strip_prefix("~/") {
-        Some(rest) => format!("{}/{rest}", std::env::var("HOME").ok()?),
-        None => path,
-    };
-    std::fs::read_to_string(path).ok()
 }

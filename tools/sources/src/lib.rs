@@ -1,7 +1,7 @@
 //! The kinds of origins. Each lists files, and says for one of them which URL the peer is to read.
 
 #[macro_use]
-extern crate d7y_command;
+mod notices;
 
 pub mod args;
 pub mod artifact;
@@ -19,7 +19,6 @@ pub mod node_peer;
 pub mod pinned;
 mod pod_token;
 mod problem;
-pub mod room;
 mod s3;
 mod ssh;
 mod tree;
@@ -29,6 +28,7 @@ mod vendor;
 pub use download::{Download, pairs};
 pub use hub::last_hub_wait;
 pub use located::Located;
+pub use notices::on_notice;
 pub use problem::Problem;
 pub use ssh::end_ssh;
 
@@ -38,8 +38,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::image::{ImageName, Version};
-use d7y_origin::{FileAccess, Hub, Origin, OriginError, TreeProtocol, file_url};
-use d7y_peer::Config;
+use d7y_origin::{FileAccess, Origin, OriginConfig, OriginError, TreeProtocol, file_url};
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
 use d7y_volume::Reason;
@@ -67,10 +66,10 @@ pub enum Source {
 }
 
 impl Source {
-    pub fn new(url: &str, args: &Choice, mut headers: Vec<Header>, config: &Config) -> Result<Self> {
-        let forwarder = || anyhow::Ok(Arc::new(origin(config)?.forwarder()?));
+    pub fn new(url: &str, args: &Choice, mut headers: Vec<Header>) -> Result<Self> {
+        let forwarder = || anyhow::Ok(Arc::new(origin(args)?.forwarder()?));
         if TreeProtocol::of(url).is_some() {
-            return tree::top(url, &args.hdfs, headers).map(Self::Tree);
+            return tree::top(url, args, headers).map(Self::Tree);
         }
         let (scheme, name) = url.split_once("://").unwrap_or_default();
         Ok(match scheme.to_ascii_lowercase().as_str() {
@@ -80,19 +79,9 @@ impl Source {
                 headers.splice(..0, login.map(|value| Header { name: "Authorization".into(), value }));
                 Self::Web(Download::new(url, headers))
             }
-            "hf" => Self::Hub(Box::new(Repository::new(
-                Hub::new(args.hubs.hf_base_url.as_ref().unwrap_or(&config.hub.endpoint), forwarder()?)?,
-                name,
-                args,
-                config,
-            )?)),
-            "opencsg" => {
-                let hub = Hub::new(&args.hubs.csg_base_url, forwarder()?)?;
-                Self::Hub(Box::new(Repository::at_opencsg(hub, name, args, config)?))
-            }
-            "ms" | "modelscope" => {
-                Self::ModelScope(Box::new(Model::new(name, &args.hubs, config, forwarder()?)?))
-            }
+            "hf" => Self::Hub(Box::new(Repository::new(name, &args.hugging_face, args, forwarder()?)?)),
+            "opencsg" => Self::Hub(Box::new(Repository::new(name, &args.opencsg, args, forwarder()?)?)),
+            "ms" | "modelscope" => Self::ModelScope(Box::new(Model::new(name, args, forwarder()?)?)),
             "oci" => {
                 let mut name: ImageName = name.parse()?;
                 if let Some(digest) = &args.pinned {
@@ -101,7 +90,7 @@ impl Source {
                 Self::Artifact(name, OnceLock::new())
             }
             scheme if SCHEMES.contains(&scheme) => {
-                Self::Bucket(Box::new(Bucket::new(scheme, name, &args.storage, forwarder()?, config)?))
+                Self::Bucket(Box::new(Bucket::new(scheme, name, args, forwarder()?)?))
             }
             _ => bail!(
                 "not a supported URL; it must begin with http://, https://, hf://, ms://, oci://, s3://, \
@@ -131,11 +120,11 @@ impl Source {
     }
 
     /// True for a key that names no object, but is a prefix of some if a slash is added. KServe and vLLM write a model's prefix so.
-    pub async fn is_prefix(&self, config: &Config) -> bool {
+    pub async fn is_prefix(&self, choice: &Choice) -> bool {
         let Self::Bucket(bucket) = self else { return false };
         let is_missing = async {
             let url = bucket.locate(&bucket.file()?).await.ok()?.url;
-            let found = origin(config).ok()?.find_file(&url, &FileAccess::default()).await;
+            let found = origin(choice).ok()?.find_file(&url, &FileAccess::default()).await;
             match found {
                 // An empty object may stand for a folder.
                 Ok(version) => (version.bytes == Some(0)).then_some(()),
@@ -147,7 +136,7 @@ impl Source {
         if is_missing.await.is_none() {
             return false;
         }
-        let listed = bucket.list(&ListingBudget::new(config)).await;
+        let listed = bucket.list(&ListingBudget::new(choice)).await;
         listed.map_or_else(|error| error.is::<OverLimit>(), |files| !files.is_empty())
     }
 
@@ -183,27 +172,27 @@ impl Source {
     }
 
     /// Those of all files that the flags leave.
-    pub async fn choose(&self, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
+    pub async fn choose(&self, choice: &Choice) -> Result<Vec<Found>> {
         ensure!(choice.digest.is_none(), "--digest applies to a single file; use --checksums for several");
         let exclude = match choice.purpose {
             Purpose::Volume => limits::glob_set(&choice.exclude)?,
             _ => GlobSet::new(&choice.exclude)?,
         };
-        let files = self.list(config, &exclude).await?;
+        let files = self.list(choice, &exclude).await?;
         found::choose(files, &choice.include, &choice.exclude)
     }
 
-    async fn list(&self, config: &Config, exclude: &GlobSet) -> Result<Vec<Found>> {
+    async fn list(&self, choice: &Choice, exclude: &GlobSet) -> Result<Vec<Found>> {
         match self {
             Self::Web(top) => {
-                listing::files_below(top, &origin(config)?, exclude, &ListingBudget::new(config)).await
+                listing::files_below(top, &origin(choice)?, exclude, &ListingBudget::new(choice)).await
             }
-            Self::Tree(top) => tree::files_below(top, &origin(config)?, exclude).await,
+            Self::Tree(top) => tree::files_below(top, &origin(choice)?, exclude).await,
             Self::List(text, _) => input_file::parse(text),
             Self::Hub(repository) => repository.list().await,
-            Self::Bucket(bucket) => bucket.list(&ListingBudget::new(config)).await,
+            Self::Bucket(bucket) => bucket.list(&ListingBudget::new(choice)).await,
             Self::ModelScope(model) => model.list().await,
-            Self::Artifact(name, listed) => artifact::list(name, &origin(config)?, listed).await,
+            Self::Artifact(name, listed) => artifact::list(name, &origin(choice)?, listed).await,
         }
     }
 
@@ -279,6 +268,6 @@ impl Source {
     }
 }
 
-pub fn origin(config: &Config) -> Result<Origin> {
-    Origin::new(config.origins()).context("the `origin` section of the peer's configuration is invalid")
+pub fn origin(config: impl Into<OriginConfig>) -> Result<Origin> {
+    Origin::new(config.into()).context("the `origin` section of the peer's configuration is invalid")
 }

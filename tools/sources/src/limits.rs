@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Result, ensure};
 use d7y_origin::{MAX_VOLUME_PAGE_BYTES, parsed_json_bytes};
-use d7y_peer::Config;
 use d7y_types::FileVersion;
 use globset::{Glob, GlobSet};
 
+use super::args::Choice;
 use super::found::{Found, MOST_ENTRIES, MOST_URL_BYTES};
 
 /// The most that usual servers accept.
@@ -47,8 +47,8 @@ pub struct ListingBudget {
 pub struct OverLimit(usize, &'static str);
 
 impl ListingBudget {
-    pub fn new(config: &Config) -> Self {
-        Self { is_volume: config.origin.is_for_tenant, ..Self::default() }
+    pub fn new(choice: &Choice) -> Self {
+        Self { is_volume: choice.origin.is_for_tenant, ..Self::default() }
     }
 
     /// The same limits, for a request that is no part of this listing.
@@ -84,7 +84,7 @@ impl ListingBudget {
     /// Prints a warning about an entry. A volume's driver would hold all such lines in memory, and show none.
     pub fn warn(&self, warning: impl Display) {
         if !self.is_volume {
-            eprintln!("d7y: {warning}");
+            notice!("d7y: {warning}");
         }
     }
 

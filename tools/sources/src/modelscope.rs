@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{Forwarder, Hub, RepositoryName as Name};
-use d7y_peer::Config;
 use d7y_proto::local::Header;
 use d7y_types::FileVersion;
 use http::header::COOKIE;
 use http::{HeaderMap, Method};
 use serde::Deserialize;
 
-use super::args::HubFlags;
+use super::args::{Choice, HubAccess};
 use super::download::Download;
 use super::found::{Found, below};
 use super::hub::{document, report_wait};
@@ -52,24 +51,18 @@ struct Entry {
 }
 
 impl Model {
-    /// `name` is what follows `ms://`. The token is where ModelScope's own client looks for it.
-    pub fn new(name: &str, flags: &HubFlags, config: &Config, forwarder: Arc<Forwarder>) -> Result<Self> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        // Unless it names a peer, the token is for the hub that it names.
-        let named = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
-        let named = flags.ms_base_url.clone().or(named);
-        let token = flags.ms_token.clone().or_else(|| variable("MODELSCOPE_API_TOKEN"));
-        let token = token.filter(|_| !flags.is_anonymous);
-        let name = Name::parse(name, &flags.ms_revision)
+    /// `name` is what follows `ms://`.
+    pub fn new(name: &str, choice: &Choice, forwarder: Arc<Forwarder>) -> Result<Self> {
+        let HubAccess { endpoint, token, revision } = &choice.modelscope;
+        let name = Name::parse(name, revision)
             .filter(|name| name.kind == "models")
             .context("expected a model as ms://ORG/NAME[@REVISION][/PATH]")?;
-        let endpoint = &config.hub.modelscope_endpoint;
         Ok(Self {
-            hub: Hub::new(named.as_deref().unwrap_or(endpoint), forwarder.clone())?.retrying(report_wait),
+            hub: Hub::new(endpoint, forwarder.clone())?.retrying(report_wait),
             forwarder,
             name,
-            budget: ListingBudget::new(config),
-            cookie: token.map(|token| format!("m_session_id={}", token.trim())),
+            budget: ListingBudget::new(choice),
+            cookie: token.as_ref().map(|token| format!("m_session_id={}", token.trim())),
         })
     }
 

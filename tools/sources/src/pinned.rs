@@ -4,7 +4,6 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use d7y_origin::{DATE_SETTLES_AFTER, FileIdentity, Origin, Sharing, Unshareable, entity_tag_of};
-use d7y_peer::Config;
 use d7y_types::FileVersion;
 use d7y_volume::Reason;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -19,14 +18,14 @@ const NO_VALIDATOR: &str =
     "the file's origin sends no ETag or Last-Modified that identifies its version, so two versions could mix";
 
 /// Sorted by path, and each with its length.
-pub async fn files(source: &Source, url: &str, choice: &Choice, config: &Config) -> Result<Vec<Found>> {
-    let (origin, checksums) = (crate::origin(config)?, choice.checksums()?);
+pub async fn files(source: &Source, url: &str, choice: &Choice) -> Result<Vec<Found>> {
+    let (origin, checksums) = (crate::origin(choice)?, choice.checksums()?);
     let mut files = match source.file().filter(|_| !choice.recursive && !url.ends_with('/')) {
-        Some(name) if !source.is_prefix(config).await => {
+        Some(name) if !source.is_prefix(choice).await => {
             vec![single(source, source.find(name, url, choice).await?).await?]
         }
         _ => {
-            let files = source.choose(choice, config).await?;
+            let files = source.choose(choice).await?;
             if let Some(checksums) = &checksums {
                 choice.require_listed(checksums, &files)?;
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use d7y_origin::{Origin, OriginConfig, RegistryConfig, StoreTransport};
-use d7y_peer::Config;
 use d7y_volume::ACCOUNT_TOKEN;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -28,7 +27,7 @@ impl PodToken {
         Ok(Some(token))
     }
 
-    pub fn add_to(&self, builder: AmazonS3Builder, config: &Config) -> Result<AmazonS3Builder> {
+    pub fn add_to(&self, builder: AmazonS3Builder, config: &OriginConfig) -> Result<AmazonS3Builder> {
         let Some(agent) = &self.identity_agent else {
             return Ok(builder.with_config(AmazonS3ConfigKey::WebIdentityTokenFile, self.path()));
         };
@@ -47,10 +46,10 @@ impl PodToken {
 }
 
 /// The agent has an address of the node, which the volume's own URLs must not reach. So it gets its own transport, without a proxy.
-fn transport_to(agent: &str, config: &Config) -> Result<StoreTransport> {
+fn transport_to(agent: &str, config: &OriginConfig) -> Result<StoreTransport> {
     let url = Url::parse(agent).ok();
     let host = url.as_ref().and_then(Url::host_str).context("volumes.podIdentityAgent is not a URL")?;
     let only_agent =
-        OriginConfig { registries: vec![RegistryConfig::new(host)], proxy: None, ..config.origins() };
+        OriginConfig { registries: vec![RegistryConfig::new(host)], proxy: None, ..config.clone() };
     Ok(StoreTransport(Arc::new(Origin::in_environment(only_agent, &|_| None)?.forwarder()?)))
 }

@@ -94,7 +94,7 @@ fn serve(listener: &UnixListener, owner: u32, destination: &[String]) {
         if other.is_ok_and(|other| [0, owner].contains(&other.uid.as_raw())) {
             match start(stream, destination) {
                 Ok(ssh) => running.push(ssh),
-                Err(error) => eprintln!("d7y: cannot run ssh: {error}"),
+                Err(error) => notice!("d7y: cannot run ssh: {error}"),
             }
         }
     }

@@ -10,7 +10,7 @@ use d7y_proto::local::Header;
 use globset::GlobSet;
 use url::form_urlencoded::byte_serialize;
 
-use super::args::Hdfs;
+use super::args::Choice;
 use super::download::Download;
 use super::found::{Found, ListingSize};
 
@@ -19,7 +19,7 @@ use super::found::{Found, ListingSize};
 const MOST_DEPTH: usize = 32;
 
 /// The file or directory that the user names. Its credentials are headers, which reach no other peer.
-pub fn top(given: &str, hdfs: &Hdfs, mut headers: Vec<Header>) -> Result<Download> {
+pub fn top(given: &str, choice: &Choice, mut headers: Vec<Header>) -> Result<Download> {
     let (url, login) = origin_url(given)?;
     headers.extend(match TreeProtocol::of(given) {
         Some(TreeProtocol::Sftp) => Some(super::ssh::lend(given)?),
@@ -30,9 +30,8 @@ pub fn top(given: &str, hdfs: &Hdfs, mut headers: Vec<Header>) -> Result<Downloa
     let mut query = query.to_owned();
     if matches!(TreeProtocol::of(given), Some(TreeProtocol::WebHdfs(_))) {
         let said = |flag: &Option<String>| flag.clone().filter(|value| !value.is_empty());
-        headers
-            .extend(said(&hdfs.hdfs_delegation_token).map(|value| Header { name: HDFS_TOKEN.into(), value }));
-        if let Some(user) = said(&hdfs.hdfs_user).filter(|_| query.is_empty()) {
+        headers.extend(said(&choice.hdfs_token).map(|value| Header { name: HDFS_TOKEN.into(), value }));
+        if let Some(user) = said(&choice.hdfs_user).filter(|_| query.is_empty()) {
             query = format!("?{HDFS_USER}={}", byte_serialize(user.as_bytes()).collect::<String>());
         }
     }
@@ -69,7 +68,7 @@ pub async fn files_below(top: &Download, origin: &Origin, exclude: &GlobSet) -> 
                 ListedKind::Other => match origin.find_file(&url, &access).await {
                     Ok(_) => files.push(Found::new(url, path)),
                     Err(OriginError::Tree { fault: TreeFault::Absent | TreeFault::Denied, .. }) => {
-                        eprintln!(
+                        notice!(
                             "d7y: skipping {path:?}: it is neither a file nor a link to a file that may be read"
                         );
                     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{FromArgMatches, ValueEnum};
 use d7y_chassis::config::ByteSize;
+use d7y_command::files::Choice;
 
 use super::checksum::Checksum;
 use super::dfget::DfgetFlags;
 use crate::node_peer::NodePeer;
-use crate::source::args::Choice;
 
 #[derive(clap::Args, Debug, Clone)]
 #[command(version, args_override_self = true)]
@@ -83,6 +83,16 @@ impl Args {
         let mut args = Self::from_arg_matches(&command.try_get_matches_from(["get", url])?)?;
         (args.output, args.choice.peer) = (Some(directory.to_owned()), peer.clone());
         Ok(args)
+    }
+
+    /// The peer's configuration, and the options for the source.
+    pub fn resolve(&self) -> Result<(d7y_peer::Config, crate::source::args::Choice)> {
+        let mut config = self.choice.peer.config_for_downloads()?;
+        if let Some(socket) = self.dfget.socket() {
+            config.local.socket = socket.to_owned();
+        }
+        let choice = self.choice.resolve(&config);
+        Ok((config, choice))
     }
 
     /// Empty beside `--input-file`.

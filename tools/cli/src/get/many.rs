@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_command::room;
 use d7y_origin::OriginError;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Semaphore;
@@ -11,8 +12,8 @@ use tokio::sync::Semaphore;
 use super::output::{self, Target};
 use super::{Args, Getter, Throttled, unpack};
 use crate::node_peer;
+use crate::source::Source;
 use crate::source::found::Found;
-use crate::source::{Source, room};
 
 /// Files side by side, whatever `--jobs` says.
 const MAX_JOBS: u16 = 32;
@@ -29,9 +30,9 @@ impl Getter<'_> {
             self.args.checksum.is_none(),
             "--checksum applies to a single file; use --checksums for several"
         );
-        let files = self.source.choose(&self.args.choice, &self.config).await?;
+        let files = self.source.choose(&self.choice).await?;
         if let Some(checksums) = &self.checksums {
-            self.args.choice.require_listed(checksums, &files)?;
+            self.choice.require_listed(checksums, &files)?;
         }
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
             bail!("there are {} files, and --max-files allows {most}", files.len());
@@ -106,7 +107,7 @@ impl Getter<'_> {
         let room = if bytes < MIB {
             u64::MAX
         } else {
-            room::cache_bytes(&self.config, &self.args.choice.application).await
+            room::cache_bytes(&self.config, &self.choice.application).await
         };
         if bytes <= room || node_peer::answers(&self.config.local.socket).await.is_err() {
             return u32::MAX;

@@ -53,6 +53,7 @@ use self::peer::Peer;
 use self::progress::{Outcome, Progress, say};
 use self::ranges::Ranges;
 use crate::node_peer;
+use crate::source::args::Choice;
 use crate::source::checksums::Checksums;
 use crate::source::found::{Found, agreed};
 use crate::source::{self, Download, Located, Source};
@@ -101,6 +102,7 @@ struct Getter<'a> {
     source: Arc<Source>,
     checksums: Option<Checksums>,
     config: d7y_peer::Config,
+    choice: Choice,
     peer: Peer,
     progress: Progress,
     drain: Drain,
@@ -119,22 +121,22 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     args.dfget.say_what_is_ignored();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
-        let config = args.choice.peer.config_for_downloads()?;
+        let (config, choice) = args.resolve()?;
         let source = match &args.input_file {
             Some(list) => Source::from_list(list, headers)?,
-            None => Source::new(args.url(), &args.choice, headers, &config)?,
+            None => Source::new(args.url(), &choice, headers)?,
         };
-        let checksums = args.choice.checksums()?;
+        let checksums = choice.checksums()?;
         let one = source.file().filter(|_| !args.choice.recursive);
         let own_name = || source.file_name(args.url());
         let target = one.as_ref().map(|_| Target::with_own_name(args.output.as_deref(), own_name)).transpose()?;
         let target = target.map(|target| target.checked(args.checksum.clone()));
-        let getter = Getter::new(args, source, checksums, config);
+        let getter = Getter::new(args, source, checksums, config, choice);
         let getting = async {
             match one.zip(target.as_ref()) {
                 None => getter.get_all().await,
                 Some((name, target)) => match getter.get_one(name, target).await {
-                    Err(_) if getter.source.is_prefix(&getter.config).await => getter.get_all().await,
+                    Err(_) if getter.source.is_prefix(&getter.choice).await => getter.get_all().await,
                     got => got,
                 },
             }
@@ -166,11 +168,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 
 /// One file that is located already, to `--output`.
 pub async fn one(args: &Args, download: &Download) -> Result<()> {
-    let (source, config) = (
-        Source::Web(Download::new(download.url.clone(), Vec::new())),
-        args.choice.peer.config_for_downloads()?,
-    );
-    Getter::new(args, source, None, config)
+    let (source, (config, choice)) =
+        (Source::Web(Download::new(download.url.clone(), Vec::new())), args.resolve()?);
+    Getter::new(args, source, None, config, choice)
         .download(
             &Found::new(download.url.clone(), PathBuf::new()),
             download,
@@ -184,11 +184,9 @@ impl<'a> Getter<'a> {
         args: &'a Args,
         source: Source,
         checksums: Option<Checksums>,
-        mut config: d7y_peer::Config,
+        config: d7y_peer::Config,
+        choice: Choice,
     ) -> Self {
-        if let Some(socket) = args.dfget.socket() {
-            config.local.socket = socket.to_owned();
-        }
         let (client, progress) = (LocalClient::new(&config.local.socket), Progress::new(args.no_progress));
         let peer = if args.disable_back_to_source { Peer::required(client) } else { Peer::optional(client) };
         Self {
@@ -196,6 +194,7 @@ impl<'a> Getter<'a> {
             source: Arc::new(source),
             checksums,
             config,
+            choice,
             peer,
             progress,
             drain: Drain::default(),
@@ -204,7 +203,7 @@ impl<'a> Getter<'a> {
     }
 
     async fn get_one(&self, name: String, target: &Target) -> Result<()> {
-        let file = self.source.find(name, self.args.url(), &self.args.choice).await?;
+        let file = self.source.find(name, self.args.url(), &self.choice).await?;
         self.get(&file, target).await
     }
 
@@ -249,7 +248,7 @@ impl<'a> Getter<'a> {
         let mut slow_disk = SlowDisk::ReadRanges;
         let answer = loop {
             let current = located.download();
-            let wanted = wanted(self.args, self.source.wanted(file, &current, &self.args.choice));
+            let wanted = wanted(self.args, self.source.wanted(file, &current, &self.choice));
             let asking = self.ask_peer(GetFile { ahead, send_from, ..wanted }, target, bar, slow_disk);
             let answer = stall::reported(asking, &name, bar).await;
             if let Ok(Brought { progress, given: Given::Ranges(ranges) }) = answer {

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use d7y_command::files::Choice;
 use d7y_command::output::Form;
 
 use crate::manager::At;
-use crate::source::args::Choice;
 
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -4,11 +4,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use d7y_command::files::Choice;
 use d7y_origin::Origin;
 use d7y_proto::file_from_wire;
 use d7y_types::{FileRef, is_commit};
 
-use crate::source::args::{Choice, headers};
+use crate::source::args::headers;
 use crate::source::{self, Located, Source, pinned};
 
 /// With signed URLs of 3 KiB they fit into the manager's 1 MiB.
@@ -46,9 +47,9 @@ pub fn is_refused_by_older_manager(error: &anyhow::Error) -> bool {
 
 pub async fn of(url: &str, choice: &Choice) -> Result<Listing> {
     let config = choice.peer.config_for_downloads()?;
-    let (source, origin) =
-        (Arc::new(Source::new(url, choice, headers(&choice.header)?, &config)?), source::origin(&config)?);
-    let mut listed = pinned::files(&source, url, choice, &config).await?;
+    let (headers, choice) = (headers(&choice.header)?, &choice.resolve(&config));
+    let (source, origin) = (Arc::new(Source::new(url, choice, headers)?), source::origin(&config)?);
+    let mut listed = pinned::files(&source, url, choice).await?;
     listed.retain(|file| file.version.bytes > Some(0));
     ensure!(
         listed.len() <= MOST_FILES,

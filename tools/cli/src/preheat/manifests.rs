@@ -13,12 +13,12 @@ mod tests;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
+use d7y_command::files::Choice;
 use d7y_origin::image::ImageName;
 use d7y_types::volume::DRIVER;
 use serde_json::Value;
 
 use self::pods::{Pod, Use, items, text};
-use crate::source::args::Choice;
 
 /// Each item needs at least one job, and a peer is checked for at most this many jobs at once.
 const MAX_ITEMS: usize = 1024;

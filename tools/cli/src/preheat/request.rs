@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_command::files::Choice;
 use serde_json::{Value, json};
 
 use super::args::Args;
@@ -12,7 +13,7 @@ use super::job::{Job, Label, State};
 use super::renewal::Renewal;
 use super::wanted::{Wanted, Wishlist, shown};
 use crate::manager::{Api, Refused};
-use crate::source::args::{Choice, Purpose};
+use crate::source::args::Purpose;
 
 /// A user can have no more pending jobs.
 const MAX_JOBS: usize = 1000;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
+use d7y_command::files::Choice;
 use d7y_origin::image::ImageName;
 use d7y_origin::{TreeProtocol, origin_url};
 
 use super::args::Args;
 use super::{files, manifests};
-use crate::source::args::Choice;
 
 /// Matches every node. With it, a job for manifests fails in a cluster that has no node.
 const ANY_NODE: &str = "kubernetes.io/os=linux";

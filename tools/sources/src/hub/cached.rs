@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use d7y_origin::{Permission, RepositoryName, Snapshot, SnapshotRead};
-use d7y_peer::Config;
 use d7y_peer_client::LocalClient;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{FileProgress, GetFile};
@@ -12,7 +11,7 @@ use d7y_types::{FileRef, FileVersion, is_commit};
 use tokio::sync::OnceCell;
 
 use super::Repository;
-use crate::args::Purpose;
+use crate::args::{Choice, Purpose};
 use crate::download::Download;
 use crate::found::Found;
 use crate::node_peer;
@@ -33,8 +32,9 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    pub fn new(purpose: Purpose, config: &Config) -> Self {
-        let (socket, proof_lifetime) = (config.local.socket.clone(), config.access.proof_lifetime.get());
+    pub fn new(choice: &Choice) -> Self {
+        let (purpose, socket, proof_lifetime) =
+            (choice.purpose, choice.peer_socket.clone(), choice.proof_lifetime);
         Self { purpose, socket, proof_lifetime, found: OnceCell::new(), listed: OnceCell::new() }
     }
 }
@@ -107,7 +107,7 @@ impl Repository {
         let read = |wanted| async move { Some(self.ask_peer(peer, wanted, 0).await?.sent) };
         let snapshot = self.hub.find_snapshot(name, lifetime, read).await?;
         if snapshot.permission() == Permission::Proven {
-            eprintln!(
+            notice!(
                 "d7y: the hub does not answer; using the cached files, because it has recently accepted this token"
             );
         }

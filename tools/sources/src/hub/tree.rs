@@ -52,7 +52,7 @@ impl Repository {
             );
         }
         if listing.is_description() {
-            eprintln!(
+            notice!(
                 "d7y: this hub has no tree API, so the list of a very large repository may be incomplete"
             );
         }

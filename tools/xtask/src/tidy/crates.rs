@@ -71,8 +71,8 @@ const USES: &[(&str, &[&str])] = &[
         "manager",
         &["chassis", "identity", "kubernetes", "manager-core", "manager-db", "origin", "proto", "types"],
     ),
-    ("tools/command", &[]),
-    ("tools/sources", &["chassis", "command", "origin", "peer", "peer-client", "proto", "types", "volume"]),
+    ("tools/sources", &["origin", "peer-client", "proto", "types", "volume"]),
+    ("tools/command", &["chassis", "peer", "peer-client", "sources", "types"]),
     (
         "snapshotter/mount",
         &[

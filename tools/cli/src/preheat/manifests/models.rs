@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 
+use d7y_command::files::Choice;
 use d7y_origin::image::ImageName;
 use d7y_snapshotter::volumes::location_of;
 use d7y_volume::Location;
 use serde_json::Value;
 
 use super::pods::{shown, text};
-use crate::source::args::{Choice, glob};
+use crate::source::args::glob;
 
 /// The source, and `command` with the volume's settings. The error never quotes the source, which may hold a secret.
 pub fn of(attributes: &Value, command: &Choice) -> Result<(String, Choice), String> {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use d7y_command::table::amount;
 use d7y_peer::Config;
 use d7y_peer_client::LocalClient;
+
+use crate::table::amount;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
