@@ -1,7 +1,7 @@
 //! Downloads of this node's programs, carried out as [`Delivery`] decides.
 
 use std::io;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroUsize, Saturating};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,10 @@ use crate::{clock, stored};
 const MAX_FAULTS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 /// The first mismatch may be a peer's or a connection's fault. After the second, the origin's own copy counts as corrupt.
 const MAX_MISMATCHES: u32 = 2;
+/// The smallest part in which S3's clients download a whole object.
+const PART_BYTES: u64 = 5 << 20;
+/// Other ranges make the cluster fetch a file once they add up to its length divided by this.
+const WHOLE_FROM_SHARE: u64 = 8;
 
 pub struct Deliveries {
     files: Arc<Files>,
@@ -36,8 +40,8 @@ pub struct Deliveries {
     silent: Mutex<LruCache<String, Instant>>,
     /// Files of which a program was sent bytes that turned out not to have their digest: how often, and when last.
     spoiled: Mutex<LruCache<TaskId, (u32, Instant)>>,
-    /// Files whose beginning a program has asked for. Who asks for a part far ahead then wants all parts, side by side, as S3's clients do.
-    wanted_whole: Mutex<LruCache<TaskId, ()>>,
+    /// The bytes that programs have requested of each file, or `u64::MAX` if one is about to request all parts side by side.
+    requested: Mutex<LruCache<TaskId, Saturating<u64>>>,
 }
 
 /// The reasons for which the swarm is not asked at all.
@@ -45,7 +49,7 @@ pub struct Deliveries {
 pub enum Unshared {
     /// For the store, or for its application's quota.
     TooLarge,
-    /// A few bytes of a large file that nobody here has asked for.
+    /// A small part of a large file that is not cached.
     Glance,
 }
 
@@ -60,16 +64,8 @@ pub struct Located {
 impl Deliveries {
     pub fn new(files: Arc<Files>, forwarder: Arc<Forwarder>) -> Arc<Self> {
         let patience = files.config.policy().patience_of_programs();
-        let (silent, spoiled) =
-            (Mutex::new(LruCache::new(MAX_FAULTS)), Mutex::new(LruCache::new(MAX_FAULTS)));
-        Arc::new(Self {
-            files,
-            forwarder,
-            patience,
-            silent,
-            spoiled,
-            wanted_whole: Mutex::new(LruCache::new(MAX_FAULTS)),
-        })
+        let (silent, spoiled, requested) = (recent(), recent(), recent());
+        Arc::new(Self { files, forwarder, patience, silent, spoiled, requested })
     }
 
     /// A range of a file whose URL leads to it without a redirect. A whole file whose digest is known ends with an error instead of
@@ -80,11 +76,7 @@ impl Deliveries {
         range: ByteRange,
         priority: Priority,
     ) -> BoxStream<'static, io::Result<Bytes>> {
-        if is_first_of_many(range, file.version.bytes) {
-            self.expect_all(file.task());
-        }
-        let digest = file.digest.filter(|_| file.version.bytes == Some(range.length));
-        let task = file.task();
+        let (task, digest) = (file.task(), file.digest.filter(|_| file.version.bytes == Some(range.length)));
         self.files.rates.charge(task, &file.application);
         let mut download = Download {
             all: self.clone(),
@@ -105,6 +97,8 @@ impl Deliveries {
             Some(_) => download.delivery.swarm_failed(),
             None => download.ask_swarm(),
         }
+        let more = if is_first_of_many(range, download.file.version.bytes) { u64::MAX } else { range.length };
+        *self.requested.lock().get_or_insert_mut(task, Saturating::default) += more;
         let silent_since = self.silent.lock().peek(download.file.host()).copied();
         if silent_since.is_some_and(|since| since.elapsed() < DELIVERY_FAULT_STANDS)
             && !self.files.is_here(task)
@@ -116,14 +110,15 @@ impl Deliveries {
 
     /// A program is about to ask for all parts of a file, side by side.
     pub fn expect_all(&self, task: TaskId) {
-        self.wanted_whole.lock().put(task, ());
+        self.requested.lock().put(task, Saturating(u64::MAX));
     }
 
     pub fn unshared(&self, file: &FileRef, range: ByteRange) -> Option<Unshared> {
+        let requested = self.requested.lock().peek(&file.task()).map_or(0, |sum| sum.0);
         match file.version.bytes? {
             _ if self.files.is_in_use(file.task()) => None,
             _ if self.files.is_too_large(file) => Some(Unshared::TooLarge),
-            size => (size > FAR_AHEAD_BYTES && range.length < GLANCE_BYTES).then_some(Unshared::Glance),
+            size => is_glance(range, requested, size).then_some(Unshared::Glance),
         }
     }
 
@@ -139,9 +134,22 @@ impl Deliveries {
     }
 }
 
+fn recent<K: std::hash::Hash + Eq, V>() -> Mutex<LruCache<K, V>> {
+    Mutex::new(LruCache::new(MAX_FAULTS))
+}
+
 /// True for a large part near a file's beginning. A model loader's first one follows the header, and does not begin at byte 0.
 fn is_first_of_many(range: ByteRange, file_bytes: Option<u64>) -> bool {
-    range.offset < FAR_AHEAD_BYTES && range.length >= GLANCE_BYTES && Some(range.end()) < file_bytes
+    range.offset < FAR_AHEAD_BYTES && range.length >= PART_BYTES && Some(range.end()) < file_bytes
+}
+
+/// True for a range such as one column of a table. The parts of a parallel download are aligned, and may arrive in any order.
+fn is_glance(range: ByteRange, requested: u64, size: u64) -> bool {
+    let is_aligned =
+        range.offset.is_multiple_of(GLANCE_BYTES) && (range.length >= PART_BYTES || range.end() == size);
+    let is_much = requested.saturating_add(range.length) >= size / WHOLE_FROM_SHARE;
+    let is_wanted = is_aligned || is_much || is_first_of_many(range, Some(size));
+    size > FAR_AHEAD_BYTES && (range.length < GLANCE_BYTES || !is_wanted)
 }
 
 struct Download {
@@ -233,7 +241,8 @@ impl Download {
                 return Some(new);
             }
             Stir::Swarm(Some(Ok(Part::FarAhead)))
-                if self.has_begun || self.all.wanted_whole.lock().get(&self.task).is_some() => {}
+                if self.has_begun
+                    || self.all.requested.lock().get(&self.task) == Some(&Saturating(u64::MAX)) => {}
             Stir::Swarm(Some(Ok(Part::FarAhead | Part::NoRoom))) => {
                 self.delivery.stalled(Stall::Silent, clock::now())
             }
@@ -325,6 +334,28 @@ impl Download {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_large_shares_and_parts_of_a_download_fetch_the_whole_file() {
+        const MIB: u64 = 1 << 20;
+        for (offset, length, requested, size, expected) in [
+            (4, 2 * MIB, 0, 640 * MIB, true),
+            (40 * MIB, 2 * MIB, 0, 640 * MIB, true),
+            (40 * MIB + 4, 30 * MIB, 0, 640 * MIB, true),
+            (40 * MIB, 2 * MIB, 78 * MIB - 1, 640 * MIB, true),
+            (40 * MIB, 2 * MIB, 78 * MIB, 640 * MIB, false),
+            (40 * MIB, MIB - 1, u64::MAX, 640 * MIB, true),
+            (40 * MIB, 5 * MIB, 0, 640 * MIB, false),
+            (638 * MIB, 2 * MIB, 0, 640 * MIB, false),
+            (638 * MIB - 4, 2 * MIB + 4, 0, 640 * MIB, true),
+            (30_000, 8 * MIB, 0, 640 * MIB, false),
+            (500 * MIB, 140 * MIB, 0, 640 * MIB, false),
+            (4, 9, 0, 16 * MIB, false),
+        ] {
+            let range = ByteRange::new(offset, length);
+            assert_eq!(is_glance(range, requested, size), expected, "{range:?} after {requested} of {size}");
+        }
+    }
 
     #[test]
     fn a_large_part_after_a_header_announces_the_other_parts() {
