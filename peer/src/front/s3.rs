@@ -297,7 +297,8 @@ async fn without_credentials(answer: WebAnswer) -> Result<WebAnswer, S3Error> {
         answer.into_parts(),
         S3Error(Code::AccessDenied, "the store rejected the gateway's signature; check s3.stores"),
     );
-    let xml = gathered(body).await.ok_or(refused)?;
+    let is_readable = |xml: &bytes::Bytes| xml.is_empty() || !head.headers.contains_key(CONTENT_ENCODING);
+    let xml = gathered(body).await.filter(is_readable).ok_or(refused)?;
     refused.unless(
         !["<AWSAccessKeyId", "<CanonicalRequest", "<Token-"]
             .iter()

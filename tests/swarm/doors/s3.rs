@@ -130,6 +130,21 @@ async fn a_call_goes_on_with_the_stores_signature_and_the_headers_of_s3_alone() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn accept_encoding_reaches_the_store_unsigned() {
+    let store = store(|request| match (request.path(), request.header("accept-encoding")) {
+        ("/b/refused", Some("gzip")) => Message::new("403\nContent-Encoding: gzip", "a token"),
+        (_, Some("gzip")) => request.file("ETag: \"1\"\nContent-Encoding: gzip", b"stored"),
+        _ => Message::new("200", "decoded"),
+    });
+    let door = gateway(&[(&store, json!({}))]).await;
+    assert_eq!(door.ask(&signed("all", "GET /b/a\naccept-encoding: gzip")).await.text(), "stored");
+    assert!(store.asked().iter().all(|it| !it.header("authorization").unwrap().contains("accept-encoding")));
+    // A compressed refusal cannot be searched for the gateway's credentials.
+    let refused = door.ask(&signed("all", "GET /b/refused\naccept-encoding: gzip")).await;
+    assert_eq!(elements(&refused, "Code"), "AccessDenied");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_bucket_is_in_the_store_that_names_it() {
     let (naming, other) = (store(|_| Message::new("200", "")), store(|_| Message::new("200", "")));
     let door =

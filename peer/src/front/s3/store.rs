@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_origin::{Forwarder, SIGNED_FOR, StoreTransport, StreamedBody, other_region};
-use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST};
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
 use lru::LruCache;
@@ -22,7 +22,8 @@ use crate::front::web;
 use d7y_peer_engine::failure::chain;
 
 /// The beginnings of the headers that go on. Others may mean something to one make of store that the rights do not know of.
-const PASSED: [&str; 6] = ["x-amz-", "content-", "if-", "range", "cache-control", "expires"];
+const PASSED: [&str; 7] =
+    ["x-amz-", "accept-encoding", "content-", "if-", "range", "cache-control", "expires"];
 /// A store that is away fails thousands of calls.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
 const AWAY: S3Error =
@@ -72,15 +73,8 @@ impl Store {
                 (config.access_key_id.clone(), config.secret_access_key.expose().to_owned());
             Arc::new(StaticCredentialProvider::new(AwsCredential { key_id, secret_key, token: None }))
         };
-        let regions = Mutex::new(LruCache::new(MAX_REGIONS));
-        Ok(Self {
-            config,
-            endpoint: endpoint.parse()?,
-            regions,
-            credentials,
-            forwarder,
-            complained: Mutex::default(),
-        })
+        let (endpoint, regions) = (endpoint.parse()?, Mutex::new(LruCache::new(MAX_REGIONS)));
+        Ok(Self { config, endpoint, regions, credentials, forwarder, complained: Mutex::default() })
     }
 
     /// Waits for as long as the caller does: a copy may take minutes. A bucket in another region is followed there, as the AWS CLI does.
@@ -124,8 +118,9 @@ impl Store {
         {
             call.headers.insert(name, HeaderValue::from_str(value).map_err(|_| LOCKED)?);
         }
-        let mut names: Vec<_> =
-            call.headers.keys().filter(|name| **name != CONTENT_LENGTH).map(HeaderName::as_str).collect();
+        // Cloud Storage changes Accept-Encoding before it checks the signature.
+        let is_signed = |name: &&HeaderName| ![CONTENT_LENGTH, ACCEPT_ENCODING].contains(name);
+        let mut names: Vec<_> = call.headers.keys().filter(is_signed).map(HeaderName::as_str).collect();
         names.sort_unstable();
         let names = names.join(";");
         let signature = signer.sign(Signed::Request(&canonical(&call, &path, &names, &payload)));
