@@ -9,6 +9,7 @@
 //! peers and reads of origins that are under way then hold it up (`DrainGuard`); whoever is connected is served meanwhile,
 //! but for nothing else is waited. Then the connections end, between two frames where the other side takes them.
 
+#![recursion_limit = "256"] // The check that a connection's future is `Send` needs more than the default.
 mod care;
 mod cluster;
 mod config;

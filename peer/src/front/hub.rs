@@ -134,8 +134,7 @@ impl HubEndpoint {
     }
 
     async fn own_answer(&self, request: &Request<Incoming>) -> Option<WebAnswer> {
-        let (uri, headers) =
-            (Some(request.uri()).filter(|_| request.method() == Method::GET)?, request.headers());
+        let (uri, headers) = (request.method() == Method::GET).then(|| (request.uri(), request.headers()))?;
         let answer = match self.snapshots.document(uri, headers.get(AUTHORIZATION)).await {
             Some(answer) => answer,
             None => self.xet_token(uri, headers).await?,
@@ -163,16 +162,10 @@ impl HubEndpoint {
         let listed = snapshot.file(&name.path);
         let is_by_xet = listed.as_ref().is_some_and(|listed| listed.bytes >= self.xet_from);
         if is_by_xet || snapshot.permission() == Permission::Confirmed {
-            let resolved =
-                self.resolve(request.method(), url, token).await.and_then(|resolved| match resolved {
-                    Resolved::Other(answer) => {
-                        self.hub.check_outage(&answer).map(|()| Resolved::Other(answer))
-                    }
-                    file @ Resolved::File(_) => Ok(file),
-                });
             // A small file has the snapshot's name in any case, so that it is found in the cache during an outage.
-            match resolved {
+            match self.resolve(request.method(), url, token).await {
                 Ok(Resolved::File(found)) if found.file.digest.is_none() && listed.is_some() => {}
+                Ok(Resolved::Other(answer)) if self.hub.check_outage(&answer).is_err() => {}
                 Err(error) if error.is_outage() => {}
                 resolved => return resolved.map(Ok),
             }
@@ -187,20 +180,16 @@ impl HubEndpoint {
     }
 
     async fn file(&self, request: &Request<Incoming>, url: &Url) -> Result<WebAnswer, Bypass> {
-        let resolved = match Box::pin(self.find(request, url)).await {
+        let found = match Box::pin(self.find(request, url)).await {
             Ok(Err(not_found)) => return Ok(not_found),
-            Ok(Ok(resolved)) => Ok(resolved),
-            Err(error) => Err(error),
-        };
-        let found = match resolved {
-            Ok(Resolved::File(found)) => *found,
+            Ok(Ok(Resolved::File(found))) => *found,
             // Loaders look for many files that a model need not have.
-            Ok(Resolved::Other(answer))
+            Ok(Ok(Resolved::Other(answer)))
                 if request.method() == Method::HEAD && answer.status().is_client_error() =>
             {
                 return Ok(self.gateway.pass_back(answer, Bypass("status")));
             }
-            Ok(Resolved::Other(_)) => return Err(Bypass("status")),
+            Ok(Ok(Resolved::Other(_))) => return Err(Bypass("status")),
             Err(error) => return Ok(self.gateway.fail(&error)),
         };
         let size = found.file.version.bytes.ok_or(Bypass("no-length"))?;
