@@ -8,6 +8,7 @@ Repositories named gated* need a token from the file DIRECTORY/tokens.
 Its storage, the buckets ORG and STS are at port 8101. The role NAMESPACE trusts that namespace's service accounts.
 If ORG/NAME is a link to one of ORG/NAME-*, those are its commits, and the link is its branch.
 DIRECTORY/keys, if it exists, has the S3 key ids instead of "store". Port 8101 is also an agent of EKS Pod Identity.
+The bucket "public" needs no key. A file KEY.refused holds the S3 error code for KEY.
 While DIRECTORY/fault exists, both ports answer with the status in it.
 Until the Unix time in DIRECTORY/anonymous-reset, a GET of /resolve/ without a token gets 429.
 The variable FIRST_BYTE_MS delays each response, and PAGE_ENTRIES sets the length of a listing's pages.
@@ -166,8 +167,11 @@ class Origin(BaseHTTPRequestHandler):
         login = self.query.get("X-Amz-Credential") or self.headers.get("Authorization", "").partition("Credential=")[2]
         session = self.query.get("X-Amz-Security-Token") or self.headers.get("X-Amz-Security-Token")
         keys = (TOP / "keys").read_text().split() if (TOP / "keys").exists() else ["store"]
-        if (login.partition("/")[0], session) not in [*((key, None) for key in keys), (ROLE_KEY, ROLE_SESSION)]:
+        is_known = (login.partition("/")[0], session) in [*((key, None) for key in keys), (ROLE_KEY, ROLE_SESSION)]
+        if not is_known and (login or bucket != "public"):
             self.reply(403, b"<Error><Code>InvalidAccessKeyId</Code></Error>")
+        elif (refusal := TOP / bucket / f"{key}.refused").exists():
+            self.reply(403, f"<Error><Code>{refusal.read_text().strip()}</Code></Error>".encode())
         elif (TOP / bucket / key).is_file():
             self.file(TOP / bucket / key, {})
         elif key:

@@ -293,10 +293,8 @@ async fn without_credentials(answer: WebAnswer) -> Result<WebAnswer, S3Error> {
     if !matches!(answer.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
         return Ok(answer);
     }
-    let ((head, body), refused) = (
-        answer.into_parts(),
-        S3Error(Code::AccessDenied, "the store rejected the gateway's signature; check s3.stores"),
-    );
+    let (head, body) = answer.into_parts();
+    let refused = S3Error(Code::AccessDenied, "the store rejected the gateway's signature; check s3.stores");
     let is_readable = |xml: &bytes::Bytes| xml.is_empty() || !head.headers.contains_key(CONTENT_ENCODING);
     let xml = gathered(body).await.filter(is_readable).ok_or(refused)?;
     refused.unless(

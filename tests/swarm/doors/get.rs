@@ -25,7 +25,7 @@ async fn a_bucket_is_read_once_by_a_seed_that_has_no_credentials() {
         ! AWS_SECRET_ACCESS_KEY=wrong d7y get --peer two.yaml s3://bucket/m/sub/c 2>&1"
     );
     let refused = site.sh(None, &script).await;
-    assert!(refused.contains("denied access to the object with these credentials"), "{refused}");
+    assert!(refused.contains("denied access to the object (403 SignatureDoesNotMatch)"), "{refused}");
     for (peer, bytes) in peers.iter().zip([(17 << 20) + 5, 0, 0]) {
         peer.assert_metric(FROM_ORIGIN, f64::from(bytes)).await;
     }

@@ -18,6 +18,23 @@ const GROUPS: &[(&str, &str)] = &[
 ];
 const OTHER: &str = "Other";
 
+/// The flags of `d7y get` by heading. The first ten have the heading of `--help` itself.
+const GET_FLAGS: &[(Option<&str>, &str)] = &[
+    (None, "output include exclude dry_run recursive input_file digest header jobs timeout"),
+    (Some("More options"), "checksums checksum max_files rate no_cache no_progress"),
+    (Some("The node's peer"), "peer priority tag application filter_query transfer_from_peer"),
+    (Some("Hugging Face"), "hf_token hf_revision hf_base_url local_dir"),
+    (Some("ModelScope and OpenCSG"), "ms_token ms_revision ms_base_url csg_token csg_revision csg_base_url"),
+    (
+        Some(
+            "Object stores (set AWS_*, GOOGLE_* or AZURE_* in the environment to keep secrets out of the process list)",
+        ),
+        "endpoint region access_key_id access_key_secret session_token credential_path _acl",
+    ),
+    (Some("HDFS"), "hdfs_user hdfs_delegation_token"),
+    (Some("For users of Dragonfly's dfget"), "socket disable_back_to_source"),
+];
+
 /// Each line is a command and its purpose, separated by `  # `. A test parses every command.
 const EXAMPLES: &[(&str, &str)] = &[
     (
@@ -41,7 +58,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "get",
-        "d7y get https://files.example/model.bin  # one file\n\
+        "d7y get hf://org/model  # a Hugging Face model, into ./model\n\
+         d7y get https://files.example/model.bin  # one file\n\
          d7y get hf://org/model --include '*.safetensors' -o weights  # some files of a model\n\
          d7y get s3://bucket/models/llama/ -o llama  # all objects below a prefix",
     ),
@@ -102,7 +120,17 @@ pub fn with_examples(command: Command) -> Command {
     for (line, purpose) in examples.lines().filter_map(|line| line.split_once("  # ")) {
         let _ = write!(text, "\n  # {purpose}\n  {line}");
     }
-    command.after_help(text)
+    let command = command.after_help(text);
+    if command.get_name() == "get" { with_headings(command) } else { command }
+}
+
+/// Lays out `d7y get --help`: the examples, and then the flags by heading.
+fn with_headings(mut get: Command) -> Command {
+    let flags = GET_FLAGS.iter().flat_map(|(heading, ids)| ids.split(' ').map(|id| (*heading, id)));
+    for (place, (heading, id)) in flags.enumerate() {
+        get = get.mut_arg(id, |flag| flag.help_heading(heading).display_order(place));
+    }
+    get.help_template("{about}\n\n{usage-heading} {usage}{after-help}\n\n{all-args}")
 }
 
 #[cfg(test)]
@@ -115,6 +143,16 @@ mod tests {
             let words = line.split_once("  # ").unwrap().0.split(' ').map(|word| word.trim_matches('\''));
             crate::command().try_get_matches_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
+    }
+
+    #[test]
+    fn get_begins_with_examples_and_ten_flags() {
+        let help = crate::command().find_subcommand_mut("get").unwrap().render_long_help().to_string();
+        let (before, flags) = help.split_once("\nOptions:\n").unwrap();
+        let first = flags.split_once("\nMore options:").unwrap().0.lines().map(str::trim_start);
+        let first = first
+            .filter(|line| line.starts_with('-') && !line.starts_with("-h,") && !line.starts_with("-V,"));
+        assert!(before.contains("Examples:") && first.count() == 10, "{help}");
     }
 
     #[test]

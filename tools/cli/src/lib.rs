@@ -122,7 +122,7 @@ enum Command {
 // Those that scripts run for each file. The flags of all others take longer to make than a file that is here takes to get.
 #[derive(Subcommand, Debug)]
 enum QuickCommand {
-    /// Download files, models or objects through the cluster
+    /// Download files, models or objects; needs neither root nor a daemon
     Get(Box<get::Args>),
 }
 

@@ -3,6 +3,7 @@
 //! [`Choice::resolve`] combines them with the environment and the peer's configuration.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use d7y_peer::Config;
@@ -36,10 +37,10 @@ pub struct Choice {
     /// Treat the URL as a directory, and use all files in its nginx or Apache listing. A repository does not need this, nor does a URL that ends with /, except an http(s) URL in `d7y get`
     #[arg(short, long, conflicts_with = "digest")]
     pub recursive: bool,
-    /// Use only files that match this pattern, such as '*.safetensors' or a directory; * also matches slashes
+    /// Use only files that match these patterns, such as '*.safetensors,*.json' or a directory; * also matches slashes
     #[arg(short = 'I', long, visible_alias = "include-files", value_name = "GLOB", value_parser = glob)]
     pub include: Vec<Glob>,
-    /// Skip files that match this pattern
+    /// Skip files that match these patterns
     #[arg(long, value_name = "GLOB", value_parser = glob)]
     pub exclude: Vec<Glob>,
     #[command(flatten)]
@@ -66,7 +67,7 @@ pub struct Choice {
 // In place of what the peer's configuration and the environment say.
 #[derive(clap::Args, Debug, Clone)]
 pub struct HubFlags {
-    /// Hub URL for hf://. Default: the peer's hub.endpoint
+    /// Hub URL for hf://. Default: HF_ENDPOINT except in a preheat, or else the peer's hub.endpoint
     #[arg(long, value_name = "URL")]
     pub hf_base_url: Option<String>,
     /// Hub URL for ms://. Default: the peer's hub.modelscopeEndpoint
@@ -147,6 +148,13 @@ impl Choice {
         };
         // Unless it names a peer, the token is for the hub that it names.
         let modelscope = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
+        // A preheat must name the files as the nodes will, and they do not have this environment.
+        let of_environment = variable("HF_ENDPOINT").filter(|_| self.purpose == Purpose::Download);
+        let hub = hub_behind(hubs.hf_base_url.or(of_environment), config);
+        // The token of the environment belongs to the hub of the environment.
+        let is_other_hub = variable("HF_ENDPOINT").is_some_and(|named| {
+            hub_behind(Some(named), config).trim_end_matches('/') != hub.trim_end_matches('/')
+        });
         args::Choice {
             digest: self.digest,
             checksums: self.checksums.clone(),
@@ -154,13 +162,13 @@ impl Choice {
             tag: self.tag.clone(),
             application: self.application.clone(),
             recursive: self.recursive,
-            include: self.include.clone(),
-            exclude: self.exclude.clone(),
+            include: split(&self.include),
+            exclude: split(&self.exclude),
             purpose: self.purpose,
             pinned: self.pinned.clone(),
             hugging_face: access(
-                hubs.hf_base_url.unwrap_or_else(|| config.hub.endpoint.clone()),
-                token(self.hf_token.as_deref()),
+                hub,
+                token(self.hf_token.as_deref(), is_other_hub),
                 self.hf_revision.clone(),
             ),
             modelscope: access(
@@ -188,17 +196,42 @@ impl Choice {
     }
 }
 
+/// Separates patterns at commas, as the attributes of a volume do.
+fn split(given: &[Glob]) -> Vec<Glob> {
+    let split = |whole: &Glob| {
+        let parts: Result<Vec<_>, _> =
+            d7y_types::volume::patterns(whole.glob()).into_iter().map(glob).collect();
+        parts.ok().filter(|parts| !parts.is_empty()).unwrap_or_else(|| vec![whole.clone()])
+    };
+    given.iter().flat_map(split).collect()
+}
+
+/// The hub that a URL stands for. This node's hub endpoint stands for the hub behind it, which the peer then reads without a detour.
+fn hub_behind(named: Option<String>, config: &Config) -> String {
+    let is_own = |url: &str| {
+        let address =
+            url.strip_prefix("http://")?.replace("localhost", "127.0.0.1").parse::<SocketAddr>().ok()?;
+        let own = config.hub.listen?;
+        Some(
+            address == own
+                || (own.ip().is_unspecified() && address.ip().is_loopback() && address.port() == own.port()),
+        )
+    };
+    let named = named.map(|url| url.trim().trim_end_matches('/').to_owned());
+    named.filter(|url| is_own(url) != Some(true)).unwrap_or_else(|| config.hub.endpoint.clone())
+}
+
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
 /// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
-fn token(given: Option<&str>) -> Option<String> {
+fn token(given: Option<&str>, is_other_hub: bool) -> Option<String> {
     let given = given.filter(|token| !token.trim().is_empty()).map(str::to_owned);
     let is_flag = given.is_some() && given != variable("HF_TOKEN");
     let is_disabled = variable("HF_HUB_DISABLE_IMPLICIT_TOKEN")
         .is_some_and(|value| ["1", "on", "yes", "true"].contains(&value.to_ascii_lowercase().as_str()));
-    if is_disabled && !is_flag {
+    if (is_disabled || is_other_hub) && !is_flag {
         return None;
     }
     given.or_else(|| variable("HUGGING_FACE_HUB_TOKEN")).or_else(kept_token)

@@ -5,12 +5,14 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_origin::{Forwarder, Listing, SIGNED_FOR, StoreTransport};
+use d7y_origin::{Forwarder, Listing, SIGNED_FOR, StoreTransport, read_bounded};
 use d7y_types::FileVersion;
 use d7y_volume::Reason;
-use http::Method;
+use http::header::RANGE;
+use http::{HeaderMap, HeaderValue, Method};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -28,9 +30,14 @@ use super::s3::{S3, exact_path};
 use super::vendor::Vendor;
 
 pub const SCHEMES: [&str; 8] = ["s3", "gs", "gcs", "abs", "az", "oss", "obs", "cos"];
+/// The limits on the request for the reason of a refusal. An error document has some hundred bytes.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_REFUSAL_BYTES: usize = 64 << 10;
+const MAX_CODE_BYTES: usize = 64;
 
 pub struct Bucket {
     store: Store,
+    transport: StoreTransport,
     /// `s3://BUCKET`.
     pub url: String,
     key: String,
@@ -45,7 +52,6 @@ enum Store {
     Amazon {
         configured: Box<S3>,
         located: OnceCell<Box<S3>>,
-        transport: StoreTransport,
     },
     Vendor(Box<S3>),
     Other(Box<dyn OtherStore>),
@@ -88,7 +94,7 @@ impl Bucket {
                 S3::new(configure!(amazon()?,
                     "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
                     "secret_access_key" => access_key_secret, "session_token" => session_token))
-.map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new(), transport }),
+.map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new() }),
                 "S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or from the \
                  machine's or pod's role, and the endpoint from AWS_REGION and AWS_ENDPOINT_URL; `aws \
                  configure export-credentials --format env` prints a profile's credentials",
@@ -116,6 +122,7 @@ impl Bucket {
             url: format!("{scheme}://{bucket}"),
             key: key.to_owned(),
             advice,
+            transport,
             _token: token,
         })
     }
@@ -187,7 +194,9 @@ impl Bucket {
                 store.signed_url(Method::GET, &path, SIGNED_FOR).await.map_err(Into::into)
             }
         };
-        let url = url.map_err(|error| self.with_advice(error))?;
+        let url = url.map_err(|error| {
+            if error.is::<object_store::Error>() { advised(&error, self.advice) } else { error }
+        })?;
         // object_store 0.14 signs such a name as it stands in the URL, and the store then refuses the signature.
         let is_azures = url.query_pairs().any(|(name, _)| name == "sig");
         ensure!(
@@ -197,15 +206,31 @@ impl Bucket {
         Ok(Download::new(url.into(), Vec::new()))
     }
 
-    pub fn advice(&self) -> &'static str {
-        self.advice
+    /// Asks the store why it refuses a URL. Only the error's code is shown, because the rest can quote a session token.
+    pub async fn refusal(&self, url: &str) -> Option<Problem> {
+        let asking = async {
+            let first_byte = HeaderMap::from_iter([(RANGE, HeaderValue::from_static("bytes=0-0"))]);
+            let answer = self.transport.0.ask(Method::GET, url, first_byte).await.ok()?;
+            let status = Some(answer.status()).filter(http::StatusCode::is_client_error)?;
+            Some((status, read_bounded(answer.into_body(), MAX_REFUSAL_BYTES).await.ok()??))
+        };
+        let (status, body) = tokio::time::timeout(REFUSAL_TIMEOUT, asking).await.ok()??;
+        let body = String::from_utf8_lossy(&body);
+        let code = body.split("<Code>").nth(1).unwrap_or_default().chars();
+        let code: String = code.take_while(char::is_ascii_alphanumeric).take(MAX_CODE_BYTES).collect();
+        let cause = format!(
+            "the store denied access to the object ({})",
+            format!("{} {code}", status.as_u16()).trim_end()
+        );
+        let message = format!("{cause}\n{}", remedy(&code, self.advice));
+        Some(Problem::with_message(Reason::Denied, cause, message))
     }
 
     async fn ready(&self) -> Result<Ready<'_>> {
         Ok(match &self.store {
-            Store::Amazon { configured, located, transport } => {
+            Store::Amazon { configured, located } => {
                 let key = self.file().filter(|key| exact_path(key).is_some()).unwrap_or_default();
-                let locating = || async { configured.in_own_region(&key, transport).await.map(Box::new) };
+                let locating = || async { configured.located(&key, &self.transport).await.map(Box::new) };
                 Ready::S3(
                     located.get_or_try_init(locating).await.map_err(|error| advised(&error, self.advice))?,
                 )
@@ -213,10 +238,6 @@ impl Bucket {
             Store::Vendor(s3) => Ready::S3(s3),
             Store::Other(store) => Ready::Other(store.as_ref()),
         })
-    }
-
-    fn with_advice(&self, error: anyhow::Error) -> anyhow::Error {
-        if error.is::<object_store::Error>() { advised(&error, self.advice) } else { error }
     }
 }
 
@@ -243,7 +264,25 @@ fn without_folders(mut files: Vec<Found>) -> Vec<Found> {
 fn advised(error: &impl std::fmt::Display, advice: &str) -> anyhow::Error {
     let text = error.to_string();
     let (reason, cause) = failed_request(&text).unwrap_or_else(|| (Reason::Store, text.clone()));
-    Problem::with_message(reason, cause, format!("{text}\n{advice}")).into()
+    Problem::with_message(reason, cause, format!("{text}\n{}", remedy(&text, advice))).into()
+}
+
+/// The advice for the store's error code in `text`. `credentials` says where this store's settings come from.
+fn remedy(text: &str, credentials: &str) -> String {
+    let has = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
+    if has(&["InvalidObjectState", "BlobArchived"]) {
+        "the object is archived; restore it first".into()
+    } else if has(&["RequestTimeTooSkewed"]) {
+        "set this machine's clock".into()
+    } else if has(&["NoSuchBucket", "ContainerNotFound"]) {
+        "check the bucket's name and the store's endpoint".into()
+    } else if has(&["AccessDenied"]) {
+        format!(
+            "check the key, and that the bucket's policy allows listing and presigned URLs\n{credentials}"
+        )
+    } else {
+        credentials.into()
+    }
 }
 
 /// Leaves out the duration and the retries, which would make each attempt a new Event. The crate does not export the type of this

@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_origin::{Forwarder, Hub, Incoming, Permission, RepositoryName as Name, Resolved, read_bounded};
 use d7y_proto::local::Header;
-use d7y_types::{FileVersion, Sha256Digest, is_commit};
+use d7y_types::{FileRef, FileVersion, Sha256Digest, is_commit};
 use d7y_volume::Reason;
 use http::{HeaderValue, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use url::Url;
 
 use self::batch::{Batch, Batches};
@@ -37,6 +37,7 @@ pub struct Repository {
     hub: Hub,
     authorization: Option<HeaderValue>,
     name: Name,
+    commit: OnceCell<String>,
     batches: Mutex<Batches>,
     snapshots: Snapshots,
     budget: ListingBudget,
@@ -67,6 +68,7 @@ impl Repository {
             hub: Hub::new(&access.endpoint, forwarder)?.retrying(report_wait),
             authorization,
             name,
+            commit: OnceCell::new(),
             batches: Mutex::default(),
             snapshots: Snapshots::new(args),
             budget: ListingBudget::new(args),
@@ -83,25 +85,28 @@ impl Repository {
         (!path.is_empty() && !path.ends_with('/')).then(|| self.file_url(revision, path))
     }
 
+    /// The URL of the named directory at its commit. The files below it never change.
+    pub async fn pinned_url(&self) -> Result<Option<String>> {
+        let commit = self.commit().await?;
+        Ok(is_commit(commit).then(|| self.file_url(commit, &self.name.directory())))
+    }
+
     pub async fn list(&self) -> Result<Vec<Found>> {
-        let Name { owner, repository, revision, .. } = &self.name;
-        let is_listed = self.snapshot(revision).await.is_some();
-        let commit = if is_listed { revision.clone() } else { self.commit().await? };
-        notice!("{owner}/{repository}: {revision} is commit {}", commit.escape_debug());
-        let snapshot = self.snapshot(&commit).await;
+        let commit = self.commit().await?;
+        let snapshot = self.snapshot(commit).await;
         let entries: Vec<_> = match snapshot {
             Some(snapshot) => {
                 snapshot.files().map(|it| (it.path.to_owned(), it.digest, Some(it.bytes))).collect()
             }
             None => {
-                self.tree(&commit).await?.iter().map(|it| (it.path.clone(), it.digest(), it.size)).collect()
+                self.tree(commit).await?.iter().map(|it| (it.path.clone(), it.digest(), it.size)).collect()
             }
         };
         let needs_signatures = snapshot.is_none_or(|snapshot| snapshot.permission() == Permission::Confirmed);
         let (directory, mut files, mut batches) = (self.name.directory(), Vec::new(), Batches::default());
         for (whole_path, digest, size) in entries {
             let Some(path) = whole_path.strip_prefix(&directory) else { continue };
-            let name = self.file_url(&commit, &whole_path);
+            let name = self.file_url(commit, &whole_path);
             self.budget.add_name(&name)?;
             if let Some((digest, bytes @ 1..)) = digest.zip(size).filter(|_| needs_signatures) {
                 batches.add(name.clone(), digest, bytes);
@@ -110,6 +115,7 @@ impl Repository {
             files.push(Found { version, digest, ..Found::new(name, below(path)?) });
         }
         *self.batches.lock().await = batches;
+        self.note_listing(&files);
         Ok(files)
     }
 
@@ -144,13 +150,18 @@ impl Repository {
         if let Some((url, digest)) = self.signed_in_batch(url).await {
             return Ok(Download { digest: Some(digest), ..Download::new(url, Vec::new()) });
         }
-        let (url, digest, needs_token) =
-            match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
-                Resolved::File(found) => (found.file.url, found.file.digest, found.access.has_headers()),
-                Resolved::Other(answer) => self.check_file(&answer).map(|()| (url.to_owned(), None, true))?,
-            };
-        let headers = self.token_header().filter(|_| needs_token).into_iter().collect();
-        Ok(Download { digest, ..Download::new(url, headers) })
+        let (file, needs_token) = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
+            Resolved::File(found) => (found.file, found.access.has_headers()),
+            Resolved::Other(answer) => {
+                self.check_file(&answer)?;
+                (FileRef::new(url.to_owned(), FileVersion::default()), true)
+            }
+        };
+        let headers: Vec<_> = self.token_header().filter(|_| needs_token).into_iter().collect();
+        // The version saves the hub a second HEAD. A single file that is read with a token gets one, which may show it to be public.
+        let has_version = file.digest.is_none() && (headers.is_empty() || found.version.bytes.is_some());
+        let version = Some(file.version).filter(|version| has_version && version.is_named());
+        Ok(Download { url: file.url, headers, digest: file.digest, version })
     }
 
     fn token_header(&self) -> Option<Header> {
@@ -215,9 +226,7 @@ impl Repository {
     fn file_url(&self, revision: &str, path: &str) -> String {
         self.name.file_url(self.hub.root(), revision, path).into()
     }
-}
 
-impl Repository {
     async fn signed_in_batch(&self, name: &str) -> Option<(String, Sha256Digest)> {
         // The lock is held during the request, so that parallel downloads share one batch.
         self.batches.lock().await.signed(name, |objects| self.request_batch(objects)).await
@@ -229,6 +238,9 @@ impl Repository {
         let body = json!({"operation": "download", "transfers": ["basic"], "hash_algo": "sha256", "objects": objects});
         let answer = self.hub.post_lfs(url, self.authorization.as_ref(), body.to_string().into()).await?;
         ensure!(answer.status().is_success(), "the hub answers {}", answer.status());
+        // Signed URLs would bypass the cache of a peer's hub endpoint.
+        let mut caches = answer.headers().get_all("cache-status").iter();
+        ensure!(!caches.any(|cache| cache.as_bytes().starts_with(b"d7y;")), "the hub is a peer");
         let batch: Batch = document(answer, &self.budget.separate()).await?;
         Ok(batch.signed_urls(&self.hub))
     }

@@ -38,7 +38,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::image::{ImageName, Version};
-use d7y_origin::{FileAccess, Origin, OriginConfig, OriginError, TreeProtocol, file_url};
+use d7y_origin::{FileAccess, FileIdentity, Origin, OriginConfig, OriginError, TreeProtocol, file_url};
 use d7y_proto::file_to_wire;
 use d7y_proto::local::{File, GetFile, Header};
 use d7y_volume::Reason;
@@ -91,6 +91,9 @@ impl Source {
             }
             scheme if SCHEMES.contains(&scheme) => {
                 Self::Bucket(Box::new(Bucket::new(scheme, name, args, forwarder()?)?))
+            }
+            "" if is_repository(url) => {
+                bail!("{url} is not a URL; for a Hugging Face repository, write hf://{url}")
             }
             _ => bail!(
                 "not a supported URL; it must begin with http://, https://, hf://, ms://, oci://, s3://, \
@@ -256,16 +259,28 @@ impl Source {
         }
     }
 
-    /// The sentence for a file that its origin has refused in these words.
-    pub fn denied(&self, problem: String) -> anyhow::Error {
-        match self {
-            Self::Bucket(bucket) => anyhow::anyhow!(
-                "the store denied access to the object with these credentials\n{}",
-                bucket.advice()
-            ),
-            _ => anyhow::anyhow!(problem),
+    /// Replaces the error for a refused URL with the object store's own reason.
+    pub async fn denied(&self, url: &str, error: anyhow::Error) -> anyhow::Error {
+        let Self::Bucket(bucket) = self else { return error };
+        bucket.refusal(url).await.map_or(error, Into::into)
+    }
+
+    /// The version that the origin has now.
+    pub async fn identify(&self, origin: &Origin, download: &Download) -> Result<FileIdentity> {
+        let (url, access) = download.request()?;
+        match origin.identify_file(&url, &access).await {
+            Err(error @ OriginError::NoAccess { .. }) => Err(self.denied(&url, error.into()).await),
+            identity => Ok(identity?),
         }
     }
+}
+
+/// True for `ORG/NAME` and what may follow it. A host name has a dot or a port.
+fn is_repository(text: &str) -> bool {
+    let is_word = |owner: &str| {
+        !owner.is_empty() && owner.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+    };
+    text.split_once('/').is_some_and(|(owner, _)| is_word(owner)) && !text.contains([':', '?'])
 }
 
 pub fn origin(config: impl Into<OriginConfig>) -> Result<Origin> {

@@ -53,12 +53,12 @@ pub async fn files(source: &Source, url: &str, choice: &Choice) -> Result<Vec<Fo
 pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Download> {
     let mut download = source.locate(found).await?;
     // It was fixed by the answer of the file's own URL.
-    let is_fixed = download.version.is_some() || matches!(source, Source::Web(_) | Source::Tree(_));
+    let is_listed = download.version.as_ref().is_some_and(|version| !version.is_named());
+    let is_fixed = is_listed || matches!(source, Source::Web(_) | Source::Tree(_));
     if is_fixed && (download.headers.is_empty() || !matches!(source, Source::Web(_))) {
         return Ok(Download { version: Some(found.version.clone()), ..download });
     }
-    let (url, access) = download.request()?;
-    let identity = origin.identify_file(&url, &access).await;
+    let identity = source.identify(origin, &download).await;
     if is_fixed {
         if identity.is_ok_and(|now| now.sharing == Sharing::Cluster && now.version == found.version) {
             download.headers.clear();
@@ -120,15 +120,15 @@ async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {
         return Ok(());
     }
     let download = source.locate(file).await?;
-    let (url, access) = download.request()?;
-    (file.version, file.digest) = (pin(origin.identify_file(&url, &access).await?), download.digest);
+    (file.version, file.digest) = (pin(source.identify(origin, &download).await?), download.digest);
     let is_vouched = file.digest.is_some() && matches!(source, Source::Hub(_));
     if file.version.bytes.is_some() && !file.version.is_named() && !is_vouched {
         // The file may have just been written.
         tokio::time::sleep(DATE_SETTLES_AFTER).await;
-        file.version = pin(origin.identify_file(&url, &access).await?);
+        file.version = pin(source.identify(origin, &download).await?);
     }
     if file.version.bytes.is_none() {
+        let (url, access) = download.request()?;
         let first = origin.open_url(&url, &access)?.next().await.transpose()?;
         ensure!(first.is_none(), unversioned("the file's origin does not report its length"));
         file.version.bytes = Some(0);

@@ -1,11 +1,13 @@
-//! What S3 needs beyond object_store: URLs for keys that its `Path` cannot hold, and buckets in another region than the configured one.
+//! What S3 needs beyond object_store: URLs for keys that its `Path` cannot hold, public buckets, and buckets in another region than the configured one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use d7y_origin::{StoreTransport, other_region};
-use http::Method;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use http::{Method, StatusCode};
+use object_store::StaticCredentialProvider;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
 use object_store::path::Path;
 use object_store::signer::Signer;
@@ -23,20 +25,33 @@ const PROBE_VALID_FOR: Duration = Duration::from_secs(15 * 60);
 pub struct S3 {
     builder: AmazonS3Builder,
     store: AmazonS3,
+    is_anonymous: bool,
 }
 
 impl S3 {
     pub fn new(builder: AmazonS3Builder) -> object_store::Result<Self> {
         let store = builder.clone().build()?;
-        Ok(Self { builder: builder.with_credentials(store.credentials().clone()), store })
+        Ok(Self {
+            builder: builder.with_credentials(store.credentials().clone()),
+            store,
+            is_anonymous: false,
+        })
     }
 
     pub fn store(&self) -> &AmazonS3 {
         &self.store
     }
 
-    /// Signs a URL for exactly this key, which may have empty segments and control characters.
+    /// A URL for exactly this key, which may have empty segments and control characters.
     pub async fn signed_url(&self, method: Method, key: &str, valid_for: Duration) -> Result<Url> {
+        let mut url = self.sign(method, key, valid_for).await?;
+        if self.is_anonymous {
+            url.set_query(None);
+        }
+        Ok(url)
+    }
+
+    async fn sign(&self, method: Method, key: &str, valid_for: Duration) -> Result<Url> {
         if let Some(path) = exact_path(key) {
             return Ok(self.store.signed_url(method, &path, valid_for).await?);
         }
@@ -54,17 +69,51 @@ impl S3 {
         Ok(url)
     }
 
-    /// Moves to the region that the store names for this key, or for the bucket if the key is empty, as the AWS CLI does.
-    pub async fn in_own_region(&self, key: &str, transport: &StoreTransport) -> Result<Self> {
-        let Some(region) = self.other_region(key, transport).await? else { return Ok(self.clone()) };
-        let moved = Self::new(self.builder.clone().with_region(&region))?;
-        if moved.other_region(key, transport).await?.is_some() {
-            bail!("the bucket is in the region {region}, which this endpoint does not serve");
+    /// The store for this key, or for the bucket if the key is empty. Without credentials, a public bucket is read anonymously.
+    pub async fn located(&self, key: &str, transport: &StoreTransport) -> Result<Self> {
+        let skips = self.builder.get_config_value(&AmazonS3ConfigKey::SkipSignature).unwrap_or_default();
+        if ["1", "true", "on", "yes", "y"].contains(&skips.to_ascii_lowercase().as_str()) {
+            return Ok(self.anonymous()?.in_own_region(key, transport).await?.0);
         }
-        Ok(moved)
+        let Err(missing) = self.store.credentials().get_credential().await else {
+            return Ok(self.clone().in_own_region(key, transport).await?.0);
+        };
+        match self.anonymous()?.in_own_region(key, transport).await? {
+            (public, Some(StatusCode::OK | StatusCode::NOT_FOUND)) => Ok(public),
+            _ => Err(missing.into()),
+        }
     }
 
-    async fn other_region(&self, key: &str, transport: &StoreTransport) -> Result<Option<String>> {
+    /// object_store builds a URL only by signing it, so this has an empty key.
+    fn anonymous(&self) -> Result<Self> {
+        let empty = AwsCredential { key_id: String::new(), secret_key: String::new(), token: None };
+        let builder = self.builder.clone().with_credentials(Arc::new(StaticCredentialProvider::new(empty)));
+        Ok(Self { is_anonymous: true, ..Self::new(builder.with_skip_signature(true))? })
+    }
+
+    /// Moves to the region that the store names, as the AWS CLI does. Also returns the status of a HEAD there.
+    async fn in_own_region(
+        self,
+        key: &str,
+        transport: &StoreTransport,
+    ) -> Result<(Self, Option<StatusCode>)> {
+        let (status, region) = self.probe(key, transport).await?.unzip();
+        let Some(region) = region.flatten() else { return Ok((self, status)) };
+        let moved = Self { is_anonymous: self.is_anonymous, ..Self::new(self.builder.with_region(&region))? };
+        let (status, other) = moved.probe(key, transport).await?.unzip();
+        ensure!(
+            other.flatten().is_none(),
+            "the bucket is in the region {region}, which this endpoint does not serve"
+        );
+        Ok((moved, status))
+    }
+
+    /// The status of a HEAD, and the bucket's region if that is another one.
+    async fn probe(
+        &self,
+        key: &str,
+        transport: &StoreTransport,
+    ) -> Result<Option<(StatusCode, Option<String>)>> {
         let url = self.signed_url(Method::HEAD, key, PROBE_VALID_FOR).await?;
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = Method::HEAD;
@@ -73,7 +122,8 @@ impl S3 {
             return Ok(None);
         };
         let configured = self.builder.get_config_value(&AmazonS3ConfigKey::Region);
-        Ok(other_region(response.status(), response.headers(), configured.as_deref()).map(str::to_owned))
+        let region = other_region(response.status(), response.headers(), configured.as_deref());
+        Ok(Some((response.status(), region.map(str::to_owned))))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -101,7 +101,8 @@ impl Ahead {
             let copy_piece = move |at| files.0.copy(&files.1, at, length.min(total - at));
             copy::step(move || offsets.into_iter().try_for_each(copy_piece)).await?;
         }
-        files.0.to.set_len(total)
+        // Some file systems refuse to truncate, even to the same length.
+        if files.0.to.metadata()?.len() == total { Ok(()) } else { files.0.to.set_len(total) }
     }
 
     fn copy(&self, mut from: &File, at: u64, bytes: u64) -> io::Result<()> {
@@ -112,10 +113,7 @@ impl Ahead {
         }
         from.seek(SeekFrom::Start(at))?;
         to.seek(SeekFrom::Start(at))?;
-        match io::copy(&mut from.take(bytes), &mut to)? < bytes {
-            true => Err(io::ErrorKind::UnexpectedEof.into()),
-            false => Ok(()),
-        }
+        copy::exactly(from, to, bytes)
     }
 }
 

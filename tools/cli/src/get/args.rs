@@ -1,5 +1,6 @@
 //! The command line of `d7y get`, with the names that dfget has for the same.
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,10 +24,16 @@ pub struct Args {
     /// Download every URL in this file, or `-` for standard input. Each line is URL [PATH] [sha256:DIGEST] [# COMMENT]
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["url", "recursive"])]
     pub input_file: Option<PathBuf>,
-    /// Output path, or `-` for standard output. Default: the file's name in the current directory. An existing file is replaced
-    /// when the download is complete
-    #[arg(short, long, visible_short_alias = 'O', value_name = "FILE")]
-    pub output: Option<PathBuf>,
+    /// Output file or directory, or `-` for standard output. Default: the URL's last name. An existing file is replaced when the
+    /// download is complete
+    #[arg(short, long, visible_short_alias = 'O', value_name = "PATH")]
+    output: Option<PathBuf>,
+    /// Output directory, as for `hf download`
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "output")]
+    local_dir: Option<PathBuf>,
+    /// List the files and their sizes, and download nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Number of files to download in parallel, at most 32
     #[arg(short, long, visible_alias = "max-concurrent-requests", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     pub jobs: u16,
@@ -36,7 +43,7 @@ pub struct Args {
     /// Download limit for each file on this node in bytes per second, such as 20MiB
     #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true)]
     pub rate: ByteSize,
-    /// Download priority, relative to this node's other downloads
+    /// Priority on this node: high is that of prefetching for containers, normal that of preheats, and low is below every waiting client
     #[arg(short, long, value_name = "PRIORITY", default_value = "normal")]
     pub priority: Priority,
     /// Download from the origin again, even if the file is cached or the output is already complete
@@ -65,13 +72,10 @@ pub struct Args {
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 pub enum Priority {
-    /// The same priority as prefetching for containers
     #[value(aliases = ["6"])]
     High,
-    /// The same priority as preheats, below container reads
     #[value(aliases = ["0", "4", "5"])]
     Normal,
-    /// Below all downloads that a client is waiting for
     #[value(aliases = ["1", "2", "3"])]
     Low,
 }
@@ -93,6 +97,16 @@ impl Args {
         }
         let choice = self.choice.resolve(&config);
         Ok((config, choice))
+    }
+
+    /// A path that ends with a slash is a directory.
+    pub fn output(&self) -> Option<PathBuf> {
+        self.local_dir.as_ref().map(|directory| directory.join("")).or_else(|| self.output.clone())
+    }
+
+    /// True if progress bars would mix with the file.
+    pub fn writes_to_terminal(&self) -> bool {
+        self.output.as_deref() == Some(Path::new("-")) && std::io::stdout().is_terminal()
     }
 
     /// Empty beside `--input-file`.

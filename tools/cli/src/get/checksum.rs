@@ -1,15 +1,19 @@
 //! The sums that the command computes itself. A [`Checksum`] names no task, so it is checked on the copy.
 
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use d7y_types::Sha256Digest;
 use ring::digest::{Context, SHA256, SHA512};
 
-/// Summed between two looks at whether somebody has ended the command.
-const STEP_BYTES: usize = 1 << 20;
+use super::copy;
+
+/// The bytes of a local file that are hashed in one step.
+const STEP_BYTES: u64 = 4 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Checksum {
@@ -36,17 +40,15 @@ impl FromStr for Checksum {
 }
 
 impl Checksum {
-    pub async fn check(&self, file: &File) -> Result<()> {
+    pub async fn check(&self, file: &Arc<File>, bytes: u64) -> Result<()> {
         match self {
             Self::Sha512(wanted) => {
-                let mut hash = Context::new(&SHA512);
-                read(file, |part| hash.update(part)).await?;
+                let hash = read(file, bytes, Context::new(&SHA512), Context::update, drop).await?;
                 let found = hex(hash.finish().as_ref());
                 ensure!(found == *wanted, "checksum mismatch: the file has sha512:{found}");
             }
             Self::Crc32(wanted) => {
-                let mut crc = flate2::Crc::new();
-                read(file, |part| crc.update(part)).await?;
+                let crc = read(file, bytes, flate2::Crc::new(), flate2::Crc::update, drop).await?;
                 ensure!(crc.sum() == *wanted, "checksum mismatch: the file has crc32:{}", crc.sum());
             }
         }
@@ -54,14 +56,58 @@ impl Checksum {
     }
 }
 
-async fn read(file: &File, mut take: impl FnMut(&[u8])) -> Result<()> {
-    let (mut buffer, mut at) = (vec![0; STEP_BYTES], 0);
-    while let read @ 1.. = file.read_at(&mut buffer, at)? {
-        take(&buffer[..read]);
-        at += read as u64;
-        tokio::task::yield_now().await;
+/// Adds the first bytes of a file to `sum`. `advanced` gets the offset after each step.
+pub async fn read<S: Send + 'static>(
+    file: &Arc<File>,
+    bytes: u64,
+    mut sum: S,
+    add: fn(&mut S, &[u8]),
+    advanced: impl Fn(u64),
+) -> io::Result<S> {
+    let mut buffer = Vec::new();
+    for at in (0..bytes).step_by(STEP_BYTES as usize) {
+        buffer.resize(STEP_BYTES.min(bytes - at) as usize, 0);
+        let file = file.clone();
+        (sum, buffer) = copy::step(move || {
+            file.read_exact_at(&mut buffer, at)?;
+            add(&mut sum, &buffer);
+            Ok((sum, buffer))
+        })
+        .await?;
+        advanced(at + buffer.len() as u64);
     }
-    Ok(())
+    Ok(sum)
+}
+
+/// The hash that identifies an output.
+#[derive(Default)]
+pub enum Hasher {
+    Digest(Box<Sha256>),
+    Receipt(Box<blake3::Hasher>),
+    #[default]
+    None,
+}
+
+impl Hasher {
+    pub fn digest() -> Self {
+        Self::Digest(Sha256::new().into())
+    }
+
+    pub fn update(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Digest(hash) => hash.update(bytes),
+            Self::Receipt(hash) => _ = hash.update(bytes),
+            Self::None => {}
+        }
+    }
+
+    pub fn finish(self) -> Option<[u8; 32]> {
+        match self {
+            Self::Digest(hash) => Some(hash.finish().0),
+            Self::Receipt(hash) => Some(hash.finalize().into()),
+            Self::None => None,
+        }
+    }
 }
 
 /// SHA-256 for whole files. Without SHA instructions, `ring` is faster than `sha2`.

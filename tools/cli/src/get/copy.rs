@@ -1,6 +1,7 @@
 //! Runs the copies of `d7y get` on threads, so that several files are copied at once.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::sync::LazyLock;
 
 use tokio::sync::Semaphore;
@@ -15,4 +16,10 @@ static CORES: LazyLock<Semaphore> =
 pub async fn step<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let _core = CORES.acquire().await;
     tokio::task::spawn_blocking(work).await?
+}
+
+/// Copies from the position of one file to that of the other, inside the kernel if it can. Blocks.
+pub fn exactly(from: &File, mut to: &File, bytes: u64) -> io::Result<()> {
+    let copied = io::copy(&mut from.take(bytes), &mut to)?;
+    if copied < bytes { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
 }

@@ -1,24 +1,38 @@
-//! A file that is still being written. It gets its name only when it is complete.
+//! The one writer of `d7y get`. Every source adds its bytes to a [`Draft`], which `Target::finish` then puts in its place.
 
 use std::fs::{File, Permissions};
-use std::io;
+use std::io::{self, Seek, Write};
+use std::mem::{replace, take};
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use anyhow::{Context, Result};
+use bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::{Builder, TempPath};
+
+use super::checksum::Hasher;
+use super::copy::{self, STEP_BYTES};
 
 pub const PREFIX: &str = ".d7y-get-";
 /// A file without a name can be linked only through this directory.
 pub const DESCRIPTORS: &str = "/proc/self/fd";
+/// A shorter part is written faster than it is handed to a thread.
+const THREAD_FROM_BYTES: usize = 1 << 20;
 
-/// Deleted when it is dropped, unless [`Self::at`] made it.
+/// An output that is being written. A file is deleted when this is dropped, unless [`Self::at`] made it.
 pub struct Draft {
     /// Writers share this descriptor. Closing a duplicate of it could take the error that [`flush`] must return.
     pub file: Arc<File>,
     name: Name,
+    /// The offset of the next part, and the hash of all before it.
+    bytes: u64,
+    hasher: Hasher,
+    /// The end of the pieces that were copied ahead. They are rewritten only if they differ.
+    copied_to: u64,
 }
 
 enum Name {
@@ -27,7 +41,13 @@ enum Name {
     /// For file systems without `O_TMPFILE`, such as NFS.
     Hidden(TempPath),
     Kept(PathBuf),
-    Never,
+    /// A private file in this directory, which is only copied from.
+    Never(PathBuf),
+    /// The last part is held back, so that the reader never gets all of a file that fails its check.
+    Stream {
+        held: Bytes,
+        has_begun: Arc<AtomicBool>,
+    },
 }
 
 impl Draft {
@@ -35,25 +55,100 @@ impl Draft {
     pub fn new(directory: &Path, mode: u32) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         match rustix::fs::open(directory, flags, Mode::from_raw_mode(mode)) {
-            Ok(file) if Path::new(DESCRIPTORS).is_dir() => {
-                Ok(Self { file: Arc::new(file.into()), name: Name::Later })
-            }
+            Ok(file) if Path::new(DESCRIPTORS).is_dir() => Ok(Self::of(File::from(file), Name::Later)),
             _ => Self::hidden(directory, mode),
         }
     }
 
-    /// A private file that is only copied from.
-    pub fn unnamed(directory: &Path) -> io::Result<Self> {
-        Ok(Self { file: tempfile::tempfile_in(directory)?.into(), name: Name::Never })
+    pub fn unnamed(directory: &Path) -> Result<Self> {
+        let file = tempfile::tempfile_in(directory);
+        let file =
+            file.with_context(|| format!("cannot create a temporary file in {}", directory.display()))?;
+        Ok(Self::of(file, Name::Never(directory.to_owned())))
     }
 
     /// A file that already has a temporary path.
     pub fn at(file: Arc<File>, path: PathBuf) -> Self {
-        Self { file, name: Name::Kept(path) }
+        Self::of(file, Name::Kept(path))
+    }
+
+    /// `has_begun` is set when the first byte leaves.
+    pub fn stream(file: Arc<File>, has_begun: Arc<AtomicBool>) -> Self {
+        Self::of(file, Name::Stream { held: Bytes::new(), has_begun })
+    }
+
+    pub fn is_stream(&self) -> bool {
+        matches!(self.name, Name::Stream { .. })
     }
 
     pub fn can_be_renamed(&self) -> bool {
-        !matches!(self.name, Name::Never)
+        !matches!(self.name, Name::Never(_) | Name::Stream { .. })
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Makes the next part follow the first `bytes`, which `hasher` has seen.
+    pub fn continue_at(&mut self, bytes: u64, hasher: Hasher) {
+        (self.bytes, self.hasher) = (bytes, hasher);
+    }
+
+    /// Keeps the pieces that were copied ahead into a file of `total` bytes.
+    pub fn keep_copied(&mut self, total: u64) -> io::Result<()> {
+        self.copied_to = self.file.metadata()?.len();
+        // The last piece of the peer's file has padding. After a truncation to 0, ext4 would write the whole file in `close`.
+        if self.copied_to > total { self.file.set_len(total) } else { Ok(()) }
+    }
+
+    pub fn take_hash(&mut self) -> Option<[u8; 32]> {
+        take(&mut self.hasher).finish()
+    }
+
+    pub async fn append(&mut self, part: Bytes) -> Result<()> {
+        let (file, at, mut hasher) = (self.file.clone(), self.bytes, take(&mut self.hasher));
+        self.bytes += part.len() as u64;
+        let may_be_there = self.bytes <= self.copied_to;
+        let mut due = None;
+        if let Name::Stream { held, has_begun } = &mut self.name {
+            has_begun.fetch_or(!held.is_empty(), Ordering::Relaxed);
+            due = Some(replace(held, part.clone()));
+        }
+        let may_wait = due.is_some() || part.len() >= THREAD_FROM_BYTES;
+        let mut write = move || {
+            hasher.update(&part);
+            match &due {
+                Some(due) => (&*file).write_all(due)?,
+                None if may_be_there && read(&file, at, part.len()).is_some_and(|there| there == part) => {}
+                None => file.write_all_at(&part, at)?,
+            }
+            Ok(take(&mut hasher))
+        };
+        self.hasher =
+            if may_wait { copy::step(write).await } else { write() }.with_context(|| self.failure())?;
+        Ok(())
+    }
+
+    /// Fills an empty draft with the first bytes of a file, or shares them where the file system can.
+    pub async fn copy(&self, from: Arc<File>, mut bytes: u64) -> Result<()> {
+        if !self.is_stream() && rustix::fs::ioctl_ficlone(&self.file, &from).is_ok() {
+            return self.file.set_len(bytes).with_context(|| self.failure());
+        }
+        (&*from).rewind()?;
+        while bytes > 0 {
+            let (from, to, step) = (from.clone(), self.file.clone(), bytes.min(STEP_BYTES));
+            copy::step(move || copy::exactly(&from, &to, step)).await.with_context(|| self.failure())?;
+            bytes -= step;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the file system has accepted all bytes.
+    pub async fn flush(&mut self) -> Result<()> {
+        if self.is_stream() {
+            self.append(Bytes::new()).await?;
+        }
+        flush(&self.file).with_context(|| self.failure())
     }
 
     /// Replaces `path` in one step.
@@ -61,7 +156,7 @@ impl Draft {
         match &self.name {
             Name::Hidden(hidden) => return std::fs::rename(hidden, path),
             Name::Kept(kept) => return std::fs::rename(kept, path),
-            Name::Later | Name::Never => {}
+            Name::Later | Name::Never(_) | Name::Stream { .. } => {}
         }
         let own = format!("{DESCRIPTORS}/{}", self.file.as_raw_fd());
         let link = |to: &Path| Ok(rustix::fs::linkat(CWD, own.as_str(), CWD, to, AtFlags::SYMLINK_FOLLOW)?);
@@ -79,8 +174,24 @@ impl Draft {
         let made =
             Builder::new().prefix(PREFIX).permissions(Permissions::from_mode(mode)).tempfile_in(directory);
         let (file, path) = made?.into_parts();
-        Ok(Self { file: file.into(), name: Name::Hidden(path) })
+        Ok(Self::of(file, Name::Hidden(path)))
     }
+
+    fn of(file: impl Into<Arc<File>>, name: Name) -> Self {
+        Self { file: file.into(), name, bytes: 0, hasher: Hasher::None, copied_to: 0 }
+    }
+
+    fn failure(&self) -> String {
+        match &self.name {
+            Name::Never(directory) => format!("cannot write a temporary file in {}", directory.display()),
+            _ => "cannot write the file".to_owned(),
+        }
+    }
+}
+
+pub fn read(file: &File, at: u64, length: usize) -> Option<Vec<u8>> {
+    let mut bytes = vec![0; length];
+    file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
 }
 
 /// Returns the error that closing the file would return, and leaves it open.
@@ -93,8 +204,6 @@ pub fn flush(file: impl AsFd) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
 
     #[test]

@@ -10,7 +10,8 @@ use d7y_origin::{TreeProtocol, entity_tag_of};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
-use super::checksum::Sha256;
+use super::checksum::Hasher;
+use super::draft::Draft;
 use crate::source::Download;
 
 const RECEIPT: &str = "user.d7y.receipt";
@@ -24,45 +25,48 @@ pub struct Identity {
     file: FileRef,
     /// A hash of the request headers, if they may select the content. A password could be guessed from it.
     headers: Option<Sha256Digest>,
-}
-
-/// Computes the value that [`Identity::expected`] returns.
-pub enum Hasher {
-    Digest(Box<Sha256>),
-    Receipt(Box<blake3::Hasher>),
-    None,
+    /// A hub has vouched for the version, whatever its validators are.
+    is_listed: bool,
 }
 
 impl Identity {
     pub fn new(download: &Download, version: FileVersion, filter_query: &[String]) -> Result<Self> {
+        let is_listed = download.version.as_ref() == Some(&version);
         let file = FileRef { version, ..download.file() };
         if file.digest.is_some() {
-            return Ok(Self { file, headers: None });
+            return Ok(Self { file, headers: None, is_listed });
         }
         let (url, access) = download.request()?;
         let headers = (access.has_headers() && TreeProtocol::of(&url).is_none()).then(|| access.digest());
         let ignored_parameters = FileRef::ignorable(&url, filter_query);
-        Ok(Self { file: FileRef { url, ignored_parameters, ..file }, headers })
+        Ok(Self { file: FileRef { url, ignored_parameters, ..file }, headers, is_listed })
     }
 
     pub fn version(&self) -> &FileVersion {
         &self.file.version
     }
 
-    /// The name under which a part of the file is kept. `None` if the file is not resumed.
+    /// The name under which a part of the file is kept. `None` if the file is neither resumed nor skipped.
     pub fn partial_name(&self) -> Option<Sha256Digest> {
-        self.version().bytes.filter(|bytes| *bytes >= SMALL_BYTES)?;
+        self.version()
+            .bytes
+            .filter(|bytes| *bytes >= SMALL_BYTES || self.file.digest.is_some() || self.has_receipt())?;
         self.file.digest.or_else(|| {
             // A power cut can leave wrong bytes in the part, which only a digest would reveal.
-            let boot = std::fs::read_to_string(BOOT_ID).ok().filter(|_| self.version().is_named())?;
+            let boot = std::fs::read_to_string(BOOT_ID).ok().filter(|_| self.is_versioned())?;
             let headers = self.headers.map(|it| it.to_hex()).unwrap_or_default();
             Some(Sha256Digest::of_fields([self.file.task().to_hex(), headers, boot]))
         })
     }
 
+    /// True if several responses can be held to one version.
+    pub fn is_versioned(&self) -> bool {
+        self.file.digest.is_some() || self.is_listed || self.version().is_named()
+    }
+
     pub fn hasher(&self) -> Hasher {
         match self.file.digest {
-            Some(_) => Hasher::Digest(Sha256::new().into()),
+            Some(_) => Hasher::digest(),
             None if self.has_receipt() => {
                 Hasher::Receipt(blake3::Hasher::new_keyed(&self.file.task().0).into())
             }
@@ -79,13 +83,15 @@ impl Identity {
     }
 
     /// Checks the digest of a new file, or gives the file its receipt.
-    pub fn confirm(&self, file: &File, hasher: Hasher) -> Result<(), Mismatch> {
-        match (self.file.digest, hasher.finish()) {
+    pub fn confirm(&self, draft: &mut Draft) -> Result<(), Mismatch> {
+        match (self.file.digest, draft.take_hash()) {
             (Some(wanted), Some(found)) if found != wanted.0 => {
                 return Err(Mismatch { found: Sha256Digest(found), wanted });
             }
             // Without extended attributes, the next command downloads the file again.
-            (None, Some(receipt)) => _ = fsetxattr(file, RECEIPT, &receipt, XattrFlags::empty()),
+            (None, Some(receipt)) if !draft.is_stream() => {
+                _ = fsetxattr(&draft.file, RECEIPT, &receipt, XattrFlags::empty())
+            }
             _ => {}
         }
         Ok(())
@@ -96,7 +102,8 @@ impl Identity {
     fn has_receipt(&self) -> bool {
         let version = self.version();
         let digits = entity_tag_of(version).trim_start_matches('"').bytes().take_while(u8::is_ascii_hexdigit);
-        (digits.count() >= HASH_DIGITS && TreeProtocol::of(&self.file.url).is_none())
+        self.is_listed
+            || (digits.count() >= HASH_DIGITS && TreeProtocol::of(&self.file.url).is_none())
             || (version.is_named() && version.bytes >= Some(SMALL_BYTES) && self.headers.is_none())
     }
 }
@@ -106,24 +113,6 @@ impl Identity {
 pub struct Mismatch {
     found: Sha256Digest,
     wanted: Sha256Digest,
-}
-
-impl Hasher {
-    pub fn update(&mut self, bytes: &[u8]) {
-        match self {
-            Self::Digest(hash) => hash.update(bytes),
-            Self::Receipt(hash) => _ = hash.update(bytes),
-            Self::None => {}
-        }
-    }
-
-    pub fn finish(self) -> Option<[u8; 32]> {
-        match self {
-            Self::Digest(hash) => Some(hash.finish().0),
-            Self::Receipt(hash) => Some(hash.finalize().into()),
-            Self::None => None,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -138,7 +127,7 @@ mod tests {
             ("http://h/a", "\"5f-1\"", SMALL_BYTES, (true, true)),
             ("http://h/a", "\"5f-1\"", 9, (false, false)),
             ("http://me:secret@h/a", "\"5f-1\"", SMALL_BYTES, (true, false)),
-            ("http://me:secret@h/a", &hash, 9, (false, true)),
+            ("http://me:secret@h/a", &hash, 9, (true, true)),
         ] {
             let version = FileVersion { entity_tag: tag.into(), bytes: Some(bytes), ..Default::default() };
             let it = Identity::new(&Download::new(url.into(), Vec::new()), version, &[]).unwrap();

@@ -9,6 +9,7 @@ use d7y_origin::OriginError;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Semaphore;
 
+use super::complete::Record;
 use super::output::{self, Target};
 use super::{Args, Getter, Throttled, unpack};
 use crate::node_peer;
@@ -30,6 +31,24 @@ impl Getter<'_> {
             self.args.checksum.is_none(),
             "--checksum applies to a single file; use --checksums for several"
         );
+        let record = Record::of(&self.source, &self.choice, &directory).await?;
+        let may_skip = !self.args.no_cache && self.checksums.is_none();
+        if let Some(record) = record.as_ref().filter(|_| may_skip)
+            && let Some(lengths) = record.verify(self.args.max_files).await
+        {
+            self.progress.note_skipped(&lengths);
+        } else {
+            let files = self.choose().await?;
+            self.progress.with_total(&files, self.get_each(&files, &directory)).await?;
+            if let Some(record) = record {
+                record.write(&files).await;
+            }
+        }
+        self.progress.say_summary(&directory);
+        Ok(())
+    }
+
+    pub(super) async fn choose(&self) -> Result<Vec<Found>> {
         let files = self.source.choose(&self.choice).await?;
         if let Some(checksums) = &self.checksums {
             self.choice.require_listed(checksums, &files)?;
@@ -37,9 +56,7 @@ impl Getter<'_> {
         if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
             bail!("there are {} files, and --max-files allows {most}", files.len());
         }
-        self.progress.with_total(&files, self.get_each(&files, &directory)).await?;
-        self.progress.say_summary(&directory);
-        Ok(())
+        Ok(files)
     }
 
     /// A file that fails does not stop the others.
@@ -96,8 +113,10 @@ impl Getter<'_> {
     }
 
     async fn get_archive(&self, file: &Found, directory: &Path) -> Result<()> {
-        let aside = Target::aside_in(directory, file.path.display().to_string());
-        let (archive, directory) = (self.get_aside(file, aside).await?, directory.to_owned());
+        let aside = Target::aside_in(directory).shown_as(&file.path);
+        self.get(file, &aside).await?;
+        let (archive, directory) =
+            (aside.into_file().context("the download left no file")?, directory.to_owned());
         tokio::task::spawn_blocking(move || unpack::unpack(archive, &directory)).await?
     }
 
@@ -129,11 +148,11 @@ fn is_throttled(error: &anyhow::Error) -> bool {
 
 /// The place for many files: as the user names it, or under the name of what is asked for.
 fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
-    match &args.output {
+    match args.output() {
         Some(named) if named == Path::new("-") => {
             bail!("a directory cannot be written to standard output; give an output directory with -o")
         }
-        Some(named) => Ok(named.clone()),
+        Some(named) => Ok(named),
         None if args.input_file.is_some() => Ok(".".into()),
         None => {
             let name = source.directory_name(args.url());

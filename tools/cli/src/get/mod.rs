@@ -9,11 +9,13 @@
 mod ahead;
 mod args;
 mod checksum;
+mod complete;
 mod copy;
 mod dfget;
 mod direct;
 mod draft;
 mod drain;
+mod dry_run;
 mod identity;
 mod many;
 mod output;
@@ -34,7 +36,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use d7y_command::signals;
 use d7y_origin::{Origin, OriginError, file_url};
 use d7y_peer_client::{ClientError, LocalClient};
@@ -55,7 +57,7 @@ use self::ranges::Ranges;
 use crate::node_peer;
 use crate::source::args::Choice;
 use crate::source::checksums::Checksums;
-use crate::source::found::{Found, agreed};
+use crate::source::found::{Found, agreed, file_name_of};
 use crate::source::{self, Download, Located, Source};
 
 /// How often a file may change while it is being read.
@@ -90,6 +92,13 @@ enum SlowDisk {
 
 /// Why the peer did not bring the file.
 struct Failed(PeerFailure, String);
+
+/// An error of the output, which the origin would not cure.
+impl From<anyhow::Error> for Failed {
+    fn from(error: anyhow::Error) -> Self {
+        Self(PeerFailure::File, format!("{error:#}"))
+    }
+}
 
 /// The peer's message after it has given up on the origin's 429.
 #[derive(Debug, thiserror::Error)]
@@ -128,12 +137,13 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         };
         let checksums = choice.checksums()?;
         let one = source.file().filter(|_| !args.choice.recursive);
-        let own_name = || source.file_name(args.url());
-        let target = one.as_ref().map(|_| Target::with_own_name(args.output.as_deref(), own_name)).transpose()?;
-        let target = target.map(|target| target.checked(args.checksum.clone()));
+        let (own_name, has_digest) = (|| source.file_name(args.url()), choice.digest.is_some() || checksums.is_some());
+        let target = (one.is_some() && !args.dry_run).then(|| Target::new(args.output().as_deref(), own_name));
+        let target = target.transpose()?.map(|target| target.checked(args.checksum.clone(), has_digest));
         let getter = Getter::new(args, source, checksums, config, choice);
         let getting = async {
             match one.zip(target.as_ref()) {
+                None if args.dry_run => getter.list().await,
                 None => getter.get_all().await,
                 Some((name, target)) => match getter.get_one(name, target).await {
                     Err(_) if getter.source.is_prefix(&getter.choice).await => getter.get_all().await,
@@ -144,7 +154,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         tokio::pin!(getting);
         let limit = args.timeout.unwrap_or(Duration::MAX);
         // A dropped download deletes its drafts. A write to a pipe may block and has no draft, so signals keep their default there.
-        let has_drafts = !target.as_ref().is_some_and(Target::ends_in_stream);
+        let has_drafts = !target.as_ref().is_some_and(Target::is_stream);
         tokio::select! {
             ended = tokio::time::timeout(limit, &mut getting) => match ended {
                 Ok(done) => done.map(|()| ExitCode::SUCCESS),
@@ -174,7 +184,7 @@ pub async fn one(args: &Args, download: &Download) -> Result<()> {
         .download(
             &Found::new(download.url.clone(), PathBuf::new()),
             download,
-            &Target::new(args.output.as_deref(), args.url())?,
+            &Target::new(args.output().as_deref(), || file_name_of(args.url()))?,
         )
         .await
 }
@@ -187,7 +197,10 @@ impl<'a> Getter<'a> {
         config: d7y_peer::Config,
         choice: Choice,
     ) -> Self {
-        let (client, progress) = (LocalClient::new(&config.local.socket), Progress::new(args.no_progress));
+        let (client, progress) = (
+            LocalClient::new(&config.local.socket),
+            Progress::new(args.no_progress || args.writes_to_terminal()),
+        );
         let peer = if args.disable_back_to_source { Peer::required(client) } else { Peer::optional(client) };
         Self {
             args,
@@ -207,11 +220,6 @@ impl<'a> Getter<'a> {
         self.get(&file, target).await
     }
 
-    async fn get_aside(&self, file: &Found, aside: Target) -> Result<Arc<std::fs::File>> {
-        self.get(file, &aside).await?;
-        aside.into_file().context("the download left no file")
-    }
-
     async fn get(&self, file: &Found, target: &Target) -> Result<()> {
         let summed = self.checksums.as_ref().map(|sums| sums.of(&file.path)).transpose()?;
         let download = self.source.locate(file).await?;
@@ -224,7 +232,7 @@ impl<'a> Getter<'a> {
         let outcome = self.write(file, download, target, &bar).await;
         self.progress.end(file, &bar, outcome.as_ref().ok().copied());
         if let (Ok(_), Some(output)) = (&outcome, target.path()) {
-            partial::clear(&output);
+            partial::clear(output);
         }
         outcome.map(drop)
     }
@@ -243,7 +251,7 @@ impl<'a> Getter<'a> {
         let began = Instant::now();
         let send_from = self.args.transfer_from_peer.then_some(0);
         let ahead = send_from.is_none() && !target.is_stream();
-        let name = target.name().map_or_else(|| public(&download.url), str::to_owned);
+        let name = name_of(target, download);
         let (located, mut position) = (Located::new(&self.source, file, download.clone()), 0);
         let mut slow_disk = SlowDisk::ReadRanges;
         let answer = loop {
@@ -269,29 +277,44 @@ impl<'a> Getter<'a> {
                 break answer;
             }
         };
-        let Failed(failure, mut problem) = match answer {
+        match answer {
             Ok(brought) => {
-                if target.ends_in_stream() {
+                if target.is_stream() {
                     bar.finish_and_clear();
                 }
                 located.check_length(brought.progress.bytes_total)?;
                 let progress = brought.put(target).await?;
                 self.progress.suspend(|| say(target, &progress, began.elapsed()));
-                return Ok(Outcome::Written(progress.bytes_total));
+                Ok(Outcome::Written(progress.bytes_total))
             }
-            Err(failed) => failed,
-        };
+            Err(failed) => self.fall_back(failed, &located, target, bar).await,
+        }
+    }
+
+    /// Reads the origin directly, if that can help.
+    async fn fall_back(
+        &self,
+        Failed(failure, mut problem): Failed,
+        located: &Located,
+        target: &Target,
+        bar: &ProgressBar,
+    ) -> Result<Outcome> {
+        let download = located.download();
+        let name = &name_of(target, &download);
         if let Some(digest) = download.digest.filter(|_| failure == PeerFailure::Mismatch) {
             problem = format!("{problem}; expected {digest}");
         }
         let (has_digest, is_blob) = (download.digest.is_some(), download.blob().is_some());
         let whole = WholeFile { may_use_origin: !self.args.disable_back_to_source, has_digest, is_blob };
+        let denied = |error| self.source.denied(&download.url, error);
         let failed = match whole.after(failure) {
             Fallback::Origin => problem,
-            Fallback::InconsistentOrigin if direct::get_contradicts_head(&located, &self.config).await => {
+            Fallback::InconsistentOrigin if direct::get_contradicts_head(located, &self.config).await => {
                 "the origin's responses to HEAD and GET describe different files".to_owned()
             }
-            _ => return Err(self.error_of(Failed(failure, problem), is_blob)),
+            _ if failure == PeerFailure::Denied => return Err(denied(anyhow!(problem)).await),
+            _ if failure == PeerFailure::RateLimited => bail!(Throttled(problem)),
+            _ => bail!(problem),
         };
         let say_and_make = async || {
             self.progress.suspend(|| eprintln!("d7y: {failed}; downloading directly from the origin"));
@@ -299,18 +322,12 @@ impl<'a> Getter<'a> {
         };
         let origin = self.origin.get_or_try_init(say_and_make).await?;
         let Self { args, progress, drain, .. } = self;
-        let direct = Direct { args, origin, located: &located, target, progress, drain, bar, name: &name };
-        Box::pin(direct.get()).await.map_err(|error| match error.downcast_ref() {
-            Some(OriginError::NoAccess { .. }) => self.source.denied(error.to_string()),
-            _ => error,
-        })
-    }
-
-    fn error_of(&self, Failed(failure, problem): Failed, is_blob: bool) -> anyhow::Error {
-        match failure {
-            PeerFailure::Denied if !is_blob => self.source.denied(problem),
-            PeerFailure::RateLimited => Throttled(problem).into(),
-            _ => anyhow::Error::msg(problem),
+        let direct = Direct { args, origin, located, target, progress, drain, bar, name };
+        match Box::pin(direct.get()).await {
+            Err(error) if matches!(error.downcast_ref(), Some(OriginError::NoAccess { .. })) => {
+                Err(denied(error).await)
+            }
+            got => got,
         }
     }
 
@@ -407,8 +424,7 @@ async fn from_peer(
                 let copied = begun.as_ref().map_or(0, |(_, ahead)| ahead.copied_bytes());
                 if slow_disk == SlowDisk::ReadRanges && ranges::are_faster(&progress, copied) {
                     let draft = begun.map_or_else(|| target.begin(), |(draft, _)| Ok(draft));
-                    let draft = draft.map_err(|error| Failed(PeerFailure::File, format!("{error:#}")))?;
-                    let given = Given::Ranges(Ranges::new(ask, draft).into());
+                    let given = Given::Ranges(Ranges::new(ask, draft?).into());
                     return Ok(Brought { progress: FileProgress { stale, ..progress }, given });
                 }
                 so_far = from.zip(Some(progress));
@@ -468,6 +484,10 @@ fn wanted(args: &Args, file: GetFile) -> GetFile {
         reports_rate_limit,
         ..file
     }
+}
+
+fn name_of(target: &Target, download: &Download) -> String {
+    target.name().map_or_else(|| public(&download.url), str::to_owned)
 }
 
 /// A URL without what may be a secret in it.

@@ -1,42 +1,43 @@
 //! Where a file ends up.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Metadata, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Read, Seek};
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, ErrorKind, Seek};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::checksum::Checksum;
-use super::copy::{STEP_BYTES, step};
 use super::draft::{Draft, flush};
-use crate::source::found::file_name_of;
 
 /// As many symbolic links as Linux follows.
 const MAX_LINKS: usize = 40;
+/// These lead to files that are already open. A rename would take such a file from the process that opened it.
+const OPEN_FILES: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
 
-pub enum Target {
-    Standard,
-    /// A pipe or a device: it stays one.
-    Stream(PathBuf),
-    File {
-        directory: PathBuf,
-        name: OsString,
-        /// `name` for messages.
-        shown: String,
-        named_by: NamedBy,
+pub struct Target {
+    place: Place,
+    /// The name in messages. Standard output has none.
+    shown: Option<String>,
+    checksum: Option<Checksum>,
+    /// The user has named the file's sum, so a stream gets no byte before that is verified.
+    is_verified_first: bool,
+}
+
+enum Place {
+    File(PathBuf, NamedBy),
+    /// A pipe or a device, or standard output without a path. It is opened once, because closing a pipe ends its reader.
+    Stream {
+        path: Option<PathBuf>,
+        opened: OnceLock<Arc<File>>,
+        has_begun: Arc<AtomicBool>,
     },
-    /// A file without a name, for bytes that are unpacked next.
-    Aside {
-        directory: PathBuf,
-        shown: String,
-        whole: OnceLock<Arc<File>>,
-    },
-    /// Another target, which gets the file only if it has this checksum.
-    Checked(Box<Target>, Checksum),
+    /// A file without a name in this directory, for bytes that are unpacked next.
+    Aside(PathBuf, OnceLock<Arc<File>>),
 }
 
 /// Decides what happens to a link that has the output's name.
@@ -49,31 +50,25 @@ pub enum NamedBy {
 }
 
 impl Target {
-    /// As the user names it; else the URL's last part, in this directory.
-    pub fn new(named: Option<&Path>, url: &str) -> Result<Self> {
-        Self::with_own_name(named, || file_name_of(url))
-    }
-
-    /// The same for a file that has a name and no URL.
-    pub fn named(path: &Path, own_name: &str) -> Result<Self> {
-        Self::with_own_name(Some(path), || Ok(own_name.into()))
-    }
-
     /// `own_name` is used where the user names no file.
-    pub fn with_own_name(named: Option<&Path>, own_name: impl Fn() -> Result<OsString>) -> Result<Self> {
-        match named {
-            Some(path) if path == Path::new("-") => Ok(Self::Standard),
-            // As with curl and wget: into a directory, under its own name.
-            Some(path) if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
-                Self::named_by_origin(&path.join(own_name()?))
-            }
-            Some(path) => {
-                let path =
-                    follow_links(path).with_context(|| format!("cannot write to {}", path.display()))?;
-                Self::at(&path, NamedBy::User)
-            }
-            None => Self::named_by_origin(own_name()?.as_ref()),
+    pub fn new(named: Option<&Path>, own_name: impl Fn() -> Result<OsString>) -> Result<Self> {
+        let Some(path) = named else { return Self::named_by_origin(own_name()?.as_ref()) };
+        if path == Path::new("-") {
+            return Ok(Self::stream(None));
         }
+        if OPEN_FILES.iter().any(|open| path.starts_with(open)) && !path.is_dir() {
+            return Ok(Self::stream(Some(path)));
+        }
+        // As with curl and wget: into a directory, under its own name.
+        if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+            let file = path.join(own_name()?);
+            fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
+            return Self::named_by_origin(&file);
+        }
+        Self::at(
+            &follow_links(path).with_context(|| format!("cannot write to {}", path.display()))?,
+            NamedBy::User,
+        )
     }
 
     /// A file whose name comes from a listing or a URL.
@@ -81,142 +76,153 @@ impl Target {
         Self::at(path, NamedBy::Origin)
     }
 
-    fn at(path: &Path, named_by: NamedBy) -> Result<Self> {
-        ensure!(!path.is_dir(), "{} is a directory; name a file with -o", path.display());
-        if is_special(path) && (named_by == NamedBy::User || !path.is_symlink()) {
-            return Ok(Self::Stream(path.to_owned()));
-        }
-        let name = path.file_name().context("the output path has no file name")?.to_owned();
-        let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-        if !directory.is_dir() {
-            bail!("{} is not a directory; create it first", directory.display());
-        }
-        Ok(Self::File { directory: directory.to_owned(), shown: name.display().to_string(), name, named_by })
-    }
-
     /// For a file in `directory` that [`Self::into_file`] returns.
-    pub fn aside_in(directory: &Path, shown: String) -> Self {
-        Self::Aside { directory: directory.to_owned(), shown, whole: OnceLock::new() }
+    pub fn aside_in(directory: &Path) -> Self {
+        Self::of(Place::Aside(directory.to_owned(), OnceLock::new()), None)
     }
 
-    pub fn checked(self, checksum: Option<Checksum>) -> Self {
-        match checksum {
-            Some(checksum) => Self::Checked(Box::new(self), checksum),
-            None => self,
-        }
-    }
-
-    /// True if the file ends up in standard output, a pipe or a device, even if it is checked first.
-    pub fn ends_in_stream(&self) -> bool {
-        if let Self::Checked(target, _) = self { target.is_stream() } else { self.is_stream() }
-    }
-
-    /// The path of an output that is a regular file.
-    pub fn path(&self) -> Option<PathBuf> {
-        match self {
-            Self::File { directory, name, .. } => Some(directory.join(name)).filter(|path| !is_special(path)),
-            Self::Checked(target, _) => target.path(),
-            _ => None,
-        }
-    }
-
-    /// The finished file of [`Self::Aside`].
-    pub fn into_file(self) -> Option<Arc<File>> {
-        if let Self::Aside { whole, .. } = self { whole.into_inner() } else { None }
-    }
-
-    /// True for standard output, a pipe or a device.
-    pub fn is_stream(&self) -> bool {
-        matches!(self, Self::Standard | Self::Stream(_))
+    /// `has_digest` says that the user has named the file's sha256.
+    pub fn checked(self, checksum: Option<Checksum>, has_digest: bool) -> Self {
+        let is_null = matches!(&self.place, Place::Stream { path: Some(path), .. } if path == "/dev/null");
+        Self { is_verified_first: checksum.is_some() || (has_digest && !is_null), checksum, ..self }
     }
 
     /// Names the file by this path in messages, because files in different directories may have the same name.
-    pub fn shown_as(mut self, path: &Path) -> Self {
-        if let Self::File { shown, .. } = &mut self {
-            *shown = path.display().to_string();
-        }
-        self
+    pub fn shown_as(self, path: &Path) -> Self {
+        Self { shown: Some(path.display().to_string()), ..self }
     }
 
     /// Nothing for standard output, beside which nothing is to be said.
     pub fn name(&self) -> Option<&str> {
-        match self {
-            Self::Standard => None,
-            Self::Stream(path) => path.to_str(),
-            Self::File { shown, .. } | Self::Aside { shown, .. } => Some(shown),
-            Self::Checked(target, _) => target.name(),
-        }
+        self.shown.as_deref()
     }
 
-    /// Copies the first bytes of a file, or shares them where the file system can.
+    /// True for standard output, a pipe or a device.
+    pub fn is_stream(&self) -> bool {
+        matches!(self.place, Place::Stream { .. })
+    }
+
+    /// The path of an output that is a regular file.
+    pub fn path(&self) -> Option<&Path> {
+        if let Place::File(path, _) = &self.place { Some(path) } else { None }
+    }
+
+    pub fn into_file(self) -> Option<Arc<File>> {
+        if let Place::Aside(_, whole) = self.place { whole.into_inner() } else { None }
+    }
+
+    /// Fails if the first bytes of a file do not have the checksum.
+    pub async fn check(&self, file: &Arc<File>, bytes: u64) -> Result<()> {
+        let Some(checksum) = &self.checksum else { return Ok(()) };
+        checksum.check(file, bytes).await
+    }
+
+    /// Makes the first bytes of a file the output. Their digest has been verified.
     pub async fn write(&self, from: Arc<File>, bytes: u64) -> Result<()> {
-        if self.is_stream() {
-            return self.pass_on(from, bytes).await;
-        }
-        let draft = self.begin()?;
-        let copied = match rustix::fs::ioctl_ficlone(&draft.file, &from) {
-            Ok(()) => draft.file.set_len(bytes),
-            Err(_) => copy(from, bytes, &draft.file).await,
-        };
-        copied.context("cannot write the file")?;
-        self.finish(draft).await
+        self.check(&from, bytes).await?;
+        let mut draft = self.open()?;
+        draft.copy(from, bytes).await?;
+        draft.flush().await?;
+        self.place(draft)
     }
 
-    /// Creates the file that [`Self::finish`] takes.
+    /// Creates the draft that [`Self::finish`] takes.
     pub fn begin(&self) -> Result<Draft> {
-        let elsewhere = || Draft::unnamed(&std::env::temp_dir()).context("cannot create a temporary file");
-        let (directory, made) = match self {
-            Self::Standard | Self::Stream(_) => return elsewhere(),
-            Self::Checked(target, _) => return target.begin(),
-            Self::Aside { directory, .. } => (directory, Draft::unnamed(directory)),
-            Self::File { directory, name, named_by, .. } => {
-                let path = directory.join(name);
-                let exists = fs::symlink_metadata(&path).is_ok_and(|there| there.is_file());
-                let is_writable = rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_ok()
-                    && may_overwrite(&path, *named_by);
+        if self.is_stream() && self.is_verified_first {
+            Draft::unnamed(&std::env::temp_dir())
+        } else {
+            self.open()
+        }
+    }
+
+    /// Puts a complete draft in its place.
+    pub async fn finish(&self, mut draft: Draft) -> Result<()> {
+        draft.flush().await?;
+        let bytes = draft.file.metadata()?.len();
+        if self.is_stream() && !draft.is_stream() {
+            return self.write(draft.file, bytes).await;
+        }
+        self.check(&draft.file, bytes).await?;
+        self.place(draft)
+    }
+
+    fn of(place: Place, shown: Option<&Path>) -> Self {
+        let shown = shown.map(|path| path.display().to_string());
+        Self { place, shown, checksum: None, is_verified_first: false }
+    }
+
+    fn stream(path: Option<&Path>) -> Self {
+        let (opened, has_begun) = Default::default();
+        Self::of(Place::Stream { path: path.map(Path::to_owned), opened, has_begun }, path)
+    }
+
+    fn at(path: &Path, named_by: NamedBy) -> Result<Self> {
+        let is_followed = named_by == NamedBy::User || !path.is_symlink();
+        ensure!(!path.is_dir(), "{} is a directory; name a file with -o", path.display());
+        if is_followed && fs::metadata(path).is_ok_and(|there| !there.is_file()) {
+            return Ok(Self::stream(Some(path)));
+        }
+        let (name, directory) =
+            (path.file_name().context("the output path has no file name")?, directory_of(path));
+        ensure!(directory.is_dir(), "{} is not a directory; create it first", directory.display());
+        Ok(Self::of(Place::File(directory.join(name), named_by), Some(name.as_ref())))
+    }
+
+    fn open(&self) -> Result<Draft> {
+        match &self.place {
+            Place::Aside(directory, _) => Draft::unnamed(directory),
+            Place::File(path, named_by) => {
+                let exists = fs::symlink_metadata(path).is_ok_and(|there| there.is_file());
                 // As curl makes files: the umask takes away what it says. What is there may be private.
-                match Draft::new(directory, if exists { 0o600 } else { 0o666 }) {
-                    Err(error) if is_writable && needs_overwrite(&error) => return elsewhere(),
-                    made => (directory, made),
+                match Draft::new(directory_of(path), if exists { 0o600 } else { 0o666 }) {
+                    Err(error) if is_refused(&error) && is_writable(path, *named_by) => {
+                        Draft::unnamed(&std::env::temp_dir())
+                    }
+                    made => {
+                        made.with_context(|| format!("cannot write into {}", directory_of(path).display()))
+                    }
                 }
             }
-        };
-        made.with_context(|| format!("cannot write into {}", directory.display()))
-    }
-
-    /// Puts a complete file in its place.
-    pub async fn finish(&self, mut draft: Draft) -> Result<()> {
-        flush(&draft.file).context("cannot write the file")?;
-        draft.file.rewind()?;
-        match self {
-            Self::File { directory, name, named_by, .. } => {
-                let path = directory.join(name);
-                replace(&path, &draft, *named_by)
-                    .with_context(|| format!("cannot replace {}", path.display()))
-            }
-            Self::Aside { whole, .. } => whole.set(draft.file).ok().context("the file was written twice"),
-            Self::Checked(target, checksum) => {
-                checksum.check(&draft.file).await?;
-                Box::pin(target.finish(draft)).await
-            }
-            Self::Standard | Self::Stream(_) => {
-                let bytes = draft.file.metadata()?.len();
-                self.pass_on(draft.file, bytes).await
+            Place::Stream { path, opened, has_begun } => {
+                let name = self.name().unwrap_or("standard output");
+                ensure!(
+                    !has_begun.load(Ordering::Relaxed),
+                    "the download has to start again, but a part has already been written to {name}"
+                );
+                let file = match (opened.get(), path) {
+                    (Some(file), _) => Ok(Arc::clone(file)),
+                    (None, Some(path)) => File::create(path).map(Arc::new),
+                    (None, None) => standard_output().map(Arc::new),
+                };
+                let file = file.with_context(|| format!("cannot open {name}"))?;
+                Ok(Draft::stream(opened.get_or_init(|| file).clone(), has_begun.clone()))
             }
         }
     }
 
-    async fn pass_on(&self, from: Arc<File>, bytes: u64) -> Result<()> {
-        let to = Arc::new(match self {
-            Self::Stream(path) => {
-                let to = OpenOptions::new().write(true).open(path);
-                to.with_context(|| format!("cannot open {}", path.display()))?
+    fn place(&self, mut draft: Draft) -> Result<()> {
+        match &self.place {
+            Place::File(path, named_by) => {
+                replace(path, &draft, *named_by).with_context(|| format!("cannot replace {}", path.display()))
             }
-            _ => io::stdout().as_fd().try_clone_to_owned().context("cannot open standard output")?.into(),
-        });
-        let passed = copy(from, bytes, &to).await.and_then(|()| flush(&to));
-        passed.with_context(|| format!("cannot write to {}", self.name().unwrap_or("standard output")))
+            Place::Aside(_, whole) => {
+                draft.file.rewind()?;
+                whole.set(draft.file).ok().context("the file was written twice")
+            }
+            Place::Stream { .. } => Ok(()),
+        }
     }
+}
+
+/// A non-blocking pipe would refuse writes while its reader is busy. Opening it again gives a blocking descriptor.
+fn standard_output() -> io::Result<File> {
+    let own = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let is_blocking = !rustix::fs::fcntl_getfl(&own)?.contains(rustix::fs::OFlags::NONBLOCK);
+    Ok(if is_blocking { own } else { File::options().append(true).open("/dev/stdout").unwrap_or(own) })
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
 
 /// The file that a symbolic link leads to, even if that file does not exist yet. The link itself stays.
@@ -239,29 +245,36 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
 fn replace(path: &Path, draft: &Draft, named_by: NamedBy) -> io::Result<()> {
     if draft.can_be_renamed() {
         if let Some(before) = fs::symlink_metadata(path).ok().filter(Metadata::is_file) {
-            // The owner and the permissions stay, as far as this user may set them.
+            // The owner and the permissions stay, as far as this user and the file system can set them.
             let _ = fchown(&draft.file, None, Some(before.gid()));
             let _ = fchown(&draft.file, Some(before.uid()), None);
-            draft.file.set_permissions(Permissions::from_mode(before.mode() & 0o777))?;
+            match draft.file.set_permissions(Permissions::from_mode(before.mode() & 0o777)) {
+                Err(error) if !is_refused(&error) => return Err(error),
+                _ => {}
+            }
         }
         match draft.rename(path) {
-            Err(error) if needs_overwrite(&error) || error.kind() == ErrorKind::CrossesDevices => {}
+            Err(error) if is_refused(&error) => {}
             renamed => return renamed,
         }
     }
-    if !may_overwrite(path, named_by) {
-        return Err(io::Error::other(
-            "it is a link, and writing to it would change another file; remove it first",
-        ));
+    (&*draft.file).rewind()?;
+    if !is_writable(path, named_by) && fs::symlink_metadata(path).is_ok() {
+        fs::remove_file(path)?;
     }
     // Not in steps, so that Ctrl-C does not leave half a file.
-    let mut output = File::create(path)?;
-    io::copy(&mut &*draft.file, &mut output)?;
-    flush(output)
+    let (is_new, mut output) = (!path.exists(), File::create(path)?);
+    let written = io::copy(&mut &*draft.file, &mut output).and_then(|_| flush(output));
+    if written.is_err() && is_new {
+        let _ = fs::remove_file(path);
+    }
+    written
 }
 
-fn may_overwrite(path: &Path, named_by: NamedBy) -> bool {
-    named_by == NamedBy::User || !is_link(path)
+/// True if the file can be overwritten without a change to another one that the user has not named.
+fn is_writable(path: &Path, named_by: NamedBy) -> bool {
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
+        && (named_by == NamedBy::User || !is_link(path))
 }
 
 /// True for a symbolic link, and for a file with several hard links.
@@ -269,16 +282,14 @@ fn is_link(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|there| there.is_symlink() || there.nlink() > 1)
 }
 
-/// True if the path leads to something other than a regular file.
-fn is_special(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|there| !there.is_file())
-}
-
-/// True for the errors of a file that is a mount point, or whose directory the user cannot change.
-fn needs_overwrite(error: &io::Error) -> bool {
+/// True if a call can never succeed here, as for a mount point, another user's directory or a mounted bucket.
+fn is_refused(error: &io::Error) -> bool {
+    use ErrorKind::{
+        AlreadyExists, CrossesDevices, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, Unsupported,
+    };
     matches!(
         error.kind(),
-        ErrorKind::ResourceBusy | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
+        AlreadyExists | CrossesDevices | PermissionDenied | ReadOnlyFilesystem | ResourceBusy | Unsupported
     )
 }
 
@@ -297,21 +308,10 @@ pub async fn make_executable(path: &Path) -> Result<()> {
     Ok(fs::set_permissions(path, Permissions::from_mode(wanted))?)
 }
 
-async fn copy(from: Arc<File>, mut bytes: u64, to: &Arc<File>) -> io::Result<()> {
-    while bytes > 0 {
-        let (from, to) = (from.clone(), to.clone());
-        bytes -= step(move || match io::copy(&mut (&*from).take(bytes.min(STEP_BYTES)), &mut &*to)? {
-            0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            copied => Ok(copied),
-        })
-        .await?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::source::found::file_name_of;
 
     #[test]
     fn a_file_has_the_name_that_its_url_has() {

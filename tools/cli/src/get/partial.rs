@@ -1,7 +1,7 @@
 //! The beginning of a direct download, which stays on the disk for the next command.
 //!
 //! Each output has a private directory beside it. A file in it is named after its content, so it never holds two versions, and its
-//! length is the offset at which to resume. A lock keeps other commands out. Where locks do not reach other hosts, two commands write
+//! length is the offset at which to resume. A lock makes other commands wait. Where locks do not reach other hosts, two commands write
 //! the same bytes at the same offsets.
 
 use std::fs::{self, DirBuilder, File};
@@ -10,12 +10,15 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use d7y_types::Sha256Digest;
 use rustix::fs::{Mode, OFlags};
 
 use super::draft::{DESCRIPTORS, Draft, PREFIX, flush};
 use super::output::Target;
+
+/// Each other command that finishes or removes the file costs one turn. After the last, this command downloads the file by itself.
+const MAX_TURNS: usize = 8;
 
 /// Stays when it is dropped, unless it is empty or the file system could not store it.
 pub struct Partial {
@@ -32,39 +35,48 @@ pub fn clear(output: &Path) {
 }
 
 impl Partial {
-    /// `None` if another command is writing the file, or if the file system cannot keep it.
-    pub fn open(output: &Path, content: Sha256Digest) -> Option<Self> {
-        let directory = directory_of(output);
-        let _ = DirBuilder::new().mode(0o700).create(&directory);
-        let directory = Directory::open(directory)?;
-        let path = directory.pinned().join(format!("{}.part", content.to_hex()));
-        directory.clear_except(Some(&path));
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).ok()?;
-        // The last holder of the lock may have made the file its output.
-        (lock(&file) && is_at(&file, &path)).then(|| Self { file: file.into(), path, _directory: directory })
+    /// Waits while another command is writing the file, and calls `waiting` first. `None` if the file system cannot keep the file.
+    pub async fn open(output: &Path, content: Sha256Digest, waiting: impl Fn()) -> Option<Self> {
+        for _ in 0..MAX_TURNS {
+            let _ = DirBuilder::new().mode(0o700).create(directory_of(output));
+            let Some(directory) = Directory::open(directory_of(output)) else { continue };
+            let path = directory.pinned().join(format!("{}.part", content.to_hex()));
+            directory.clear_except(Some(&path));
+            let opened = File::options().read(true).write(true).create(true).truncate(false).open(&path);
+            let Ok(mut file) = opened else { continue };
+            if !lock(&file) {
+                waiting();
+                file = tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await.ok()?.ok()?;
+            }
+            // The last holder of the lock may have made the file its output, and removed the directory.
+            if is_at(&file, &path) {
+                return Some(Self { file: file.into(), path, _directory: directory });
+            }
+        }
+        None
     }
 
-    pub fn file(&self) -> &File {
-        &self.file
+    pub fn draft(&self) -> Draft {
+        Draft::at(self.file.clone(), self.path.clone())
     }
 
     pub fn bytes(&self) -> u64 {
         self.file.metadata().map_or(0, |it| it.len())
     }
 
-    /// Makes the first `bytes` the output.
-    pub async fn finish(&self, target: &Target, bytes: u64) -> Result<()> {
-        let finished = self.put(target, bytes).await;
+    /// Makes the bytes that `draft` has written the output.
+    pub async fn finish(&self, target: &Target, mut draft: Draft) -> Result<()> {
+        let finished = if is_at(&self.file, &self.path) && self.bytes() == draft.bytes() {
+            target.finish(draft).await
+        } else {
+            async {
+                draft.flush().await?;
+                target.write(self.file.clone(), draft.bytes()).await
+            }
+            .await
+        };
         self.discard();
         finished
-    }
-
-    async fn put(&self, target: &Target, bytes: u64) -> Result<()> {
-        if is_at(&self.file, &self.path) && self.bytes() == bytes {
-            return target.finish(Draft::at(self.file.clone(), self.path.clone())).await;
-        }
-        flush(&self.file).context("cannot write the file")?;
-        target.write(self.file.clone(), bytes).await
     }
 
     pub fn discard(&self) {
@@ -140,12 +152,12 @@ fn is_at(file: &File, path: &Path) -> bool {
 mod tests {
     use super::*;
 
-    #[test]
-    fn link_in_place_of_the_directory_is_not_followed() {
+    #[tokio::test]
+    async fn link_in_place_of_the_directory_is_not_followed() {
         let place = tempfile::tempdir().unwrap();
         let [output, other] = ["a", "b.part"].map(|name| place.path().join(name));
         fs::write(&other, "b").unwrap();
         std::os::unix::fs::symlink(".", directory_of(&output)).unwrap();
-        assert!(Partial::open(&output, Sha256Digest([0; 32])).is_none() && other.exists());
+        assert!(Partial::open(&output, Sha256Digest([0; 32]), || {}).await.is_none() && other.exists());
     }
 }

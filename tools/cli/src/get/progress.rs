@@ -102,6 +102,12 @@ impl Progress {
         self.bars.suspend(print);
     }
 
+    pub fn note_skipped(&self, lengths: &[u64]) {
+        let (files, done_bytes) = (lengths.len(), lengths.iter().sum());
+        *self.tally.lock() =
+            Tally { done_files: files, skipped_files: files, done_bytes, ..Tally::default() };
+    }
+
     pub fn say_summary(&self, directory: &Path) {
         let Tally { done_files, done_bytes, skipped_files, .. } = *self.tally.lock();
         let (files, bytes) = (counted(done_files, "file"), amount(done_bytes));

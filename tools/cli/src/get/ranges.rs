@@ -2,20 +2,16 @@
 //!
 //! The peer verifies each piece, but it cannot compute the digest of a file that it does not have whole. The command does that.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
-
+use anyhow::Context;
 use d7y_peer_client::ClientError;
 use d7y_peer_core::PeerFailure;
 use d7y_proto::local::{FileProgress, GetFile, ReadFile, Reason};
-use d7y_types::ByteRange;
+use d7y_types::{ByteRange, Sha256Digest};
 use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 
-use super::checksum::Sha256;
-use super::draft::Draft;
+use super::checksum::Hasher;
+use super::draft::{self, Draft};
 use super::peer::Peer;
 use super::{Brought, Failed, Given, copy, failed};
 use crate::source::Located;
@@ -39,19 +35,6 @@ pub struct Ranges {
     draft: Draft,
 }
 
-enum Part {
-    Bytes(Vec<u8>),
-    /// At the range's own offset.
-    In(File),
-}
-
-struct Writer {
-    file: Arc<File>,
-    /// The end of the pieces that were copied ahead.
-    copied_to: u64,
-    hash: Sha256,
-}
-
 impl Ranges {
     pub fn new(wanted: GetFile, draft: Draft) -> Self {
         Self { wanted, draft }
@@ -65,17 +48,19 @@ impl Ranges {
         located: &Located,
         bar: &ProgressBar,
     ) -> Result<Option<Brought>, Failed> {
-        let unwritten =
-            |error: io::Error| Failed(PeerFailure::File, format!("cannot write the file: {error}"));
         let (total, digest) = (progress.bytes_total, located.download().digest);
-        let mut writer = Writer::new(&self.draft.file, total).map_err(unwritten)?;
+        let mut draft = self.draft;
+        draft.keep_copied(total).context("cannot write the file")?;
+        draft.continue_at(0, Hasher::digest());
         bar.reset();
         let offsets = stream::iter((0..total).step_by(RANGE_BYTES as usize));
         let ranges = offsets.map(|offset| ByteRange::new(offset, RANGE_BYTES.min(total - offset)));
-        let mut parts = ranges.map(|range| self.read(range, peer, located, bar)).buffered(RANGES_IN_FLIGHT);
+        let mut parts =
+            ranges.map(|range| read(&self.wanted, range, peer, located, bar)).buffered(RANGES_IN_FLIGHT);
         while let Some(part) = parts.next().await {
-            let (range, part) = match part {
-                Ok(part) => part,
+            let part = match part {
+                Ok(Some(part)) => part,
+                Ok(None) => return Ok(None),
                 // The origin's file has another digest. A second download would only show the same.
                 Err(error) if error.reason() == Reason::Misnamed && digest.is_some() => {
                     return Err(failed(error));
@@ -83,93 +68,60 @@ impl Ranges {
                 Err(ClientError::Refused { .. }) if peer.is_connected() => return Ok(None),
                 Err(error) => return Err(failed(error)),
             };
-            let Some(written) = copy::step(move || writer.write(range, part)).await.map_err(unwritten)?
-            else {
-                return Ok(None);
-            };
-            writer = written;
-            bar.set_position(range.end());
+            draft.append(part.into()).await?;
+            bar.set_position(draft.bytes());
         }
         drop(parts);
-        let found = writer.hash.finish();
+        let found = Sha256Digest(draft.take_hash().unwrap_or_default());
         if digest.is_some_and(|wanted| wanted != found) {
             return Err(Failed(
                 PeerFailure::Peer,
                 format!("the data from the peer has the wrong digest {found}"),
             ));
         }
-        if let Some(last) = peer.report_now(self.at(located.url().current())).await {
+        if let Some(last) = peer.report_now(at(&self.wanted, located.url().current())).await {
             progress = FileProgress { stale: progress.stale, bytes_total: total, ..last };
         }
         progress.digest = found.0.to_vec();
-        Ok(Some(Brought { progress, given: Given::Sent(self.draft) }))
-    }
-
-    async fn read(
-        &self,
-        range: ByteRange,
-        peer: &Peer,
-        located: &Located,
-        bar: &ProgressBar,
-    ) -> Result<(ByteRange, Part), ClientError> {
-        loop {
-            let (url, ByteRange { offset, length }) = (located.url().current(), range);
-            let wanted = Some(self.at(url.clone()));
-            let read = ReadFile { wanted, offset, length, waits_far_ahead: true, is_saved: true };
-            let part = match peer.read(read, bar).await {
-                Ok((_, Some(file))) => Part::In(file),
-                Ok((answer, None)) if answer.bytes.len() as u64 == length => Part::Bytes(answer.bytes),
-                // The peer has waited, and the range is still on its way.
-                Ok((answer, None)) if answer.bytes.is_empty() => continue,
-                Ok(_) => return Err(ClientError::Malformed),
-                Err(error) if error.reason() == Reason::Unauthorized && located.url().renew(&url).await => {
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            located.url().note_progress();
-            return Ok((range, part));
-        }
-    }
-
-    /// The request with a URL that may have been renewed.
-    fn at(&self, url: String) -> GetFile {
-        let mut wanted = self.wanted.clone();
-        wanted.file.get_or_insert_default().url = url;
-        wanted
+        Ok(Some(Brought { progress, given: Given::Sent(draft) }))
     }
 }
 
-impl Writer {
-    fn new(draft: &Arc<File>, total: u64) -> io::Result<Self> {
-        let bytes = draft.metadata()?.len();
-        // The last piece of the peer's file has padding. After a truncation to 0, ext4 would write the whole file in `close`.
-        if bytes > total {
-            draft.set_len(total)?;
-        }
-        Ok(Self { file: draft.clone(), copied_to: bytes.min(total), hash: Sha256::new() })
-    }
-
-    /// Returns `None` if the peer's file cannot be read. Blocks.
-    fn write(mut self, range: ByteRange, part: Part) -> io::Result<Option<Self>> {
-        let Some(bytes) = (match part {
-            Part::Bytes(bytes) => Some(bytes),
-            Part::In(file) => read(&file, range),
-        }) else {
-            return Ok(None);
+/// Returns `None` if the peer's file cannot be read.
+async fn read(
+    wanted: &GetFile,
+    range: ByteRange,
+    peer: &Peer,
+    located: &Located,
+    bar: &ProgressBar,
+) -> Result<Option<Vec<u8>>, ClientError> {
+    loop {
+        let (url, ByteRange { offset, length }) = (located.url().current(), range);
+        let wanted = Some(at(wanted, url.clone()));
+        let read = ReadFile { wanted, offset, length, waits_far_ahead: true, is_saved: true };
+        let part = match peer.read(read, bar).await {
+            Ok((_, Some(file))) => {
+                copy::step(move || Ok(draft::read(&file, offset, length as usize))).await.ok().flatten()
+            }
+            Ok((answer, None)) if answer.bytes.len() as u64 == length => Some(answer.bytes),
+            // The peer has waited, and the range is still on its way.
+            Ok((answer, None)) if answer.bytes.is_empty() => continue,
+            Ok(_) => return Err(ClientError::Malformed),
+            Err(error) if error.reason() == Reason::Unauthorized && located.url().renew(&url).await => {
+                continue;
+            }
+            Err(error) => return Err(error),
         };
-        self.hash.update(&bytes);
-        let is_there = range.end() <= self.copied_to && read(&self.file, range).as_ref() == Some(&bytes);
-        if !is_there {
-            self.file.write_all_at(&bytes, range.offset)?;
-        }
-        Ok(Some(self))
+        located.url().note_progress();
+        return Ok(part);
     }
 }
 
-fn read(file: &File, range: ByteRange) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; range.length as usize];
-    file.read_exact_at(&mut bytes, range.offset).ok().map(|()| bytes)
+/// The request with a URL that may have been renewed.
+fn at(wanted: &GetFile, url: String) -> GetFile {
+    let mut wanted = wanted.clone();
+    wanted.file.get_or_insert_default().url = url;
+    wanted
 }
 
 #[cfg(test)]

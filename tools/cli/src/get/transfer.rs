@@ -1,6 +1,5 @@
 //! Files whose bytes come over the connection to the peer, for a caller that shares nothing else with it.
 
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -12,7 +11,7 @@ use d7y_peer_core::PeerFailure;
 use d7y_proto::local::{FileProgress, GetFile};
 use indicatif::ProgressBar;
 
-use super::checksum::{Sha256, hex};
+use super::checksum::{Hasher, hex};
 use super::draft::Draft;
 use super::output::Target;
 use super::peer::Peer;
@@ -26,7 +25,8 @@ pub async fn export(
     name: &str,
     output: &Path,
 ) -> Result<ExitCode> {
-    let (target, peer) = (Target::named(output, name)?, Peer::required(client.clone()));
+    let (target, peer) =
+        (Target::new(Some(output), || Ok(name.into()))?.checked(None, true), Peer::required(client.clone()));
     let exporting = async {
         let (bar, began, mut first_problem) = (bar(&target), Instant::now(), None);
         for wanted in wanted {
@@ -59,17 +59,15 @@ pub(super) async fn receive(
     target: &Target,
     bar: &ProgressBar,
 ) -> Result<Draft, Failed> {
-    let mut draft = target.begin().map_err(|error| Failed(PeerFailure::File, format!("{error:#}")))?;
-    let (mut part, mut hash, mut at) = (std::mem::take(&mut whole.sent), Sha256::new(), 0);
-    let mut reports = peer.reports();
+    let (mut draft, mut part, mut reports) =
+        (target.begin()?, std::mem::take(&mut whole.sent), peer.reports());
+    draft.continue_at(0, Hasher::digest());
     bar.set_length(whole.bytes_total);
     loop {
-        hash.update(&part);
-        draft
-            .file
-            .write_all(&part)
-            .map_err(|error| Failed(PeerFailure::File, format!("cannot write the file: {error}")))?;
-        at += part.len() as u64;
+        if !part.is_empty() {
+            draft.append(part.into()).await?;
+        }
+        let at = draft.bytes();
         bar.set_position(at);
         if at >= whole.bytes_total {
             break;
@@ -82,7 +80,7 @@ pub(super) async fn receive(
         }
         part = next.sent;
     }
-    if hash.finish().0[..] != whole.digest[..] {
+    if draft.take_hash().is_none_or(|found| found[..] != whole.digest[..]) {
         let digest = hex(&whole.digest);
         return Err(Failed(
             PeerFailure::Peer,

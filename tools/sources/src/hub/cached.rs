@@ -1,6 +1,7 @@
 //! Lists and locates the files of a commit from its snapshot, which the cluster caches (`docs/adr/0061`).
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use d7y_origin::{Permission, RepositoryName, Snapshot, SnapshotRead};
@@ -20,6 +21,8 @@ use crate::node_peer;
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The hub keeps larger files in Git LFS. If a listing omits the digest of one, the hub is asked for it.
 const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
+/// The most requests that a check of the caller's right takes. It saves one for each small file.
+const PERMISSION_REQUESTS: usize = 3;
 
 pub struct Snapshots {
     purpose: Purpose,
@@ -29,13 +32,21 @@ pub struct Snapshots {
     found: OnceCell<Option<Snapshot>>,
     /// The caller's right to that commit, if it has no snapshot.
     listed: OnceCell<Option<Permission>>,
+    has_many_small_files: OnceLock<bool>,
 }
 
 impl Snapshots {
     pub fn new(choice: &Choice) -> Self {
         let (purpose, socket, proof_lifetime) =
             (choice.purpose, choice.peer_socket.clone(), choice.proof_lifetime);
-        Self { purpose, socket, proof_lifetime, found: OnceCell::new(), listed: OnceCell::new() }
+        Self {
+            purpose,
+            socket,
+            proof_lifetime,
+            found: OnceCell::new(),
+            listed: OnceCell::new(),
+            has_many_small_files: OnceLock::new(),
+        }
     }
 }
 
@@ -57,17 +68,32 @@ impl Repository {
         (is_wanted && is_commit(revision)).then(|| self.name.at(revision))
     }
 
+    pub(super) fn note_listing(&self, files: &[Found]) {
+        let small_files = files.iter().filter_map(|file| self.small_file(file)).count();
+        self.snapshots.has_many_small_files.get_or_init(|| small_files > PERMISSION_REQUESTS);
+    }
+
+    /// The repository and commit of a file outside Git LFS.
+    fn small_file(&self, found: &Found) -> Option<RepositoryName> {
+        found
+            .version
+            .bytes
+            .filter(|bytes| (1..=MAX_GIT_FILE_BYTES).contains(bytes) && found.digest.is_none())?;
+        let file = RepositoryName::in_path(found.name.strip_prefix(self.hub.endpoint())?, "resolve")?;
+        // A gated repository shows these to everybody, so they say nothing about the other files.
+        let is_shown = ["README", "LICENSE"].iter().any(|it| file.path.starts_with(it));
+        (!is_shown && is_commit(&file.revision)).then(|| self.name.at(&file.revision))
+    }
+
     /// A small file of a commit without a snapshot, under the name that a snapshot would give it. The hub is asked once for all of them.
     pub(super) async fn locate_as_listed(&self, found: &Found) -> Option<Download> {
-        let is_small = |bytes: &u64| (1..=MAX_GIT_FILE_BYTES).contains(bytes) && found.digest.is_none();
-        let version =
-            FileVersion { bytes: Some(found.version.bytes.filter(is_small)?), ..Default::default() };
-        let path = found.name.strip_prefix(self.hub.endpoint())?;
-        // A gated repository shows these to everybody, so they say nothing about the other files.
-        let is_shown =
-            |file: &RepositoryName| ["README", "LICENSE"].iter().any(|it| file.path.starts_with(it));
-        let file = RepositoryName::in_path(path, "resolve").filter(|file| !is_shown(file))?;
-        let name = self.pinned_at(&file.revision)?;
+        let name = self.small_file(found)?;
+        let is_wanted = match (self.snapshots.purpose, self.snapshots.has_many_small_files.get()) {
+            (Purpose::Download, Some(false)) => false,
+            (Purpose::Download | Purpose::Preheat, Some(true)) => true,
+            _ => self.pinned_at(&name.revision).is_some(),
+        };
+        let version = is_wanted.then(|| FileVersion { bytes: found.version.bytes, ..Default::default() })?;
         let ask = || async {
             Box::pin(self.hub.permission(&name, &found.name.parse().ok()?, self.authorization.as_ref())).await
         };

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use d7y_origin::{HubEntry, HubListing, RepositoryName};
+use d7y_types::is_commit;
 use http::Method;
 use serde::Deserialize;
 
@@ -20,9 +21,17 @@ struct Revision {
 }
 
 impl Repository {
-    /// The commit that the revision names now.
-    pub(super) async fn commit(&self) -> Result<String> {
-        let url = self.name.api_url(self.hub.root(), &["revision", &self.name.revision], Some("expand=sha"));
+    /// The commit that the revision named at the first call.
+    pub(super) async fn commit(&self) -> Result<&str> {
+        Ok(self.commit.get_or_try_init(|| self.request_commit()).await?)
+    }
+
+    async fn request_commit(&self) -> Result<String> {
+        let RepositoryName { owner, repository, revision, .. } = &self.name;
+        if is_commit(revision) {
+            return Ok(revision.clone());
+        }
+        let url = self.name.api_url(self.hub.root(), &["revision", revision], Some("expand=sha"));
         let (_, answer) = self.hub.ask(Method::GET, url, self.authorization.as_ref()).await?;
         self.check(&answer)?;
         let Revision { sha } = document(answer, &self.budget).await?;
@@ -30,6 +39,7 @@ impl Repository {
             sha.len() <= MAX_COMMIT_BYTES,
             "the hub names a commit of more than {MAX_COMMIT_BYTES} bytes"
         );
+        notice!("{owner}/{repository}: {revision} is commit {}", sha.escape_debug());
         Ok(sha)
     }
 

@@ -163,7 +163,7 @@ fn resume_keeps_the_part_after_an_outage_but_not_after_a_mismatch() {
 
 #[test]
 fn concurrent_runs_each_write_a_whole_version() {
-    for (version, loses_partial) in [(1, false), (2, false), (1, true)] {
+    for (version, loses_partial) in [(2, false), (1, true)] {
         let site = Site::new(false);
         let (mut first, hold) = site.start();
         signal(&first, "-STOP");
@@ -179,6 +179,68 @@ fn concurrent_runs_each_write_a_whole_version() {
         assert!(first.wait().unwrap().success() && site.has_only(1));
         assert!(second.code == Some(0) && written.unwrap() == content(version), "{second:?}");
     }
+}
+
+#[test]
+fn concurrent_run_waits_and_then_skips_or_resumes() {
+    for (is_killed, requests) in [(false, 1), (true, 2)] {
+        let site = Site::new(true);
+        let (mut first, hold) = site.start();
+        let mut second = site.command().stderr(Stdio::piped()).spawn().unwrap();
+        let mut said = BufReader::new(second.stderr.take().unwrap()).lines();
+        assert!(said.any(|line| line.unwrap().contains("waiting for another command")));
+        site.place.origin.always(Turn::Serve);
+        if is_killed {
+            first.kill().unwrap();
+            first.wait().unwrap();
+        }
+        drop(hold);
+        assert!(second.wait().unwrap().success() && first.wait().unwrap().success() != is_killed);
+        let seen = site.place.origin.seen();
+        let ranges = seen.iter().filter(|it| it.method == "GET").map(|it| it.range.as_deref().unwrap_or(ALL));
+        assert_eq!(ranges.filter(|range| *range != "bytes=0-0").collect::<Vec<_>>(), [ALL, REST][..requests]);
+        assert!(site.has_only(1));
+    }
+}
+
+#[test]
+fn pipe_gets_bytes_during_the_download_without_a_temporary_file() {
+    let mut site = Site::new(false);
+    site.output = "-".into();
+    let hold = site.place.origin.withhold(KEPT..BYTES);
+    let ((mut pipe, end), mut bytes) = (std::io::pipe().unwrap(), vec![0]);
+    // Event loops hand such pipes to their children.
+    rustix::fs::fcntl_setfl(&end, rustix::fs::OFlags::NONBLOCK).unwrap();
+    let mut get = site.command().env("TMPDIR", site.place.path("absent")).stdout(end).spawn().unwrap();
+    pipe.read_exact(&mut bytes).unwrap();
+    drop(hold);
+    pipe.read_to_end(&mut bytes).unwrap();
+    assert!(get.wait().unwrap().success() && bytes == content(1));
+}
+
+#[test]
+fn pipe_gets_nothing_before_the_users_digest_is_verified() {
+    let mut site = Site::new(true);
+    site.output = "-".into();
+    run(site.command().env("TMPDIR", "absent"), "").fails(1, "temporary file in absent");
+    site.place.origin.always(Turn::Flip(KEPT));
+    let ended = run(&mut site.command(), "");
+    assert!(ended.stdout.is_empty() && ended.stderr.contains("digest mismatch"), "{}", ended.stderr);
+}
+
+#[test]
+fn open_file_is_written_and_not_replaced() {
+    let mut site = Site::new(false);
+    site.output = "/dev/stdout".into();
+    let mut unnamed = tempfile::tempfile().unwrap();
+    let named = File::create_new(site.place.path("named")).unwrap();
+    assert!(site.command().stdout(named.try_clone().unwrap()).status().unwrap().success());
+    assert_eq!(named.metadata().unwrap().len(), BYTES as u64);
+    site.output = "/dev/fd/1".into();
+    assert!(site.command().stdout(unnamed.try_clone().unwrap()).status().unwrap().success());
+    let mut bytes = Vec::new();
+    unnamed.read_to_end(&mut bytes).unwrap();
+    assert!(bytes == content(1));
 }
 
 #[test]
