@@ -106,6 +106,16 @@ fn users_without_root_share_the_swarm_and_no_private_content() {
 }
 
 #[test]
+fn get_asks_no_more_of_a_hub_than_hf() {
+    check("get", &[PYTHON]);
+}
+
+#[test]
+fn get_writes_generated_destinations_as_safely_as_curl_and_hf() {
+    run_with("models/destinations", &["0", d7y_skip::size("60", "1500")], &[PYTHON]);
+}
+
+#[test]
 fn a_pinned_model_loads_without_its_hub() {
     check("offline", &[PYTHON]);
 }
