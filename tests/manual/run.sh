@@ -72,21 +72,18 @@ first-cluster() {
 
 first-model() {
     case $1 in
-    'd7y cluster init')
-        start_hub
-        prepare "$ALONE"
-        cluster on "$ALONE" sh -c 'ln -s /share/programs/* /usr/local/bin/'
-        enter "$ALONE"
-        ;;
+    'd7y cluster init') enter "$ALONE" ;;
     'd7y-peer '*'&')
         enter "$ALONE"
         await cluster on "$ALONE" test -S /run/d7y/peer.sock
         ;;
     'd7y mount '*) enter "$ALONE" ;;
-    'ls '*) enter "$ALONE" 'config\.json' 'model\.safetensors' ;;
     'python3 '*) enter "$ALONE" '^3 tensors' ;;
     'd7y task ls') enter "$ALONE" 'model\.safetensors' ;;
     'd7y get '*)
+        start_hub
+        prepare "$ALONE"
+        cluster on "$ALONE" sh -c 'ln -s /share/programs/* /usr/local/bin/'
         enter "$ALONE"
         opens_with docs/how-to/files.md "$1"
         is "$(ls share/programs/weights)" = model.safetensors
