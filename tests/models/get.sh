@@ -19,12 +19,12 @@ cost() { : >repos/requests && "$@" &>>get.log && requests hub; }
 
 for name in org/s{0,1,3,4,20}; do
     for run in first again; do
-        most=$(cost hf download $name --local-dir hf/$name)
+        most=$(cost hf download "$name" --local-dir hf/"$name")
         for node in none seed; do
-            ours=$(cost at $node get hf://$name -o $node.out/$name)
+            ours=$(cost at $node get hf://"$name" -o $node.out/"$name")
             echo "$name, $run, $node: $ours requests, and $most by hf"
             is "$ours" -le "$most"
-            diff -r $node.out/$name repos/$name
+            diff -r $node.out/"$name" repos/"$name"
         done
     done
 done
