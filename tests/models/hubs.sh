@@ -36,7 +36,7 @@ flows() { is "$(received one seed)" -gt "$before"; }
 await flows; crash one; start one; hurry seed
 wait $client
 cmp xet/model.safetensors www/signed/weights
-at two get hf://org/model/model.safetensors
+HF_ENDPOINT='' at two get hf://org/model/model.safetensors
 is "$(received two origin)" = 0; is "$(sent /signed/)" -lt $((bytes * 5 / 2))
 
 route=$(curl -sI --oauth2-bearer hf_good "$HF_ENDPOINT/org/model/resolve/main/model.safetensors" -o /dev/null -w '%header{x-xet-refresh-route}')

@@ -31,11 +31,11 @@ impl PodToken {
         let Some(agent) = &self.identity_agent else {
             return Ok(builder.with_config(AmazonS3ConfigKey::WebIdentityTokenFile, self.path()));
         };
+        let builder = builder.with_config(AmazonS3ConfigKey::ContainerCredentialsFullUri, agent);
         let of_agent = builder
             .clone()
             .with_http_connector(transport_to(agent, config)?)
             .with_retry(StoreTransport::retry())
-            .with_config(AmazonS3ConfigKey::ContainerCredentialsFullUri, agent)
             .with_config(AmazonS3ConfigKey::ContainerAuthorizationTokenFile, self.path());
         Ok(builder.with_credentials(of_agent.build()?.credentials().clone()))
     }

@@ -78,6 +78,15 @@ impl S3 {
         let Err(missing) = self.store.credentials().get_credential().await else {
             return Ok(self.clone().in_own_region(key, transport).await?.0);
         };
+        // The failure of a role that the user has named is the error to report.
+        let roles = [
+            AmazonS3ConfigKey::WebIdentityTokenFile,
+            AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
+            AmazonS3ConfigKey::ContainerCredentialsFullUri,
+        ];
+        if roles.iter().any(|role| self.builder.get_config_value(role).is_some()) {
+            return Err(missing.into());
+        }
         match self.anonymous()?.in_own_region(key, transport).await? {
             (public, Some(StatusCode::OK | StatusCode::NOT_FOUND)) => Ok(public),
             _ => Err(missing.into()),
