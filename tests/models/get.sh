@@ -36,10 +36,21 @@ for node in none seed; do
     is "$(cost at $node get "$model" -o $out)" = 0
     cp -p $out/7.json older; random $out/7.json 100; touch -r older $out/7.json
     at $node get "$model" -o $out 2>>get.log; diff -r $out repos/org/s20
+    at $node get "$model" --include 1.json -o $out 2>>get.log
+    is "$(cost at $node get "$model" -o $out)" = 0
+    refused digest at $node get "$model" -o $out --digest "sha256:$(sha256 $out/1.json)"
     at $node get "$model" --include 1.json -o $node.part 2>>get.log
     at $node get "$model" -o $node.part 2>>get.log; diff -r $node.part repos/org/s20
 done
 is "$(cost at none get "$model" -o none.out/org/s20 --no-cache)" -gt 20
+
+# A file that is changed while the others still download is not recorded as right.
+model=hf://$(pinned org/ranks)
+at none get "$model" -o edited --rate 1MB 2>>get.log & pid=$!
+await test -e edited/config.json
+random edited/config.json "$(size edited/config.json)"
+wait "$pid"
+at none get "$model" -o edited 2>>get.log; diff -r edited repos/org/ranks
 
 # Four commands with one directory download each file once.
 : >repos/requests; pids=()
@@ -65,7 +76,8 @@ unset HF_TOKEN
 for range in 4-2000003 40000000-41999999; do
     is "$(curl -sf -r $range 127.0.0.1:4101/org/table/resolve/main/part.bin -o /dev/null -w '%header{cache-status}')" = 'd7y; fwd=bypass; detail=small-range'
 done
-is "$(sent_of /stored/org/table)" = 4000000
+has_sent_columns() { is "$(sent_of /stored/org/table)" = 4000000; }
+await has_sent_columns
 
 refused 'write hf://org/s1$' at none get org/s1
 is "$(at none get hf://org/s3 --include '1.*, *.{bin,md}' --exclude a,README.md --dry-run -o dry 2>>get.log | xargs)" = '100 B 1.json 2.0 MB model.bin'

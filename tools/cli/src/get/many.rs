@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use d7y_command::room;
 use d7y_origin::OriginError;
+use d7y_types::Sha256Digest;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Semaphore;
 
@@ -32,17 +33,15 @@ impl Getter<'_> {
             "--checksum applies to a single file; use --checksums for several"
         );
         let record = Record::of(&self.source, &self.choice, &directory).await?;
-        let may_skip = !self.args.no_cache && self.checksums.is_none();
+        let may_skip = !self.args.no_cache && self.checksums.is_none() && self.choice.digest.is_none();
         if let Some(record) = record.as_ref().filter(|_| may_skip)
             && let Some(lengths) = record.verify(self.args.max_files).await
         {
             self.progress.note_skipped(&lengths);
         } else {
             let files = self.choose().await?;
-            self.progress.with_total(&files, self.get_each(&files, &directory)).await?;
-            if let Some(record) = record {
-                record.write(&files).await;
-            }
+            let done = self.progress.with_total(&files, self.get_each(&files, &directory)).await?;
+            record.and_then(|record| record.write(&done));
         }
         self.progress.say_summary(&directory);
         Ok(())
@@ -59,8 +58,12 @@ impl Getter<'_> {
         Ok(files)
     }
 
-    /// A file that fails does not stop the others.
-    async fn get_each(&self, files: &[Found], directory: &Path) -> Result<()> {
+    /// A file that fails does not stop the others. Returns the files of a hub with their digests.
+    async fn get_each<'f>(
+        &self,
+        files: &'f [Found],
+        directory: &Path,
+    ) -> Result<Vec<(&'f Found, Option<Sha256Digest>)>> {
         let report = |file: &Found, error| {
             self.progress.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))
         };
@@ -71,10 +74,10 @@ impl Getter<'_> {
             (file, self.get_into(file, directory).await)
         });
         let mut getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
-        let (mut failed, mut throttled) = (0, Vec::new());
+        let (mut failed, mut throttled, mut done) = (0, Vec::new(), Vec::new());
         while let Some((file, got)) = getting.next().await {
             match got {
-                Ok(()) => {}
+                Ok(digest) => done.push((file, digest)),
                 Err(error) if is_throttled(&error) && self.args.jobs > 1 => throttled.push((file, error)),
                 Err(error) => {
                     report(file, error);
@@ -88,28 +91,33 @@ impl Getter<'_> {
             tokio::time::sleep(THROTTLED_PAUSE).await;
         }
         for (file, error) in throttled {
-            if let Err(error) = if may_retry { self.get_into(file, directory).await } else { Err(error) } {
-                report(file, error);
-                (failed, may_retry) = (failed + 1, false);
+            match if may_retry { self.get_into(file, directory).await } else { Err(error) } {
+                Ok(digest) => done.push((file, digest)),
+                Err(error) => {
+                    report(file, error);
+                    (failed, may_retry) = (failed + 1, false);
+                }
             }
         }
         ensure!(failed == 0, "failed to download {failed} of {} files", files.len());
-        Ok(())
+        Ok(done)
     }
 
-    async fn get_into(&self, file: &Found, directory: &Path) -> Result<()> {
+    async fn get_into(&self, file: &Found, directory: &Path) -> Result<Option<Sha256Digest>> {
         let path = directory.join(&file.path);
         let parent = path.parent().filter(|_| !file.is_archive).unwrap_or(directory);
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         if file.is_archive {
-            return self.get_archive(file, directory).await;
+            return self.get_archive(file, directory).await.map(|()| None);
         }
         ensure!(!path.is_dir(), "a directory with this name already exists");
-        self.get(file, &Target::named_by_origin(&path)?.shown_as(&file.path)).await?;
+        let needs_digest = file.digest.is_none() && matches!(*self.source, Source::Hub(_));
+        let target = Target::named_by_origin(&path)?.shown_as(&file.path).hashed(needs_digest);
+        self.get(file, &target).await?;
         if file.is_executable {
             output::make_executable(&path).await?;
         }
-        Ok(())
+        Ok(file.digest.or(target.digest()))
     }
 
     async fn get_archive(&self, file: &Found, directory: &Path) -> Result<()> {

@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result, ensure};
+use d7y_types::Sha256Digest;
 
-use super::checksum::Checksum;
+use super::checksum::{self, Checksum, Sha256};
 use super::draft::{Draft, flush};
 
 /// As many symbolic links as Linux follows.
@@ -26,6 +27,8 @@ pub struct Target {
     checksum: Option<Checksum>,
     /// The user has named the file's sum, so a stream gets no byte before that is verified.
     is_verified_first: bool,
+    /// If it is wanted: the sha256 of the bytes that became the output, or were found there to be right.
+    digest: Option<OnceLock<Sha256Digest>>,
 }
 
 enum Place {
@@ -92,6 +95,15 @@ impl Target {
         Self { shown: Some(path.display().to_string()), ..self }
     }
 
+    /// Makes [`Self::digest`] known, at the cost of reading the file again.
+    pub fn hashed(self, is_wanted: bool) -> Self {
+        Self { digest: is_wanted.then(OnceLock::new), ..self }
+    }
+
+    pub fn digest(&self) -> Option<Sha256Digest> {
+        self.digest.as_ref()?.get().copied()
+    }
+
     /// Nothing for standard output, beside which nothing is to be said.
     pub fn name(&self) -> Option<&str> {
         self.shown.as_deref()
@@ -113,6 +125,10 @@ impl Target {
 
     /// Fails if the first bytes of a file do not have the checksum.
     pub async fn check(&self, file: &Arc<File>, bytes: u64) -> Result<()> {
+        if let Some(digest) = &self.digest {
+            let _ =
+                digest.set(checksum::read(file, bytes, Sha256::new(), Sha256::update, drop).await?.finish());
+        }
         let Some(checksum) = &self.checksum else { return Ok(()) };
         checksum.check(file, bytes).await
     }
@@ -148,7 +164,7 @@ impl Target {
 
     fn of(place: Place, shown: Option<&Path>) -> Self {
         let shown = shown.map(|path| path.display().to_string());
-        Self { place, shown, checksum: None, is_verified_first: false }
+        Self { place, shown, checksum: None, is_verified_first: false, digest: None }
     }
 
     fn stream(path: Option<&Path>) -> Self {
