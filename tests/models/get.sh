@@ -10,6 +10,7 @@ for count in 0 1 3 4 20; do
 done
 repository org/ranks 2 3000000; repository org/gated 1 3000000; repository org/near 2 3000000; repository public/m 1 5000
 random repos/org/table/part.bin 64000000
+random repos/org/nested/config.json 100; random repos/org/nested/onnx/config.json 100
 PAGE_ENTRIES=1000 start_hub
 HUB_ENDPOINT=$HUB_URL HUB="listen: 127.0.0.1:4101" peer seed
 echo "{local: {socket: $HOME/none.sock}, hub: {endpoint: 'http://127.0.0.1:1'}}" >none.yaml
@@ -84,6 +85,8 @@ is "$(at none get hf://org/s3 --include '1.*, *.{bin,md}' --exclude a,README.md 
 is "$(at none get hf://org/s3/model.bin --dry-run -o dry/ 2>>get.log | xargs)" = '2.0 MB model.bin'
 is ! -e dry
 at none get hf://org/s3/1.json --local-dir new/deep 2>>get.log; cmp new/deep/1.json repos/org/s3/1.json
+for path in config.json onnx/config.json onnx/; do at none get hf://org/nested/$path --local-dir nested 2>>get.log; done
+diff -r nested repos/org/nested
 
 # Object stores. No role answers at the metadata endpoint.
 export AWS_ENDPOINT_URL=$STORE_URL AWS_METADATA_ENDPOINT=$HUB_URL

@@ -85,6 +85,11 @@ impl Repository {
         (!path.is_empty() && !path.ends_with('/')).then(|| self.file_url(revision, path))
     }
 
+    /// The named path inside the repository. It is empty for all of it.
+    pub fn path(&self) -> &str {
+        &self.name.path
+    }
+
     /// The URL of the named directory at its commit. The files below it never change.
     pub async fn pinned_url(&self) -> Result<Option<String>> {
         let commit = self.commit().await?;

@@ -12,6 +12,7 @@ use d7y_command::files::Choice;
 use super::checksum::Checksum;
 use super::dfget::DfgetFlags;
 use crate::node_peer::NodePeer;
+use crate::source::Source;
 
 #[derive(clap::Args, Debug, Clone)]
 #[command(version, args_override_self = true)]
@@ -99,9 +100,13 @@ impl Args {
         Ok((config, choice))
     }
 
-    /// A path that ends with a slash is a directory.
-    pub fn output(&self) -> Option<PathBuf> {
-        self.local_dir.as_ref().map(|directory| directory.join("")).or_else(|| self.output.clone())
+    /// A path that ends with a slash is a directory. `--local-dir` keeps the directories of a repository.
+    pub fn output(&self, source: &Source) -> Option<PathBuf> {
+        let Some(top) = &self.local_dir else { return self.output.clone() };
+        let Source::Hub(repository) = source else { return Some(top.join("")) };
+        let path = Path::new(repository.path());
+        let is_file = repository.file().is_some() && !self.choice.recursive;
+        Some(top.join(path.parent().filter(|_| is_file).unwrap_or(path)).join(""))
     }
 
     /// True if progress bars would mix with the file.

@@ -156,7 +156,7 @@ fn is_throttled(error: &anyhow::Error) -> bool {
 
 /// The place for many files: as the user names it, or under the name of what is asked for.
 fn directory(args: &Args, source: &Source) -> Result<PathBuf> {
-    match args.output() {
+    match args.output(source) {
         Some(named) if named == Path::new("-") => {
             bail!("a directory cannot be written to standard output; give an output directory with -o")
         }

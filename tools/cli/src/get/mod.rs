@@ -138,7 +138,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         let checksums = choice.checksums()?;
         let one = source.file().filter(|_| !args.choice.recursive);
         let (own_name, has_digest) = (|| source.file_name(args.url()), choice.digest.is_some() || checksums.is_some());
-        let target = (one.is_some() && !args.dry_run).then(|| Target::new(args.output().as_deref(), own_name));
+        let target = (one.is_some() && !args.dry_run).then(|| Target::new(args.output(&source).as_deref(), own_name));
         let target = target.transpose()?.map(|target| target.checked(args.checksum.clone(), has_digest));
         let getter = Getter::new(args, source, checksums, config, choice);
         let getting = async {
@@ -180,13 +180,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 pub async fn one(args: &Args, download: &Download) -> Result<()> {
     let (source, (config, choice)) =
         (Source::Web(Download::new(download.url.clone(), Vec::new())), args.resolve()?);
-    Getter::new(args, source, None, config, choice)
-        .download(
-            &Found::new(download.url.clone(), PathBuf::new()),
-            download,
-            &Target::new(args.output().as_deref(), || file_name_of(args.url()))?,
-        )
-        .await
+    let target = Target::new(args.output(&source).as_deref(), || file_name_of(args.url()))?;
+    let file = Found::new(download.url.clone(), PathBuf::new());
+    Getter::new(args, source, None, config, choice).download(&file, download, &target).await
 }
 
 impl<'a> Getter<'a> {
