@@ -80,6 +80,8 @@ done
 has_sent_columns() { is "$(sent_of /stored/org/table)" = 4000000; }
 await has_sent_columns
 
+mkdir opened; echo old >opened/kept
+refused 404 at none get hf://org/s1/absent -o /dev/fd/7/kept 7<opened; is "$(<opened/kept)" = old
 refused 'write hf://org/s1$' at none get org/s1
 is "$(at none get hf://org/s3 --include '1.*, *.{bin,md}' --exclude a,README.md --dry-run -o dry 2>>get.log | xargs)" = '100 B 1.json 2.0 MB model.bin'
 is "$(at none get hf://org/s3/model.bin --dry-run -o dry/ 2>>get.log | xargs)" = '2.0 MB model.bin'

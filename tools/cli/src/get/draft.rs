@@ -184,6 +184,7 @@ impl Draft {
     fn failure(&self) -> String {
         match &self.name {
             Name::Never(directory) => format!("cannot write a temporary file in {}", directory.display()),
+            Name::Stream { .. } => "cannot write to the pipe or device".to_owned(),
             _ => "cannot write the file".to_owned(),
         }
     }

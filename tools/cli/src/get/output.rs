@@ -59,7 +59,9 @@ impl Target {
         if path == Path::new("-") {
             return Ok(Self::stream(None));
         }
-        if OPEN_FILES.iter().any(|open| path.starts_with(open)) && !path.is_dir() {
+        if OPEN_FILES.map(Path::new).iter().any(|open| path == *open || path.parent() == Some(open))
+            && !path.is_dir()
+        {
             return Ok(Self::stream(Some(path)));
         }
         // As with curl and wget: into a directory, under its own name.
@@ -275,7 +277,8 @@ fn replace(path: &Path, draft: &Draft, named_by: NamedBy) -> io::Result<()> {
         }
     }
     (&*draft.file).rewind()?;
-    if !is_writable(path, named_by) && fs::symlink_metadata(path).is_ok() {
+    // As hf does. For a file that the user has named, curl fails here and keeps it.
+    if named_by == NamedBy::Origin && !is_writable(path, named_by) && fs::symlink_metadata(path).is_ok() {
         fs::remove_file(path)?;
     }
     // Not in steps, so that Ctrl-C does not leave half a file.
