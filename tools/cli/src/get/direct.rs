@@ -56,7 +56,9 @@ impl Direct<'_> {
             })
         };
         let partial = match output.zip(identity.partial_name()) {
-            Some((output, name)) => Partial::open(output, name, waiting).await,
+            Some((output, name)) => {
+                Partial::open(output, name, identity.can_be_skipped().then_some(waiting)).await
+            }
             None => None,
         };
         if let Some(bytes) = self.length_if_right(output, &identity).await {

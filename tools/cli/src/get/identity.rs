@@ -48,15 +48,18 @@ impl Identity {
 
     /// The name under which a part of the file is kept. `None` if the file is neither resumed nor skipped.
     pub fn partial_name(&self) -> Option<Sha256Digest> {
-        self.version()
-            .bytes
-            .filter(|bytes| *bytes >= SMALL_BYTES || self.file.digest.is_some() || self.has_receipt())?;
+        self.version().bytes.filter(|bytes| *bytes >= SMALL_BYTES || self.can_be_skipped())?;
         self.file.digest.or_else(|| {
             // A power cut can leave wrong bytes in the part, which only a digest would reveal.
             let boot = std::fs::read_to_string(BOOT_ID).ok().filter(|_| self.is_versioned())?;
             let headers = self.headers.map(|it| it.to_hex()).unwrap_or_default();
             Some(Sha256Digest::of_fields([self.file.task().to_hex(), headers, boot]))
         })
+    }
+
+    /// True if a later command can recognise the output.
+    pub fn can_be_skipped(&self) -> bool {
+        self.file.digest.is_some() || self.has_receipt()
     }
 
     /// True if several responses can be held to one version.

@@ -35,8 +35,9 @@ pub fn clear(output: &Path) {
 }
 
 impl Partial {
-    /// Waits while another command is writing the file, and calls `waiting` first. `None` if the file system cannot keep the file.
-    pub async fn open(output: &Path, content: Sha256Digest, waiting: impl Fn()) -> Option<Self> {
+    /// Waits while another command is writing the file, and calls `waiting` first. `None` if the file system cannot keep the file, or if
+    /// there is no `waiting` to call.
+    pub async fn open(output: &Path, content: Sha256Digest, waiting: Option<impl Fn()>) -> Option<Self> {
         for _ in 0..MAX_TURNS {
             let _ = DirBuilder::new().mode(0o700).create(directory_of(output));
             let Some(directory) = Directory::open(directory_of(output)) else { continue };
@@ -45,7 +46,7 @@ impl Partial {
             let opened = File::options().read(true).write(true).create(true).truncate(false).open(&path);
             let Ok(mut file) = opened else { continue };
             if !lock(&file) {
-                waiting();
+                waiting.as_ref()?();
                 file = tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await.ok()?.ok()?;
             }
             // The last holder of the lock may have made the file its output, and removed the directory.
@@ -158,6 +159,6 @@ mod tests {
         let [output, other] = ["a", "b.part"].map(|name| place.path().join(name));
         fs::write(&other, "b").unwrap();
         std::os::unix::fs::symlink(".", directory_of(&output)).unwrap();
-        assert!(Partial::open(&output, Sha256Digest([0; 32]), || {}).await.is_none() && other.exists());
+        assert!(Partial::open(&output, Sha256Digest([0; 32]), Some(|| {})).await.is_none() && other.exists());
     }
 }
