@@ -65,6 +65,7 @@ is "$(grep -c 'GET .*config.json 200' repos/requests)" = 1
 export HF_TOKEN=hf_good
 at none get hf://org/gated -o gated 2>>get.log; diff -r gated repos/org/gated
 HF_ENDPOINT=http://127.0.0.1:1 refused 'none was given' at none get hf://org/gated --hf-base-url "$HUB_URL" -o none
+HF_ENDPOINT=http://127.0.0.1:1 at none get hf://org/gated --hf-base-url "$HUB_URL" --hf-token hf_good -o flagged 2>>get.log
 : >repos/requests
 for node in none seed; do
     HF_ENDPOINT=http://127.0.0.1:4101/ at $node get hf://org/near -o $node.near 2>$node.said; diff -r $node.near repos/org/near

@@ -64,7 +64,7 @@ pub struct Choice {
     pub pinned: Option<String>,
 }
 
-// In place of what the peer's configuration and the environment say.
+// These flags override the peer's configuration and the environment.
 #[derive(clap::Args, Debug, Clone)]
 pub struct HubFlags {
     /// Hub URL for hf://. Default: HF_ENDPOINT except in a preheat, or else the peer's hub.endpoint
@@ -103,7 +103,7 @@ pub struct Hdfs {
     pub hdfs_delegation_token: Option<String>,
 }
 
-// Before what the environment says.
+// These flags override the environment.
 #[derive(clap::Args, Debug, Clone)]
 #[command(
     next_help_heading = "Object stores (set AWS_*, GOOGLE_* or AZURE_* in the environment to keep secrets out of the process list)"
@@ -146,7 +146,7 @@ impl Choice {
             token: token.filter(|_| !hubs.is_anonymous),
             revision,
         };
-        // Unless it names a peer, the token is for the hub that it names.
+        // The token belongs to the hub in this variable, unless that is a peer's endpoint.
         let modelscope = variable("MODELSCOPE_ENDPOINT").filter(|named| !named.contains("/-/modelscope"));
         // A preheat must name the files as the nodes will, and they do not have this environment.
         let of_environment = variable("HF_ENDPOINT").filter(|_| self.purpose == Purpose::Download);
@@ -196,12 +196,13 @@ impl Choice {
     }
 }
 
-/// Separates patterns at commas, as the attributes of a volume do.
+/// Separates patterns at commas, as the attributes of a volume do. The whole pattern still matches a name that has a comma.
 fn split(given: &[Glob]) -> Vec<Glob> {
     let split = |whole: &Glob| {
         let parts: Result<Vec<_>, _> =
             d7y_types::volume::patterns(whole.glob()).into_iter().map(glob).collect();
-        parts.ok().filter(|parts| !parts.is_empty()).unwrap_or_else(|| vec![whole.clone()])
+        let parts = parts.unwrap_or_default().into_iter().filter(|part| part != whole);
+        parts.chain([whole.clone()]).collect::<Vec<_>>()
     };
     given.iter().flat_map(split).collect()
 }
@@ -228,7 +229,8 @@ fn variable(name: &str) -> Option<String> {
 /// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
 fn token(given: Option<&str>, is_other_hub: bool) -> Option<String> {
     let given = given.filter(|token| !token.trim().is_empty()).map(str::to_owned);
-    let is_flag = given.is_some() && given != variable("HF_TOKEN");
+    let is_typed = std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--hf-token"));
+    let is_flag = given.is_some() && (is_typed || given != variable("HF_TOKEN"));
     let is_disabled = variable("HF_HUB_DISABLE_IMPLICIT_TOKEN")
         .is_some_and(|value| ["1", "on", "yes", "true"].contains(&value.to_ascii_lowercase().as_str()));
     if (is_disabled || is_other_hub) && !is_flag {
