@@ -3,4 +3,5 @@
 pub(crate) mod buffer;
 pub(crate) mod buffered;
 pub(crate) mod disk_waits;
+pub(crate) mod upload_order;
 pub(crate) mod writeback;

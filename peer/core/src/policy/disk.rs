@@ -31,8 +31,10 @@ pub(crate) const SLOW_DISK_LASTS: Duration = Duration::from_secs(10);
 pub const FEW_GAPS: usize = 8;
 /// The ranges of one refill that are requested at once. Together they deliver more than a slow disk takes.
 pub const REFILL_RANGES: usize = 4;
-/// The least and the most bytes of a range that is read from an origin a second time.
-const SECOND_RANGE_BYTES: (u64, u64) = (1 << 20, 16 << 20);
+/// The most bytes of a range that is read from an origin a second time.
+const SECOND_RANGE_BYTES: u64 = 16 << 20;
+/// The least bytes of a refill's range, so that a small write buffer does not cost a request for each piece.
+pub const LEAST_REFILL_BYTES: u64 = 2 << 20;
 /// The ranges that are requested ahead of an upload, and the requests of all files at once. Origins limit each connection.
 pub const COLD_RANGES_AHEAD: u32 = 8;
 pub const COLD_REQUESTS: usize = 16;
@@ -44,10 +46,14 @@ pub const COLD_RANGE_LASTS: Duration = Duration::from_secs(10);
 pub const COLD_RANGE_WAITS: Duration = Duration::from_secs(60);
 /// After a range has failed or come late, its file is read only from the disk for this long.
 pub const COLD_FAILURE_STANDS: Duration = Duration::from_secs(60);
-/// A seed reads ahead of uploads once this many pieces were near each other. Several nodes request their shares in any local order.
-pub const RUN_PIECES: u64 = 3;
+
+/// The uploads from its disk that a seed remembers, of all files.
+pub(crate) const RECENT_UPLOADS: usize = 256;
+/// A piece continues a run if this many of the pieces just before it were uploaded. Several nodes request their shares in any local order.
+pub(crate) const RUN_PIECES: usize = 3;
+pub(crate) const NEAR_PIECES: u32 = 5;
 
 /// Such ranges are held in memory, so those of one file take a quarter of what the write buffer may have.
 pub fn second_range_bytes(buffer_bytes: u64) -> u64 {
-    (buffer_bytes / 4 / u64::from(COLD_RANGES_AHEAD)).clamp(SECOND_RANGE_BYTES.0, SECOND_RANGE_BYTES.1)
+    (buffer_bytes / 4 / u64::from(COLD_RANGES_AHEAD)).min(SECOND_RANGE_BYTES)
 }

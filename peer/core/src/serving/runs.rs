@@ -1,7 +1,7 @@
 //! Tells sequential reads of files from scattered ones.
 //!
 //! A node trades the sequential reads of a mount with other nodes, as it does downloads. Otherwise each node that loads a model would read
-//! all of it from the seed. A seed with a slow disk reads ahead only of sequential uploads.
+//! all of it from the seed.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ struct ReadRun {
 
 impl ReadRuns {
     /// Notes a read, and returns the length of its run with it.
-    pub fn note(&mut self, task: TaskId, range: ByteRange) -> u64 {
+    fn note(&mut self, task: TaskId, range: ByteRange) -> u64 {
         let own = || self.0.iter().enumerate().filter(|(_, run)| run.task == task);
         let continued = own().find(|(_, run)| run.end.abs_diff(range.offset) <= RUN_SLACK_BYTES);
         let (end, bytes) = continued.map_or((0, 0), |(_, run)| (run.end, run.bytes));

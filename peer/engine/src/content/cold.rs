@@ -15,11 +15,11 @@ use d7y_chassis::tasks::Tasks;
 use d7y_image::Chunk;
 use d7y_peer_core::policy::{
     COLD_FAILURE_STANDS, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGE_WAITS, COLD_RANGES_AHEAD,
-    COLD_REQUESTS, RUN_PIECES, second_range_bytes,
+    COLD_REQUESTS, second_range_bytes,
 };
-use d7y_peer_core::{DiskWaits, ReadRuns};
+use d7y_peer_core::{DiskWaits, UploadOrder};
 use d7y_store::{FrameLocation, Layer};
-use d7y_types::{ByteRange, Content, PackId, TaskId};
+use d7y_types::{Content, PackId, TaskId};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
@@ -43,7 +43,7 @@ pub struct ColdReads {
 #[derive(Default)]
 struct ColdState {
     waits: DiskWaits,
-    runs: ReadRuns,
+    order: UploadOrder,
     /// By their first piece.
     ranges: BTreeMap<(TaskId, u32), ColdRange>,
     /// The files that are read only from the disk, and since when.
@@ -100,10 +100,8 @@ impl ColdReads {
             return Ok(None);
         }
         // Ranges after scattered pieces would take the memory, expire unused, and never be requested again.
-        let run_bytes = self.state.lock().runs.note(layer.digest(), ByteRange::new(frame.offset, length));
-        if run_bytes >= RUN_PIECES * length
-            || layer.content_bytes() <= self.reads.store.buffer().disk_state().limit_bytes / 2
-        {
+        let is_in_order = self.state.lock().order.note(layer.digest(), number);
+        if is_in_order || layer.content_bytes() <= self.reads.store.buffer().disk_state().limit_bytes / 2 {
             self.request_after(layer, number);
         }
         let mut buffer = Buffer::new(length as usize);

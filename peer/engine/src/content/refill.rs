@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_origin::{FileAccess, FileParts, OriginError, ProtocolFault, RangeUse};
-use d7y_peer_core::policy::{FEW_GAPS, REFILL_RANGES, second_range_bytes};
+use d7y_peer_core::policy::{FEW_GAPS, LEAST_REFILL_BYTES, REFILL_RANGES, second_range_bytes};
 use d7y_store::{Layer, Place};
 use d7y_types::FileRef;
 use futures_util::{StreamExt, stream};
@@ -96,7 +96,8 @@ impl Refill {
         mut pieces: Range<u32>,
     ) -> Result<Option<OriginError>, OpenFailure> {
         let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
-        let range_bytes = second_range_bytes(self.reads.store.buffer().disk_state().limit_bytes);
+        let range_bytes =
+            second_range_bytes(self.reads.store.buffer().disk_state().limit_bytes).max(LEAST_REFILL_BYTES);
         let next_range = || {
             let gap = self.next_gap(&mut pieces, (range_bytes / chunks[0].bytes()).max(1) as u32)?;
             let (parts, range) = (parts.clone(), range_of(&self.file, &chunks, &gap));
