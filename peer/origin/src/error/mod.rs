@@ -12,10 +12,13 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-pub use self::answer::{Answer, Row, Speaker, TABLE, Verdict};
+pub use self::answer::Speaker;
 pub use self::credentials::{CredentialError, HelperError};
 pub use self::printable::Detail;
-pub(crate) use self::{answer::FEW, printable::safe_to_print};
+pub(crate) use self::{
+    answer::{FEW, Verdict},
+    printable::safe_to_print,
+};
 
 /// An error of another library; shared, so that one failure can be told to all who wait for the same bytes.
 pub type Cause = Arc<dyn Error + Send + Sync>;
@@ -47,7 +50,13 @@ pub enum OriginError {
         "{registry} refused access to {repository} ({status}{detail}); \
          run `docker login {registry}` on this node, or add credentials for it to the file at origin.dockerConfig"
     )]
-    Unauthorized { registry: String, repository: String, status: StatusCode, detail: Detail, answer: Answer },
+    Unauthorized {
+        registry: String,
+        repository: String,
+        status: StatusCode,
+        detail: Detail,
+        is_of_new_token: bool,
+    },
     #[error(
         "failed to get the credentials for {registry}; fix the file at origin.dockerConfig or its credential helper"
     )]

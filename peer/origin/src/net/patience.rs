@@ -181,11 +181,11 @@ impl Patience {
         if self.is_left_to_caller(error) {
             return None;
         }
-        let attempts = match error.verdict()? {
+        let attempts = match error.verdict() {
             Verdict::Again if matches!(error, OriginError::Connect { .. }) => self.most_attempts(),
             Verdict::Again => self.retry.attempts.get(),
-            Verdict::Renew | Verdict::Resolve => self.retry.attempts.get().min(FEW),
-            Verdict::NextHost => return None,
+            Verdict::Renew => self.retry.attempts.get().min(FEW),
+            Verdict::Final => return None,
         };
         if self.attempts >= attempts || self.is_spent() {
             return None;

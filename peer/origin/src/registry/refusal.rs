@@ -1,7 +1,7 @@
 use http::StatusCode;
 use serde::Deserialize;
 
-use crate::error::{Answer, Detail, OriginError, ProtocolFault, Speaker, safe_to_print};
+use crate::error::{Detail, OriginError, ProtocolFault, Speaker, safe_to_print};
 use crate::net::{Patience, Reply, retry_after};
 use crate::registry::token::Target;
 
@@ -35,13 +35,7 @@ pub(crate) async fn refusal(
     let detail = detail(&body);
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if speaker != Speaker::Storage => {
-            OriginError::Unauthorized {
-                registry,
-                repository,
-                status,
-                detail,
-                answer: Answer::of_status(status),
-            }
+            OriginError::Unauthorized { registry, repository, status, detail, is_of_new_token: false }
         }
         StatusCode::NOT_FOUND if speaker == Speaker::Registry => {
             OriginError::NotFound { registry, repository, detail }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use crate::error::{Answer, CredentialError, Detail, FEW, OriginError, Speaker, Wait};
+use crate::error::{CredentialError, Detail, FEW, OriginError, Speaker, Wait};
 use crate::net::{Patience, Transport};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::{Bearer, Challenge};
@@ -463,16 +463,11 @@ impl TokenSlot {
 }
 
 /// `error` as one of a token, if it is one, that replicas of the registry may not know yet.
-fn made_anew(error: OriginError, rejected: &Authorization) -> OriginError {
-    match error {
-        OriginError::Unauthorized { registry, repository, status, detail, .. }
-            if status == StatusCode::UNAUTHORIZED && rejected.header.as_bytes().starts_with(b"Bearer ") =>
-        {
-            let answer = Answer::TokenRefused;
-            OriginError::Unauthorized { registry, repository, status, detail, answer }
-        }
-        other => other,
+fn made_anew(mut error: OriginError, rejected: &Authorization) -> OriginError {
+    if let OriginError::Unauthorized { status: StatusCode::UNAUTHORIZED, is_of_new_token, .. } = &mut error {
+        *is_of_new_token = rejected.header.as_bytes().starts_with(b"Bearer ");
     }
+    error
 }
 
 /// True when a token exchange failed because of its credentials. OAuth2 answers an expired refresh token with 400 (RFC 6749, section 5.2).
@@ -490,6 +485,6 @@ fn refused(target: Target<'_>) -> OriginError {
         repository: target.repository.to_owned(),
         status: StatusCode::UNAUTHORIZED,
         detail: Detail::default(),
-        answer: Answer::LoginRefused,
+        is_of_new_token: false,
     }
 }

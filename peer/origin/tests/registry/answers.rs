@@ -1,7 +1,7 @@
 //! The table of answers, walked over HTTP: each answer once, and for ever, on the only host and on a mirror.
 
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
-use d7y_origin::{Answer, Origin, RegistryConfig, Speaker, TABLE, Verdict};
+use d7y_origin::{Origin, RegistryConfig, Speaker};
 use d7y_types::LayerRef;
 
 use crate::{config, content, kind, read};
@@ -11,38 +11,49 @@ const ATTEMPTS: u32 = 5;
 /// See `docs/reference/registry-responses.md`.
 const FEW: usize = 3;
 
-/// How a fake gives an answer; none for those that have tests of their own, named here.
-fn turn(speaker: Speaker, answer: Answer) -> Option<Turn> {
-    let status = |code| Some(Turn::Status(code, vec![("retry-after", "0".to_owned())], String::new()));
-    let encoded = || Turn::Status(200, vec![("content-encoding", "br".to_owned())], "blob".to_owned());
-    let of_body = speaker != Speaker::TokenService;
-    match answer {
-        Answer::LoginRefused => status(401),
-        Answer::Forbidden => status(403),
-        Answer::NotFound => status(404),
-        Answer::RateLimited => status(429),
-        Answer::RequestTimeout => status(408),
-        Answer::ClientError => status(400),
-        Answer::ServerError => status(503),
-        Answer::OddStatus => status(204),
-        Answer::NoToken => Some(Turn::Status(200, vec![], "{".to_owned())),
-        Answer::WrongRange => of_body.then(|| Turn::ContentRange("bytes 5-9/100000".into())),
-        Answer::Encoded => of_body.then(encoded),
-        Answer::TooLong => of_body.then_some(Turn::Length(SIZE + 1)),
-        Answer::Short => of_body.then_some(Turn::Cut(0)),
-        Answer::RedirectLoop => (speaker == Speaker::Registry).then_some(Turn::RedirectToSelf),
-        Answer::RedirectNowhere => of_body.then(|| Turn::status(307)),
-        // access::a_403_to_what_was_good_has_the_file_read_again_at_once
-        Answer::KeptRefused => None,
-        // access::a_token_that_is_refused_at_once_is_made_anew_and_the_read_goes_on
-        Answer::TokenRefused => None,
-        // blobs::ranges_ignored_over_and_over_are_not_read_over_and_over
-        Answer::IgnoresRange => None,
-        // tls::https_is_not_left_for_http
-        Answer::RedirectDowngrade | Answer::UnsafeRealm => None,
-        // blobs::nobody_there, blobs::stalls, tls::cve_2025_59347_certificates_and_schemes
-        Answer::Unreachable | Answer::Silent | Answer::Tls => None,
-    }
+/// The verdict on a host that always gives the same answer.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Verdict {
+    Again,
+    Renew,
+    Final,
+}
+
+/// These answers have tests of their own:
+///
+/// - a refused token: `access::a_403_to_what_was_good_has_the_file_read_again_at_once` and
+///   `access::a_token_that_is_refused_at_once_is_made_anew_and_the_read_goes_on`
+/// - an ignored range: `blobs::ranges_ignored_over_and_over_are_not_read_over_and_over`
+/// - a downgrade, an unsafe realm, a certificate: `tls::https_is_not_left_for_http`, `tls::cve_2025_59347_certificates_and_schemes`
+/// - no connection, silence: `blobs::nobody_there`, `blobs::stalls`
+fn table() -> Vec<(&'static str, &'static [Speaker], Turn, Verdict)> {
+    use Speaker::{Registry, Storage, TokenService};
+    const ALL: &[Speaker] = &[Registry, TokenService, Storage];
+    const SERVICES: &[Speaker] = &[Registry, TokenService];
+    const OF_BLOB: &[Speaker] = &[Registry, Storage];
+    let status = |code| Turn::Status(code, vec![("retry-after", "0".to_owned())], String::new());
+    let encoded = Turn::Status(200, vec![("content-encoding", "br".to_owned())], "blob".to_owned());
+    vec![
+        ("400", SERVICES, status(400), Verdict::Final),
+        ("401", SERVICES, status(401), Verdict::Final),
+        ("403", SERVICES, status(403), Verdict::Final),
+        ("404", SERVICES, status(404), Verdict::Final),
+        ("400", &[Storage], status(400), Verdict::Renew),
+        ("401", &[Storage], status(401), Verdict::Renew),
+        ("403", &[Storage], status(403), Verdict::Renew),
+        ("404", &[Storage], status(404), Verdict::Renew),
+        ("408", ALL, status(408), Verdict::Again),
+        ("429", ALL, status(429), Verdict::Again),
+        ("503", ALL, status(503), Verdict::Again),
+        ("204", ALL, status(204), Verdict::Renew),
+        ("no token", &[TokenService], Turn::Status(200, vec![], "{".to_owned()), Verdict::Renew),
+        ("a wrong range", OF_BLOB, Turn::ContentRange("bytes 5-9/100000".into()), Verdict::Renew),
+        ("an encoding", OF_BLOB, encoded, Verdict::Renew),
+        ("too long", OF_BLOB, Turn::Length(SIZE + 1), Verdict::Renew),
+        ("too short", OF_BLOB, Turn::Cut(0), Verdict::Again),
+        ("a loop", &[Registry], Turn::RedirectToSelf, Verdict::Final),
+        ("a redirect without a URL", OF_BLOB, Turn::status(307), Verdict::Final),
+    ]
 }
 
 /// A registry, the storage that it may redirect to, and a layer.
@@ -105,13 +116,14 @@ fn origin(mirror: Option<(&Site, &Site)>) -> Origin {
     Origin::new(config).unwrap()
 }
 
-async fn check(speaker: Speaker, answer: Answer, verdict: Verdict, turn: Turn) {
-    let name = format!("{speaker:?} {answer:?} {verdict:?}");
+async fn check(speaker: Speaker, answer: &str, verdict: Verdict, turn: Turn) {
+    let (name, is_loop) =
+        (format!("{speaker:?} {answer:?} {verdict:?}"), matches!(turn, Turn::RedirectToSelf));
     let site = Site::start(speaker).await;
     site.once(turn.clone());
     let (received, outcome) = read(&origin(None), &site.layer, 0).await;
     // A single redirect to the same URL is no loop, and is followed.
-    let mends = verdict != Verdict::NextHost || answer == Answer::RedirectLoop;
+    let mends = verdict != Verdict::Final || is_loop;
     assert_eq!(outcome.is_ok(), mends, "{name}, once: {outcome:?}");
     assert!(!mends || received == content(SIZE), "{name}, once");
 
@@ -121,10 +133,10 @@ async fn check(speaker: Speaker, answer: Answer, verdict: Verdict, turn: Turn) {
     assert!(outcome.is_err(), "{name}, always");
     let attempts = match verdict {
         Verdict::Again => ATTEMPTS as usize,
-        Verdict::Renew | Verdict::Resolve => FEW,
-        Verdict::NextHost => 1,
+        Verdict::Renew => FEW,
+        Verdict::Final => 1,
     };
-    let hops = if answer == Answer::RedirectLoop { 2 } else { 1 };
+    let hops = if is_loop { 2 } else { 1 };
     assert_eq!(site.asked(), attempts * hops, "{name}, always: {}", kind(&outcome));
 
     let (mirror, site) = (Site::start(speaker).await, Site::start(speaker).await);
@@ -136,14 +148,9 @@ async fn check(speaker: Speaker, answer: Answer, verdict: Verdict, turn: Turn) {
 
 #[tokio::test]
 async fn every_answer_is_dealt_with_as_the_table_says() {
-    let mut walked = 0;
-    for row in TABLE {
-        for speaker in row.speakers {
-            if let Some(turn) = turn(*speaker, row.answer) {
-                check(*speaker, row.answer, row.verdict, turn).await;
-                walked += 1;
-            }
+    for (answer, speakers, turn, verdict) in table() {
+        for speaker in speakers {
+            check(*speaker, answer, verdict, turn.clone()).await;
         }
     }
-    assert!(walked >= 30, "{walked}");
 }
