@@ -2,8 +2,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WantsClientCert, WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -87,14 +87,8 @@ impl Trust {
         if self.own.is_empty() && !self.anybody {
             return introduced(builder.with_root_certificates(self.roots), identity);
         }
-        if self.anybody {
-            let verifier = Arc::new(Anybody(provider));
-            return introduced(builder.dangerous().with_custom_certificate_verifier(verifier), identity);
-        }
-        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(self.roots), provider)
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
-        let verifier = Arc::new(OwnCertificates { chains, own: self.own });
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(Verifier { trust: self, algorithms });
         introduced(builder.dangerous().with_custom_certificate_verifier(verifier), identity)
     }
 }
@@ -113,91 +107,55 @@ fn introduced(
     }
 }
 
-/// Checks that the other side has the key of its certificate, and nothing else. A certificate that rustls cannot parse, such as one of
-/// X.509 version 1, passes without that check, because its sender could as well have made a certificate of its own.
+/// Verifies a server under a caFile or `skip_verify`.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for Anybody {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        if ParsedCertificate::try_from(cert).is_err() {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        if ParsedCertificate::try_from(cert).is_err() {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+struct Verifier {
+    trust: Trust,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Verifies as rustls does, and accepts besides a server certificate that is itself in the caFile. Private registries
-/// are mostly set up with a self-signed certificate, for which `openssl req -x509` says that it is an authority; webpki
-/// takes no authority for a server, docker and containerd do.
-#[derive(Debug)]
-struct OwnCertificates {
-    chains: Arc<WebPkiServerVerifier>,
-    own: Vec<CertificateDer<'static>>,
-}
-
-impl OwnCertificates {
-    /// After `fault`: webpki checks the dates before it says (as `Other`) that the certificate is an authority's, and
-    /// the name after it.
-    fn verify_own(
+impl Verifier {
+    /// Verifies as rustls does, and accepts besides a server certificate that is itself in the caFile. Private registries
+    /// are mostly set up with a self-signed certificate, for which `openssl req -x509` says that it is an authority; webpki
+    /// takes no authority for a server, docker and containerd do.
+    fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        fault: rustls::Error,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let authority = matches!(fault, rustls::Error::InvalidCertificate(CertificateError::Other(_)));
-        if !authority || !self.own.iter().any(|own| own == end_entity) {
-            return Err(fault);
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let (Trust { roots, own, .. }, cert) = (&self.trust, ParsedCertificate::try_from(end_entity)?);
+        match verify_server_cert_signed_by_trust_anchor(&cert, roots, intermediates, now, self.algorithms.all)
+        {
+            // webpki checks the dates before it says (as `Other`) that the certificate is an authority's.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
+                if own.iter().any(|own| own == end_entity) => {}
+            chained => chained?,
         }
-        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-        Ok(ServerCertVerified::assertion())
+        verify_server_name(&cert, server_name)
+    }
+
+    /// Under `skip_verify`, the other side only has to have the key of its certificate. A certificate that rustls cannot parse, such as one
+    /// of X.509 version 1, passes without that check, because its sender could as well have made a certificate of its own.
+    fn skips_signature(&self, cert: &CertificateDer<'_>) -> bool {
+        self.trust.anybody && ParsedCertificate::try_from(cert).is_err()
     }
 }
 
-impl ServerCertVerifier for OwnCertificates {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.chains
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-            .or_else(|fault| self.verify_own(end_entity, server_name, fault))
+        if !self.trust.anybody {
+            self.verify_chain(end_entity, intermediates, server_name, now)?;
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -206,7 +164,10 @@ impl ServerCertVerifier for OwnCertificates {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls12_signature(message, cert, dss)
+        if self.skips_signature(cert) {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -215,11 +176,14 @@ impl ServerCertVerifier for OwnCertificates {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls13_signature(message, cert, dss)
+        if self.skips_signature(cert) {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
