@@ -37,7 +37,7 @@ pub use config::{
 };
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
 pub use error::{CredentialError, HelperError, Speaker};
-pub use file::{DirectFile, FileStream, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
+pub use file::{DirectFile, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
 pub use forward::Forwarder;
 pub use hub::name::RepositoryName;
 pub use hub::pages::{HubEntry, HubListing};

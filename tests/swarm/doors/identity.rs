@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use d7y_origin::{FileAccess, Origin, RegistryConfig, Sharing};
+use d7y_origin::{FileAccess, Origin, RangeUse, RegistryConfig, Sharing};
 use d7y_peer::Config;
 use d7y_transfer::{Open, Opened};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion, Sha256Digest};
+use futures_util::StreamExt;
 
 use super::scripted::{Message, Scripted};
 use super::site::Site;
@@ -305,7 +306,8 @@ async fn the_rate_limit_for_anonymous_requests_does_not_stop_a_caller_with_a_tok
     let access = FileAccess::with_headers([("Authorization", "a")]).unwrap();
     let identity = client.identify_file(&url, &access).await.unwrap();
     assert_eq!(identity.sharing, Sharing::SameHeaders);
-    let mut file = client.open_file(&FileRef::new(url, identity.version), &access, 0).unwrap();
+    let mut file =
+        client.download_file(&FileRef::new(url, identity.version), &access, 0, RangeUse::default()).unwrap();
     assert_eq!(file.next().await.unwrap().unwrap(), "file");
 }
 

@@ -12,11 +12,12 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 
 use crate::error::{OriginError, ProtocolFault};
+use crate::file::OfOrigin;
 use crate::file::signed_url::SignedUrl;
-use crate::file::{FileStream, OfOrigin, Reading};
 use crate::net::Paused;
 use crate::origin::Origin;
 use crate::origin::ranged_blob::RangedBlob;
+use crate::read::ranged::{BodyStream, RangeUse, Response};
 use crate::read::resume::Resumed;
 use crate::web::access::FileAccess;
 use crate::web::client::{FileClient, KeptTarget};
@@ -80,13 +81,7 @@ impl DirectFile {
         let Some(blob) = self.file.blob() else { return self.read(Extent::Whole) };
         let origin = self.origin.clone();
         let opening = async move { RangedBlob::open(&origin, &blob, 0, None).await };
-        let mut end = 0;
-        let place = move |bytes: Bytes| {
-            let at = end;
-            end += bytes.len() as u64;
-            (at, bytes)
-        };
-        opening.map_ok(RangedBlob::into_stream).try_flatten_stream().map_ok(place).boxed()
+        placed(opening.map_ok(RangedBlob::into_stream).try_flatten_stream().boxed(), 0)
     }
 
     /// Whatever the URL has now, as [`Origin::open_url`] reads it.
@@ -102,7 +97,7 @@ impl DirectFile {
     /// Exactly this range, which has to fit in memory.
     ///
     /// # Errors
-    /// As [`Origin::read_file_part`].
+    /// As [`Origin::read_file_range`].
     pub async fn part(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
         self.resume_part(range, &mut Vec::new()).await
     }
@@ -111,7 +106,7 @@ impl DirectFile {
     /// origin refuses the URL or the future is dropped, and the next attempt requests only the rest.
     ///
     /// # Errors
-    /// As [`Origin::read_file_part`].
+    /// As [`Origin::read_file_range`].
     pub async fn resume_part(&self, range: ByteRange, kept: &mut Vec<u8>) -> Result<Vec<u8>, OriginError> {
         if let Some(blob) = self.file.blob() {
             return self.origin.read_part(&blob, range).await;
@@ -153,27 +148,31 @@ impl DirectFile {
         stream::try_unfold(read, next).boxed()
     }
 
-    fn open(&self, url: &str, extent: Extent, from: u64) -> Result<FileStream, OriginError> {
-        let version = self.file.version.clone();
+    fn open(&self, url: &str, extent: Extent, from: u64) -> Result<Parts, OriginError> {
         let origin = match extent {
-            Extent::OneResponse => return self.origin.open_url(url, &self.access),
+            Extent::OneResponse => return Ok(placed(self.origin.open_url(url, &self.access)?, 0)),
             Extent::Whole | Extent::Range(_) | Extent::Part(_) => self.origin.origin_of(url, &self.access)?,
         };
+        let version = self.file.version.clone();
         Ok(match (origin, extent) {
             // Without the digest, because the reader of a range cannot check it.
             (OfOrigin::Web(client), Extent::Range(range) | Extent::Part(range)) => {
-                let stream = WebRead::of_range(self.prepare(client), version, from..range.end());
-                let stream = if matches!(extent, Extent::Part(_)) { stream.into_memory() } else { stream };
-                FileStream(Reading::Range(Box::new(Resumed::new(stream))))
+                let read = WebRead::of_range(self.prepare(client), version, from..range.end());
+                let read = if matches!(extent, Extent::Part(_)) { read.into_memory() } else { read };
+                // The parts begin before `from` if the origin ignores the range.
+                let next = async |mut it: Box<Resumed<WebRead>>| {
+                    Ok(it.next().await?.map(|part| ((it.offset() - part.len() as u64, part), it)))
+                };
+                stream::try_unfold(Box::new(Resumed::new(read)), next).boxed()
             }
             (OfOrigin::Tree(client), Extent::Range(range) | Extent::Part(range)) => {
-                FileStream(Reading::Tree(Box::new(client.read(version, from..range.end()))))
+                placed(client.stream(version, from..range.end()), from)
             }
-            (OfOrigin::Web(client), _) => {
-                let client = FileClient { digest: self.file.digest, ..self.prepare(client) };
-                FileStream::new(OfOrigin::Web(client), version, from)
-            }
-            (tree, _) => FileStream::new(tree, version, from),
+            (OfOrigin::Web(client), _) => placed(
+                OfOrigin::Web(self.prepare(client)).download(&self.file, from, RangeUse::default()),
+                from,
+            ),
+            (tree, _) => placed(tree.download(&self.file, from, RangeUse::default()), from),
         })
     }
 
@@ -186,6 +185,15 @@ impl DirectFile {
     }
 }
 
+/// Gives each part its offset.
+fn placed(parts: BodyStream, mut offset: u64) -> Parts {
+    let place = move |bytes: Bytes| {
+        offset += bytes.len() as u64;
+        (offset - bytes.len() as u64, bytes)
+    };
+    parts.map_ok(place).boxed()
+}
+
 /// One read, over as many signed URLs as it takes.
 struct Read {
     file: DirectFile,
@@ -193,7 +201,7 @@ struct Read {
     /// The first wanted byte that has not arrived.
     position: u64,
     /// The stream, and the URL that it reads.
-    open: Option<(FileStream, String)>,
+    open: Option<(Parts, String)>,
 }
 
 impl Read {
@@ -206,15 +214,15 @@ impl Read {
                     closed.insert((self.file.open(&url, self.extent, self.position)?, url))
                 }
             };
-            let error = match stream.next().await.transpose() {
+            let error = match stream.try_next().await {
                 Ok(None) => return Ok(None),
-                Ok(Some(bytes)) => {
-                    let end = stream.position();
+                Ok(Some((at, bytes))) => {
+                    let end = at + bytes.len() as u64;
                     if end > self.position {
                         self.position = end;
                         self.file.url.note_progress();
                     }
-                    return Ok(Some((end - bytes.len() as u64, bytes)));
+                    return Ok(Some((at, bytes)));
                 }
                 Err(error) => error,
             };

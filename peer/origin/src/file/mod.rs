@@ -1,7 +1,7 @@
 //! Files of HTTP origins, as curl would get them: any URL, redirects, the caller's own headers; and those of the origins in `tree`.
 //! `Origin::origin_of` alone chooses among them.
 //!
-//! [`Origin::find_file`] says which version there is, [`Origin::open_file`] reads that version and no other: a response that does not
+//! [`Origin::find_file`] says which version there is, [`Origin::download_file`] reads that version and no other: a response that does not
 //! confirm it (`identity`) ends the read. A large file at object storage is read in parallel ranges.
 
 mod direct;
@@ -15,18 +15,16 @@ pub use link::LinkTarget;
 pub use signed_url::{Renewal, SignedUrl};
 pub use urls::{file_url, origin_url};
 
-use bytes::Bytes;
 use d7y_types::{ByteRange, FileRef, FileVersion};
-use futures_util::StreamExt;
+
 use url::Url;
 
 use crate::error::{OriginError, TreeFault};
 use crate::file::urls::tree_url;
 use crate::net::{Paused, connector, host_and_port};
 use crate::origin::Origin;
-use crate::read::ranged::{BodyStream, RangeUse, Response};
-use crate::read::resume::Resumed;
-use crate::tree::client::{Listed, TreeClient, TreePath, TreeRange, not_seen};
+use crate::read::ranged::{BodyStream, RangeUse};
+use crate::tree::client::{Listed, TreeClient, TreePath, not_seen};
 use crate::tree::dialogue::timed;
 use crate::tree::ftp::FtpPath;
 use crate::tree::sftp::SftpPath;
@@ -38,57 +36,23 @@ use crate::web::identity::is_resumable;
 use crate::web::parts::FileParts;
 use crate::web::stream::WebRead;
 
-/// The bytes of one version of a file, in order.
-pub struct FileStream(Reading);
-
-enum Reading {
-    /// With the offset of its next bytes.
-    Whole(BodyStream, u64),
-    Range(Box<Resumed<WebRead>>),
-    Tree(Box<Resumed<TreeRange>>),
+#[expect(clippy::large_enum_variant, reason = "each value is taken apart at once")]
+enum OfOrigin {
+    Web(FileClient),
+    Tree(TreeClient),
 }
 
-enum OfOrigin<W, T> {
-    Web(W),
-    Tree(T),
-}
-
-type FileOrigin = OfOrigin<FileClient, TreeClient>;
-
-impl FileStream {
-    fn new(origin: FileOrigin, version: FileVersion, from: u64) -> Self {
-        Self(match origin {
-            OfOrigin::Web(client) => {
-                Reading::Whole(WebRead::new(client, version, from).into_download(RangeUse::default()), from)
-            }
-            OfOrigin::Tree(client) => {
+impl OfOrigin {
+    fn download(self, file: &FileRef, from: u64, ranges: RangeUse) -> BodyStream {
+        let version = file.version.clone();
+        match self {
+            Self::Web(client) => WebRead::new(FileClient { digest: file.digest, ..client }, version, from)
+                .into_download(ranges),
+            Self::Tree(client) => {
                 // No file there is of a version without a length, which the read then finds.
                 let rest = from..version.bytes.unwrap_or(u64::MAX);
-                Reading::Tree(Box::new(client.read(version, rest)))
+                client.stream(version, rest)
             }
-        })
-    }
-
-    /// The offset of the next bytes in the file.
-    pub fn position(&self) -> u64 {
-        match &self.0 {
-            Reading::Whole(_, position) => *position,
-            Reading::Range(stream) => stream.offset(),
-            Reading::Tree(stream) => stream.protocol.missing.start,
-        }
-    }
-
-    /// The next bytes, never empty; none after the last one or after an error.
-    ///
-    /// # Errors
-    /// Only what retrying did not or could not mend.
-    pub async fn next(&mut self) -> Option<Result<Bytes, OriginError>> {
-        match &mut self.0 {
-            Reading::Whole(parts, position) => {
-                Some(parts.next().await?.inspect(|part| *position += part.len() as u64))
-            }
-            Reading::Range(stream) => stream.read().await.transpose(),
-            Reading::Tree(stream) => stream.next().await.transpose(),
         }
     }
 }
@@ -105,31 +69,10 @@ impl Origin {
         }
     }
 
-    /// Reads this version of a file from this byte on.
+    /// Reads this version of a file from this byte on. `ranges` names the parts that the caller fetches through [`Self::file_parts`].
     ///
     /// # Errors
     /// Only what retrying did not or could not mend; [`OriginError::Changed`] when there is another version by now.
-    pub fn open_file(
-        &self,
-        file: &FileRef,
-        access: &FileAccess,
-        from: u64,
-    ) -> Result<FileStream, OriginError> {
-        match self.origin_of_file(file, access)? {
-            // Servers lock out whose logins fail.
-            OfOrigin::Tree(client) if file.is_private && !access.has_headers() => Err(not_seen(&client.url)),
-            OfOrigin::Web(client) => {
-                let client = FileClient { digest: file.digest, ..client };
-                Ok(FileStream::new(OfOrigin::Web(client), file.version.clone(), from))
-            }
-            origin => Ok(FileStream::new(origin, file.version.clone(), from)),
-        }
-    }
-
-    /// The same for a reader that may have fetched parts of the file through [`Self::file_parts`].
-    ///
-    /// # Errors
-    /// As [`Self::open_file`].
     pub fn download_file(
         &self,
         file: &FileRef,
@@ -137,12 +80,7 @@ impl Origin {
         from: u64,
         ranges: RangeUse,
     ) -> Result<BodyStream, OriginError> {
-        let OfOrigin::Web(client) = self.origin_of_file(file, access)? else {
-            let next = async |mut file: FileStream| Some((file.next().await?, file));
-            return Ok(futures_util::stream::unfold(self.open_file(file, access, from)?, next).boxed());
-        };
-        let client = FileClient { digest: file.digest, ..client };
-        Ok(WebRead::new(client, file.version.clone(), from).into_download(ranges))
+        Ok(self.origin_of_file(file, access)?.download(file, from, ranges))
     }
 
     /// `None` unless the file is at an HTTP origin, and its version or digest shows that two responses have the same content.
@@ -155,29 +93,16 @@ impl Origin {
     /// Reads whatever the URL has now, as a plain GET does. After a lost connection it resumes only if that response had a strong validator.
     ///
     /// # Errors
-    /// As [`Self::open_file`]; and the URL has to be one of HTTP.
-    pub fn open_url(&self, url: &str, access: &FileAccess) -> Result<FileStream, OriginError> {
-        Ok(FileStream::new(OfOrigin::Web(self.file_client(url, access)?), FileVersion::default(), 0))
+    /// As [`Self::download_file`]; and the URL has to be one of HTTP.
+    pub fn open_url(&self, url: &str, access: &FileAccess) -> Result<BodyStream, OriginError> {
+        Ok(WebRead::new(self.file_client(url, access)?, FileVersion::default(), 0)
+            .into_download(RangeUse::default()))
     }
 
     /// A range of this version of a file, which has to fit in memory.
     ///
     /// # Errors
-    /// As [`Self::open_file`]; and the origin has to give ranges.
-    pub async fn read_file_part(
-        &self,
-        url: &str,
-        version: FileVersion,
-        access: &FileAccess,
-        part: ByteRange,
-    ) -> Result<Vec<u8>, OriginError> {
-        self.read_file_range(&FileRef::new(url.to_owned(), version), access, part).await
-    }
-
-    /// As [`Self::read_file_part`], for a file that a client of the proxy may have named.
-    ///
-    /// # Errors
-    /// As [`Self::read_file_part`].
+    /// As [`Self::download_file`]; and the origin has to give ranges.
     pub async fn read_file_range(
         &self,
         file: &FileRef,
@@ -187,7 +112,7 @@ impl Origin {
         let (range, version) = (part.offset..part.end(), file.version.clone());
         match self.origin_of_file(file, access)? {
             OfOrigin::Web(client) => FileParts::new(client, version).read(part).await,
-            OfOrigin::Tree(client) if file.is_private && !access.has_headers() => Err(not_seen(&client.url)),
+
             OfOrigin::Tree(client) => client.read(version, range).read_to_end().await,
         }
     }
@@ -205,16 +130,22 @@ impl Origin {
         }
     }
 
-    fn origin_of_file(&self, file: &FileRef, access: &FileAccess) -> Result<FileOrigin, OriginError> {
+    fn origin_of_file(&self, file: &FileRef, access: &FileAccess) -> Result<OfOrigin, OriginError> {
         if !file.is_proxied {
-            return self.origin_of(&file.url, access);
+            return match self.origin_of(&file.url, access)? {
+                // Servers lock out whose logins fail.
+                OfOrigin::Tree(client) if file.is_private && !access.has_headers() => {
+                    Err(not_seen(&client.url))
+                }
+                origin => Ok(origin),
+            };
         }
         // HTTP and nothing else.
         let client = self.for_proxy()?.file_client(&file.url, &FileAccess::default())?;
         Ok(OfOrigin::Web(FileClient { is_proxied: true, ..client }))
     }
 
-    fn origin_of(&self, url: &str, access: &FileAccess) -> Result<FileOrigin, OriginError> {
+    fn origin_of(&self, url: &str, access: &FileAccess) -> Result<OfOrigin, OriginError> {
         let Some(protocol) = TreeProtocol::of(url) else {
             return self.file_client(url, access).map(OfOrigin::Web);
         };

@@ -11,10 +11,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use d7y_types::FileVersion;
+use futures_util::{StreamExt, stream};
 
 use crate::config::RetryConfig;
 use crate::error::{OriginError, TreeFault};
 use crate::net::Patience;
+use crate::read::ranged::BodyStream;
 use crate::read::resume::{Protocol, Resumed, Retry};
 use crate::tree::tree_url::TreeUrl;
 
@@ -118,6 +120,11 @@ impl TreeClient {
         Resumed::new(TreeRange { patience: self.patience(), client: self, version, missing })
     }
 
+    pub fn stream(self, version: FileVersion, range: Range<u64>) -> BodyStream {
+        let next = async |mut it: Box<Resumed<TreeRange>>| Ok(it.next().await?.map(|part| (part, it)));
+        stream::try_unfold(Box::new(self.read(version, range)), next).boxed()
+    }
+
     fn patience(&self) -> Patience {
         Patience::new(self.retry.clone(), self.no_progress)
     }
@@ -145,7 +152,7 @@ pub(crate) fn expect_version(
 pub(crate) struct TreeRange {
     client: TreeClient,
     version: FileVersion,
-    pub missing: Range<u64>,
+    missing: Range<u64>,
     patience: Patience,
 }
 

@@ -26,7 +26,7 @@ impl FileParts {
     /// Exactly this range, which has to fit in memory.
     ///
     /// # Errors
-    /// As [`Origin::read_file_part`](crate::Origin::read_file_part).
+    /// As [`Origin::read_file_range`](crate::Origin::read_file_range).
     pub async fn read(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
         WebRead::exactly(self.client.clone(), self.version.clone(), range.offset..range.end())
             .into_vec()

@@ -4,9 +4,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use d7y_origin::{
-    DirectFile, FileAccess, FileStream, Origin, OriginConfig, RegistryConfig, SignedUrl, file_url,
+    BodyStream, DirectFile, FileAccess, Origin, OriginConfig, RangeUse, RegistryConfig, SignedUrl, file_url,
 };
 use d7y_types::{ByteRange, FileRef, FileVersion};
+use futures_util::StreamExt;
 
 use crate::scripted::{Asked, MODIFIED, NOBODY, Reply, Script, Server, TAG};
 use crate::{config, content, everything, kind, origin};
@@ -29,23 +30,21 @@ pub fn naming(server: &Server) -> Origin {
 }
 
 /// The number of bytes that came, and the kind of their end. Fails where one is not that of `expected` at its place.
-async fn drain(mut stream: FileStream, expected: &[u8]) -> (usize, String) {
-    let (from, mut outcome) = (stream.position() as usize, Ok(()));
-    let mut at = from;
+async fn drain(mut stream: BodyStream, expected: &[u8]) -> (usize, String) {
+    let (mut at, mut outcome) = (0, Ok(()));
     while let Some(next) = stream.next().await {
         assert!(outcome.is_ok(), "a stream went on after {outcome:?}");
         outcome = next.map(|bytes| {
             assert!(!bytes.is_empty() && expected[at..].starts_with(&bytes), "other bytes at {at}");
             at += bytes.len();
         });
-        assert_eq!(stream.position(), at as u64);
     }
-    (at - from, kind(&outcome))
+    (at, kind(&outcome))
 }
 
-fn open(server: &Server, bytes: Option<usize>, from: usize) -> FileStream {
+fn open(server: &Server, bytes: Option<usize>, from: usize) -> BodyStream {
     let file = FileRef::new(server.url("/file"), version(bytes));
-    origin().open_file(&file, &FileAccess::default(), from as u64).unwrap()
+    origin().download_file(&file, &FileAccess::default(), from as u64, RangeUse::default()).unwrap()
 }
 
 /// The first answer breaks off after 30,000 bytes.
@@ -137,7 +136,7 @@ async fn a_read_begins_at_any_byte_whatever_the_origin_makes_of_ranges() {
     for (what, script) in table {
         for (bytes, from) in [(Some(BYTES), 0), (Some(BYTES), BYTES - 1), (None, 0), (None, 50_001)] {
             let server = Server::start(script);
-            let read = drain(open(&server, bytes, from), &FILE).await;
+            let read = drain(open(&server, bytes, from), &FILE[from..]).await;
             assert_eq!(read, (BYTES - from, "ok".into()), "{what}, {from} of {bytes:?}");
             let range = if from == 0 { "-".to_owned() } else { format!("bytes={from}-") };
             assert_eq!(
@@ -261,8 +260,8 @@ async fn a_part_is_these_bytes_or_an_error() {
     ];
     for (what, script, range, expected) in table {
         let (server, part) = (Server::start(script), ByteRange::new(range.start as u64, range.len() as u64));
-        let (url, access) = (server.url("/file"), FileAccess::default());
-        let read = origin().read_file_part(&url, version(Some(BYTES)), &access, part).await;
+        let (file, access) = (FileRef::new(server.url("/file"), version(Some(BYTES))), FileAccess::default());
+        let read = origin().read_file_range(&file, &access, part).await;
         assert_eq!(kind(&read.map(|bytes| assert!(bytes == FILE[range], "{what}"))), expected, "{what}");
     }
 }
@@ -282,7 +281,7 @@ async fn the_callers_headers_follow_redirects_until_one_leaves_the_origin() {
         let access = FileAccess::with_headers([("Authorization", "Bearer a"), ("X-Key", "b")]).unwrap();
         let file = FileRef::new(server.url("/old/file"), version(Some(BYTES)));
         assert_eq!(
-            drain(origin().open_file(&file, &access, 5).unwrap(), &FILE).await,
+            drain(origin().download_file(&file, &access, 5, RangeUse::default()).unwrap(), &FILE[5..]).await,
             (BYTES - 5, "ok".into())
         );
         assert_eq!(server.seen("authorization"), ["Bearer a", "Bearer a", "-"], "{status}");
@@ -303,7 +302,10 @@ async fn cookies_of_a_redirect_last_for_one_download() {
     let (origin, access) = (origin(), FileAccess::with_headers([("Cookie", "seen=0; mine=a")]).unwrap());
     let file = FileRef::new(server.url("/file"), version(Some(BYTES)));
     for _ in 0..2 {
-        assert_eq!(drain(origin.open_file(&file, &access, 0).unwrap(), &FILE).await, (BYTES, "ok".into()));
+        assert_eq!(
+            drain(origin.download_file(&file, &access, 0, RangeUse::default()).unwrap(), &FILE).await,
+            (BYTES, "ok".into())
+        );
     }
     assert_eq!(server.seen("cookie"), ["seen=0; mine=a", "mine=a; seen=1"].repeat(2));
 }
@@ -342,7 +344,15 @@ async fn retry_after_of_a_files_origin_is_obeyed() {
         config.retry.max_retry_after = std::time::Duration::from_secs(3600);
         let origin = Origin::new(config).unwrap();
         let wanted = FileRef::new(server.url("/file"), version(Some(BYTES)));
-        assert_eq!(drain(origin.open_file(&wanted, &FileAccess::default(), 0).unwrap(), &FILE).await.0, 0);
+        assert_eq!(
+            drain(
+                origin.download_file(&wanted, &FileAccess::default(), 0, RangeUse::default()).unwrap(),
+                &FILE
+            )
+            .await
+            .0,
+            0
+        );
         assert!(origin.find_file(&wanted.url, &FileAccess::default()).await.is_err());
         assert_eq!(server.asked().len(), 1, "{status}");
     }
@@ -362,7 +372,8 @@ async fn errors_about_files_name_the_cause_and_no_registry() {
     ];
     let failure = async |url: String| {
         let wanted = FileRef::new(url, version(Some(BYTES - 1)));
-        let mut stream = origin().open_file(&wanted, &FileAccess::default(), 0).unwrap();
+        let mut stream =
+            origin().download_file(&wanted, &FileAccess::default(), 0, RangeUse::default()).unwrap();
         loop {
             if let Err(error) = stream.next().await.unwrap() {
                 break d7y_types::chain(&error);
@@ -430,9 +441,14 @@ async fn a_file_of_the_proxy_is_taken_only_from_its_url_and_under_its_name() {
     for (what, script, expected) in table {
         let server = Server::start(script);
         let file = FileRef { is_proxied: true, ..FileRef::new(server.url("/file"), version(Some(BYTES))) };
-        assert_eq!(drain(origin().open_file(&file, &access, 0).unwrap(), &FILE).await.1, "address");
         assert_eq!(
-            drain(naming(&server).open_file(&file, &access, 0).unwrap(), &FILE).await.1,
+            drain(origin().download_file(&file, &access, 0, RangeUse::default()).unwrap(), &FILE).await.1,
+            "address"
+        );
+        assert_eq!(
+            drain(naming(&server).download_file(&file, &access, 0, RangeUse::default()).unwrap(), &FILE)
+                .await
+                .1,
             expected,
             "{what}"
         );

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use d7y_origin::{FileAccess, Hub, HubFile, Resolved};
+use d7y_origin::{FileAccess, Hub, HubFile, RangeUse, Resolved};
 use d7y_types::{ByteRange, FileRef, Sha256Digest};
+use futures_util::StreamExt;
 use http::{HeaderValue, Method};
 
 use crate::files::{BYTES, FILE, file, naming, version};
@@ -61,7 +62,13 @@ async fn a_small_file_is_read_at_the_hub_and_private_where_a_token_was_shown() {
         let HubFile { file, access, .. } = resolve(&server, token).await.unwrap();
         assert_eq!((&file.url, &file.version), (&server.url(PATH), &version(Some(BYTES))));
         assert_eq!((file.digest, file.is_private), (None, token.is_some()));
-        let first = naming(&server).open_file(&file, &access, 0).unwrap().next().await.unwrap().unwrap();
+        let first = naming(&server)
+            .download_file(&file, &access, 0, RangeUse::default())
+            .unwrap()
+            .next()
+            .await
+            .unwrap()
+            .unwrap();
         assert!(FILE.starts_with(&first));
         assert_eq!(server.seen("authorization"), [sent; 2]);
     }
@@ -88,7 +95,7 @@ async fn a_hub_cannot_have_this_machine_read() {
     let to = inner.url("/secret");
     let server = Server::start(move |_| large(&to));
     let HubFile { file, access, .. } = resolve(&server, Some(&TOKEN)).await.unwrap();
-    let read = origin().open_file(&file, &access, 0).unwrap().next().await.unwrap();
+    let read = origin().download_file(&file, &access, 0, RangeUse::default()).unwrap().next().await.unwrap();
     assert_eq!((kind(&read.map(drop)), inner.asked().len()), ("address".into(), 0));
 }
 

@@ -3,9 +3,10 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d7y_origin::{FileAccess, Origin, OriginConfig};
+use d7y_origin::{FileAccess, Origin, OriginConfig, RangeUse};
 use d7y_peer::Role;
 use d7y_types::{ByteRange, FileRef, FileVersion};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::json;
@@ -89,9 +90,9 @@ async fn a_file_that_is_written_while_it_is_read_gives_none_of_its_new_bytes() {
     let site = site().await;
     let (origin, access) = (rooted(&site), FileAccess::default());
     let file = find(&origin, &url(&site, "www/m/large")).await.unwrap();
-    let part = origin.read_file_part(&file.url, file.version.clone(), &access, ByteRange::new(7, 300_000));
+    let part = origin.read_file_range(&file, &access, ByteRange::new(7, 300_000));
     assert!(part.await.unwrap() == content(LARGE)[7..300_007]);
-    let mut stream = origin.open_file(&file, &access, 0).unwrap();
+    let mut stream = origin.download_file(&file, &access, 0, RangeUse::default()).unwrap();
     let mut given = stream.next().await.unwrap().unwrap().to_vec();
     let writing = std::fs::File::options().write(true).open(site.path("www/m/large")).unwrap();
     writing.write_all_at(b"new", 2_000_000).unwrap();

@@ -1,8 +1,9 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use d7y_origin::{FileAccess, RegistryConfig};
+use d7y_origin::{FileAccess, RangeUse, RegistryConfig};
 use d7y_types::ByteRange;
+use futures_util::StreamExt;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
@@ -126,10 +127,10 @@ async fn a_transfer_that_is_cut_goes_on_where_it_stood() {
     assert_eq!(commands(&site, "REST"), ["REST 100000"; 5]);
     let (file, access) =
         (find(&origin, &format!("ftp://{host}//m/large")).await.unwrap(), FileAccess::default());
-    let part = origin.read_file_part(&file.url, file.version.clone(), &access, ByteRange::new(7, 70_000));
+    let part = origin.read_file_range(&file, &access, ByteRange::new(7, 70_000));
     assert!(part.await.unwrap() == content(LARGE)[7..70_007]);
     // While it is read, and before.
-    let mut stream = origin.open_file(&file, &access, 0).unwrap();
+    let mut stream = origin.download_file(&file, &access, 0, RangeUse::default()).unwrap();
     stream.next().await.unwrap().unwrap();
     site.sh(None, "touch -d 2001-01-01 www/m/large").await;
     let ended = loop {

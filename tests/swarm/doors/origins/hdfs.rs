@@ -4,7 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d7y_origin::{FileAccess, RegistryConfig};
+use d7y_origin::{FileAccess, RangeUse, RegistryConfig};
+use futures_util::StreamExt;
 use serde_json::{Value, json};
 
 use super::{
@@ -147,7 +148,7 @@ async fn a_file_that_is_replaced_as_it_is_opened_gives_no_byte() {
     };
     let ([name, _data], origin) = (hadoop(&site, replace), origin(|_| {}));
     let file = find(&origin, &format!("hdfs://{}/m/large", name.address)).await.unwrap();
-    let mut stream = origin.open_file(&file, &FileAccess::default(), 0).unwrap();
+    let mut stream = origin.download_file(&file, &FileAccess::default(), 0, RangeUse::default()).unwrap();
     assert_fails(stream.next().await.unwrap(), "has changed; request it again");
 }
 

@@ -10,8 +10,9 @@ mod webdav;
 
 use std::time::Duration;
 
-use d7y_origin::{FileAccess, Origin, OriginConfig, OriginError, origin_url};
+use d7y_origin::{FileAccess, Origin, OriginConfig, OriginError, RangeUse, origin_url};
 use d7y_types::{FileRef, FileVersion};
+use futures_util::StreamExt;
 use serde_json::{Value, json};
 
 use super::site::{Site, gives_by_name, stored_files};
@@ -115,7 +116,7 @@ async fn find(origin: &Origin, url: &str) -> Result<FileRef, OriginError> {
 }
 
 async fn read(origin: &Origin, file: &FileRef, access: &FileAccess) -> Result<Vec<u8>, OriginError> {
-    let (mut stream, mut whole) = (origin.open_file(file, access, 0)?, Vec::new());
+    let (mut stream, mut whole) = (origin.download_file(file, access, 0, RangeUse::default())?, Vec::new());
     while let Some(bytes) = stream.next().await {
         whole.extend_from_slice(&bytes?);
     }
