@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
@@ -23,16 +24,15 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 use tower::Service;
 use url::{Host, Url};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
 
-/// The interval at which another connection is begun beside one that gets no answer. The kernel repeats its own first packet at
-/// growing intervals, so it would notice only after several seconds that a link has returned.
-const REDIAL: Duration = Duration::from_secs(2);
+/// Finds a lost connection within a minute, long before a silent download times out.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 /// The wait for this machine's resolver before a name is left to a proxy. Behind a proxy, the resolver may not answer at all.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A name whose lookup has timed out is left to the proxy for this long. Each lookup delays a connection and occupies a thread.
@@ -91,9 +91,13 @@ impl Reach {
 
     /// True when a host that the configuration does not name may not be reached at this address.
     fn refuses(&self, address: IpAddr) -> io::Result<bool> {
-        Ok(is_refused(address)
-            || (matches!(self, Self::Elsewhere { .. })
-                && (is_local(address)? || is_local(unwrapped(address))?)))
+        Ok(match self {
+            Self::Anybody => false,
+            Self::Guarded { .. } => is_refused(address),
+            Self::Elsewhere { .. } => {
+                is_refused(address) || is_local(address)? || is_local(unwrapped(address))?
+            }
+        })
     }
 
     /// True when nothing is guarded, or `uri` leads to a host that the configuration names: with this port, or without one.
@@ -171,17 +175,22 @@ fn embedded(address: Ipv6Addr) -> Option<Ipv4Addr> {
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
     reach: Reach,
-    free: HttpConnector,
+    free: HttpConnector<Filter>,
     guarded: HttpConnector<Filter>,
 }
 
 impl Connector {
-    /// `set` sets both kinds of connections up alike.
-    pub fn new(reach: Reach, set: impl Fn(&mut dyn Tcp)) -> Self {
-        let mut free = HttpConnector::new();
-        let mut guarded = HttpConnector::new_with_resolver(Filter(GaiResolver::new(), reach.clone()));
-        set(&mut free);
-        set(&mut guarded);
+    pub fn new(reach: Reach, timeout: Duration) -> Self {
+        let [free, guarded] = [Reach::Anybody, reach.clone()].map(|reach| {
+            let mut tcp = HttpConnector::new_with_resolver(Filter(GaiResolver::new(), reach));
+            tcp.enforce_http(false);
+            tcp.set_nodelay(true);
+            tcp.set_keepalive(Some(TCP_KEEPALIVE));
+            tcp.set_keepalive_interval(Some(TCP_KEEPALIVE));
+            tcp.set_keepalive_retries(Some(3));
+            tcp.set_connect_timeout(Some(timeout));
+            tcp
+        });
         Self { reach, free, guarded }
     }
 
@@ -218,16 +227,12 @@ impl Connector {
         if let Err(refused) = self.check(&uri) {
             return Box::pin(async move { Err(refused) });
         }
-        let mut guarded = self.guarded.clone();
-        let connecting = redial(REDIAL, move || guarded.call(uri.clone()));
-        Box::pin(async move { Ok(connecting.await?) })
+        Box::pin(self.guarded.call(uri).err_into())
     }
 
     /// Connects wherever the operator says.
     pub fn unguarded(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
-        let mut free = self.free.clone();
-        let connecting = redial(REDIAL, move || free.call(uri.clone()));
-        Box::pin(async move { Ok(connecting.await?) })
+        Box::pin(self.free.call(uri).err_into())
     }
 }
 
@@ -243,45 +248,6 @@ async fn unless_unanswered<T>(host: &str, lookup: impl Future<Output = T>) -> Op
         UNANSWERED.lock().insert(host.to_owned(), Instant::now());
     }
     found
-}
-
-/// The outcome of the first connection, unless a later one stands sooner. Each later one is given up for the next.
-async fn redial<T, E, F: Future<Output = Result<T, E>>>(
-    every: Duration,
-    mut dial: impl FnMut() -> F,
-) -> Result<T, E> {
-    let first = dial();
-    let later = async move {
-        let mut due = Instant::now() + every;
-        loop {
-            sleep_until(due).await;
-            due = Instant::now() + every;
-            if let Ok(Ok(stream)) = timeout_at(due, dial()).await {
-                return stream;
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        outcome = first => outcome,
-        stream = later => Ok(stream),
-    }
-}
-
-/// The TCP settings of a connector, independent of its name resolver.
-pub(crate) trait Tcp {
-    fn set(&mut self, keepalive: Duration, connect: Duration);
-}
-
-impl<R> Tcp for HttpConnector<R> {
-    fn set(&mut self, keepalive: Duration, connect: Duration) {
-        self.enforce_http(false);
-        self.set_nodelay(true);
-        self.set_keepalive(Some(keepalive));
-        self.set_keepalive_interval(Some(keepalive));
-        self.set_keepalive_retries(Some(3));
-        self.set_connect_timeout(Some(connect));
-    }
 }
 
 impl Service<Uri> for Connector {
@@ -361,16 +327,6 @@ mod tests {
         assert_eq!(unless_unanswered("other.test", async {}).await, Some(()));
         tokio::time::advance(PROXIED_LOOKUP_PAUSE).await;
         assert_eq!(unless_unanswered("slow.test", async {}).await, Some(()));
-    }
-
-    #[tokio::test]
-    async fn a_connection_without_an_answer_is_overtaken_by_a_later_one() {
-        let mut outcomes = [None, Some(Err("refused")), None, Some(Ok(4))].into_iter();
-        let dial = || {
-            let outcome = outcomes.next().unwrap();
-            async move { if let Some(outcome) = outcome { outcome } else { std::future::pending().await } }
-        };
-        assert_eq!(redial(Duration::from_millis(1), dial).await, Ok(4));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use url::Url;
 
 use crate::config::Timeouts;
 use crate::error::{Cause, Detail, OriginError, Wait};
-use crate::net::addresses::{self, Connector, Tcp};
+use crate::net::addresses::{self, Connector};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
 use crate::net::headers::retry_after;
 use crate::net::patience::{Patience, Stopwatch};
@@ -41,8 +41,6 @@ const READ_BYTES: usize = 120 << 10;
 const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 64;
 /// After a 429 that does not say for how long.
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
-/// Finds a lost connection within a minute, long before a silent download times out.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
 
 pub(crate) type HttpClient = Client<HttpsConnector<ProxyConnector>, StreamedBody>;
@@ -56,9 +54,7 @@ pub(crate) fn http_client(tls: ClientConfig, timeouts: &Timeouts, proxies: &Arc<
 }
 
 pub(crate) fn connector(timeouts: &Timeouts, proxies: &Arc<Proxies>) -> ProxyConnector {
-    let tcp =
-        Connector::new(proxies.reach.clone(), |tcp: &mut dyn Tcp| tcp.set(TCP_KEEPALIVE, timeouts.connect));
-    ProxyConnector { tcp, proxies: proxies.clone() }
+    ProxyConnector { tcp: Connector::new(proxies.reach.clone(), timeouts.connect), proxies: proxies.clone() }
 }
 
 pub(crate) fn pool() -> Builder {
