@@ -17,6 +17,7 @@ mod storage;
 mod stranded;
 mod tls;
 mod transport;
+mod want;
 mod width;
 
 pub(crate) use bounded::next_data;
@@ -38,4 +39,5 @@ pub(crate) use transport::{
     AGENT, Ask, Body, BodyFault, HttpClient, Lane, Paused, Reply, Transport, connector, host_and_port,
     http_client, pool, unreachable_host,
 };
+pub(crate) use want::Want;
 pub(crate) use width::Measured;

@@ -17,13 +17,15 @@ use http::StatusCode;
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::error::{OriginError, ProtocolFault};
 use crate::net::addresses::Reach;
-use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, content_range};
+use crate::net::{
+    BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, Want, content_range,
+};
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::registry::endpoints::{Endpoint, Registries, check_repository, host_in_urls};
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::helper::Helpers;
-use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens, Want};
+use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens};
 use crate::tree::disk::FileRoots;
 use crate::web::access::FileAccess;
 

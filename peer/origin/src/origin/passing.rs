@@ -6,11 +6,11 @@ use http::{HeaderMap, StatusCode};
 
 use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, Speaker};
-use crate::net::{Patience, Reply};
+use crate::net::{Patience, Reply, Want};
 use crate::origin::Origin;
 use crate::read::resume::Retry;
 use crate::registry::credentials::Login;
-use crate::registry::fetch::{Fetcher, Object, ObjectAsk, PassthroughRequest, Want};
+use crate::registry::fetch::{Fetcher, Object, ObjectAsk, PassthroughRequest};
 use crate::registry::{Challenge, Route, Target};
 
 /// A manifest may have 4 MiB (distribution specification, "Pushing Manifests"); lists of tags and referrers come in pages.

@@ -8,9 +8,9 @@ use http::StatusCode;
 
 use crate::config::RetryConfig;
 use crate::error::OriginError;
-use crate::net::{content_length, content_range};
+use crate::net::{Want, content_length, content_range};
 use crate::origin::Origin;
-use crate::registry::{Capability, Object, ObjectAsk, Target, Want};
+use crate::registry::{Capability, Object, ObjectAsk, Target};
 
 /// True when this host's settings name a mirror for the blob's registry.
 pub fn has_mirror(origin: &Origin, blob: &LayerRef) -> bool {

@@ -4,10 +4,11 @@ use d7y_types::{ByteRange, LayerRef};
 use url::Url;
 
 use crate::error::OriginError;
+use crate::net::Want;
 use crate::origin::Origin;
 use crate::read::ranged::{BodyStream, RangeUse, Ranged, Response};
 use crate::registry::blob::{BlobStream, Start};
-use crate::registry::{Capability, Object, ObjectAsk, Target, Want};
+use crate::registry::{Capability, Object, ObjectAsk, Target};
 
 /// A blob whose first response has begun.
 pub struct RangedBlob {

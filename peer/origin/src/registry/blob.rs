@@ -11,10 +11,12 @@ use http::header::CONTENT_ENCODING;
 use url::Url;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, ContentRange, Host, PullSlot, Reply, RequestUrls, content_length, content_range};
+use crate::net::{
+    Body, ContentRange, Host, PullSlot, Reply, RequestUrls, Want, content_length, content_range,
+};
 use crate::read::ranged::{Fork, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
-use crate::registry::fetch::{Fetcher, Object, ObjectAsk, Want};
+use crate::registry::fetch::{Fetcher, Object, ObjectAsk};
 use crate::registry::route::Route;
 use crate::registry::token::Target;
 

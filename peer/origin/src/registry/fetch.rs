@@ -3,13 +3,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use d7y_types::{ByteRange, Expense, Sha256Digest};
-use http::header::{ACCEPT, AUTHORIZATION, RANGE, REFERER};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::header::{ACCEPT, AUTHORIZATION, REFERER};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use url::Url;
 
 use crate::error::{OriginError, Speaker};
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
-use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, host_and_port};
+use crate::net::{Ask, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, Want, host_and_port};
 use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
@@ -22,23 +22,6 @@ pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json
     application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.docker.distribution.manifest.v2+json";
-
-/// The part of a blob that is requested.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Want {
-    /// No bytes, only a check that it exists and that we may read it.
-    Head,
-    /// Its bytes from this one on.
-    From(u64),
-    /// The same for a registry that refuses a range without an end.
-    Rest(ByteRange),
-    /// These bytes, as a part of a download of the whole blob.
-    Section(ByteRange),
-    /// A `Section` from storage, and `From` its first byte from any other server.
-    First(ByteRange),
-    /// These bytes of it and no others.
-    Part(ByteRange),
-}
 
 /// An object in a repository.
 #[derive(Debug, Clone, Copy)]
@@ -273,11 +256,7 @@ impl Fetcher {
         }
         let send = async |hop: &mut Hop, credentials: HeaderMap, patience: &mut Patience| {
             let is_storage = self.transport.is_storage(RequestUrls { asked, url: &hop.url, is_blob: true });
-            let want = match ask.want {
-                Want::First(range) if is_storage => Want::Section(range),
-                Want::First(range) => Want::From(range.offset),
-                other => other,
-            };
+            let want = ask.want.at(is_storage);
             let mut headers = want.headers();
             headers.extend(credentials);
             match ask.object {
@@ -339,27 +318,6 @@ impl ObjectAsk<'_> {
             (Object::Blob(_), Want::Head) => Lane::Quick,
             (Object::Manifest(_) | Object::Passed(_), _) => Lane::Manifests,
         }
-    }
-}
-
-impl Want {
-    fn method(self) -> Method {
-        if self == Self::Head { Method::HEAD } else { Method::GET }
-    }
-
-    fn headers(self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        let range = match self {
-            Self::Head | Self::From(0) => None,
-            Self::From(offset) => Some(format!("bytes={offset}-")),
-            Self::Rest(part) | Self::Section(part) | Self::First(part) | Self::Part(part) => {
-                Some(format!("bytes={}-{}", part.offset, part.end().saturating_sub(1)))
-            }
-        };
-        if let Some(range) = range {
-            headers.insert(RANGE, HeaderValue::from_str(&range).expect("digits fit in a header"));
-        }
-        headers
     }
 }
 

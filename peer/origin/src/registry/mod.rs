@@ -16,6 +16,6 @@ pub mod refusal;
 pub mod route;
 pub mod token;
 
-pub(crate) use fetch::{Fetcher, Object, ObjectAsk, Want};
+pub(crate) use fetch::{Fetcher, Object, ObjectAsk};
 pub(crate) use token::{Target, Tokens};
 pub(crate) use {certs::Capability, challenge::Challenge, route::Route};

@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{OriginError, TreeFault};
-use crate::net::{Body, BodyFault, Patience};
+use crate::net::{Body, BodyFault, Patience, Want};
 use crate::tree::client::{ListedKind, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::{HDFS_USER, TreeUrl};
-use crate::web::client::{FileClient, FileReply, Part};
+use crate::web::client::{FileClient, FileReply};
 
 /// The header in which a caller gives its delegation token. As all headers it stays with this peer, and is no part of a task's name.
 pub const HDFS_TOKEN: &str = "x-hadoop-delegation-token";
@@ -74,7 +74,7 @@ impl HdfsPath {
     async fn ask(&self, query: &[(&str, &str)], patience: &mut Patience) -> Result<FileReply, OriginError> {
         let mut client = self.client.clone();
         client.url.query_pairs_mut().extend_pairs(query);
-        let reply = client.ask(Part::From(0), patience).await?;
+        let reply = client.ask(Want::From(0), patience).await?;
         if reply.status == StatusCode::OK {
             return Ok(reply);
         }

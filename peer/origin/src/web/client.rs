@@ -1,11 +1,10 @@
 use std::ops::ControlFlow::{Break, Continue};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use d7y_types::{FileVersion, Sha256Digest};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION, RANGE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use d7y_types::{ByteRange, FileVersion, Sha256Digest};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use url::Url;
 
@@ -13,8 +12,8 @@ use crate::config::RetryConfig;
 use crate::error::{Detail, OriginError, RedirectFault, Speaker, TreeFault};
 use crate::net::redirect::{HARMLESS, Hop, Policy, is_redirect, location};
 use crate::net::{
-    Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, digits, is_signed,
-    retry_after,
+    Ask, Body, HttpClient, Lane, Patience, Paused, Payload, Reply, RequestUrls, Transport, Want, digits,
+    is_signed, retry_after,
 };
 use crate::read::resume::Retry;
 use crate::web::identity::{FileHead, meant};
@@ -24,21 +23,6 @@ const LOGINS: [HeaderName; 2] = [AUTHORIZATION, COOKIE];
 const WITHHELD: &str = "your headers were not sent to this host, because a redirect led to it";
 /// A redirect whose URL, cookies and version take more is followed again for each request. A mount keeps one for each of its files.
 const MAX_TARGET_BYTES: usize = 16 << 10;
-
-/// The part of a file that is requested.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part {
-    Head,
-    /// From this byte to the end.
-    From(u64),
-    Range(Range<u64>),
-    /// A range that is read into memory. A server that is no storage gets few of them at once.
-    Short(Range<u64>),
-    /// A `Range` from storage, and `From` its first byte from any other server.
-    First(Range<u64>),
-    /// As `From`, for a server that refuses a range without an end.
-    Rest(Range<u64>),
-}
 
 /// Asks for one file. Cheap to clone.
 #[derive(Clone)]
@@ -133,8 +117,7 @@ impl FileClient {
         &self,
         patience: &mut Patience,
     ) -> Result<Result<FileHead, Option<StatusCode>>, OriginError> {
-        let reply = match self.follow(Hop::first(self.url.clone()), &Part::Head, &Part::Head, patience).await
-        {
+        let reply = match self.follow(Hop::first(self.url.clone()), Want::Head, Want::Head, patience).await {
             Ok(reply) => reply,
             Err(error) if is_hang_up(&error) => return Ok(Err(None)),
             Err(error) => return Err(error.for_file()),
@@ -150,7 +133,7 @@ impl FileClient {
 
     /// The head of a GET of one byte.
     pub async fn first_byte(&self, patience: &mut Patience) -> Result<FileHead, OriginError> {
-        let first = self.ask(Part::Range(0..1), patience).await?;
+        let first = self.ask(Want::Section(ByteRange::new(0, 1)), patience).await?;
         // An empty file has no first byte.
         if first.status.is_success() || first.status == StatusCode::RANGE_NOT_SATISFIABLE {
             Ok(first.head)
@@ -160,7 +143,7 @@ impl FileClient {
     }
 
     /// One request, and those that it leads to. The target of a redirect is used again until it fails or shows another version.
-    pub async fn ask(&self, part: Part, patience: &mut Patience) -> Result<FileReply, OriginError> {
+    pub async fn ask(&self, part: Want, patience: &mut Patience) -> Result<FileReply, OriginError> {
         let (mut tried, mut is_denied, mut _renewing) = (None, false, None);
         // The second round has the target that another request has found meanwhile.
         while let Some(RedirectTarget { hop, version }) =
@@ -168,7 +151,7 @@ impl FileClient {
         {
             let is_last = tried.replace(hop.url.clone()).is_some();
             _renewing = None;
-            is_denied = match self.follow(hop, &part, &part, patience).await {
+            is_denied = match self.follow(hop, part, part, patience).await {
                 Ok(reply) if reply.status.is_success() && reply.head.version() == version => {
                     return Ok(reply);
                 }
@@ -179,18 +162,18 @@ impl FileClient {
         }
         // A hub may sign a URL for only the range that it was asked for.
         if is_denied {
-            match self.resolve(&Part::From(0), &part, patience).await {
+            match self.resolve(Want::From(0), part, patience).await {
                 Ok(reply) if reply.status.is_success() && reply.hop.speaker == Speaker::Registry => {}
                 outcome => return outcome,
             }
         }
-        match self.resolve(&part, &part, patience).await? {
+        match self.resolve(part, part, patience).await? {
             // The same for a download that resumes, whose first request has an open range at the hub.
             reply
-                if reply.is_denied_by_storage() && matches!(&part, Part::First(range) if range.start > 0) =>
+                if reply.is_denied_by_storage() && matches!(part, Want::First(range) if range.offset > 0) =>
             {
                 drop(reply);
-                self.resolve(&Part::From(0), &part, patience).await
+                self.resolve(Want::From(0), part, patience).await
             }
             reply => Ok(reply),
         }
@@ -213,8 +196,8 @@ impl FileClient {
     /// Begins at the file's own URL, and replaces the kept target.
     async fn resolve(
         &self,
-        own: &Part,
-        elsewhere: &Part,
+        own: Want,
+        elsewhere: Want,
         patience: &mut Patience,
     ) -> Result<FileReply, OriginError> {
         let reply = self.follow(Hop::first(self.url.clone()), own, elsewhere, patience).await;
@@ -260,27 +243,22 @@ impl FileClient {
     async fn follow(
         &self,
         first: Hop,
-        own: &Part,
-        elsewhere: &Part,
+        own: Want,
+        elsewhere: Want,
         patience: &mut Patience,
     ) -> Result<FileReply, OriginError> {
         let send = async |hop: &mut Hop, mut headers: HeaderMap, patience: &mut Patience| {
-            let part = match if hop.speaker == Speaker::Registry { own } else { elsewhere } {
-                Part::First(range) | Part::Short(range) if self.is_storage(&hop.url) => {
-                    Part::Range(range.clone())
-                }
-                Part::First(range) => Part::From(range.start),
-                other => other.clone(),
-            };
+            let is_storage = self.is_storage(&hop.url);
+            let part = if hop.speaker == Speaker::Registry { own } else { elsewhere }.at(is_storage);
             // Some servers refuse a request without it, since curl, wget and browsers all send it.
             headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
-            headers.extend(part.range().map(|range| (RANGE, range)));
+            headers.extend(part.headers());
             hop.cookies.send(&hop.url, &mut headers);
             let ask = Ask {
                 if_paused: self.if_paused,
-                lane: part.lane(patience),
+                lane: lane(part, is_storage, patience),
                 client: &self.client,
-                method: if part == Part::Head { Method::HEAD } else { Method::GET },
+                method: part.method(),
                 url: &hop.url,
                 headers,
                 body: Payload::NONE,
@@ -342,25 +320,12 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
     location(from, &headers).map_err(|fault| OriginError::Redirect { host: host.to_owned(), fault })
 }
 
-impl Part {
-    fn lane(&self, patience: &Patience) -> Lane {
-        match self {
-            Self::Head | Self::Range(Range { start: 0, end: 1 }) => Lane::Quick,
-            Self::From(_) | Self::Rest(_) => Lane::File,
-            Self::Range(_) | Self::First(_) => Lane::Bulk,
-            Self::Short(_) => Lane::PlainParts(patience.bulk_expense),
-        }
-    }
-
-    fn range(&self) -> Option<HeaderValue> {
-        let text = match self {
-            Self::Head | Self::From(0) => return None,
-            Self::From(from) => format!("bytes={from}-"),
-            Self::Range(range) | Self::Short(range) | Self::First(range) | Self::Rest(range) => {
-                format!("bytes={}-{}", range.start, range.end.saturating_sub(1))
-            }
-        };
-        Some(HeaderValue::from_str(&text).expect("digits fit in a header"))
+fn lane(want: Want, is_storage: bool, patience: &Patience) -> Lane {
+    match want {
+        Want::Part(_) if !is_storage => Lane::PlainParts(patience.bulk_expense),
+        Want::Head | Want::Section(ByteRange { offset: 0, length: 1 }) => Lane::Quick,
+        Want::From(_) | Want::Rest(_) => Lane::File,
+        Want::Section(_) | Want::First(_) | Want::Part(_) => Lane::Bulk,
     }
 }
 

@@ -4,15 +4,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use d7y_types::{Expense, FileVersion};
+use d7y_types::{ByteRange, Expense, FileVersion};
 use futures_util::{StreamExt, TryFutureExt};
 use http::StatusCode;
 
 use crate::error::{OriginError, ProtocolFault};
-use crate::net::{Body, Host, Patience};
+use crate::net::{Body, Host, Patience, Want};
 use crate::read::ranged::{BodyStream, Fork, RangeUse, Ranged, Response, may_refuse_range};
 use crate::read::resume::{Protocol, Resumed, Retry};
-use crate::web::client::{FileClient, FileReply, Part};
+use crate::web::client::{FileClient, FileReply};
 use crate::web::identity::is_resumable;
 
 /// A longer range is a download to the cluster's budget.
@@ -26,7 +26,7 @@ pub(crate) struct WebRead {
     end: Option<u64>,
     if_ignored: IfIgnored,
     /// The form in which a range is requested.
-    part: fn(Range<u64>) -> Part,
+    part: fn(ByteRange) -> Want,
     /// The end of the first range, until the first response of a download that may use ranges.
     first_end: Option<u64>,
     patience: Patience,
@@ -58,7 +58,7 @@ impl WebRead {
             position,
             end: None,
             if_ignored: IfIgnored::Skip,
-            part: Part::Range,
+            part: Want::Section,
             first_end: None,
             is_open_ended: false,
         }
@@ -82,7 +82,7 @@ impl WebRead {
 
     /// The same read for a caller that takes all bytes at once. A server that is no storage gets few such requests at a time.
     pub fn into_memory(self) -> Self {
-        Self { part: Part::Short, ..self }
+        Self { part: Want::Part, ..self }
     }
 
     /// The rest of the file, in parallel ranges if it is at storage and its version allows them.
@@ -127,20 +127,21 @@ impl Protocol for WebRead {
         }
         self.patience.due().await.begin(&host)?;
         let Self { client, version, position, patience, first_end, .. } = self;
-        let part = match (*first_end, self.end.map(|end| *position..end)) {
-            (Some(end), _) => Part::First(*position..end),
-            (_, Some(range)) if Some(range.end - range.start) != version.bytes => (self.part)(range),
-            _ => Part::From(*position),
+        let up_to = |end: u64| ByteRange::new(*position, end - *position);
+        let part = match (*first_end, self.end.map(up_to)) {
+            (Some(end), _) => Want::First(up_to(end)),
+            (_, Some(range)) if Some(range.length) != version.bytes => (self.part)(range),
+            _ => Want::From(*position),
         };
-        let must_match = is_exact && !matches!(part, Part::From(_));
-        let is_rest = matches!(part, Part::Rest(_));
+        let must_match = is_exact && !matches!(part, Want::From(_));
+        let is_rest = matches!(part, Want::Rest(_));
         let mut reply = client.ask(part, patience).await?;
         if reply.has_asked_for_range
             && may_refuse_range(reply.status)
             && (first_end.take().is_some() || is_rest)
         {
             drop(reply);
-            reply = client.ask(Part::From(0), patience).await?;
+            reply = client.ask(Want::From(0), patience).await?;
         }
         if self.is_open_ended && reply.ends_at(*position) {
             return Ok(None);
@@ -235,7 +236,7 @@ impl Response for Resumed<WebRead> {
         Self::new(match kind {
             Fork::Range => WebRead { patience: read.patience.for_range(), ..read },
             Fork::Retry => read,
-            Fork::Rest => WebRead { part: Part::Rest, if_ignored: IfIgnored::Skip, ..read },
+            Fork::Rest => WebRead { part: Want::Rest, if_ignored: IfIgnored::Skip, ..read },
         })
     }
 }
