@@ -20,6 +20,7 @@ use crate::net::addresses::Reach;
 use crate::net::{
     BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, Want, content_range,
 };
+use crate::registry::authorization::MAX_LIFE;
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::registry::endpoints::{Endpoint, Registries, check_repository, host_in_urls};
@@ -28,9 +29,6 @@ use crate::registry::helper::Helpers;
 use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens};
 use crate::tree::disk::FileRoots;
 use crate::web::access::FileAccess;
-
-/// A header does not say how long its token lives; this is what most registries give.
-const LENT_FOR: Duration = Duration::from_secs(300);
 
 /// The last manifest for each registry, repository and tag or digest.
 type KnownManifests = parking_lot::Mutex<lru::LruCache<String, (Sha256Digest, Vec<u8>)>>;
@@ -319,14 +317,14 @@ impl Origin {
     /// tokens are not.
     pub fn logged_in(&self, registry: &str, login: Login) -> Self {
         let transport = self.fetcher.transport.clone();
-        let tokens = self.fetcher.tokens.with(registry, login.into());
+        let tokens = self.fetcher.tokens.with(registry, login);
         Self { fetcher: Arc::new(Fetcher { transport, tokens }), ..self.clone() }
     }
 
     /// Takes a login that is for one repository only. It comes before what is configured, until the registry refuses it, and is tried
     /// again if the configured credentials are refused too. Another one for the same repository replaces it.
     pub fn log_in(&self, registry: &str, repository: &str, login: Login) {
-        self.fetcher.tokens.log_in(registry, repository, login.into());
+        self.fetcher.tokens.log_in(registry, repository, login);
     }
 
     /// The access that others need to read `repository`, which this origin can read: a token that is good for nothing else, where
@@ -376,7 +374,8 @@ impl Origin {
 
     /// Takes the `Authorization` with which the registry has just let a program of this node into a repository.
     pub fn lend(&self, registry: &str, repository: &str, authorization: &str) {
-        match PullToken::new(authorization, LENT_FOR) {
+        // A header does not say how long its token lives.
+        match PullToken::new(authorization, MAX_LIFE) {
             Some(token) => self.grant(registry, repository, token),
             None => self.log_in(registry, repository, Login::shown(authorization)),
         }

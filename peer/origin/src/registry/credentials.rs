@@ -25,30 +25,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 const HUB_SERVER: &str = "https://index.docker.io/v1/";
 const HUB_HOSTS: [&str; 3] = ["index.docker.io", "docker.io", "registry-1.docker.io"];
 
-/// Text that no log may show.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Secret(pub String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[secret]")
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Credentials {
-    Password {
-        user: String,
-        password: Secret,
-    },
-    /// An OAuth2 refresh token, to be exchanged at the token service.
-    IdentityToken(Secret),
-    /// The value of an Authorization header that somebody else obtained.
-    Header(Secret),
-}
-
 /// A way to log in to a registry.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Login {
     Password {
         user: String,
@@ -72,16 +50,6 @@ impl Login {
     }
 }
 
-impl From<Login> for Credentials {
-    fn from(login: Login) -> Self {
-        match login {
-            Login::Password { user, password } => Self::Password { user, password: Secret(password) },
-            Login::IdentityToken(token) => Self::IdentityToken(Secret(token)),
-            Login::Authorization(header) => Self::Header(Secret(header)),
-        }
-    }
-}
-
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[secret]")
@@ -94,7 +62,7 @@ impl fmt::Debug for Login {
 pub(crate) struct CredentialStore {
     path: Option<PathBuf>,
     helpers: Helpers,
-    given: Option<(String, Credentials)>,
+    given: Option<(String, Login)>,
 }
 
 impl CredentialStore {
@@ -108,7 +76,7 @@ impl CredentialStore {
     }
 
     /// The same with a login for one registry that comes before what the file says.
-    pub fn with(&self, registry: &str, credentials: Credentials) -> Self {
+    pub fn with(&self, registry: &str, credentials: Login) -> Self {
         let given = Some((registry.to_ascii_lowercase(), credentials));
         Self { path: self.path.clone(), helpers: self.helpers.clone(), given }
     }
@@ -138,7 +106,7 @@ impl CredentialStore {
     }
 
     /// None: nobody is logged in to `registry`, and requests go without.
-    pub async fn find(&self, registry: &str) -> Result<Option<Credentials>, CredentialError> {
+    pub async fn find(&self, registry: &str) -> Result<Option<Login>, CredentialError> {
         if let Some((given, credentials)) = &self.given
             && (given == registry || (is_hub(given) && is_hub(registry)))
         {
@@ -165,7 +133,7 @@ impl CredentialStore {
 
 /// The credentials that the file holds for a registry, without asking a helper.
 #[cfg(feature = "fuzzing")]
-pub(crate) fn said_of(text: &[u8], registry: &str) -> Option<Credentials> {
+pub(crate) fn said_of(text: &[u8], registry: &str) -> Option<Login> {
     let file = DockerFile::parse(text, Path::new("config.json")).ok()?;
     let _ = file.helper(registry).and_then(HelperName::new);
     file.entry(registry)?.credentials().unwrap_or_default()
@@ -248,21 +216,21 @@ impl DockerFile {
 }
 
 impl AuthEntry {
-    fn credentials(&self) -> Result<Option<Credentials>, BrokenEntry> {
+    fn credentials(&self) -> Result<Option<Login>, BrokenEntry> {
         let text = |value: &Option<String>| value.clone().filter(|value| !value.is_empty());
         if let Some(token) = text(&self.identitytoken) {
-            return Ok(Some(Credentials::IdentityToken(Secret(token))));
+            return Ok(Some(Login::IdentityToken(token)));
         }
         if let Some(auth) = text(&self.auth) {
             let plain = BASE64.decode(auth.trim()).map_err(|_| BrokenEntry)?;
             let plain = String::from_utf8(plain).map_err(|_| BrokenEntry)?;
             let (user, password) = plain.split_once(':').ok_or(BrokenEntry)?;
-            let password = Secret(password.trim_end_matches('\0').to_owned());
-            return Ok(Some(Credentials::Password { user: user.to_owned(), password }));
+            let password = password.trim_end_matches('\0').to_owned();
+            return Ok(Some(Login::Password { user: user.to_owned(), password }));
         }
         Ok(text(&self.username)
             .zip(text(&self.password))
-            .map(|(user, password)| Credentials::Password { user, password: Secret(password) }))
+            .map(|(user, password)| Login::Password { user, password }))
     }
 }
 

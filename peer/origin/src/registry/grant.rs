@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
-use crate::registry::credentials::Credentials;
+use crate::registry::credentials::Login;
 
 /// The longest token in use (a cloud's, with claims) has some 10 KiB; with what is around it, it fits in a header.
 const MAX_BYTES: usize = 16 << 10;
@@ -53,11 +53,11 @@ impl PullToken {
     }
 
     /// The token that a token service has issued for `credentials`. `None` if it contains them, in plain text or in base64.
-    pub(crate) fn issued_for(authorization: Authorization, credentials: &Credentials) -> Option<Self> {
+    pub(crate) fn issued_for(authorization: Authorization, credentials: &Login) -> Option<Self> {
         let token = is_bearer(&authorization.header).then_some(Self(authorization))?;
         let (secret, pair) = match credentials {
-            Credentials::Password { user, password } => (&password.0, Some(format!("{user}:{}", password.0))),
-            Credentials::IdentityToken(secret) | Credentials::Header(secret) => (&secret.0, None),
+            Login::Password { user, password } => (password, Some(format!("{user}:{password}"))),
+            Login::IdentityToken(secret) | Login::Authorization(secret) => (secret, None),
         };
         let encoded = std::iter::once(secret).chain(&pair).map(|text| BASE64_STANDARD_NO_PAD.encode(text));
         let claims = token.claims().unwrap_or_default();

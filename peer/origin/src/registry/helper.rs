@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::error::{HelperError, safe_to_print};
-use crate::registry::credentials::{Credentials, Secret};
+use crate::registry::credentials::Login;
 
 /// Cloud tokens take a few KiB.
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
@@ -60,7 +60,7 @@ impl Helpers {
     }
 
     /// Asks `docker-credential-<name> get` for the credentials of `server`; none when it has none.
-    pub async fn get(&self, name: &HelperName, server: &str) -> Result<Option<Credentials>, HelperError> {
+    pub async fn get(&self, name: &HelperName, server: &str) -> Result<Option<Login>, HelperError> {
         let helper = || name.0.clone();
         let start = |error: io::Error| HelperError::Start { helper: helper(), kind: error.kind() };
         let mut child = self.command(name).spawn().map_err(start)?;
@@ -80,11 +80,11 @@ impl Helpers {
         }
         let answer: HelperOutput =
             serde_json::from_slice(&output).map_err(|_| HelperError::Answer { helper: helper() })?;
-        let secret = Secret(answer.secret);
+
         Ok(Some(if answer.username == TOKEN_USER {
-            Credentials::IdentityToken(secret)
+            Login::IdentityToken(answer.secret)
         } else {
-            Credentials::Password { user: answer.username, password: secret }
+            Login::Password { user: answer.username, password: answer.secret }
         }))
     }
 

@@ -1,6 +1,6 @@
 //! OCI registries (distribution specification 1.1): their mirrors, logins and blobs.
 
-mod authorization;
+pub mod authorization;
 pub mod blob;
 pub mod certs;
 mod certs_directory;

@@ -13,7 +13,7 @@ use crate::error::{CredentialError, Detail, FEW, OriginError, Speaker, Wait};
 use crate::net::{Patience, Transport};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::{Bearer, Challenge};
-use crate::registry::credentials::{CredentialStore, Credentials, Login};
+use crate::registry::credentials::{CredentialStore, Login};
 use crate::registry::endpoints::Endpoint;
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::logged_in::LoggedIn;
@@ -22,15 +22,13 @@ mod early;
 mod pull_login;
 mod service;
 
-use pull_login::PullLogin;
+use pull_login::{PullLogin, REFUSAL_LIFE};
 use service::{basic, fetch_token, token_request};
 
 /// Repositories whose tokens are kept.
 const MAX_TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 /// Hosts whose challenges are kept.
 const MAX_HOSTS: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
-/// For how long credentials that were refused are not tried again: the layers of one image must not lock an account.
-const REFUSAL_LIFE: Duration = Duration::from_secs(10);
 /// The longest wait for another request to fetch the repository's token. A request that stalls must not hold up the others.
 const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(2);
 
@@ -59,7 +57,7 @@ struct TokenSlot {
 #[derive(Debug)]
 struct Latest {
     challenge: Challenge,
-    credentials: Option<Credentials>,
+    credentials: Option<Login>,
     outcome: Result<Authorization, CachedRefusal>,
 }
 
@@ -110,14 +108,14 @@ impl Tokens {
     }
 
     /// Tokens of their own, for a login that comes before those that are known.
-    pub fn with(&self, registry: &str, credentials: Credentials) -> Self {
+    pub fn with(&self, registry: &str, credentials: Login) -> Self {
         Self::new(self.transport.clone(), self.store.with(registry, credentials))
     }
 
     /// Tokens for somebody else, by his login or none.
     pub fn for_visitor(&self, registry: &str, login: Option<Login>) -> Self {
         let nobody = self.store.of_nobody();
-        let store = login.map(|login| nobody.with(registry, login.into()));
+        let store = login.map(|login| nobody.with(registry, login));
         Self { are_a_visitors: true, ..Self::new(self.transport.clone(), store.unwrap_or(nobody)) }
     }
 
@@ -164,7 +162,8 @@ impl Tokens {
         if let Some(latest) = slot.authorization().filter(|latest| Some(latest) != rejected) {
             return Ok(latest);
         }
-        if let Some(granted) = self.granted(target).filter(|granted| Some(granted) != rejected) {
+        let granted = self.granted_token(target).map(|token| token.authorization().clone());
+        if let Some(granted) = granted.filter(|granted| Some(granted) != rejected) {
             self.logged_in.note(target.repository);
             slot.keep(challenge, None, &Ok(granted.clone()));
             return Ok(granted);
@@ -196,7 +195,7 @@ impl Tokens {
 
     /// Switches between the login of a pull and the configured credentials after a refusal. A concurrent request may have switched
     /// already, so callers ask [`Self::uses_pull_login`] whether other credentials are next.
-    fn switch_login(&self, target: Target<'_>, refused: &Option<Credentials>) {
+    fn switch_login(&self, target: Target<'_>, refused: &Option<Login>) {
         if self.logins.lock().peek_mut(&Key::of(target)).is_some_and(|login| login.switch(refused.as_ref())) {
             tracing::warn!(
                 registry = target.endpoint.name,
@@ -270,7 +269,7 @@ impl Tokens {
         self.granted.lock().put(Key::named(registry, repository), token);
     }
 
-    pub fn log_in(&self, registry: &str, repository: &str, credentials: Credentials) {
+    pub fn log_in(&self, registry: &str, repository: &str, credentials: Login) {
         self.logins.lock().put(Key::named(registry, repository), PullLogin::new(credentials));
     }
 
@@ -282,12 +281,6 @@ impl Tokens {
     pub fn granted_token(&self, target: Target<'_>) -> Option<PullToken> {
         let mut granted = self.granted.lock();
         granted.get(&Key::of(target)).filter(|token| !token.life().is_zero()).cloned()
-    }
-
-    fn granted(&self, target: Target<'_>) -> Option<Authorization> {
-        let mut granted = self.granted.lock();
-        let authorization = granted.get(&Key::of(target))?.authorization();
-        (Instant::now() < authorization.expires).then(|| authorization.clone())
     }
 
     /// True when `rejected` was a granted token; it is not tried again then.
@@ -335,12 +328,12 @@ impl Tokens {
         &self,
         target: Target<'_>,
         challenge: &Challenge,
-        credentials: Option<Credentials>,
+        credentials: Option<Login>,
         patience: &mut Patience,
     ) -> Result<PullAccess, OriginError> {
         let token = match (challenge, credentials) {
             (_, None) => return Ok(PullAccess::Own),
-            (_, Some(Credentials::Header(header))) => PullToken::new(&header.0, MAX_LIFE),
+            (_, Some(Login::Authorization(header))) => PullToken::new(&header, MAX_LIFE),
             (Challenge::Basic, Some(_)) => None,
             (Challenge::Bearer(bearer), Some(login)) => {
                 let bearer = Bearer { scope: None, ..bearer.clone() };
@@ -357,7 +350,7 @@ impl Tokens {
     }
 
     /// A credential helper that fails gives no credentials, because public content needs none. See [`Self::explain`].
-    async fn credentials(&self, target: Target<'_>) -> Result<Option<Credentials>, OriginError> {
+    async fn credentials(&self, target: Target<'_>) -> Result<Option<Login>, OriginError> {
         let found = self.find_credentials(target).await;
         let failure = match &found {
             Err(error @ OriginError::Credentials { registry, source: CredentialError::Helper(cause) }) => {
@@ -371,7 +364,7 @@ impl Tokens {
         found
     }
 
-    async fn find_credentials(&self, target: Target<'_>) -> Result<Option<Credentials>, OriginError> {
+    async fn find_credentials(&self, target: Target<'_>) -> Result<Option<Login>, OriginError> {
         if let Some(login) = self.logins.lock().get(&Key::of(target)).and_then(PullLogin::active) {
             return Ok(Some(login.clone()));
         }
@@ -384,16 +377,16 @@ impl Tokens {
         &self,
         target: Target<'_>,
         challenge: &Challenge,
-        credentials: Option<Credentials>,
+        credentials: Option<Login>,
         patience: &mut Patience,
     ) -> Result<Authorization, OriginError> {
         match (challenge, credentials) {
-            (_, Some(Credentials::Header(header))) => {
-                let header = sensitive(&header.0).ok_or_else(|| refused(target))?;
+            (_, Some(Login::Authorization(header))) => {
+                let header = sensitive(&header).ok_or_else(|| refused(target))?;
                 Ok(Authorization::new(header, MAX_LIFE))
             }
-            (Challenge::Basic, Some(Credentials::Password { user, password })) => {
-                Ok(Authorization::new(basic(&user, &password.0), MAX_LIFE))
+            (Challenge::Basic, Some(Login::Password { user, password })) => {
+                Ok(Authorization::new(basic(&user, &password), MAX_LIFE))
             }
             (Challenge::Basic, _) => Err(refused(target)),
             (Challenge::Bearer(bearer), credentials) => {
@@ -436,7 +429,7 @@ impl TokenSlot {
     }
 
     /// The error that these credentials met with a moment ago; others, say after a `docker login`, are tried at once.
-    fn check(&self, credentials: &Option<Credentials>) -> Result<(), OriginError> {
+    fn check(&self, credentials: &Option<Login>) -> Result<(), OriginError> {
         match &*self.latest.lock() {
             Some(Latest { credentials: refused, outcome: Err(refusal), .. })
                 if refused == credentials && Instant::now() < refusal.until =>
@@ -450,7 +443,7 @@ impl TokenSlot {
     fn keep(
         &self,
         challenge: &Challenge,
-        credentials: Option<Credentials>,
+        credentials: Option<Login>,
         outcome: &Result<Authorization, OriginError>,
     ) {
         let outcome = match outcome {

@@ -17,9 +17,9 @@ fn look_up(text: &[u8], registry: &str) -> String {
     }
     match file.entry(registry).map(AuthEntry::credentials) {
         None | Some(Ok(None)) => "none".to_owned(),
-        Some(Ok(Some(Credentials::Password { user, password }))) => format!("{user} {}", password.0),
-        Some(Ok(Some(Credentials::IdentityToken(token)))) => format!("token {}", token.0),
-        Some(Ok(Some(Credentials::Header(header)))) => format!("header {}", header.0),
+        Some(Ok(Some(Login::Password { user, password }))) => format!("{user} {password}"),
+        Some(Ok(Some(Login::IdentityToken(token)))) => format!("token {token}"),
+        Some(Ok(Some(Login::Authorization(header)))) => format!("header {header}"),
         Some(Err(BrokenEntry)) => "broken".to_owned(),
     }
 }
@@ -124,8 +124,8 @@ fn mangled_files_are_survived() {
 #[test]
 fn debug_output_hides_what_is_secret() {
     let file = DockerFile::parse(br#"{"auths":{"a":{"password":"hunter2"}}}"#, Path::new(PATH)).unwrap();
-    let password = Secret("hunter2".into());
-    let credentials = Credentials::Password { user: "a".into(), password };
+    let password = "hunter2".into();
+    let credentials = Login::Password { user: "a".into(), password };
     for text in [format!("{file:?}"), format!("{credentials:?}")] {
         assert!(!text.contains("hunter2"), "{text}");
     }
@@ -182,9 +182,9 @@ async fn helpers() {
         let outcome = CredentialStore::new(Some(config), helpers.clone()).find(registry).await;
         let text = match &outcome {
             Ok(None) => "none".to_owned(),
-            Ok(Some(Credentials::Password { user, password })) => format!("{user} {}", password.0),
-            Ok(Some(Credentials::IdentityToken(token))) => format!("token {}", token.0),
-            Ok(Some(Credentials::Header(header))) => format!("header {}", header.0),
+            Ok(Some(Login::Password { user, password })) => format!("{user} {password}"),
+            Ok(Some(Login::IdentityToken(token))) => format!("token {token}"),
+            Ok(Some(Login::Authorization(header))) => format!("header {header}"),
             Err(error) => format!("{error:?} {error}"),
         };
         assert!(text == *expected || outcome.is_err() && text.contains(expected), "{name}: {text}");

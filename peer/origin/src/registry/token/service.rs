@@ -15,7 +15,7 @@ use crate::error::{OriginError, ProtocolFault, Speaker};
 use crate::net::{Ask, Lane, Patience, Payload, Transport, host_and_port};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::Bearer;
-use crate::registry::credentials::Credentials;
+use crate::registry::credentials::Login;
 use crate::registry::endpoints::Endpoint;
 use crate::registry::refusal::refusal;
 
@@ -23,8 +23,6 @@ use crate::registry::refusal::refusal;
 const MAX_TOKEN_ANSWER_BYTES: usize = 64 << 10;
 /// The lifetime of a token when the answer does not state one (distribution specification, token authentication).
 const DEFAULT_LIFE: Duration = Duration::from_secs(60);
-/// Renewed this long before the end, at most a tenth of the life.
-const MAX_MARGIN: Duration = Duration::from_secs(10);
 const CLIENT_ID: &str = "d7y";
 
 pub(super) struct TokenRequest {
@@ -39,16 +37,16 @@ pub(super) struct TokenRequest {
 pub(super) fn token_request(
     target: Target<'_>,
     bearer: &Bearer,
-    credentials: Option<Credentials>,
+    credentials: Option<Login>,
     mut headers: HeaderMap,
 ) -> Result<TokenRequest, OriginError> {
     let mut url = realm(target.endpoint, &bearer.realm)?;
     let own_scope = target.pull_scope();
     let scope = bearer.scope.as_deref().unwrap_or(&own_scope);
     let service = bearer.service.as_deref();
-    if let Some(Credentials::IdentityToken(token)) = credentials {
+    if let Some(Login::IdentityToken(token)) = credentials {
         let mut form = form_urlencoded::Serializer::new(String::new());
-        form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", &token.0);
+        form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", &token);
         form.append_pair("client_id", CLIENT_ID).append_pair("scope", scope);
         form.append_pair("service", service.unwrap_or_default());
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
@@ -58,8 +56,8 @@ pub(super) fn token_request(
     query.extend_pairs(service.map(|service| ("service", service)));
     query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
     drop(query);
-    if let Some(Credentials::Password { user, password }) = credentials {
-        headers.insert(AUTHORIZATION, basic(&user, &password.0));
+    if let Some(Login::Password { user, password }) = credentials {
+        headers.insert(AUTHORIZATION, basic(&user, &password));
     }
     Ok(TokenRequest { method: Method::GET, url, headers, body: Bytes::new() })
 }
@@ -113,10 +111,11 @@ pub(super) async fn fetch_token(
     Ok(Authorization::new(header, life(answer.expires_in)))
 }
 
+/// A token is renewed a tenth of its life before the end.
 fn life(expires_in: Option<i64>) -> Duration {
     let claimed = expires_in.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
     let life = claimed.unwrap_or(DEFAULT_LIFE).min(MAX_LIFE);
-    life - (life / 10).min(MAX_MARGIN)
+    life - life / 10
 }
 
 pub(super) fn basic(user: &str, password: &str) -> HeaderValue {
