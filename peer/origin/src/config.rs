@@ -270,13 +270,7 @@ impl ConfigFault {
 
     /// The text of the fault, followed by its causes.
     pub fn problem(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = self.source();
-        while let Some(error) = cause {
-            text.push_str(&format!(": {error}"));
-            cause = error.source();
-        }
-        text
+        d7y_types::chain(self)
     }
 }
 

@@ -18,19 +18,17 @@ use hyper_util::client::legacy::{self, Client};
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
-use crate::config::{ConfigError, ConfigFault, OriginConfig};
+use crate::config::{ConfigError, ConfigFault, OriginConfig, RetryConfig};
 use crate::error::{OriginError, Wait};
 use crate::file::{DirectFile, SignedUrl};
 use crate::net::addresses::{Reach, refused};
 use crate::net::{
-    AGENT, BudgetTurns, Proxies, ProxyConnector, StreamedBody, Trust, connector, pool, unless_stranded,
-    unreachable_host,
+    AGENT, BudgetTurns, Patience, Payload, Proxies, ProxyConnector, StreamedBody, Trust, connector, pool,
+    unless_stranded, unreachable_host,
 };
 use crate::origin::{Origin, missing_ca, own_variable};
 use crate::web::access::FileAccess;
 
-/// Read ahead of a client, for each connection; the head of an answer has to fit.
-const BUFFER_BYTES: usize = 128 << 10;
 /// Of a request by HTTP/2. A server ends a connection after so many requests (nginx: 1,000), and drops those that wait behind the last.
 const MAX_RESENDS: usize = 8;
 /// A request that can be sent again waits at least this long on a closed connection.
@@ -90,32 +88,23 @@ impl Origin {
 
     fn forwarder_within(&self, reach: Reach) -> Result<Forwarder, ConfigFault> {
         let proxies = Arc::new(Proxies::clone(&self.fetcher.transport.proxies).within(reach));
-        let (connector, system) = (connector(&self.config.timeouts, &proxies), Trust::system());
-        let mut with_own_ca = HashMap::new();
-        for registry in &self.config.registries {
-            let Some(path) = &registry.ca_file else { continue };
-            let host = registry.host.to_ascii_lowercase();
-            let trust = system
-                .with_ca_file(path)
-                .map_err(|source| ConfigFault::CaFile { host: host.clone(), source })?;
-            with_own_ca.insert(host, Clients::new(trust, &connector)?);
-        }
-        let default = Clients::new(system, &connector)?;
+        let connector = connector(&self.config.timeouts, &proxies);
+        let (default, with_own_ca) =
+            Trust::system().clients(&self.config.registries, |tls| Clients::new(&tls, &connector))?;
         let (config, budgets, memory) = (self.config.clone(), self.budgets().clone(), self.memory().clone());
         Ok(Forwarder { default, with_own_ca, connector, config, direct: OnceLock::new(), budgets, memory })
     }
 }
 
 impl Clients {
-    fn new(trust: Trust, tcp: &ProxyConnector) -> Result<Self, ConfigFault> {
-        let tls = trust.client_config().map_err(ConfigFault::Tls)?;
+    fn new(tls: &rustls::ClientConfig, tcp: &ProxyConnector) -> Self {
         let https = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http();
         let mut pool = pool();
-        pool.http1_preserve_header_case(true).http1_max_buf_size(BUFFER_BYTES);
-        Ok(Self {
+        pool.http1_preserve_header_case(true);
+        Self {
             http1: pool.build(https().enable_http1().wrap_connector(tcp.clone())),
             negotiating: pool.build(https().enable_all_versions().wrap_connector(tcp.clone())),
-        })
+        }
     }
 
     /// Sends a request without a body, and again where its connection ends before the answer. The client would do so itself, but its
@@ -180,7 +169,17 @@ impl Forwarder {
         &self,
         method: Method,
         url: &str,
+        headers: HeaderMap,
+    ) -> Result<Response<Incoming>, OriginError> {
+        self.ask_with(method, url, headers, &Payload::NONE).await
+    }
+
+    pub(crate) async fn ask_with(
+        &self,
+        method: Method,
+        url: &str,
         mut headers: HeaderMap,
+        body: &Payload,
     ) -> Result<Response<Incoming>, OriginError> {
         let bad = |_| OriginError::Url(url.split('?').next().unwrap_or_default().chars().take(256).collect());
         let uri: Uri = url.parse().map_err(bad)?;
@@ -188,7 +187,7 @@ impl Forwarder {
         let _turn = self.budgets.turn_within(&host, Expense::Request, self.config.timeouts.queue).await?;
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-        let mut request = Request::new(StreamedBody::default());
+        let mut request = Request::new(body.body());
         (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
         let answer = tokio::time::timeout(self.config.timeouts.short_response(), self.send(request)).await;
         let answer = answer.map_err(|_| OriginError::Timeout { host, wait: Wait::Response })?;
@@ -218,6 +217,12 @@ impl Forwarder {
             access,
             url,
         ))
+    }
+
+    /// Any number of attempts, within `origin.timeouts.noProgress`.
+    pub(crate) fn patience(&self) -> Patience {
+        let retry = RetryConfig { attempts: NonZeroU32::MAX, ..self.config.retry.clone() };
+        Patience::new(retry, self.config.timeouts.no_progress)
     }
 
     /// True when a pod's author chooses the URLs.

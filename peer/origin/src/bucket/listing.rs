@@ -5,21 +5,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
-use http::StatusCode;
-use object_store::client::{HttpError, HttpRequest, HttpResponse};
+use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use tokio::time::Instant;
 
 use crate::bucket::transport::StoreTransport;
-use crate::net::retry_after;
+use crate::error::OriginError;
+use crate::net::{Patience, retry_after};
+use crate::read::resume::Retry;
 
-/// How long one page is retried while the store throttles. S3 needs some time to scale a prefix.
-const THROTTLED_FOR: Duration = Duration::from_secs(120);
-const FIRST_DELAY: Duration = Duration::from_millis(200);
-const MAX_DELAY: Duration = Duration::from_secs(20);
 /// The elements that hold a key: in S3 and Cloud Storage, and in Azure.
 const KEY_ELEMENTS: [[&str; 2]; 2] = [["<Key>", "</Key>"], ["<Name>", "</Name>"]];
 
@@ -84,19 +79,21 @@ pub(crate) async fn request_page(
     transport: &StoreTransport,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
-    let (deadline, mut delay) = (Instant::now() + THROTTLED_FOR, FIRST_DELAY);
-    let response = loop {
-        let response = transport.send(request.clone()).await?;
-        let is_throttled =
-            matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
-        let asked = retry_after(response.headers()).unwrap_or_default().min(THROTTLED_FOR);
-        let next = Instant::now() + asked.max(delay.mul_f64(0.5 + rand::random::<f64>() / 2.0));
-        if !is_throttled || next > deadline {
-            break response;
+    let host = request.uri().host().unwrap_or_default();
+    let attempt = async |patience: &mut Patience| {
+        patience.due().await.begin(host)?;
+        match transport.send(request.clone()).await {
+            // S3 needs some time to scale a prefix.
+            Ok(response) if matches!(response.status().as_u16(), 429 | 503) => Err(OriginError::of_status(
+                host.to_owned(),
+                response.status(),
+                retry_after(response.headers()),
+            )),
+            outcome => Ok(outcome),
         }
-        tokio::time::sleep_until(next).await;
-        delay = MAX_DELAY.min(delay * 2);
     };
+    let outcome = transport.0.patience().retry(attempt).await;
+    let response = outcome.map_err(|throttled| HttpError::new(HttpErrorKind::Unknown, throttled))??;
     if !response.status().is_success() {
         return Ok(response);
     }

@@ -173,6 +173,11 @@ fn tls_remedy(source: &Cause) -> &'static str {
 }
 
 impl OriginError {
+    /// A status that comes without an explanation.
+    pub(crate) fn of_status(host: String, status: StatusCode, retry_after: Option<Duration>) -> Self {
+        Self::Refused { host, speaker: Speaker::Registry, status, retry_after, detail: Detail::default() }
+    }
+
     /// The same error, worded for the origin of a file.
     pub(crate) fn for_file(mut self) -> Self {
         if let Self::Connect { source, .. } | Self::Tls { source, .. } = &mut self {

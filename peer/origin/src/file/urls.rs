@@ -3,7 +3,7 @@
 use url::Url;
 
 use crate::error::{OriginError, TreeFault};
-use crate::net::decoded;
+use crate::net::login_of;
 use crate::tree::tree_url::{TreeProtocol, TreeUrl};
 
 /// As it is sent and named: http or https, without fragment, user and password, which come back as a header.
@@ -40,16 +40,6 @@ pub(super) fn tree_url(protocol: TreeProtocol, text: &str) -> Result<(TreeUrl, O
     let bad = |problem: String| TreeFault::Absent.at(&"the URL", problem);
     let url = Url::parse(text).map_err(|error| bad(error.to_string()))?;
     Ok((TreeUrl::parse(protocol, &url).map_err(|problem| bad(problem.into()))?, login_of(&url)))
-}
-
-/// As the value of `Authorization`.
-fn login_of(url: &Url) -> Option<String> {
-    (!url.username().is_empty() || url.password().is_some()).then(|| {
-        use base64::Engine;
-        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let login = decoded(&login).unwrap_or(login);
-        format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
-    })
 }
 
 #[cfg(test)]

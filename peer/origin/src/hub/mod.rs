@@ -14,24 +14,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, RANGE, USER_AGENT};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, ETAG, RANGE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
 use url::Url;
 
 use self::retry::Pause;
-use crate::error::{OriginError, Wait};
+use crate::error::OriginError;
 use crate::forward::Forwarder;
+use crate::net::Payload;
 use crate::net::redirect::{Hop, Policy, is_redirect, location};
-use crate::net::{AGENT, host_and_port};
 use crate::web::access::FileAccess;
 use crate::web::identity::marks_of;
 
 /// The hub that is meant where nobody names another.
 pub const HUGGING_FACE: &str = "https://huggingface.co";
 pub const MODELSCOPE: &str = "https://modelscope.cn";
-const LFS_TIMEOUT: Duration = Duration::from_secs(30);
 const LFS_JSON: &str = "application/vnd.git-lfs+json";
 
 #[derive(Debug, Clone)]
@@ -122,7 +120,7 @@ impl Hub {
         url: Url,
         authorization: Option<&HeaderValue>,
     ) -> Result<(Url, Response<Incoming>), OriginError> {
-        self.follow(method, url, &headers(authorization), None).await
+        self.follow(method, url, &headers(authorization), &Payload::NONE).await
     }
 
     /// Sends a request of the Git LFS API, as [`Self::ask`] does.
@@ -136,10 +134,8 @@ impl Hub {
         body: Bytes,
     ) -> Result<Response<Incoming>, OriginError> {
         let mut headers = headers(authorization);
-        for (name, value) in [(ACCEPT, LFS_JSON), (CONTENT_TYPE, LFS_JSON), (USER_AGENT, AGENT)] {
-            headers.insert(name, HeaderValue::from_static(value));
-        }
-        Ok(self.follow(Method::POST, url, &headers, Some(&body)).await?.1)
+        headers.extend([ACCEPT, CONTENT_TYPE].map(|name| (name, HeaderValue::from_static(LFS_JSON))));
+        Ok(self.follow(Method::POST, url, &headers, &Payload::Held(body)).await?.1)
     }
 
     async fn follow(
@@ -147,7 +143,7 @@ impl Hub {
         method: Method,
         url: Url,
         headers: &HeaderMap,
-        body: Option<&Bytes>,
+        body: &Payload,
     ) -> Result<(Url, Response<Incoming>), OriginError> {
         let send = async |Hop { url, .. }: &mut Hop, headers: HeaderMap, linked: &mut Vec<_>| {
             let mut answer = self.send(&method, url.as_str(), &headers, body).await?;
@@ -174,17 +170,14 @@ impl Hub {
         method: &Method,
         url: &str,
         headers: &HeaderMap,
-        body: Option<&Bytes>,
+        body: &Payload,
     ) -> Result<Response<Incoming>, OriginError> {
         let mut retries = 0;
         loop {
             if let Some(pause) = &self.pause {
                 pause.wait().await;
             }
-            let answer = match body {
-                None => self.forwarder.ask(method.clone(), url, headers.clone()).await?,
-                Some(body) => self.post(url, headers.clone(), body.clone()).await?,
-            };
+            let answer = self.forwarder.ask_with(method.clone(), url, headers.clone(), body).await?;
             if !self
                 .pause
                 .as_ref()
@@ -194,21 +187,6 @@ impl Hub {
             }
             retries += 1;
         }
-    }
-
-    async fn post(
-        &self,
-        url: &str,
-        headers: HeaderMap,
-        body: Bytes,
-    ) -> Result<Response<Incoming>, OriginError> {
-        let uri = url.parse().map_err(|_| OriginError::Url("the hub's Git LFS API".into()))?;
-        let mut request = Request::new(Full::new(body).map_err(std::io::Error::other).boxed_unsync());
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, uri, headers);
-        let answer = tokio::time::timeout(LFS_TIMEOUT, self.forwarder.send(request)).await;
-        answer
-            .map_err(|_| OriginError::Timeout { host: host_and_port(&self.endpoint), wait: Wait::Response })?
-            .map_err(OriginError::for_file)
     }
 
     /// Finds the file of a URL such as `…/ORG/NAME/resolve/REVISION/PATH`.
@@ -235,7 +213,7 @@ impl Hub {
     /// No answer came.
     pub async fn peek(&self, url: &str, mut headers: HeaderMap) -> Result<Response<Incoming>, OriginError> {
         headers.insert(RANGE, HeaderValue::from_static("bytes=0-0"));
-        self.send(&Method::GET, url, &headers, None).await
+        self.send(&Method::GET, url, &headers, &Payload::NONE).await
     }
 
     /// The place outside of the hub to which this answer leads.

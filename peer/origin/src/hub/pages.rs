@@ -17,7 +17,7 @@ use url::Url;
 
 use super::Hub;
 use super::name::RepositoryName;
-use crate::error::{Detail, OriginError, ProtocolFault, Speaker, Wait};
+use crate::error::{OriginError, ProtocolFault, Wait};
 use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 
 /// A page has 1,000 entries of some hundred bytes.
@@ -266,10 +266,7 @@ impl Hub {
         let (host, status) = (host_and_port(self.root()), answer.status());
         match status.as_u16() {
             429 => Err(OriginError::FileRateLimited { host, retry_after: retry_after(answer.headers()) }),
-            408 | 500 | 502.. => {
-                let (speaker, detail) = (Speaker::Registry, Detail::default());
-                Err(OriginError::Refused { host, speaker, status, retry_after: None, detail })
-            }
+            408 | 500 | 502.. => Err(OriginError::of_status(host, status, None)),
             _ => Ok(()),
         }
     }

@@ -27,7 +27,6 @@ pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const ARTIFACT: &str = "application/vnd.d7y.index.config.v1+json";
 const INDEX: &str = "application/vnd.d7y.index.v1";
 const PACK: &str = "application/vnd.d7y.pack.v1";
-const MAX_MANIFEST_BYTES: usize = 4 << 20;
 
 /// A blob that the registry has.
 #[derive(Debug, Clone, Copy)]
@@ -65,11 +64,10 @@ impl Origin {
         layer: &LayerRef,
         most_bytes: u64,
     ) -> Result<Option<Vec<u8>>, OriginError> {
-        let manifest =
-            match self.manifest(&layer.registry, &layer.repository, &tag(layer), MAX_MANIFEST_BYTES).await {
-                Err(OriginError::NoImage { .. }) => return Ok(None),
-                manifest => manifest?,
-            };
+        let manifest = match self.manifest(&layer.registry, &layer.repository, &tag(layer)).await {
+            Err(OriginError::NoImage { .. }) => return Ok(None),
+            manifest => manifest?,
+        };
         let Some(Document::Manifest(manifest)) = Document::parse(&manifest) else { return Ok(None) };
         let index = manifest
             .layers

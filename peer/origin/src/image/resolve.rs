@@ -7,9 +7,8 @@ use super::documents::{self, Descriptor, Document, Manifest, Platform};
 use super::name::{ImageName, Version};
 use crate::error::{FEW, OriginError};
 use crate::origin::Origin;
+use crate::registry::fetch::MAX_DOCUMENT_BYTES;
 
-/// Manifests and configs have some KiB; registries refuse manifests of more than 4 MiB.
-const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// Indexes below indexes. Build tools make one level; a list of releases may be one more.
 const MAX_DEPTH: u32 = 4;
 /// Documents that one image is worth.
@@ -187,7 +186,7 @@ impl Origin {
         let (registry, repository) = (name.registry.as_str(), name.repository.as_str());
         let read = match self.unchanged_manifest(name, version).await {
             Some(bytes) => Ok(bytes),
-            None => self.manifest(registry, repository, &version.to_string(), MAX_DOCUMENT_BYTES).await,
+            None => self.manifest(registry, repository, &version.to_string()).await,
         };
         let bytes = match read {
             Err(OriginError::TooLong { .. }) => {

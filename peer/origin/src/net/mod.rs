@@ -28,7 +28,7 @@ pub(crate) use headers::{ContentRange, content_length, content_range, digits, re
 pub(crate) use patience::Patience;
 pub(crate) use payload::Payload;
 pub use payload::StreamedBody;
-pub(crate) use proxy::{Proxies, Proxy, ProxyConnector, decoded};
+pub(crate) use proxy::{Proxies, Proxy, ProxyConnector, login_of};
 pub(crate) use pulls::PullSlot;
 pub(crate) use stats::{Host, Hosts};
 pub use stats::{HostStats, OriginStats};

@@ -13,6 +13,7 @@ use http::{HeaderValue, Uri};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tower::Service;
@@ -122,16 +123,8 @@ impl Proxy {
         let text = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
         let url = Url::parse(&text).ok().filter(|url| url.scheme() == "http")?;
         let name = format!("{}:{}", url.host_str()?, url.port().unwrap_or(80));
-        let authorization = match (url.username(), url.password()) {
-            ("", None) => None,
-            (user, password) => {
-                let plain = format!("{}:{}", decoded(user)?, decoded(password.unwrap_or_default())?);
-                let encoded = BASE64_STANDARD.encode(plain);
-                let mut header = HeaderValue::from_str(&format!("Basic {encoded}")).ok()?;
-                header.set_sensitive(true);
-                Some(header)
-            }
-        };
+        let mut authorization = login_of(&url).and_then(|login| HeaderValue::from_str(&login).ok());
+        authorization.iter_mut().for_each(|header| header.set_sensitive(true));
         Some(Self { base: format!("http://{name}/").parse().ok()?, name, authorization })
     }
 
@@ -148,10 +141,12 @@ impl Proxy {
     }
 }
 
-/// Percent-encoded as in a URL, where a form would have more meanings.
-pub(crate) fn decoded(text: &str) -> Option<String> {
-    let form = format!("x={}", text.replace('+', "%2B").replace('&', "%26"));
-    url::form_urlencoded::parse(form.as_bytes()).next().map(|(_, value)| value.into_owned())
+/// The user and password of a URL, as the value of `Authorization`.
+pub(crate) fn login_of(url: &Url) -> Option<String> {
+    (!url.username().is_empty() || url.password().is_some()).then(|| {
+        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        format!("Basic {}", BASE64_STANDARD.encode(&*percent_decode_str(&login).decode_utf8_lossy()))
+    })
 }
 
 impl Exempt {

@@ -1,3 +1,4 @@
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::config::CaFileError;
+use crate::config::{CaFileError, ConfigFault, RegistryConfig};
 
 /// More than any bundle of authorities in use (Debian's is 220 KiB): a wrong path must not fill the memory.
 const MAX_CA_FILE_BYTES: u64 = 4 << 20;
@@ -76,6 +77,23 @@ impl Trust {
     /// Any server is trusted: somebody has configured `skip_verify`.
     pub fn of_anybody(self) -> Self {
         Self { anybody: true, ..self }
+    }
+
+    /// The client that trusts only these certificates, and by host those that trust the caFile of a registry too.
+    pub fn clients<C>(
+        &self,
+        registries: &[RegistryConfig],
+        make: impl Fn(ClientConfig) -> C,
+    ) -> Result<(C, HashMap<String, C>), ConfigFault> {
+        let client = |trust: Self| trust.client_config().map(&make).map_err(ConfigFault::Tls);
+        let mut with_own_ca = HashMap::new();
+        for RegistryConfig { host, ca_file, .. } in registries {
+            let Some(path) = ca_file else { continue };
+            let unusable = |source| ConfigFault::CaFile { host: host.clone(), source };
+            with_own_ca
+                .insert(host.to_ascii_lowercase(), client(self.with_ca_file(path).map_err(unusable)?)?);
+        }
+        Ok((client(self.clone())?, with_own_ca))
     }
 
     /// The provider is named: with two of them in one binary rustls cannot choose, and panics.

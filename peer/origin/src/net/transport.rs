@@ -37,8 +37,6 @@ const IDLE_CONNECTION: Duration = Duration::from_secs(50);
 /// Of one read from a socket, and of an answer's head. Each read has a buffer of its own, and from 128 KiB on the allocator maps it
 /// anew: a page fault for each page of each file.
 const READ_BYTES: usize = 120 << 10;
-/// Enough for the ranges of one blob, or the layers of the next image, to use warm connections.
-const MAX_IDLE_CONNECTIONS_PER_HOST: usize = 64;
 /// After a 429 that does not say for how long.
 const UNSAID_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) const AGENT: &str = concat!("d7y-peer/", env!("CARGO_PKG_VERSION"));
@@ -62,7 +60,8 @@ pub(crate) fn pool() -> Builder {
     pool.pool_timer(TokioTimer::new())
         .http1_max_buf_size(READ_BYTES)
         .pool_idle_timeout(IDLE_CONNECTION)
-        .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS_PER_HOST);
+        // Enough for the ranges of one blob, or the layers of the next image, to use warm connections.
+        .pool_max_idle_per_host(d7y_width::Limits::ORIGIN.most);
     pool
 }
 

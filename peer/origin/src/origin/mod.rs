@@ -24,6 +24,7 @@ use crate::registry::authorization::MAX_LIFE;
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
 use crate::registry::endpoints::{Endpoint, Registries, check_repository, host_in_urls};
+use crate::registry::fetch::MAX_DOCUMENT_BYTES;
 use crate::registry::grant::{PullAccess, PullToken};
 use crate::registry::helper::Helpers;
 use crate::registry::{Capability, Fetcher, Object, ObjectAsk, Route, Target, Tokens};
@@ -105,7 +106,7 @@ impl Origin {
         }
         let proxies =
             Arc::new(Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach));
-        let registries = Registries::new(&config, &proxies).map_err(ConfigError)?;
+        let registries = Registries::new(&config, &proxies).map_err(|fault| ConfigError(vec![fault]))?;
         let kept = Arc::new(config.clone());
         let helpers = Helpers::from_env(config.timeouts.credential_helper, &config.credential_helper_env);
         let store =
@@ -381,19 +382,18 @@ impl Origin {
         }
     }
 
-    /// The index or manifest that a tag or digest names, at most `limit` bytes, unverified.
+    /// The index or manifest that a tag or digest names, unverified.
     pub(crate) async fn manifest(
         &self,
         registry: &str,
         repository: &str,
         name: &str,
-        limit: usize,
     ) -> Result<Vec<u8>, OriginError> {
         let object = Object::Manifest(name);
         let route = self.route(registry, repository, object.capability()).await?;
         let read = async |target: Target<'_>, patience: &mut _| {
             let reply = self.fetcher.get(target, ObjectAsk { object, want: Want::From(0) }, patience).await?;
-            reply.body.read_document(limit, patience).await
+            reply.body.read_document(MAX_DOCUMENT_BYTES, patience).await
         };
         route.run(repository, read).await
     }

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use http::{HeaderMap, StatusCode};
 
 use crate::config::RetryConfig;
-use crate::error::{Detail, OriginError, Speaker};
+use crate::error::{OriginError, Speaker};
 use crate::net::{Patience, Reply, Want};
 use crate::origin::Origin;
 use crate::read::resume::Retry;
@@ -58,8 +58,7 @@ impl Origin {
             match self.fetcher.pass_on(Target { endpoint, repository }, question, patience).await {
                 // It says nothing of the registry.
                 Ok(PassedOn { status, .. }) if status.is_server_error() && route.is_at_mirror() => {
-                    let (speaker, detail) = (Speaker::Registry, Detail::default());
-                    Err(OriginError::Refused { host, speaker, status, retry_after: None, detail })
+                    Err(OriginError::of_status(host, status, None))
                 }
                 passed => passed,
             }

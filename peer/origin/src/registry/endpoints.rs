@@ -102,24 +102,10 @@ pub(crate) struct Registries {
 
 impl Registries {
     /// Of a configuration without [`OriginConfig::faults`].
-    pub fn new(config: &OriginConfig, proxies: &Arc<Proxies>) -> Result<Self, Vec<ConfigFault>> {
-        let mut faults = Vec::new();
+    pub fn new(config: &OriginConfig, proxies: &Arc<Proxies>) -> Result<Self, ConfigFault> {
         let trust = Trust::system();
-        let mut with_own_ca = HashMap::new();
-        for registry in &config.registries {
-            match own_client(registry, &trust, &config.timeouts, proxies) {
-                Ok(Some(client)) => drop(with_own_ca.insert(registry.host.to_ascii_lowercase(), client)),
-                Ok(None) => {}
-                Err(fault) => faults.push(fault),
-            }
-        }
-        let default_client =
-            trust.clone().client_config().map(|tls| http_client(tls, &config.timeouts, proxies));
-        let default_client = match default_client {
-            Ok(client) if faults.is_empty() => client,
-            Ok(_) => return Err(faults),
-            Err(error) => return Err(vec![ConfigFault::Tls(error)]),
-        };
+        let (default_client, with_own_ca) =
+            trust.clients(&config.registries, |tls| http_client(tls, &config.timeouts, proxies))?;
         let configured =
             config.registries.iter().map(|entry| (entry.host.to_ascii_lowercase(), entry.clone())).collect();
         let (timeouts, proxies, default) = (config.timeouts.clone(), proxies.clone(), default_client.clone());
@@ -134,8 +120,7 @@ impl Registries {
 
     /// For a host as URLs name it, with what the configuration says of its certificate.
     pub fn client(&self, host: &str) -> HttpClient {
-        let name = host.to_ascii_lowercase();
-        self.with_own_ca.get(&name).unwrap_or(&self.default_client).clone()
+        self.with_own_ca.get(&host.to_ascii_lowercase()).unwrap_or(&self.default_client).clone()
     }
 
     /// The settings in containerd's certs.d that are not followed.
@@ -246,7 +231,7 @@ impl Registries {
             base = parse_host(address, Scheme::Http)?;
         }
         let ca_file = self.configured.get(name).and_then(|entry| entry.ca_file.clone());
-        let client = self.with_own_ca.get(name).unwrap_or(&self.default_client).clone();
+        let client = self.client(name);
         Some(Endpoint {
             name: name.to_owned(),
             base,
@@ -295,20 +280,6 @@ pub(crate) fn registry_faults(registries: &[RegistryConfig]) -> Vec<ConfigFault>
         }
     }
     faults
-}
-
-fn own_client(
-    registry: &RegistryConfig,
-    system: &Trust,
-    timeouts: &Timeouts,
-    proxies: &Arc<Proxies>,
-) -> Result<Option<HttpClient>, ConfigFault> {
-    let Some(path) = &registry.ca_file else { return Ok(None) };
-    let trust = system
-        .with_ca_file(path)
-        .map_err(|source| ConfigFault::CaFile { host: registry.host.clone(), source })?;
-    let tls = trust.client_config().map_err(ConfigFault::Tls)?;
-    Ok(Some(http_client(tls, timeouts, proxies)))
 }
 
 /// As configurations have it. containerd's `distribution.source` labels name an IPv6 address without its brackets.

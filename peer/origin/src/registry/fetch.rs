@@ -17,6 +17,8 @@ use crate::registry::grant::PullAccess;
 use crate::registry::refusal::refusal;
 use crate::registry::token::{Target, Tokens};
 
+/// Manifests and configs have some KiB; registries refuse manifests of more than 4 MiB.
+pub(crate) const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// Indexes and manifests that are understood (OCI image specification 1.1; Docker image manifest v2, schema 2).
 pub(crate) const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
     application/vnd.oci.image.manifest.v1+json, \
