@@ -28,8 +28,6 @@ use crate::services::Services;
 
 /// Of one listener, tunnels included; more wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 2048;
-/// The pause after a failed accept: when descriptors or memory have run out, others have to give them back.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// A client that takes nothing, or whose machine does not answer, for this long is cut off: others wait for its place.
 const STALLED_SECONDS: u32 = 120;
 
@@ -116,10 +114,7 @@ impl Doors {
     async fn serve(self: Arc<Self>, listener: TcpListener, tasks: Tasks, tunnel_idle: Duration) {
         let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         while let Ok(place) = places.clone().acquire_owned().await {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
-            };
+            let (stream, _) = listen::accept(&listener).await;
             let visit = Visit { tasks: tasks.clone(), place: Arc::new(place), tunnel_idle };
             visit.spawn("a program's connection", self.clone().connection(stream, visit.clone()));
         }

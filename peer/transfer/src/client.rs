@@ -99,11 +99,8 @@ impl Client {
 
     /// Asks what the parent holds of a layer, now and from now on; asks again when it did not know the layer. False
     /// when the connection is gone, clogged or has too many layers: then it is of no more use.
-    pub fn bind(&self, pack: PackId) -> bool {
-        self.bind_with(pack, None)
-    }
-
-    /// The same with a ticket of this key, where the parent asks for tickets.
+    ///
+    /// It shows a ticket of `key` where the parent asks for tickets.
     pub fn bind_with(&self, pack: PackId, key: Option<AccessKey>) -> bool {
         match lock(&self.questions).bind(pack) {
             Binding::Done => true,
@@ -116,17 +113,12 @@ impl Client {
         }
     }
 
-    /// Forgets that the layer was bound: the next [`Self::bind`] asks anew. What was asked for still comes.
+    /// Forgets that the layer was bound: the next [`Self::bind_with`] asks anew. What was asked for still comes.
     pub fn unbind(&self, pack: PackId) {
         lock(&self.questions).unbind(pack);
     }
 
-    /// Asks for chunks of a bound layer; they come as events. False as for [`Self::bind`].
-    pub fn get(&self, pack: PackId, lane: Lane, chunks: &[u32]) -> bool {
-        self.get_for(None, pack, lane, chunks)
-    }
-
-    /// As [`Self::get`], and tells the parent for whom.
+    /// Asks for chunks of a bound layer; they come as events. The parent is told the `caller`. False as for [`Self::bind_with`].
     pub fn get_for(&self, caller: Option<Caller>, pack: PackId, lane: Lane, chunks: &[u32]) -> bool {
         let Some((stream, coding)) = lock(&self.questions).ask(pack, chunks) else { return false };
         chunks.chunks(GET_BATCH).all(|batch| {

@@ -134,4 +134,4 @@ pub use supply::Supply;
 pub use throttle::{Due, Throttle, Throttles};
 pub use ticket::{AccessKey, Channel, Ticket};
 pub use widening::ParentWidth;
-pub use wire::{Address, Dialing, Listener, MemoryAddress, Wire};
+pub use wire::{Address, Dialing, Listener, Wire};

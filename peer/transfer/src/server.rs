@@ -30,8 +30,6 @@ use crate::upload::{Joined, Members, Output, write_lanes};
 use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter, for_sending};
 use crate::zero_copy::DirectSocket;
 
-/// The pause before the next accept when descriptors or memory ran out: others have to give them back.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time that a client has at the very end to take what is written and to close. Below `shutdown.stopTimeout`, after which the
 /// connection is cut anyhow.
 const LAST_CALL: Duration = Duration::from_secs(3);
@@ -45,19 +43,12 @@ pub async fn serve<P: Provider>(
     stop: Stop,
 ) {
     let (mut listener, mut connections) = (listener.into(), JoinSet::new());
-    let closing = stop.closing.clone();
+
     let places = Quotas::new(limits.of_one_address).of_all(limits.connections);
-    let server = Server {
-        identity,
-        provider,
-        limits,
-        places,
-        memory: Memory::default(),
-        groups: Groups::default(),
-        stop,
-    };
-    closing.run_until_cancelled(server.accept(&mut listener, &mut connections)).await;
-    drop((listener, server));
+    let (memory, groups) = Default::default();
+    let server = Arc::new(Server { identity, provider, limits, places, memory, groups });
+    stop.closing.run_until_cancelled(server.accept(&mut listener, &mut connections, &stop)).await;
+    drop((listener, stop));
     while let Some(ended) = connections.join_next().await {
         note(ended);
     }
@@ -77,84 +68,69 @@ struct Server<P> {
     places: Quotas,
     memory: Memory,
     groups: Groups,
-    stop: Stop,
-}
-
-impl<P> Clone for Server<P> {
-    fn clone(&self) -> Self {
-        let (identity, provider) = (self.identity.clone(), self.provider.clone());
-        let (places, memory, groups) = (self.places.clone(), self.memory.clone(), self.groups.clone());
-        Self {
-            identity,
-            provider,
-            limits: self.limits.clone(),
-            places,
-            memory,
-            groups,
-            stop: self.stop.clone(),
-        }
-    }
 }
 
 impl<P: Provider> Server<P> {
-    async fn accept(&self, listener: &mut Listener, connections: &mut JoinSet<()>) {
+    async fn accept(self: Arc<Self>, listener: &mut Listener, connections: &mut JoinSet<()>, stop: &Stop) {
         loop {
-            tokio::select! {
-                Some(ended) = connections.join_next() => note(ended),
-                accepted = listener.accept() => match accepted {
-                    Ok((accepted, address)) => {
-                        let Some(place) = self.places.take(&address.into(), 1) else {
-                            tracing::debug!(%address, "refusing a connection from another peer, because too many are open");
-                            continue;
-                        };
-                        let server = self.clone();
-                        connections.spawn(async move {
-                            if let Err(error) = server.serve_connection(accepted, address, place).await {
-                                let error = &error as &dyn std::error::Error;
-                                tracing::debug!(%address, error, "a peer's connection ended");
-                            }
-                        });
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot accept a peer connection");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
-                    }
-                },
-            }
+            let (accepted, address) = tokio::select! {
+                Some(ended) = connections.join_next() => {
+                    note(ended);
+                    continue;
+                }
+                accepted = listener.accept() => accepted,
+            };
+            let Some(place) = self.places.take(&address.into(), 1) else {
+                tracing::debug!(%address, "refusing a connection from another peer, because too many are open");
+                continue;
+            };
+            let (server, stop) = (self.clone(), stop.clone());
+            connections.spawn(async move {
+                if let Err(error) = server.serve_connection(accepted, address, place, stop).await {
+                    let error = &error as &dyn std::error::Error;
+                    tracing::debug!(%address, error, "a peer's connection ended");
+                }
+            });
         }
     }
 
-    async fn serve_connection(self, accepted: Accepted, seen: IpAddr, place: Quota) -> Result<(), WireError> {
+    async fn serve_connection(
+        &self,
+        accepted: Accepted,
+        seen: IpAddr,
+        place: Quota,
+        Stop { closing, stopping, under_way }: Stop,
+    ) -> Result<(), WireError> {
         let undecided = match &accepted {
             Accepted::Tcp(socket) => Some(Undecided::new(socket)?),
             Accepted::Wire(_) => None,
         };
         // Who has said nothing yet has asked for nothing.
         let greeting = tokio::time::timeout(self.limits.hello, self.greet(accepted, seen, place));
-        let Some(greeted) = self.stop.closing.run_until_cancelled(greeting).await else { return Ok(()) };
+        let Some(greeted) = closing.run_until_cancelled(greeting).await else { return Ok(()) };
         let (Greeted { mut reader, mut writer, hello, channel }, Admitted { party, place: _place, direct }) =
             greeted.map_err(|_| WireError::Protocol("timed out waiting for the handshake"))??;
-        let Self { provider, limits, memory, groups, stop: Stop { closing, stopping, under_way }, .. } = self;
+        let Self { provider, limits, memory, groups, .. } = self;
         let (group, slots, members) = groups.open(party.clone(), channel, direct.is_some());
         // A client of another version learns from the answer why it is not served.
         send_hello(&mut writer, &provider.peer_id(), provider.asks_for_tickets(), group.number()).await?;
         hello.check_version()?;
-        let output = Output { writer, direct, stall: limits.stall, upload: limits.upload };
+        let output = Output { writer, direct, stall: limits.stall, upload: limits.upload.clone() };
         let first = first_kind(&mut reader, limits.first_request, &closing).await?;
         if first == Some(Kind::Join as u8) {
             undecided.map_or(Ok(()), Undecided::for_readers)?;
             drop((group, under_way));
             return tokio::select! {
-                ended = groups.serve(&party, &mut reader, output, &*provider) => ended,
+                ended = groups.serve(&party, &mut reader, output, &**provider) => ended,
                 () = async { stopping.cancelled().await; tokio::time::sleep(LAST_CALL).await } => Ok(()),
             };
         }
-        let (lanes, receivers) = lanes(&memory, &party, limits.memory.clone());
+        let (lanes, receivers) = lanes(memory, &party, limits.memory.clone());
         // Without a first request, the order is kept in any case.
         let joined = Joined { slots, members: members.clone(), is_ordered: first != Some(Kind::Bind as u8) };
         let mut sending = std::pin::pin!(write_lanes(receivers, output, joined, provider.clone()));
         let connection = Connection {
-            provider,
+            provider: provider.clone(),
             asker: hello.name(),
             binds_quota: TableQuota::of::<(u32, Bound)>(&memory.binds, &party),
             cancellations_quota: TableQuota::of::<Cancellation>(&memory.cancellations, &party),

@@ -15,17 +15,15 @@ use crate::connection::{Hello, prepare_client};
 use crate::ticket::{Channel, Exporter};
 use crate::zero_copy::DirectSocket;
 
-/// Bytes on their way in each direction of a wire in memory.
-const IN_MEMORY_BYTES: usize = 64 << 10;
-/// Wires in memory that wait to be accepted.
-const BACKLOG: usize = 128;
 /// RFC 9266, section 2.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
 /// A reliable stream of bytes in both directions.
 pub trait Wire: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {
     /// Its TLS, to which tickets and the other side's name are bound.
-    fn tls(&self) -> Option<&Stream>;
+    fn tls(&self) -> Option<&Stream> {
+        None
+    }
 }
 
 impl Wire for Stream {
@@ -35,23 +33,11 @@ impl Wire for Stream {
 }
 
 /// Its name and its exporter were taken before the kernel got it.
-impl Wire for KernelTls {
-    fn tls(&self) -> Option<&Stream> {
-        None
-    }
-}
+impl Wire for KernelTls {}
 
-impl Wire for TcpStream {
-    fn tls(&self) -> Option<&Stream> {
-        None
-    }
-}
+impl Wire for TcpStream {}
 
-impl Wire for DuplexStream {
-    fn tls(&self) -> Option<&Stream> {
-        None
-    }
-}
+impl Wire for DuplexStream {}
 
 pub(crate) type Reader = BufReader<ReadHalf<Box<dyn Wire>>>;
 pub(crate) type Writer = WriteHalf<Box<dyn Wire>>;
@@ -142,48 +128,17 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// A listener without a socket, and its address. Under tokio's paused clock no time passes on its wires.
-    pub fn in_memory() -> (Self, MemoryAddress) {
-        let (address, wires) = mpsc::channel(BACKLOG);
-        (Self::Wires(wires), MemoryAddress(address))
-    }
-
     /// The next connection and the address that it comes from. May be cancelled.
-    pub(crate) async fn accept(&mut self) -> io::Result<(Accepted, IpAddr)> {
+    pub(crate) async fn accept(&mut self) -> (Accepted, IpAddr) {
         match self {
             Self::Tcp(listener) => {
-                let (socket, from) = listener.accept().await?;
-                Ok((Accepted::Tcp(socket), from.ip().to_canonical()))
+                let (socket, from) = d7y_chassis::listen::accept(listener).await;
+                (Accepted::Tcp(socket), from.ip())
             }
             Self::Wires(wires) => match wires.recv().await {
-                Some(wire) => Ok((Accepted::Wire(wire), Ipv4Addr::LOCALHOST.into())),
+                Some(wire) => (Accepted::Wire(wire), Ipv4Addr::LOCALHOST.into()),
                 None => std::future::pending().await,
             },
         }
-    }
-}
-
-/// The address of [`Listener::in_memory`].
-#[derive(Debug, Clone)]
-pub struct MemoryAddress(mpsc::Sender<Box<dyn Wire>>);
-
-impl MemoryAddress {
-    /// The client's end of a new wire; refused once the listener is gone.
-    pub async fn connect(&self) -> io::Result<DuplexStream> {
-        let (near, far) = tokio::io::duplex(IN_MEMORY_BYTES);
-        self.0.send(Box::new(far)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(near)
-    }
-}
-
-impl Address for MemoryAddress {
-    fn dial<'a>(&'a self, _me: &'a Identity, _to: Component) -> Dialing<'a> {
-        Box::pin(async move { Ok(Box::new(self.connect().await?) as Box<dyn Wire>) })
-    }
-}
-
-impl fmt::Display for MemoryAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("memory")
     }
 }

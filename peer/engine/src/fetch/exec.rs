@@ -37,7 +37,7 @@ impl FetchLoop {
                 let Request { parent, task, lane, pieces } = request;
                 self.send(parent, task, |this, client, pack| match lane {
                     Lane::Demand => this.get_for_readers(client, pack, &pieces),
-                    _ => client.get(pack, lane, &pieces),
+                    _ => client.get_for(None, pack, lane, &pieces),
                 })
             }
             Action::Cancel(link, task, pieces) => self.send(link, task, |_, client, pack| {

@@ -26,7 +26,7 @@ async fn only_compressible_frames_shrink_on_the_wire(over: Over) {
     let mut fetching = server.bound().await;
     for (is_compressible, expected) in [(false, FRAME_BYTES..=FRAME_BYTES), (true, 1..=100)] {
         fake.is_compressible.store(is_compressible, Ordering::Relaxed);
-        fetching.client.get(PACK, Lane::Demand, &[2, 3, 1]);
+        fetching.client.get_for(None, PACK, Lane::Demand, &[2, 3, 1]);
         for number in [2, 3, 1] {
             match fetching.event().await {
                 Event::Frame { frame, wire_bytes, .. } => {

@@ -160,7 +160,7 @@ impl Server {
     /// A client that has bound [`PACK`] and received its bitmap.
     pub async fn bound(&self) -> Fetching {
         let mut fetching = Fetching::connect(self.at()).await;
-        assert!(fetching.client.bind(PACK));
+        assert!(fetching.client.bind_with(PACK, None));
         assert!(matches!(fetching.event().await, Event::Holding { .. }));
         fetching
     }

@@ -28,13 +28,13 @@ async fn chunks_come_as_asked_and_what_is_not_here_is_missing(over: Over) {
     let (fake, server) = serving(over, 3).await;
     let mut fetching = Fetching::connect(server.at()).await;
     assert_eq!(fetching.client.peer_id(), "seed-1");
-    assert!(!fetching.client.get(PACK, Lane::Demand, &[0]), "not bound yet");
-    assert!(fetching.client.bind(PACK));
+    assert!(!fetching.client.get_for(None, PACK, Lane::Demand, &[0]), "not bound yet");
+    assert!(fetching.client.bind_with(PACK, None));
     let event = fetching.event().await;
     assert!(matches!(&event, Event::Holding { pack: PACK, bits } if bits == &[0xff]), "{event:?}");
 
     // Chunk 3 is claimed, but the disk does not give it; nobody has chunk 9.
-    assert!(fetching.client.get(PACK, Lane::Demand, &[2, 3, 9, 0, u32::MAX]));
+    assert!(fetching.client.get_for(None, PACK, Lane::Demand, &[2, 3, 9, 0, u32::MAX]));
     let mut told = Vec::new();
     for _ in 0..5 {
         match fetching.event().await {
@@ -54,7 +54,7 @@ async fn more_chunks_than_one_message_takes_are_asked_for_in_several(over: Over)
     let (_, server) = serving(over, 8).await;
     let mut fetching = server.bound().await;
     let chunks: Vec<u32> = (0..2500).map(|n| n + 100).collect();
-    assert!(fetching.client.get(PACK, Lane::Background, &chunks));
+    assert!(fetching.client.get_for(None, PACK, Lane::Background, &chunks));
     for expected in chunks {
         let event = fetching.event().await;
         assert!(matches!(event, Event::Missing { number, .. } if number == expected), "{event:?}");
@@ -66,7 +66,7 @@ async fn bits_of_a_huge_layer_come_whole(over: Over) {
     let bits: Vec<u8> = (0..600_000_u32).map(|n| n as u8).collect();
     fake.held.lock().unwrap().insert(PACK, bits.clone());
     let mut fetching = Fetching::connect(server.at()).await;
-    fetching.client.bind(PACK);
+    fetching.client.bind_with(PACK, None);
     match fetching.event().await {
         Event::Holding { pack: PACK, bits: told } => assert!(told == bits),
         other => panic!("{other:?}"),
@@ -77,11 +77,11 @@ async fn a_layer_that_was_unbound_is_asked_about_anew(over: Over) {
     let (_, server) = serving(over, 3).await;
     let mut fetching = Fetching::connect(server.at()).await;
     for _ in 0..2 {
-        assert!(fetching.client.bind(PACK));
+        assert!(fetching.client.bind_with(PACK, None));
         let event = fetching.event().await;
         assert!(matches!(&event, Event::Holding { pack: PACK, bits } if bits == &[0xff]), "{event:?}");
         fetching.client.unbind(PACK);
-        assert!(!fetching.client.get(PACK, Lane::Demand, &[0]), "not bound any more");
+        assert!(!fetching.client.get_for(None, PACK, Lane::Demand, &[0]), "not bound any more");
     }
 }
 
@@ -92,14 +92,14 @@ async fn a_layer_that_was_unknown_can_be_bound_again(over: Over) {
         if known {
             fake.held.lock().unwrap().insert(UNKNOWN, vec![1]);
         }
-        assert!(fetching.client.bind(UNKNOWN));
-        assert!(fetching.client.bind(UNKNOWN), "asked already: nothing is sent");
+        assert!(fetching.client.bind_with(UNKNOWN, None));
+        assert!(fetching.client.bind_with(UNKNOWN, None), "asked already: nothing is sent");
         match fetching.event().await {
             Event::Holding { pack: UNKNOWN, bits } => assert_eq!(bits.is_empty(), !known),
             other => panic!("{other:?}"),
         }
     }
-    assert!(fetching.client.bind(UNKNOWN));
+    assert!(fetching.client.bind_with(UNKNOWN, None));
     assert_eq!(*fake.asked_holdings.borrow(), 3, "a known layer is not asked about again");
 }
 
@@ -112,11 +112,11 @@ async fn a_client_refuses_more_layers_than_a_connection_may_have(over: Over) {
         PackId { layer: Sha256Digest(raw), ..PACK }
     };
     for n in 0..4096 {
-        assert!(fetching.client.bind(pack(n)));
+        assert!(fetching.client.bind_with(pack(n), None));
         fetching.event().await;
     }
-    assert!(!fetching.client.bind(pack(4096)));
-    assert!(fetching.client.bind(pack(7)), "the others stay");
+    assert!(!fetching.client.bind_with(pack(4096), None));
+    assert!(fetching.client.bind_with(pack(7), None), "the others stay");
 }
 
 async fn haves_follow_what_was_held_and_a_laggard_is_told_everything(over: Over) {
@@ -152,7 +152,7 @@ async fn what_arrives_while_it_is_asked_for_is_said_to_be_here_after_it_was_said
         *fake.arrives.lock().unwrap() = Some(63);
         // Frames stand in the lane before the answer.
         let chunks: Vec<u32> = (0..64).collect();
-        assert!(fetching.client.get(PACK, lane, &chunks));
+        assert!(fetching.client.get_for(None, PACK, lane, &chunks));
         let mut told = Vec::new();
         for _ in 0..66 {
             match fetching.event().await {
@@ -209,13 +209,13 @@ async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again(over: Over)
     let (fake, server) = serving(over, CHUNKS).await;
     let mut fetching = server.bound().await;
     let all: Vec<u32> = (0..CHUNKS).collect();
-    assert!(fetching.client.get(PACK, Lane::Background, &all));
+    assert!(fetching.client.get_for(None, PACK, Lane::Background, &all));
     let mut asked = fake.asked_frames.subscribe();
     within(asked.wait_for(|asked| *asked == all.len())).await.unwrap();
     // More than sockets take while nobody reads.
     fetching.client.cancel(PACK, &all);
     let last = CHUNKS - 1;
-    assert!(fetching.client.get(PACK, Lane::Background, &[last]));
+    assert!(fetching.client.get_for(None, PACK, Lane::Background, &[last]));
     within(asked.wait_for(|asked| *asked == all.len() + 1)).await.unwrap();
     let (mut sent, mut taken_back) = (Vec::new(), 0);
     for _ in 0..=CHUNKS {
@@ -229,7 +229,7 @@ async fn what_is_taken_back_is_not_sent_unless_it_is_asked_for_again(over: Over)
     assert!(taken_back > CHUNKS / 2, "{taken_back} of {CHUNKS}");
     assert_eq!(sent.len() as u32 + taken_back, CHUNKS + 1);
     fetching.client.cancel(PACK, &all);
-    assert!(fetching.client.get(PACK, Lane::Demand, &[0]), "what has come is not owed");
+    assert!(fetching.client.get_for(None, PACK, Lane::Demand, &[0]), "what has come is not owed");
     assert!(matches!(fetching.event().await, Event::Frame { number: 0, .. }));
 }
 
@@ -246,7 +246,7 @@ async fn the_last_client_closes_the_connection(over: Over) {
     let Fetching { client, events: _events, ended } = Fetching::connect(server.at()).await;
     let clone = client.clone();
     drop(client);
-    assert!(clone.bind(PACK));
+    assert!(clone.bind_with(PACK, None));
     drop(clone);
     within(ended).await.unwrap().unwrap();
 }
@@ -258,7 +258,7 @@ fn caller() -> Caller {
 async fn a_parent_is_told_for_whom_it_is_asked(over: Over) {
     let (fake, server) = serving(over, 3).await;
     let mut fetching = server.bound().await;
-    assert!(fetching.client.get(PACK, Lane::Demand, &[1]));
+    assert!(fetching.client.get_for(None, PACK, Lane::Demand, &[1]));
     // Chunk 3 is claimed, but the disk does not give it; nobody has chunk 9.
     for asked in [&[0, 3, 2, 9][..], &[9]] {
         assert!(fetching.client.get_for(Some(caller()), PACK, Lane::Demand, asked));

@@ -188,9 +188,11 @@ async fn cve_2025_59351_parents_that_break_the_rules_are_left(over: Over) {
     for (what, bytes) in cases {
         let address = parent(over, [raw::hello(), bytes.clone()].concat()).await;
         let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
-        assert!(client.bind(PACK));
+        assert!(client.bind_with(PACK, None));
         // Asked twice, as when the first request is overdue.
-        assert!(client.get(PACK, Lane::Demand, &[3]) && client.get(PACK, Lane::Demand, &[3]));
+        assert!(
+            client.get_for(None, PACK, Lane::Demand, &[3]) && client.get_for(None, PACK, Lane::Demand, &[3])
+        );
         let (events, mut received) = tokio::sync::mpsc::channel(16);
         let ended = within(connection.run(&events, |event, _| event)).await;
         assert!(matches!(ended, Err(WireError::Protocol(_))), "{what}: {ended:?}");
@@ -210,7 +212,7 @@ async fn unprocessed_events_of_a_parent_are_bounded_in_bytes() {
     for (what, message, sent, most) in cases {
         let address = parent(Over::Memory, [raw::hello(), message.repeat(sent)].concat()).await;
         let (client, connection) = Client::connect(address, &me(), PATIENCE).await.unwrap();
-        assert!(client.bind(PACK) && client.get(PACK, Lane::Demand, &[3; 3]));
+        assert!(client.bind_with(PACK, None) && client.get_for(None, PACK, Lane::Demand, &[3; 3]));
         let (events, mut received) = tokio::sync::mpsc::channel(sent);
         tokio::spawn(async move { connection.run(&events, |event, reservation| (event, reservation)).await });
         // The paused clock advances only when the connection can do no more.

@@ -99,7 +99,10 @@ impl Network {
         let connection = connection.widened(&ParentWidth::new(me()), self.clone());
         let (send, events) = mpsc::channel(16);
         let ended = tokio::spawn(async move { connection.run(&send, |event, _| event).await });
-        assert!(client.bind(PACK) && client.get(PACK, Lane::Preheat, &Vec::from_iter(1..CHUNKS)));
+        assert!(
+            client.bind_with(PACK, None)
+                && client.get_for(None, PACK, Lane::Preheat, &Vec::from_iter(1..CHUNKS))
+        );
         Fetching { client, events, ended }
     }
 }
@@ -137,7 +140,7 @@ async fn requested_chunks_fill_the_link_and_a_demand_waits_behind_none() {
         numbers.push(number);
         if numbers.len() == 1500 {
             demanded_at = Instant::now();
-            assert!(fetching.client.get(PACK, Lane::Demand, &[0]));
+            assert!(fetching.client.get_for(None, PACK, Lane::Demand, &[0]));
         }
         // A batch of four chunks would take 32 ms on its flow.
         assert!(

@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
-use d7y_transfer::{Address, Dialing, Listener, MemoryAddress, Wire};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use d7y_transfer::{Address, Dialing, Listener, Wire};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -49,10 +49,23 @@ impl Over {
                 (listener.into(), Endpoint::Tcp(address))
             }
             Self::Memory => {
-                let (listener, address) = Listener::in_memory();
-                (listener, Endpoint::Memory(address))
+                let (address, wires) = mpsc::channel(128);
+                (Listener::Wires(wires), Endpoint::Memory(MemoryAddress(address)))
             }
         }
+    }
+}
+
+/// The address of a listener without a socket. Under tokio's paused clock no time passes on its wires.
+#[derive(Debug, Clone)]
+pub struct MemoryAddress(mpsc::Sender<Box<dyn Wire>>);
+
+impl MemoryAddress {
+    /// The client's end of a new wire; refused once the listener is gone.
+    async fn connect(&self) -> io::Result<DuplexStream> {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        self.0.send(Box::new(far)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+        Ok(near)
     }
 }
 
@@ -91,7 +104,9 @@ impl Address for Endpoint {
     fn dial<'a>(&'a self, me: &'a Identity, to: Component) -> Dialing<'a> {
         match self {
             Self::Tcp(address) => address.dial(me, to),
-            Self::Memory(address) => address.dial(me, to),
+            Self::Memory(address) => {
+                Box::pin(async move { Ok(Box::new(address.connect().await?) as Box<dyn Wire>) })
+            }
             Self::Distant(address, round_trip) => Box::pin(async move {
                 let (wire, near) = tokio::io::duplex(1 << 20);
                 let (near, far) = (tokio::io::split(near), tokio::io::split(address.connect().await?));
