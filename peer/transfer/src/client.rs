@@ -14,7 +14,7 @@ use crate::codec::{
 };
 use crate::compression::decode;
 use crate::connection::send;
-use crate::credit::{FILE_WINDOW_BYTES, FIRST_CREDIT_BYTES, Window, cost};
+use crate::credit::{FIRST_CREDIT_BYTES, MAX_WINDOW_BYTES, Window, cost};
 use crate::greeting::{ClientError, Server, greet};
 use crate::incoming::{Arrival, Incoming};
 use crate::provider::Opened;
@@ -260,7 +260,7 @@ impl OpenStream {
         let sent = send(&mut writer, &Open { ticket, supplies, ..open.clone() }.encode()).await;
         sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
         let (peer_id, answers) = (hello.name(), OpenAnswers::default());
-        let least_bytes = if open.content.is_verbatim() { FILE_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
+        let least_bytes = if open.content.is_verbatim() { MAX_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
         let window = Window::new(least_bytes, round_trip, Instant::now());
         let asks_for_tickets = hello.asks_for_tickets;
         Ok(Self {

@@ -39,10 +39,11 @@ pub(crate) const LEFT: u32 = 0;
 pub(crate) const JOINED: u32 = 1;
 
 /// The reason for which a task is opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Purpose {
     /// To have it.
+    #[default]
     Index = 0,
     /// The asker has the index, but no peer that it knows holds what its readers wait for: whoever is asked reads the
     /// task again from its origin, if that is for it to do. The first answer says whether.

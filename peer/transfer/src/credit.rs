@@ -12,11 +12,9 @@ use crate::codec::{HEADER_BYTES, Header, Kind, WireError};
 
 /// The credit that an Open brings with it, and a layer's least window. More than TCP's first one, so that doubling keeps ahead of slow start.
 pub(crate) const FIRST_CREDIT_BYTES: u64 = 256 << 10;
-/// A file's window. Nobody has use for its index before its pieces, and what a parent that dies has handed to its kernel need not be read
-/// from the origin again, unless a Credit resets the connection: so they are rare.
-pub(crate) const FILE_WINDOW_BYTES: u64 = MAX_WINDOW_BYTES;
-/// The largest window: 10 Gbit/s at 50 ms.
-const MAX_WINDOW_BYTES: u64 = 64 << 20;
+/// The largest window: 10 Gbit/s at 50 ms. A file always has it. Nobody has use for its index before its pieces, and what a parent that dies
+/// has handed to its kernel need not be read from the origin again, unless a Credit resets the connection: so they are rare.
+pub(crate) const MAX_WINDOW_BYTES: u64 = 64 << 20;
 /// Added to the round trip of the hellos, for queues on the way, the server's disk and busy processors at both ends. The hellos
 /// see an idle link; a Credit waits in the queue that the origin's bytes have filled since, and a window that is less than that wait shrinks.
 const ROUND_TRIP_SLACK: Duration = Duration::from_millis(150);

@@ -104,7 +104,6 @@ mod request;
 mod round_trip;
 mod server;
 mod serving;
-mod silence;
 mod supplier;
 mod supply;
 mod table;

@@ -7,33 +7,51 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{Coding, Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
 use crate::ticket::Ticket;
 
-/// A task that is opened at another peer.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A task that is opened at another peer. The fields that are skipped travel in the header.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Open {
+    #[serde(flatten)]
     pub content: Content,
+    #[serde(skip)]
     pub purpose: Purpose,
     /// The first piece that the asker does not have; for [`Purpose::BackToSource`] as [`Self::first_wanted`] reads it.
+    #[serde(skip)]
     pub from: u32,
     /// Only ever said to a seed that has shown that it is one.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub grant: Option<Grant>,
     /// The `host:port` at which the asker passes on what it is sent.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub relay: Option<String>,
     /// The asker's zone, in a cluster that has several.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub zone: Option<String>,
     /// The asker is to be sent no pieces ahead of the index.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub index_only: bool,
     /// The asker accepts a layer's chunk as a record without a frame, so it can be sent some chunks ahead of the index and not others.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub takes_gaps: bool,
     /// The asker will request the layer's blob too, so a peer that reads the layer from its registry keeps a copy.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub keep_blob: bool,
     /// A preheat fetches the layer's blob too, so a peer that must build the layer reads that blob and not the registry.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub from_blob: bool,
     /// The asker can supply the layer's blob to a seed that cannot read the registry.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub supplies: bool,
     /// The asker wants only this many pieces of a file, before their turn. 0 for an ordinary opening.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub early: u32,
     /// [`OpenStream::connect_with`](crate::OpenStream::connect_with) makes it.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub ticket: Option<Ticket>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The asker waits for no piece before others.
@@ -62,33 +80,6 @@ impl fmt::Debug for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[secret]")
     }
-}
-
-/// The payload of an Open: a reference, with more beside its fields.
-#[derive(Serialize, Deserialize)]
-struct Asked<C> {
-    #[serde(flatten)]
-    content: C,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    grant: Option<Grant>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    relay: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    zone: Option<String>,
-    #[serde(default, rename = "indexOnly", skip_serializing_if = "std::ops::Not::not")]
-    index_only: bool,
-    #[serde(default, rename = "takesGaps", skip_serializing_if = "std::ops::Not::not")]
-    takes_gaps: bool,
-    #[serde(default, rename = "keepBlob", skip_serializing_if = "std::ops::Not::not")]
-    keep_blob: bool,
-    #[serde(default, rename = "fromBlob", skip_serializing_if = "std::ops::Not::not")]
-    from_blob: bool,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    supplies: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    early: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ticket: Option<Ticket>,
 }
 
 impl Open {
@@ -122,21 +113,7 @@ impl Open {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let (grant, relay, zone) = (self.grant.clone(), self.relay.clone(), self.zone.clone());
-        let asked = Asked {
-            content: &self.content,
-            grant,
-            relay,
-            zone,
-            index_only: self.index_only,
-            takes_gaps: self.takes_gaps,
-            keep_blob: self.keep_blob,
-            from_blob: self.from_blob,
-            supplies: self.supplies,
-            early: (self.early > 0).then_some(self.early),
-            ticket: self.ticket,
-        };
-        let payload = serde_json::to_vec(&asked).expect("a reference is plain data");
+        let payload = serde_json::to_vec(self).expect("a reference is plain data");
         let header = Header::new(Kind::Open, self.from, self.purpose as u32, payload.len());
         // Uncompressed chunks are staged for followers only while the origin is slower than the builder, so the CPU time is there.
         frame(Header { coding: Coding::Zstd, ..header }, &payload)
@@ -160,26 +137,13 @@ impl Request {
         let Header { stream, lane, .. } = header;
         match header.kind {
             Kind::Open => {
-                let asked: Asked<Content> = serde_json::from_slice(payload)
+                let asked: Open = serde_json::from_slice(payload)
                     .map_err(|_| WireError::Protocol("a request that does not specify a layer or file"))?;
                 let purpose = Purpose::from_number(header.number);
                 let purpose =
                     purpose.ok_or(WireError::Protocol("an open request with an unknown purpose"))?;
-                Ok(Self::Open(Box::new(Open {
-                    content: asked.content,
-                    purpose,
-                    from: stream,
-                    grant: asked.grant,
-                    relay: asked.relay,
-                    zone: asked.zone.filter(|zone| is_zone_name(zone)),
-                    index_only: asked.index_only,
-                    takes_gaps: asked.takes_gaps,
-                    keep_blob: asked.keep_blob,
-                    from_blob: asked.from_blob,
-                    supplies: asked.supplies,
-                    early: asked.early.unwrap_or_default(),
-                    ticket: asked.ticket,
-                })))
+                let zone = asked.zone.filter(|zone| is_zone_name(zone));
+                Ok(Self::Open(Box::new(Open { purpose, from: stream, zone, ..asked })))
             }
             Kind::Bind => {
                 let (layer, table, ticket) = match payload.as_chunks::<32>() {

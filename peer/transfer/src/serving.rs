@@ -1,20 +1,16 @@
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use d7y_types::{Caller, PackId};
 
 /// A question of a client that says for whom it asks, until all of it is answered.
 #[derive(Debug)]
-pub(crate) struct Serving {
-    caller: Caller,
-    asker: Arc<str>,
-    pack: PackId,
-    asked: u32,
-    began: Instant,
-    open: AtomicU32,
-    missing: AtomicU32,
-    bytes: AtomicU64,
+pub(crate) struct Serving(Mutex<Answers>);
+
+#[derive(Debug)]
+struct Answers {
+    so_far: Served,
+    open: u32,
 }
 
 /// The summary of a question's answers.
@@ -35,29 +31,20 @@ pub struct Served {
 
 impl Serving {
     pub fn new(caller: Caller, asker: &Arc<str>, pack: PackId, chunks: usize) -> Self {
-        let asked = u32::try_from(chunks).unwrap_or(u32::MAX);
-        let (began, open) = (Instant::now(), AtomicU32::new(asked));
-        let (asker, missing, bytes) = (asker.clone(), AtomicU32::new(0), AtomicU64::new(0));
-        Self { caller, asker, pack, asked, began, open, missing, bytes }
+        let (asker, chunks) = (asker.clone(), u32::try_from(chunks).unwrap_or(u32::MAX));
+        let so_far = Served { caller, asker, pack, began: Instant::now(), chunks, missing: 0, bytes: 0 };
+        Self(Mutex::new(Answers { so_far, open: chunks }))
     }
 
     /// One chunk more is answered: with a frame of so many bytes, or that it is not here. What the last one yields is
     /// for [`Provider::served`](crate::Provider::served).
     pub fn answered(&self, frame_bytes: Option<u32>) -> Option<Served> {
+        let Answers { so_far, open } = &mut *self.0.lock().expect("no code panics with the lock held");
         match frame_bytes {
-            Some(bytes) => self.bytes.fetch_add(bytes.into(), Ordering::Relaxed),
-            None => self.missing.fetch_add(1, Ordering::Relaxed).into(),
-        };
-        // The one that finds nothing open left sees what the others have added.
-        let last = self.open.fetch_sub(1, Ordering::AcqRel) == 1;
-        last.then(|| Served {
-            caller: self.caller,
-            asker: self.asker.clone(),
-            pack: self.pack,
-            began: self.began,
-            chunks: self.asked,
-            missing: self.missing.load(Ordering::Relaxed),
-            bytes: self.bytes.load(Ordering::Relaxed),
-        })
+            Some(bytes) => so_far.bytes += u64::from(bytes),
+            None => so_far.missing += 1,
+        }
+        *open -= 1;
+        (*open == 0).then(|| so_far.clone())
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_width::{Limits, Width};
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
 use crate::codec::{Header, MAX_PAYLOAD_BYTES, WireError, read_frame};
 use crate::wire::Reader;
@@ -69,6 +69,9 @@ pub(crate) struct Metered {
     is_joined: bool,
     is_in_frame: bool,
     waiting_since: Option<Instant>,
+    /// A read fails after this long without a byte. That tells a sender that hangs from one whose frames take long.
+    silence: Duration,
+    silence_ends: Option<Pin<Box<Sleep>>>,
     /// Not reported yet.
     bytes: u64,
     waited: Duration,
@@ -183,7 +186,8 @@ impl Drop for WidthShare {
 impl Metered {
     pub fn new(reader: Reader) -> Self {
         let (traffic, is_joined, is_in_frame, waiting_since, bytes, waited) = Default::default();
-        Self { reader, traffic, is_joined, is_in_frame, waiting_since, bytes, waited }
+        let (silence, silence_ends) = (Duration::MAX, None);
+        Self { reader, traffic, is_joined, is_in_frame, waiting_since, silence, silence_ends, bytes, waited }
     }
 
     pub fn joined(reader: Reader, traffic: Arc<Traffic>) -> Self {
@@ -196,8 +200,8 @@ impl Metered {
 
     /// Reads a frame, and fails if no byte comes for `silence`. Cancelling it loses the place in the stream.
     pub async fn read_frame(&mut self, silence: Duration) -> Result<(Header, Bytes), WireError> {
-        self.is_in_frame = false;
-        read_frame(&mut crate::silence::Watched::new(self, silence), MAX_PAYLOAD_BYTES).await
+        (self.is_in_frame, self.silence, self.silence_ends) = (false, silence, None);
+        read_frame(self, MAX_PAYLOAD_BYTES).await
     }
 }
 
@@ -209,13 +213,16 @@ impl AsyncRead for Metered {
     ) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), buffer.filled().len());
         let polled = Pin::new(&mut this.reader).poll_read(cx, buffer);
-        let Some(traffic) = &this.traffic else { return polled };
         if polled.is_pending() {
-            if this.waiting_since.is_none() && (this.is_in_frame || traffic.is_due(this.is_joined)) {
+            let is_due = |traffic: &Traffic| this.is_in_frame || traffic.is_due(this.is_joined);
+            if this.waiting_since.is_none() && this.traffic.as_deref().is_some_and(is_due) {
                 this.waiting_since = Some(Instant::now());
             }
-            return polled;
+            let timer = this.silence_ends.get_or_insert_with(|| Box::pin(sleep(this.silence)));
+            return timer.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
         }
+        this.silence_ends = None;
+        let Some(traffic) = &this.traffic else { return polled };
         this.is_in_frame = true;
         this.bytes += (buffer.filled().len() - before) as u64;
         this.waited += this.waiting_since.take().map_or(Duration::ZERO, |since| since.elapsed());
