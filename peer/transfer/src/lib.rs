@@ -71,7 +71,7 @@
 //! waits for credit. A client keeps twice as much granted as its caller takes in a round trip and 150 ms, from 256 KiB to 64 MiB; of a
 //! file always 64 MiB. One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!
-//! Memory: a server holds at most 1 MiB of answers per connection and one batch of frames (on a fast link, four for each lane), and stops reading requests
+//! Memory: a server holds at most 1 MiB of answers per connection and one batch of frames (with joined connections, four for each lane), and stops reading requests
 //! when more would come, or when all connections of that host hold 32 MiB of answers and 64 MiB of batches;
 //! a client that takes no byte for [`ServerLimits::stall`] is cut off. Beyond 64 KiB each, the connections of a host share 32 MiB for
 //! their bound streams and 32 MiB for their cancellations. A client accepts only chunks that it asked for, and stops reading a fetching

@@ -1,16 +1,14 @@
 //! Writes the batches of a server connection to its socket, and hands bulk batches to the connections that have joined it.
 //!
-//! On a fast link, the next batches are read and compressed on other cores while one is sent. On a slow link that would gain nothing,
-//! hold memory, and send chunks that the client has cancelled meanwhile.
+//! While connections are joined, the next batches are read and compressed on other cores while one is sent. On a slow link that would gain
+//! nothing, hold memory, and send chunks that the client has cancelled meanwhile.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use d7y_types::Lane;
-use d7y_width::Meter;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
 
 use crate::codec::{Header, Kind, WireError};
 use crate::lanes::{Filled, LaneReceivers};
@@ -19,13 +17,9 @@ use crate::throttle::Throttle;
 use crate::wire::Writer;
 use crate::zero_copy::DirectSocket;
 
-/// The batches of one lane that a connection reads at once on a fast link.
+/// The batches of one lane that a connection reads at once while others have joined it.
 static BATCHES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).clamp(2, 4));
-/// A link is fast while the socket takes batches at this rate, 2 Gbit/s. A slower one counts too while compression cannot fill it.
-const FAST_BYTES_PER_SECOND: f64 = 250e6;
-/// The rate is measured over this many bytes, which is several times what a socket takes at once from any link.
-const SAMPLE_BYTES: u64 = 1 << 20;
 
 /// A joined connection's offer to write one batch.
 pub(crate) type FreeSocket = oneshot::Sender<Batch>;
@@ -59,10 +53,10 @@ pub(crate) async fn write_lanes(
     Joined { mut slots, mut members, is_ordered }: Joined,
     provider: Arc<impl Provider>,
 ) -> Result<(), WireError> {
-    let (is_direct, upload, mut batches) = (output.direct.is_some(), output.upload.clone(), 1);
+    let (is_direct, upload) = (output.direct.is_some(), output.upload.clone());
     // Under an upload limit frames are copied, so that they can be paid for in portions.
     let takes_regions = || is_direct && upload.portion() == usize::MAX;
-    let (mut sent, mut slot, mut numbered) = (Meter::default(), None::<FreeSocket>, 0_u64);
+    let (mut slot, mut numbered) = (None::<FreeSocket>, 0_u64);
     loop {
         let Members { count, has_failed } = *members.borrow_and_update();
         if has_failed {
@@ -74,7 +68,7 @@ pub(crate) async fn write_lanes(
         let count = if lanes.keeps_up() { 0 } else { count };
         let lowest = if count == 0 || slot.is_some() { Lane::Background } else { Lane::Demand };
         let next = async {
-            match lanes.next_batch(lowest, if count > 0 { *BATCHES } else { batches }, takes_regions).await {
+            match lanes.next_batch(lowest, if count > 0 { *BATCHES } else { 1 }, takes_regions).await {
                 Ok(None) if lowest == Lane::Demand => std::future::pending().await,
                 next => next,
             }
@@ -89,7 +83,7 @@ pub(crate) async fn write_lanes(
             next = next => next?,
         };
         let Some((lane, filled)) = next else { break };
-        let (length, began) = (filled.bytes(), Instant::now());
+        let length = filled.bytes();
         let is_numbered = is_ordered && length > 0 && (count > 0 || numbered > 0);
         let mut batch = Batch { filled, number: is_numbered.then_some(numbered as u32) };
         numbered += u64::from(is_numbered);
@@ -100,10 +94,6 @@ pub(crate) async fn write_lanes(
             batch = refused;
         }
         output.send_batch(batch, &*provider).await?;
-        sent.add(length as u64, began.elapsed());
-        if let Some(sample) = sent.sample(SAMPLE_BYTES, Duration::ZERO) {
-            batches = if sample.bytes_per_second() > FAST_BYTES_PER_SECOND { *BATCHES } else { 1 };
-        }
     }
     drop((slot, slots));
     output.close().await
