@@ -37,6 +37,7 @@ use crate::reloadable::Reloadable;
 use crate::services::Services;
 use crate::supervisor::{run, supervise};
 use d7y_peer_engine::access::logins::Logins;
+use d7y_peer_engine::cluster::Cluster;
 use d7y_peer_engine::cluster::seeds::SeedBook;
 use d7y_peer_engine::failure::chain;
 use d7y_peer_engine::metrics::Metrics;
@@ -118,7 +119,8 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let address = transfer.local_addr()?;
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
     supervise(&tasks, "cluster secret", identity.clone().watch());
-    let (cluster, control) = Control::set_up(&config, &identity, address, &peer_metrics);
+    let (cluster, control) =
+        (Arc::new(Cluster::new(peer_metrics.clone())), Control::new(&config, &identity, address));
     let public_key = trust.public_key_hex();
     tracing::info!(peer = %peer_id, transfer = %address, public_key, "peer starts");
     let origin = Arc::new(open_origin(&config)?);
@@ -148,7 +150,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         public_key,
         write_buffer: store.buffer().clone(),
         reloadable,
-        discovered: control.discovered(),
+        discovered: config.manager.is_set().then(|| control.known()),
         known: control.known(),
         seeds: control.seeds.clone(),
     };
@@ -162,7 +164,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     supervise(&tasks, "snapshotter", crate::cluster::report::watch_snapshotter(&config, &services));
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
     let observed = Observed::new(&config, &services, &health);
-    let orders = control.begin(&tasks, observed.clone(), gossip).await;
+    let orders = control.begin(&config, &identity, observed.clone(), gossip).await;
     supervise(&tasks, "preheater", Preheater::new(observed, &store).run(orders));
     start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
     supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));

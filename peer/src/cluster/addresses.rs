@@ -8,6 +8,8 @@ use d7y_manager_client::Discovered;
 use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
 
+use crate::config::SchedulerConfig;
+
 /// The most addresses that a peer connects to. Each costs a connection and heartbeats; this is eight dual-stack schedulers.
 const MAX_ADDRESSES: usize = 16;
 /// Well below the schedulers' default `joinDelay`.
@@ -25,25 +27,25 @@ pub(super) struct SchedulerList {
 
 /// Publishes the list whenever discovery changes it, whenever `lost` is notified, and every [`RESOLVE_EVERY`].
 pub(super) async fn follow(
-    configured: &str,
+    configured: &SchedulerConfig,
     mut discovered: watch::Receiver<Discovered>,
     lost: &Notify,
     listed: &watch::Sender<SchedulerList>,
 ) {
     let mut resolver = Resolver::default();
     loop {
-        let (cluster, entries) = match configured.is_empty() {
+        let (cluster, entries) = match configured.address.is_empty() {
             true => {
                 let known = discovered.borrow_and_update();
                 (known.cluster.clone(), known.schedulers.clone())
             }
-            false => (String::new(), configured.split(',').map(|entry| entry.trim().to_owned()).collect()),
+            false => (String::new(), configured.addresses().map(str::to_owned).collect()),
         };
         let found = join_all(entries.iter().map(|entry| look_up(entry))).await;
         let addresses = resolver.update(entries.into_iter().zip(found));
         listed.send_replace(SchedulerList { cluster, addresses });
         tokio::select! {
-            Ok(()) = discovered.changed(), if configured.is_empty() => {}
+            Ok(()) = discovered.changed(), if configured.address.is_empty() => {}
             () = lost.notified() => {}
             () = tokio::time::sleep(RESOLVE_EVERY) => {}
         }

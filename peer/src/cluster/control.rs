@@ -3,91 +3,42 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use d7y_chassis::tasks::Tasks;
 use d7y_identity::Identity;
-use d7y_manager_client::{Asking, Discovered, ManagerConfig, Member};
+use d7y_manager_client::{Asking, Discovered, Member};
 use d7y_peer_core::{Event, SessionState};
 use d7y_proto::manager::{Kind, Register};
 use d7y_proto::scheduler::{self, Announce};
 use tokio::sync::{Notify, mpsc, watch};
 
+use crate::cluster::context::{Context, Order};
 use crate::cluster::gossip::Gossip;
 use crate::cluster::gossip::metrics::GossipMetrics;
 use crate::cluster::report::Observed;
-use crate::cluster::session::{Order, Session};
+use crate::cluster::roster::Roster;
+use crate::cluster::session;
 use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
 use crate::supervisor::{supervise, supervise_until_closing};
-use d7y_peer_engine::cluster::Cluster;
 use d7y_peer_engine::cluster::seeds::SeedBook;
-use d7y_peer_engine::metrics::Metrics;
 
 /// Orders that wait.
 const ORDER_QUEUE: usize = 64;
 
 /// The peer's client of scheduler and manager, which talks to them once it is started.
 pub struct Control {
-    identity: Identity,
-    cluster: Arc<Cluster>,
     pub seeds: Arc<SeedBook>,
     announce: Announce,
-    /// host:port of the configured scheduler; empty without one.
-    scheduler: String,
-    discovered: watch::Receiver<Discovered>,
-    ask_manager: Arc<Notify>,
     /// The manager or gossip keeps it up to date.
     known: watch::Sender<Discovered>,
-    manager: Option<Manager>,
-}
-
-struct Manager {
-    asking: Asking,
-    /// A seed lets itself be found.
-    member: Option<(ManagerConfig, Register)>,
 }
 
 impl Control {
-    pub fn set_up(
-        config: &Config,
-        identity: &Identity,
-        transfer: SocketAddr,
-        metrics: &Arc<Metrics>,
-    ) -> (Arc<Cluster>, Self) {
+    pub fn new(config: &Config, identity: &Identity, transfer: SocketAddr) -> Self {
         let (known, discovered) = watch::channel(Discovered::default());
-        let ask_manager = Arc::new(Notify::new());
-        let peer_id = identity.name();
-        let announce = announce(config, peer_id, transfer);
-        let manager = config.manager.is_set().then(|| Manager {
-            asking: Asking { again: ask_manager.clone(), ..config.asking(identity) },
-            member: (config.role == Role::Seed)
-                .then(|| (config.manager.clone(), register(config, &announce))),
-        });
-        let seeds = SeedBook::new(
-            identity.clone(),
-            announce.address.clone(),
-            config.seeds.clone(),
-            discovered.clone(),
-        );
-        let cluster = Arc::new(Cluster::new(metrics.clone()));
-        let scheduler = config.scheduler.address.clone();
-        let identity = identity.clone();
-        let this = Self {
-            identity,
-            cluster: cluster.clone(),
-            seeds: Arc::new(seeds),
-            announce,
-            scheduler,
-            discovered,
-            ask_manager,
-            known,
-            manager,
-        };
-        (cluster, this)
-    }
-
-    /// A subscription to the manager's answers; nothing without a manager.
-    pub fn discovered(&self) -> Option<watch::Receiver<Discovered>> {
-        self.manager.as_ref().map(|_| self.known.subscribe())
+        let announce = announce(config, identity.name(), transfer);
+        let seeds =
+            SeedBook::new(identity.clone(), announce.address.clone(), config.seeds.clone(), discovered);
+        Self { seeds: Arc::new(seeds), announce, known }
     }
 
     /// A subscription to the schedulers that the manager or gossip has named.
@@ -98,56 +49,52 @@ impl Control {
     /// From now on scheduler and manager are spoken with; returns what they order.
     pub async fn begin(
         self,
-        tasks: &Tasks,
+        config: &Config,
+        identity: &Identity,
         observed: Observed,
         gossip: Option<(Gossip, GossipMetrics)>,
     ) -> mpsc::Receiver<Order> {
-        let is_gossip = gossip.is_some();
-        // There is a scheduler, or somebody who knows one.
-        let is_scheduled = self.manager.is_some() || is_gossip || !self.scheduler.is_empty();
+        let (services, schedulers) = (observed.services.clone(), config.scheduler.clone());
+        let (tasks, discovered, is_gossip) = (&services.tasks, self.known(), gossip.is_some());
+        let (ask_manager, (send_orders, orders)) = (Arc::new(Notify::new()), mpsc::channel(ORDER_QUEUE));
         // A client may ask before the first session is up. Its opening must wait for that and not read the origin.
         // A manager that has yet to name a scheduler is not waited for.
-        let is_awaited = is_gossip || !self.scheduler.is_empty();
+        let is_awaited = is_gossip || !schedulers.address.is_empty();
         if is_awaited {
-            observed.services.engine.downloader.feed(Event::Session(SessionState::Begun)).await;
+            services.engine.downloader.feed(Event::Session(SessionState::Begun)).await;
         }
         if let Some((gossip, metrics)) = gossip {
-            gossip.start(tasks, &self.identity, self.known, metrics);
-        } else if let Some(Manager { asking, member }) = self.manager {
+            gossip.start(tasks, identity, self.known, metrics);
+        } else if config.manager.is_set() {
+            let asking = Asking { again: ask_manager.clone(), ..config.asking(identity) };
             supervise(tasks, "discovery", d7y_manager_client::discover(asking, self.known));
-            if let Some((config, register)) = member {
-                let member = Member { register, crowd: () };
-                supervise_until_closing(
-                    tasks,
-                    "manager",
-                    d7y_manager_client::keep_alive(config, self.identity.clone(), member),
-                );
+            // A seed lets itself be found.
+            if config.role == Role::Seed {
+                let member = Member { register: register(config, &self.announce), crowd: () };
+                let alive = d7y_manager_client::keep_alive(config.manager.clone(), identity.clone(), member);
+                supervise_until_closing(tasks, "manager", alive);
             }
         }
         supervise(tasks, "seeds", self.seeds.learn());
-        let (send_orders, orders) = mpsc::channel(ORDER_QUEUE);
-        if is_scheduled {
-            let (cluster, closing) = (self.cluster.clone(), tasks.shutdown().closing());
-            let services = observed.services.clone();
-            let session = Session {
-                identity: self.identity,
-                cluster: self.cluster,
+        if is_awaited || config.manager.is_set() {
+            let context = Context {
+                identity: identity.clone(),
+                cluster: services.cluster.clone(),
                 observed,
                 inspected: Notify::new(),
                 announce: self.announce,
-                scheduler: self.scheduler,
-                discovered: self.discovered,
-                is_awaited,
-                is_gossip,
-                ask_manager: self.ask_manager,
+                ask_manager,
                 orders: send_orders,
+                roster: Roster::default(),
             };
+            let closing = tasks.shutdown().closing();
             supervise(tasks, "scheduler session", async move {
-                closing.run_until_cancelled(session.run()).await;
+                let sessions = session::run(&context, &schedulers, discovered, is_gossip);
+                closing.run_until_cancelled(sessions).await;
                 // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.
-                cluster.end_session();
-                services.origin.budgets().lift();
-                services.engine.downloader.feed(Event::Session(SessionState::Left)).await;
+                context.cluster.end_session();
+                context.budgets().lift();
+                context.tell(Event::Session(SessionState::Left)).await;
             });
         }
         orders

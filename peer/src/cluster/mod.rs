@@ -12,5 +12,5 @@ mod roster;
 mod router;
 mod session;
 
+pub use context::Order;
 pub use report::Observed;
-pub use session::Order;

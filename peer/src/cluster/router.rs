@@ -23,23 +23,21 @@ pub(super) struct Router<'a> {
     state: SessionState,
     /// The first schedulers are still being found or dialled, and openings wait for them.
     is_awaited: bool,
-    /// The end of the wait for a first address. Gossip has none, because it always names a scheduler.
-    lookup_until: Option<Instant>,
+
     gather_until: Option<Instant>,
     /// The session that owns each origin host's budget.
     budget_owners: BTreeMap<String, SessionId>,
 }
 
 impl<'a> Router<'a> {
-    pub fn new(context: &'a Context, is_awaited: bool, lookup_timeout: Option<Duration>) -> Self {
-        let lookup_until = lookup_timeout.map(|timeout| Instant::now() + timeout);
+    pub fn new(context: &'a Context, is_awaited: bool) -> Self {
         let state = if is_awaited { SessionState::Begun } else { SessionState::Ended };
-        Self { context, state, is_awaited, lookup_until, gather_until: None, budget_owners: BTreeMap::new() }
+        Self { context, state, is_awaited, gather_until: None, budget_owners: BTreeMap::new() }
     }
 
     pub async fn run(mut self, mut links: watch::Receiver<BTreeMap<u64, LinkState>>) {
         loop {
-            let deadline = self.gather_until.into_iter().chain(self.lookup_until).min();
+            let deadline = self.gather_until;
             tokio::select! {
                 (host, demand) = self.context.budgets().next_demand() => {
                     let budget = if OriginBudget::is_of_repository(&host) { EACH_REPOSITORY } else { &host };
@@ -80,8 +78,8 @@ impl<'a> Router<'a> {
     fn next_state(&mut self, links: &[LinkState]) -> SessionState {
         let has = |phase: Phase| links.iter().any(|link| link.phase == phase);
         let gather_until = self.gather_until.take();
-        let is_lookup_over = self.lookup_until.take_if(|until| *until <= Instant::now()).is_some();
-        let is_looking = (links.is_empty() && !is_lookup_over) || has(Phase::Dialling);
+        // A first address always comes: a name that does not resolve in time is dialled as it is.
+        let is_looking = links.is_empty() || has(Phase::Dialling);
         self.is_awaited &= self.state != SessionState::Heard && is_looking;
         if links.iter().all(|link| link.candidate().is_none()) {
             return if self.is_awaited || has(Phase::Connected) {

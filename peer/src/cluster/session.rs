@@ -4,27 +4,22 @@
 //! are up. After every reconnect the peer announces its share again, because a scheduler remembers nothing over a restart.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
-use d7y_peer_engine::cluster::Cluster;
-use d7y_proto::scheduler::{Announce, PeerMessage, peer_message};
+use d7y_proto::scheduler::{PeerMessage, peer_message};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::addresses::{self, SchedulerList};
 use super::context::Context;
-pub use super::context::Order;
 use super::link::SchedulerLink;
-use super::report::Observed;
-use super::roster::Roster;
 use super::router::Router;
+use crate::config::SchedulerConfig;
 
 /// The shortest interval between reports, however many users look at this peer.
 const REPORT_PAUSE: Duration = Duration::from_millis(500);
@@ -32,28 +27,6 @@ const REPORT_PAUSE: Duration = Duration::from_millis(500);
 /// that dropped the others would form a second swarm until their next refresh. Gossip's list applies at once, because
 /// peers that start later never dial a replaced scheduler.
 const UNLISTED_GRACE: Duration = Duration::from_secs(90);
-/// The longest wait after the start for DNS to resolve a configured scheduler's name.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
-
-pub struct Session {
-    pub identity: Identity,
-    pub cluster: Arc<Cluster>,
-    pub observed: Observed,
-    /// A scheduler wants a report.
-    pub inspected: Notify,
-    pub announce: Announce,
-    /// One or more host:port, separated by commas. If empty, the discovered schedulers are used.
-    pub scheduler: String,
-    /// The manager's answers, if there is a manager.
-    pub discovered: watch::Receiver<Discovered>,
-    /// The core has been told that a session has begun.
-    pub is_awaited: bool,
-    /// The schedulers come from gossip.
-    pub is_gossip: bool,
-    /// Has the manager asked again.
-    pub ask_manager: Arc<Notify>,
-    pub orders: mpsc::Sender<Order>,
-}
 
 /// A running link. Dropping it ends the link.
 struct Running {
@@ -62,34 +35,21 @@ struct Running {
     _stop: DropGuard,
 }
 
-impl Session {
-    /// Keeps the sessions up for as long as the peer runs.
-    pub async fn run(self) {
-        let Self {
-            identity,
-            cluster,
-            observed,
-            inspected,
-            announce,
-            scheduler,
-            discovered,
-            is_awaited,
-            is_gossip,
-            ask_manager,
-            orders,
-        } = self;
-        let roster = Roster::default();
-        let context =
-            Context { identity, cluster, observed, inspected, announce, ask_manager, orders, roster };
-        let (list, listed) = watch::channel(SchedulerList::default());
-        tokio::join!(
-            Router::new(&context, is_awaited, (!is_gossip).then_some(LOOKUP_TIMEOUT))
-                .run(context.roster.links.subscribe()),
-            addresses::follow(&scheduler, discovered, &context.roster.lost, &list),
-            keep_links(&context, listed, if is_gossip { Duration::ZERO } else { UNLISTED_GRACE }),
-            send_reports(&context),
-        );
-    }
+/// Keeps the sessions up for as long as the peer runs. The `configured` schedulers come before those of the manager or of gossip.
+pub(super) async fn run(
+    context: &Context,
+    configured: &SchedulerConfig,
+    discovered: watch::Receiver<Discovered>,
+    is_gossip: bool,
+) {
+    let (list, listed) = watch::channel(SchedulerList::default());
+    let is_awaited = is_gossip || !configured.address.is_empty();
+    tokio::join!(
+        Router::new(context, is_awaited).run(context.roster.links.subscribe()),
+        addresses::follow(configured, discovered, &context.roster.lost, &list),
+        keep_links(context, listed, if is_gossip { Duration::ZERO } else { UNLISTED_GRACE }),
+        send_reports(context),
+    );
 }
 
 /// Runs one link for each listed address.
