@@ -3,7 +3,7 @@
 use lru::LruCache;
 
 use crate::Rejection;
-use crate::policy::MAX_SENDERS;
+use crate::policy::MAX_RECORDS;
 
 pub(crate) const TAG_BYTES: usize = 16;
 
@@ -68,7 +68,7 @@ impl ReplayFilter {
     }
 
     pub fn admit(&mut self, run: u64, sequence: u64) -> Result<(), Rejection> {
-        if self.0.len() >= MAX_SENDERS && !self.0.contains(&run) {
+        if self.0.len() >= MAX_RECORDS && !self.0.contains(&run) {
             self.0.pop_lru();
         }
         let window = self.0.get_or_insert_mut(run, SequenceWindow::default);
@@ -110,8 +110,8 @@ mod tests {
         ] {
             assert_eq!(filter.admit(run, sequence).is_ok(), is_new, "run {run}, number {sequence}");
         }
-        (0..2 * MAX_SENDERS as u64).for_each(|run| filter.admit(10 + run, 1).unwrap());
-        assert_eq!(filter.0.len(), MAX_SENDERS);
+        (0..2 * MAX_RECORDS as u64).for_each(|run| filter.admit(10 + run, 1).unwrap());
+        assert_eq!(filter.0.len(), MAX_RECORDS);
     }
 
     #[test]

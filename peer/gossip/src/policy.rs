@@ -29,10 +29,9 @@ pub(crate) const GREET_LEAST: Duration = Duration::from_secs(1);
 /// The number of addresses that a member without any other member greets at once. Some of a name's addresses may be dead.
 pub(crate) const GREETED_ALONE: usize = 3;
 
-/// The most records of live and dead members. Each message costs time in proportion to this number.
+/// The most records of live and dead members. Each message costs time in proportion to this number. The sequence numbers of as
+/// many senders are remembered, and the sender that has been silent for longest is forgotten first.
 pub(crate) const MAX_RECORDS: usize = 16_384;
-/// The most senders whose sequence numbers are remembered. The sender that has been silent for longest is forgotten first.
-pub(crate) const MAX_SENDERS: usize = 16_384;
 /// The most records in an envelope: the schedulers, as many dead members that would outrank them, and the receiver.
 pub(crate) const ENVELOPE_RECORDS: usize = 2 * SCHEDULERS + 1;
 /// The room that an envelope with IPv6 addresses leaves for a SWIM message.

@@ -139,17 +139,6 @@ pub struct LayerView {
     pub quiet_ms: Option<u64>,
 }
 
-/// The inputs of the status view.
-struct Sources {
-    peer_id: Arc<str>,
-    role: Role,
-    standalone: bool,
-    store_directory: String,
-    configured_zone: Option<String>,
-    gossip: Option<watch::Receiver<GossipView>>,
-    services: Arc<Services>,
-}
-
 /// The views that the peer serves beside its metrics.
 pub(crate) fn views(
     config: &Config,
@@ -157,20 +146,12 @@ pub(crate) fn views(
     services: &Arc<Services>,
     gossip: Option<watch::Receiver<GossipView>>,
 ) -> Views {
-    let sources = Sources {
-        peer_id: peer_id.clone(),
-        role: config.role,
-        standalone: config.standalone,
-        store_directory: config.store.directory.display().to_string(),
-        configured_zone: Some(config.topology.zone.clone()).filter(|zone| !zone.is_empty()),
-        gossip,
-        services: services.clone(),
-    };
-    Views::default().with("/status", move || status(&sources))
+    let (config, peer_id, services) = (config.clone(), peer_id.clone(), services.clone());
+    let view = move || status(&config, &peer_id, &services, gossip.as_ref().map(|view| *view.borrow()));
+    Views::default().with("/status", view)
 }
 
-fn status(sources: &Sources) -> StatusView {
-    let services = &sources.services;
+fn status(config: &Config, peer_id: &str, services: &Services, gossip: Option<GossipView>) -> StatusView {
     let tally = &services.metrics.tally;
     let usage = services.engine.cache.usage();
     let mut layers: Vec<_> = services
@@ -199,12 +180,12 @@ fn status(sources: &Sources) -> StatusView {
     let (parents, unshared) =
         (tally.parents().into_iter(), services.engine.opener.unshared().list().into_iter());
     StatusView {
-        peer_id: sources.peer_id.to_string(),
-        role: sources.role,
+        peer_id: peer_id.to_owned(),
+        role: config.role,
         scheduler_connected: services.cluster.is_connected(),
-        standalone: sources.standalone,
+        standalone: config.standalone,
         store: StoreView {
-            directory: sources.store_directory.clone(),
+            directory: config.store.directory.display().to_string(),
             kept_bytes: usage.kept_bytes,
             limit_bytes: usage.limit_bytes,
             evicted_layers: usage.evicted_layers,
@@ -221,8 +202,10 @@ fn status(sources: &Sources) -> StatusView {
             .map(|(public_key, address)| UntrustedSeedView { address, public_key })
             .collect(),
         schedulers: Some(services.overview.schedulers()),
-        gossip: sources.gossip.as_ref().map(|view| *view.borrow()),
-        zone: sources.configured_zone.clone().or_else(|| services.overview.assigned_zone()),
+        gossip,
+        zone: Some(config.topology.zone.clone())
+            .filter(|zone| !zone.is_empty())
+            .or_else(|| services.overview.assigned_zone()),
         layers_at_risk: RiskView::all(&services.engine.completer),
         unshared: unshared.map(|(repository, cause)| UnsharedView { repository, cause }).collect(),
     }
