@@ -244,7 +244,7 @@ async fn when_the_seed_stays_dead_one_node_reads_again_and_the_others_take_from_
     let patient = |config: &mut Config| {
         lazy(config);
         config.fetch.origin_fallback_after = HumanDuration::from_millis(2500);
-        config.origin.timeouts.idle = Some(Duration::from_secs(2));
+        config.origin.timeouts.idle = Some(Duration::from_secs(2).into());
     };
     let nodes = join_nodes(&cluster, scheduler.address, 3, patient).await;
     open_at(&nodes, &reference).await;

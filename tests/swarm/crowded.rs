@@ -22,7 +22,7 @@ async fn openings_that_never_end_hold_up_no_other_registry_and_go_with_their_ask
     let patient = |config: &mut Config| {
         config.role = Role::Seed;
         config.origin.registries = vec![RegistryConfig::new("127.0.0.1")];
-        config.origin.timeouts.response = Some(Duration::from_secs(100));
+        config.origin.timeouts.response = Some(Duration::from_secs(100).into());
     };
     let seed = cluster.start_with("seed", &[], patient).await;
     let (mut silent, mut askers) = (Vec::new(), Vec::new());

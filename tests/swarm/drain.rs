@@ -102,7 +102,7 @@ async fn a_seed_that_stops_finishes_what_it_reads_from_the_origin_for_who_follow
     let cluster = Cluster::new();
     let role = |config: &mut Config| {
         config.role = Role::Seed;
-        config.origin.timeouts.idle = Some(Duration::from_secs(2));
+        config.origin.timeouts.idle = Some(Duration::from_secs(2).into());
         config.shutdown.drain_timeout = DRAIN;
     };
     let seed = cluster.start_with("seed", &[], role).await;

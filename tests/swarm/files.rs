@@ -219,7 +219,7 @@ async fn a_file_that_changes_midway_is_refused_and_then_had_anew() {
     origin.then([Turn::Stall(3 << 20)]);
     let cluster = Cluster::new();
     let node = cluster
-        .start_with("node", &[], |config| config.origin.timeouts.idle = Some(Duration::from_secs(2)))
+        .start_with("node", &[], |config| config.origin.timeouts.idle = Some(Duration::from_secs(2).into()))
         .await;
     let began = node.client.get_file(wanted(&file), Duration::ZERO, SOON).await.unwrap().0;
     origin.change_blob(&file, new.clone());

@@ -85,7 +85,7 @@ impl Site {
             config.role = role;
             config.fetch.background = false;
             config.fetch.origin_fallback_after = HumanDuration::from_secs(8);
-            config.origin.retry.max_delay = Duration::from_millis(500);
+            config.origin.retry.max_delay = Duration::from_millis(500).into();
             change(config);
         };
         self.cluster.start_with(name, &[], managed).await

@@ -144,7 +144,9 @@ async fn a_token_that_ends_in_the_middle_of_a_job_is_renewed() {
     let (name, _) = image(&registry);
     let mut site = Site::new().await;
     let idle = Some(std::time::Duration::from_secs(4));
-    let seed = site.start_with("seed", Role::Seed, |config| config.origin.timeouts.idle = idle).await;
+    let seed = site
+        .start_with("seed", Role::Seed, |config| config.origin.timeouts.idle = idle.map(Into::into))
+        .await;
     seed.wait_for_scheduler().await;
     // No layer comes to its end yet. The config is read first, so it must come.
     registry.then([Turn::Serve]);

@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use d7y_chassis::config::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -122,43 +122,33 @@ impl Scheme {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Timeouts {
     /// Timeout for opening a TCP connection. Default: 10s.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub connect: Duration,
+    pub connect: HumanDuration,
     /// Timeout for receiving the response headers, including connection setup and TLS. Default: 30s, or `noProgress` for the
     /// download of a file in one response.
-    #[serde(with = "human::optional", skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<String>", extend("format" = "duration"))]
-    pub response: Option<Duration>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub response: Option<HumanDuration>,
     /// Timeout for receiving the next bytes of a response body. Default: 30s, or `noProgress` for the download of a blob or file in
     /// one response.
-    #[serde(with = "human::optional", skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<String>", extend("format" = "duration"))]
-    pub idle: Option<Duration>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idle: Option<HumanDuration>,
     /// Maximum total time that a read waits for the network without receiving a byte, including retries. Default: 5m.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub no_progress: Duration,
+    pub no_progress: HumanDuration,
     /// Maximum time to wait for one of the `maxConnectionsPerHost` connections to become free. Default: 10m.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub queue: Duration,
+    pub queue: HumanDuration,
     /// Timeout for running a credential helper. Default: 15s.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub credential_helper: Duration,
+    pub credential_helper: HumanDuration,
 }
 
 impl Default for Timeouts {
     fn default() -> Self {
         Self {
-            connect: Duration::from_secs(10),
+            connect: HumanDuration::from_secs(10),
             response: None,
             idle: None,
             // containerd cancels a pull after as long.
-            no_progress: Duration::from_secs(300),
-            queue: Duration::from_secs(600),
-            credential_helper: Duration::from_secs(15),
+            no_progress: HumanDuration::from_secs(300),
+            queue: HumanDuration::from_secs(600),
+            credential_helper: HumanDuration::from_secs(15),
         }
     }
 }
@@ -169,12 +159,12 @@ impl Timeouts {
 
     /// `response` for every request but the download of a file.
     pub(crate) fn short_response(&self) -> Duration {
-        self.response.unwrap_or(Self::SHORT)
+        self.response.map_or(Self::SHORT, HumanDuration::get)
     }
 
     /// `idle` for every request but an HTTP download in one response.
     pub(crate) fn short_idle(&self) -> Duration {
-        self.idle.unwrap_or(Self::SHORT)
+        self.idle.map_or(Self::SHORT, HumanDuration::get)
     }
 }
 
@@ -185,32 +175,24 @@ pub struct RetryConfig {
     /// Number of consecutive failed attempts without progress after which a read fails. Default: 6.
     pub attempts: NonZeroU32,
     /// Delay before the first retry. It doubles with each retry, with jitter. Default: 200ms.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub initial_delay: Duration,
+    pub initial_delay: HumanDuration,
     /// Maximum delay between retries. Default: 10s.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub max_delay: Duration,
+    pub max_delay: HumanDuration,
     /// Maximum time to wait for a `Retry-After` header that `maxQuotaWait` does not cover. Longer values are reduced to this. Default: 30s.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub max_retry_after: Duration,
+    pub max_retry_after: HumanDuration,
     /// Maximum time to wait for the reset that a 429 announces. A read waits for twice this in all, which does not count towards `timeouts.noProgress`. Default: 6m.
-    #[serde(with = "human")]
-    #[schemars(with = "String", extend("format" = "duration"))]
-    pub max_quota_wait: Duration,
+    pub max_quota_wait: HumanDuration,
 }
 
 impl Default for RetryConfig {
     fn default() -> Self {
         Self {
             attempts: NonZeroU32::new(6).expect("6 is not zero"),
-            initial_delay: Duration::from_millis(200),
-            max_delay: Duration::from_secs(10),
-            max_retry_after: Duration::from_secs(30),
+            initial_delay: HumanDuration::from_millis(200),
+            max_delay: HumanDuration::from_secs(10),
+            max_retry_after: HumanDuration::from_secs(30),
             // Hugging Face counts requests in windows of five minutes.
-            max_quota_wait: Duration::from_secs(360),
+            max_quota_wait: HumanDuration::from_secs(360),
         }
     }
 }
@@ -218,7 +200,7 @@ impl Default for RetryConfig {
 impl RetryConfig {
     /// The time that one read may wait for resets. Other clients can use up the next window before the read has its turn.
     pub fn all_quota_waits(&self) -> Duration {
-        self.max_quota_wait.saturating_mul(2)
+        self.max_quota_wait.get().saturating_mul(2)
     }
 }
 
@@ -284,7 +266,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-impl Error for ConfigError {}
+impl std::error::Error for ConfigError {}
 
 impl OriginConfig {
     /// The same for URLs that a pod's author chooses: without the node's logins, client certificates and files, and with no way to
@@ -306,48 +288,6 @@ impl OriginConfig {
     }
 }
 
-mod human {
-    use std::fmt;
-    use std::time::Duration;
-
-    use serde::de::{Error, Visitor};
-    use serde::{Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&humantime::format_duration(*value))
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-        deserializer.deserialize_str(DurationVisitor)
-    }
-
-    pub mod optional {
-        use super::{Deserializer, Duration, Serializer};
-
-        pub fn serialize<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
-            super::serialize(&value.unwrap_or_default(), serializer)
-        }
-
-        pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-            super::deserialize(deserializer).map(Some)
-        }
-    }
-
-    struct DurationVisitor;
-
-    impl Visitor<'_> for DurationVisitor {
-        type Value = Duration;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a duration with its unit, such as 10s")
-        }
-
-        fn visit_str<E: Error>(self, text: &str) -> Result<Duration, E> {
-            humantime::parse_duration(text).map_err(E::custom)
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -360,7 +300,7 @@ mod tests {
             "credentialHelperEnv":["D"],"timeouts":{"noProgress":"3m"},"retry":{"maxRetryAfter":"1s"},
             "maxConnectionsPerHost":3}"#;
         let config = parse(text).unwrap();
-        assert_eq!(config.timeouts.no_progress, Duration::from_secs(180));
+        assert_eq!(config.timeouts.no_progress.get(), Duration::from_secs(180));
         assert_eq!(config.timeouts.idle, Timeouts::default().idle);
         assert_eq!(parse(&serde_json::to_string(&config).unwrap()).unwrap(), config);
         let bad = [

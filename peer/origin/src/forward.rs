@@ -184,7 +184,8 @@ impl Forwarder {
         let bad = |_| OriginError::Url(url.split('?').next().unwrap_or_default().chars().take(256).collect());
         let uri: Uri = url.parse().map_err(bad)?;
         let host = host_of(&uri);
-        let _turn = self.budgets.turn_within(&host, Expense::Request, self.config.timeouts.queue).await?;
+        let _turn =
+            self.budgets.turn_within(&host, Expense::Request, self.config.timeouts.queue.get()).await?;
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let mut request = Request::new(body.body());
@@ -222,7 +223,7 @@ impl Forwarder {
     /// Any number of attempts, within `origin.timeouts.noProgress`.
     pub(crate) fn patience(&self) -> Patience {
         let retry = RetryConfig { attempts: NonZeroU32::MAX, ..self.config.retry.clone() };
-        Patience::new(retry, self.config.timeouts.no_progress)
+        Patience::new(retry, self.config.timeouts.no_progress.get())
     }
 
     /// True when a pod's author chooses the URLs.

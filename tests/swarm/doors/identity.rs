@@ -300,7 +300,7 @@ async fn the_rate_limit_for_anonymous_requests_does_not_stop_a_caller_with_a_tok
     });
     let mut config = loopback_origin();
     // A pause that long fails the next request at once.
-    config.retry.max_retry_after = Duration::from_secs(3600);
+    config.retry.max_retry_after = Duration::from_secs(3600).into();
     config.retry.attempts = std::num::NonZeroU32::MIN;
     let (client, url) = (Origin::new(config).unwrap(), format!("http://{}/a", origin.address));
     let access = FileAccess::with_headers([("Authorization", "a")]).unwrap();

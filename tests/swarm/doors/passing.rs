@@ -139,7 +139,7 @@ async fn a_hub_that_stays_silent_is_a_gateway_timeout() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sections = json!({"hub": {"endpoint": format!("http://{}", silent.local_addr().unwrap())}});
     let door = Door::open_with(sections, |config| {
-        config.origin.timeouts.response = Some(Duration::from_millis(100))
+        config.origin.timeouts.response = Some(Duration::from_millis(100).into())
     })
     .await;
     assert_eq!(door.ask("GET /org/model/resolve/main/a").await.status(), 504);

@@ -177,7 +177,8 @@ async fn endless_upload(no_progress: Duration) -> (Door, TcpStream, TcpStream) {
     let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = registry.local_addr().unwrap();
     let sections = json!({"mirror": {"pushTo": [at]}});
-    let door = Door::open_with(sections, |config| config.origin.timeouts.no_progress = no_progress).await;
+    let door =
+        Door::open_with(sections, |config| config.origin.timeouts.no_progress = no_progress.into()).await;
     let mut client = TcpStream::connect(door.address).await.unwrap();
     let head =
         format!("PATCH /v2/{at}/app/blobs/uploads/1 HTTP/1.1\r\nContent-Length: {}\r\n\r\nfirst", 1u64 << 40);

@@ -13,8 +13,8 @@ async fn mirror(registry: &Scripted) -> Door {
     let sections = json!({"mirror": {"defaultRegistry": registry.address}});
     let impatient = RetryConfig {
         attempts: NonZeroU32::MIN,
-        max_retry_after: Duration::from_millis(1),
-        max_quota_wait: Duration::ZERO,
+        max_retry_after: Duration::from_millis(1).into(),
+        max_quota_wait: Duration::ZERO.into(),
         ..RetryConfig::default()
     };
     Door::open_with(sections, |config| config.origin.retry = impatient).await

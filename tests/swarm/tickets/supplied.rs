@@ -102,7 +102,7 @@ async fn a_node_supplies_the_rest_when_its_lent_token_ends_before_the_seed_resum
     let reference = layer.push(&tenants.registry);
     let hold = tenants.registry.withhold(7 << 20..(7 << 20) + 1);
     let impatient = crate::rig::seed_with(|config: &mut Config| {
-        config.origin.timeouts.idle = Some(std::time::Duration::from_secs(4))
+        config.origin.timeouts.idle = Some(std::time::Duration::from_secs(4).into())
     });
     let seed = tenants.without_login("seed", &[], impatient).await;
     let node = tenants.node("one", &[&seed]).await;

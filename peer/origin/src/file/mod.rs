@@ -174,7 +174,7 @@ impl Origin {
             }
         };
         let (retry, no_progress, of_stranger) =
-            (self.retry.clone(), timeouts.no_progress, access.of_stranger);
+            (self.retry.clone(), timeouts.no_progress.get(), access.of_stranger);
         Ok(OfOrigin::Tree(TreeClient { path, url, retry, no_progress, of_stranger }))
     }
 

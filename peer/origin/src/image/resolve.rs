@@ -169,7 +169,7 @@ impl Origin {
         loop {
             match ask().await {
                 Err(ImageError::Malformed { .. } | ImageError::Digest { .. }) if attempt < FEW => {
-                    tokio::time::sleep(self.retry.initial_delay * attempt).await;
+                    tokio::time::sleep(self.retry.initial_delay.get() * attempt).await;
                     attempt += 1;
                 }
                 outcome => return outcome,

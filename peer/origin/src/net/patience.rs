@@ -84,7 +84,7 @@ impl Patience {
 
     /// The longest that an answer to this read may keep it, and others, away.
     pub fn max_retry_after(&self) -> Duration {
-        self.retry.max_retry_after
+        self.retry.max_retry_after.get()
     }
 
     /// Runs `work` for at most `limit` and for at most what is left of the time without progress.
@@ -191,15 +191,15 @@ impl Patience {
             return None;
         }
         let backoff = match self.attempts.checked_sub(1) {
-            Some(doublings) => self.retry.initial_delay.saturating_mul(1 << doublings.min(16)),
+            Some(doublings) => self.retry.initial_delay.get().saturating_mul(1 << doublings.min(16)),
             // The last connection was worth it.
             None => Duration::ZERO,
         };
-        let backoff = backoff.min(self.retry.max_delay).mul_f64(0.5 + jitter / 2.0);
+        let backoff = backoff.min(self.retry.max_delay.get()).mul_f64(0.5 + jitter / 2.0);
         if let Some(reset) = self.reset_after(error) {
             return Some(backoff.max(reset));
         }
-        let asked = error.retry_after().unwrap_or_default().min(self.retry.max_retry_after);
+        let asked = error.retry_after().unwrap_or_default().min(self.retry.max_retry_after.get());
         let delay = backoff.max(asked);
         (self.waited + delay < self.no_progress).then_some(delay)
     }
@@ -211,7 +211,7 @@ impl Patience {
 
     /// True when this read waits in full for a quota whose reset is this far away.
     pub fn bears_reset(&self, wait: Duration) -> bool {
-        (1..=self.retry.max_quota_wait.as_nanos()).contains(&wait.as_nanos())
+        (1..=self.retry.max_quota_wait.get().as_nanos()).contains(&wait.as_nanos())
             && self.quota_waited + wait <= self.retry.all_quota_waits()
     }
 

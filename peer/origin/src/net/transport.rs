@@ -52,7 +52,10 @@ pub(crate) fn http_client(tls: ClientConfig, timeouts: &Timeouts, proxies: &Arc<
 }
 
 pub(crate) fn connector(timeouts: &Timeouts, proxies: &Arc<Proxies>) -> ProxyConnector {
-    ProxyConnector { tcp: Connector::new(proxies.reach.clone(), timeouts.connect), proxies: proxies.clone() }
+    ProxyConnector {
+        tcp: Connector::new(proxies.reach.clone(), timeouts.connect.get()),
+        proxies: proxies.clone(),
+    }
 }
 
 pub(crate) fn pool() -> Builder {
@@ -149,7 +152,7 @@ impl Transport {
         }
         let idle = match ask.lane {
             Lane::Blob | Lane::File if patience.bulk_expense == Expense::Download => {
-                self.timeouts.idle.unwrap_or(Duration::MAX)
+                self.timeouts.idle.map_or(Duration::MAX, Duration::from)
             }
             _ => self.timeouts.short_idle(),
         };
@@ -195,7 +198,7 @@ impl Transport {
     ) -> Result<Result<Response<Incoming>, Unsent>, OriginError> {
         let limit = match ask.lane {
             Lane::File if patience.bulk_expense == Expense::Download => {
-                self.timeouts.response.unwrap_or(Duration::MAX)
+                self.timeouts.response.map_or(Duration::MAX, Duration::from)
             }
             _ => self.timeouts.short_response(),
         };
@@ -230,7 +233,7 @@ impl Transport {
             Lane::Parts => (&host.parts, Expense::Request),
             Lane::PlainParts(expense) => (&host.plain_parts, expense),
         };
-        let queue = self.timeouts.queue;
+        let queue = self.timeouts.queue.get();
         loop {
             let slot = timeout(queue, slots.clone().acquire_owned())
                 .await

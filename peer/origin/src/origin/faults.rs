@@ -35,12 +35,12 @@ fn is_proxy(text: &str) -> bool {
 impl Timeouts {
     fn faults(&self) -> impl Iterator<Item = ConfigFault> {
         [
-            ("timeouts.connect", self.connect),
+            ("timeouts.connect", self.connect.get()),
             ("timeouts.response", self.short_response()),
             ("timeouts.idle", self.short_idle()),
-            ("timeouts.noProgress", self.no_progress),
-            ("timeouts.queue", self.queue),
-            ("timeouts.credentialHelper", self.credential_helper),
+            ("timeouts.noProgress", self.no_progress.get()),
+            ("timeouts.queue", self.queue.get()),
+            ("timeouts.credentialHelper", self.credential_helper.get()),
         ]
         .into_iter()
         .filter(|(_, value)| value.is_zero())
@@ -67,7 +67,7 @@ mod tests {
                 RegistryConfig { ca_file: Some("/dev/null".into()), ..entry("d") },
                 RegistryConfig { mirrors: vec!["e f".into()], ..entry("g") },
             ],
-            timeouts: Timeouts { idle: Some(Duration::ZERO), ..Timeouts::default() },
+            timeouts: Timeouts { idle: Some(Duration::ZERO.into()), ..Timeouts::default() },
             parallel_ranges: [("https://h".to_owned(), true)].into(),
             proxy: Some("http://user:hunter2@proxy:1".into()),
             ..OriginConfig::default()

@@ -108,7 +108,8 @@ impl Origin {
             Arc::new(Proxies::new(config.proxy.as_deref(), variable).but(config.own_proxy).within(reach));
         let registries = Registries::new(&config, &proxies).map_err(|fault| ConfigError(vec![fault]))?;
         let kept = Arc::new(config.clone());
-        let helpers = Helpers::from_env(config.timeouts.credential_helper, &config.credential_helper_env);
+        let helpers =
+            Helpers::from_env(config.timeouts.credential_helper.get(), &config.credential_helper_env);
         let store =
             CredentialStore::new(config.docker_config.or_else(|| default_docker_config(variable)), helpers);
         let slots = usize::try_from(config.max_connections_per_host.get()).expect("u32 fits in usize");
@@ -125,7 +126,7 @@ impl Origin {
             budgets,
             timeouts: config.timeouts,
             proxies,
-            max_retry_after: config.retry.max_retry_after,
+            max_retry_after: config.retry.max_retry_after.get(),
         });
         let fetcher =
             Arc::new(Fetcher { transport: transport.clone(), tokens: Tokens::new(transport, store) });
@@ -180,7 +181,10 @@ impl Origin {
     /// The same origin for a caller that has an alternative to waiting minutes for the reset of a quota.
     #[must_use]
     pub fn without_quota_waits(&self) -> Self {
-        Self { retry: RetryConfig { max_quota_wait: Duration::ZERO, ..self.retry.clone() }, ..self.clone() }
+        Self {
+            retry: RetryConfig { max_quota_wait: Duration::ZERO.into(), ..self.retry.clone() },
+            ..self.clone()
+        }
     }
 
     /// The latest reset of a quota for which reads have waited. It may have passed.
@@ -413,7 +417,8 @@ impl Origin {
         check_repository(repository)?;
         let registries = if self.is_for_strangers { self.strangers()? } else { self.registries.clone() };
         registries.refresh().await;
-        let mut patience = Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress);
+        let mut patience =
+            Patience::new(self.retry.clone(), self.fetcher.transport.timeouts.no_progress.get());
         (patience.bulk_expense, patience.caller_retries) = (self.bulk_expense, self.caller_retries);
         patience.contact = self.contact.clone();
         let mut endpoints = registries.endpoints(registry)?;
@@ -444,7 +449,7 @@ mod tests {
     /// With half of the attempts, a read gave up on a restarting registry after about a second.
     #[tokio::test]
     async fn trying_both_ports_counts_as_one_attempt() {
-        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
         let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
         let mut route = origin.route("localhost", "app", Capability::Pull).await.unwrap();
         let mut asked = vec![route.next().await.unwrap().0.name.clone()];
@@ -463,7 +468,7 @@ mod tests {
         let (closed, registry) = (socket.local_addr().unwrap().to_string(), FakeRegistry::start().await);
         let layer = registry.add_blob("app", vec![0; 10]);
         registry.always(Turn::Redirect(format!("http://{closed}/")));
-        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
         let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
         for (name, is_unreachable) in [(closed, true), (registry.host(), false)] {
             let (layer, contact) =
@@ -477,7 +482,7 @@ mod tests {
     /// It was started again while a layer was read, and the rest was asked for at a port where others listen.
     #[tokio::test]
     async fn a_registry_that_has_answered_is_asked_where_it_has() {
-        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
         let origin = Origin::new(OriginConfig { retry, ..OriginConfig::default() }).unwrap();
         origin
             .fetcher

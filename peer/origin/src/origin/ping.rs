@@ -103,7 +103,7 @@ impl Diagnosis<'_> {
     /// The host does not answer.
     pub async fn ping(&self, place: &Place) -> Result<Pong, OriginError> {
         let transport = &self.origin.fetcher.transport;
-        let mut patience = Patience::new(self.origin.retry.clone(), transport.timeouts.no_progress);
+        let mut patience = Patience::new(self.origin.retry.clone(), transport.timeouts.no_progress.get());
         let ask = Ask {
             if_paused: Paused::Leave,
             lane: Lane::Quick,

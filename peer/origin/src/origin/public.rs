@@ -41,7 +41,7 @@ impl Origin {
         if endpoints.iter().any(|endpoint| endpoint.without_identity.is_some()) {
             return Ok(false);
         }
-        let (attempts, [max_retry_after, max_quota_wait]) = (NonZeroU32::MIN, [Duration::ZERO; 2]);
+        let (attempts, [max_retry_after, max_quota_wait]) = (NonZeroU32::MIN, [Duration::ZERO.into(); 2]);
         let retry = RetryConfig { attempts, max_retry_after, max_quota_wait, ..self.retry.clone() };
         match (Self { retry, ..self.for_visitor(&blob.registry, None) }).gives_first_byte(blob).await {
             // Also a token that is refused: so registries answer a stranger.

@@ -149,7 +149,7 @@ impl Publisher<'_> {
         };
         let answer = ask.client.request(request.map(|body| body.map_frame(tell).boxed_unsync()));
         let stalled = async {
-            while timeout(self.origin.config.timeouts.no_progress, flowed.notified()).await.is_ok() {}
+            while timeout(self.origin.config.timeouts.no_progress.get(), flowed.notified()).await.is_ok() {}
         };
         tokio::select! {
             answer = answer => answer.map_err(|error| unreachable_host(host, error)),

@@ -110,8 +110,10 @@ impl Registries {
             config.registries.iter().map(|entry| (entry.host.to_ascii_lowercase(), entry.clone())).collect();
         let (timeouts, proxies, default) = (config.timeouts.clone(), proxies.clone(), default_client.clone());
         let certs = CertsDirectory::open(config.certs_directory.clone(), move |host| {
-            let timeouts =
-                Timeouts { connect: host.dial_timeout.unwrap_or(timeouts.connect), ..timeouts.clone() };
+            let timeouts = Timeouts {
+                connect: host.dial_timeout.map_or(timeouts.connect, Into::into),
+                ..timeouts.clone()
+            };
             let own = Clients::of(host, &trust, |tls| http_client(tls, &timeouts, &proxies))?;
             Ok(own.unwrap_or_else(|| Clients { client: default.clone(), without_identity: None }))
         });

@@ -201,7 +201,8 @@ pub(crate) mod tests {
             let registry = RegistryConfig { mirrors, ..RegistryConfig::new(hub) };
             let config = OriginConfig { registries: vec![registry], ..OriginConfig::default() };
             let registries = Registries::new(&config, &Default::default()).unwrap();
-            let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+            let retry =
+                RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
             let patience = Patience::new(retry, Duration::from_secs(60));
             let mut route = Route::new(registries.endpoints(hub).unwrap(), None, patience);
             let mut last = Ok(());
@@ -225,7 +226,7 @@ pub(crate) mod tests {
             RegistryConfig { mirrors: vec!["m.example".into()], ..RegistryConfig::new("hub.example") };
         let config = OriginConfig { registries: vec![registry], ..OriginConfig::default() };
         let registries = Registries::new(&config, &Default::default()).unwrap();
-        let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+        let retry = RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
         let patience = Patience::new(retry, Duration::from_secs(60));
         let mut route =
             Route::new(registries.endpoints("hub.example").unwrap(), None, patience).registry_first();
@@ -242,7 +243,8 @@ pub(crate) mod tests {
             ("localhost", ["localhost", "localhost:5000", "localhost", "localhost:5000"]),
             ("localhost:5001", ["localhost:5001"; 4]),
         ] {
-            let retry = RetryConfig { initial_delay: Duration::from_millis(1), ..RetryConfig::default() };
+            let retry =
+                RetryConfig { initial_delay: Duration::from_millis(1).into(), ..RetryConfig::default() };
             let patience = Patience::new(retry, Duration::from_secs(60));
             let (endpoints, elsewhere) = (registries.endpoints(name).unwrap(), registries.elsewhere(name));
             let mut route = Route::new(endpoints, elsewhere, patience);

@@ -70,7 +70,7 @@ pub(crate) struct FileReply {
 
 impl FileClient {
     pub fn patience(&self) -> Patience {
-        Patience::new(self.retry.clone(), self.transport.timeouts.no_progress)
+        Patience::new(self.retry.clone(), self.transport.timeouts.no_progress.get())
     }
 
     /// Repeats `attempt` as the retry settings allow.

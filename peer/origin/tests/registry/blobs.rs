@@ -184,7 +184,7 @@ async fn a_response_that_trickles_is_read_to_its_end() {
     let (registry, layer) = serving(Access::Open, 20).await;
     registry.always(Turn::Drip(1));
     let mut config = crate::config();
-    config.timeouts.no_progress = std::time::Duration::from_millis(1500);
+    config.timeouts.no_progress = std::time::Duration::from_millis(1500).into();
     assert_reads(&Origin::new(config).unwrap(), &layer, &content(20)).await;
     assert_eq!(registry.seen().len(), 1);
 }
@@ -195,7 +195,7 @@ async fn a_mirror_that_falls_silent_is_left_for_the_registry() {
         (serving(Access::Open, SIZE).await, serving(Access::Open, SIZE).await);
     mirror.always(Turn::Stall(1000));
     let mut config = crate::config();
-    config.timeouts.no_progress = std::time::Duration::from_secs(2);
+    config.timeouts.no_progress = std::time::Duration::from_secs(2).into();
     config
         .registries
         .push(RegistryConfig { mirrors: vec![mirror.host()], ..RegistryConfig::new(registry.host()) });
@@ -210,7 +210,7 @@ async fn a_refusal_holds_back_its_own_repository_and_no_other() {
         let [same, other] = ["app", "other"].map(|repository| registry.add_blob(repository, content(2)));
         registry.then([Turn::Status(status, vec![("retry-after", "3600".to_owned())], String::new())]);
         let mut config = crate::config();
-        config.retry.max_retry_after = std::time::Duration::from_secs(3600);
+        config.retry.max_retry_after = std::time::Duration::from_secs(3600).into();
         let origin = Origin::new(config).unwrap();
         assert!(read(&origin, &refused, 0).await.1.is_err());
         assert_eq!(kind(&read(&origin, &same, 0).await.1), "rate-limited");
@@ -325,7 +325,7 @@ async fn blobs_share_the_connections_of_a_host_and_probes_do_not_wait_for_them()
     let (registry, layer) = serving(Access::Open, SIZE).await;
     let mut config = crate::config();
     config.max_connections_per_host = 1.try_into().unwrap();
-    config.timeouts.queue = std::time::Duration::from_millis(50);
+    config.timeouts.queue = std::time::Duration::from_millis(50).into();
     let origin = Origin::new(config).unwrap();
     let first = origin.open_blob(&layer, 0).await.unwrap();
     origin.probe(&layer).await.unwrap();

@@ -341,7 +341,7 @@ async fn retry_after_of_a_files_origin_is_obeyed() {
         let server = Server::start(move |_| Reply::status(status).with("retry-after", "3600"));
         // A pause longer than `origin.timeouts.noProgress` ends the read without another request.
         let mut config = config();
-        config.retry.max_retry_after = std::time::Duration::from_secs(3600);
+        config.retry.max_retry_after = std::time::Duration::from_secs(3600).into();
         let origin = Origin::new(config).unwrap();
         let wanted = FileRef::new(server.url("/file"), version(Some(BYTES)));
         assert_eq!(

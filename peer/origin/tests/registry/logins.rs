@@ -212,7 +212,7 @@ async fn a_rate_limit_on_a_manifest_does_not_pause_blobs() {
     registry.manifests_then([Turn::Status(429, vec![("retry-after", "3600".into())], String::new())]);
     // A pause that is longer than a read may wait fails that read at once.
     let mut config = config();
-    config.retry.max_retry_after = Duration::from_secs(3600);
+    config.retry.max_retry_after = Duration::from_secs(3600).into();
     let origin = Origin::new(config).unwrap();
     let request =
         PassthroughRequest { path: "manifests/1".into(), query: None, accept: Vec::new(), head: false };

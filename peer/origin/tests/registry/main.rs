@@ -39,10 +39,10 @@ fn config() -> OriginConfig {
         docker_config: Some(PathBuf::from("/nonexistent/config.json")),
         retry: RetryConfig {
             attempts: 3.try_into().unwrap(),
-            initial_delay: ms(2),
-            max_delay: ms(5),
-            max_retry_after: ms(30),
-            max_quota_wait: Duration::ZERO,
+            initial_delay: ms(2).into(),
+            max_delay: ms(5).into(),
+            max_retry_after: ms(30).into(),
+            max_quota_wait: Duration::ZERO.into(),
         },
         ..OriginConfig::default()
     }
@@ -54,7 +54,7 @@ fn origin() -> Origin {
 
 /// For registries that stall; a busy machine must still be faster than this.
 fn impatient() -> OriginConfig {
-    let limit = Some(Duration::from_millis(700));
+    let limit = Some(Duration::from_millis(700).into());
     let timeouts = Timeouts { response: limit, idle: limit, ..Timeouts::default() };
     OriginConfig { timeouts, ..config() }
 }

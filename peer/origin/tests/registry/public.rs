@@ -36,7 +36,7 @@ async fn it_is_asked_once_and_answered_by_the_blobs_length() {
 #[tokio::test]
 async fn a_limit_for_strangers_holds_up_no_read() {
     let (registry, mut config) = (FakeRegistry::start().await, config());
-    config.retry.max_retry_after = Duration::from_secs(100);
+    config.retry.max_retry_after = Duration::from_secs(100).into();
     let (origin, blob) = (Origin::new(config).unwrap(), registry.add_blob("team/app", content(5000)));
     registry.then([Turn::Status(429, vec![("retry-after", "100".into())], String::new())]);
     assert!(origin.is_public(&blob).await.is_err());

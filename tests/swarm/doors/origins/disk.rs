@@ -183,7 +183,7 @@ fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK); print(flush=True); signal.pa
     let origin = origin(|config| {
         config.file_roots = vec![site.path("www/hung"), site.path("www/m")];
         (config.timeouts.idle, config.timeouts.no_progress) =
-            (Some(Duration::from_secs(3)), Duration::from_secs(4));
+            (Some(Duration::from_secs(3).into()), Duration::from_secs(4).into());
     });
     let hung = url(&site, "www/hung/file");
     for ended in join_all((0..200).map(|_| find(&origin, &hung))).await {

@@ -175,8 +175,9 @@ async fn two_slashes_alone_are_the_root_of_the_server() {
 async fn nothing_is_mounted_and_no_earlier_version_is_given() {
     let site = site().await;
     let (mut server, host) = pyftpdlib(&site, "new").await;
-    let _node =
-        site.peer("one", &[], |config| config.origin.retry.initial_delay = Duration::from_millis(1)).await;
+    let _node = site
+        .peer("one", &[], |config| config.origin.retry.initial_delay = Duration::from_millis(1).into())
+        .await;
     let url = format!("--disable-back-to-source ftp://{host}/m/large");
     site.sh(None, &format!("d7y get --peer one.yaml {url}; cmp large www/m/large")).await;
     server.0.kill().await.unwrap();

@@ -106,7 +106,7 @@ async fn assert_silent(site: &Site, script: &str, secrets: &str) {
 /// A client that does not wait long between attempts.
 fn origin(change: impl FnOnce(&mut OriginConfig)) -> Origin {
     let mut config = loopback_origin();
-    config.retry.initial_delay = Duration::from_millis(1);
+    config.retry.initial_delay = Duration::from_millis(1).into();
     change(&mut config);
     Origin::in_environment(config, &|_| None).unwrap()
 }

@@ -99,7 +99,7 @@ impl Named {
     /// The same for a command whose pushes may take so long each.
     fn open_to_push(&self, upload: Duration) -> Result<(Registry, Image)> {
         let ((_, image), mut config) = (self.open()?, self.peer.config()?.origins());
-        (config.timeouts.response, config.timeouts.no_progress) = (Some(upload), 2 * upload);
+        (config.timeouts.response, config.timeouts.no_progress) = (Some(upload.into()), (2 * upload).into());
         Ok((Registry::new(config)?, image))
     }
 }

@@ -21,7 +21,7 @@ const USES: &[(&str, &[&str])] = &[
     ("peer/core", &["types", "width"]),
     ("peer/gossip", &["types"]),
     ("peer/transfer", &["chassis", "identity", "memory", "types", "width"]),
-    ("peer/origin", &["memory", "types", "width"]),
+    ("peer/origin", &["chassis", "memory", "types", "width"]),
     ("proto/local-client", &["proto", "types"]),
     ("peer/store", &["chassis", "image", "peer-core", "types"]),
     (
