@@ -3,6 +3,7 @@
 //! object_store parses each listed key into a `Path`, which drops leading and trailing slashes and fails the whole page for a key such as
 //! `a//b`. So [`request_page`] percent-encodes the keys before object_store sees the page, and [`Listing`] decodes them.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -119,26 +120,9 @@ fn encode_keys(page: String, [open, close]: [&str; 2]) -> String {
 }
 
 /// Resolves the references of XML 1.0, sections 4.1 and 4.6.
-fn xml_text(text: &str) -> String {
-    if let Some(literal) = text.strip_prefix("<![CDATA[").and_then(|text| text.strip_suffix("]]>")) {
-        return literal.to_owned();
+fn xml_text(text: &str) -> Cow<'_, str> {
+    match text.strip_prefix("<![CDATA[").and_then(|text| text.strip_suffix("]]>")) {
+        Some(literal) => literal.into(),
+        None => quick_xml::escape::unescape(text).unwrap_or(text.into()),
     }
-    let mut parts = text.split('&');
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let resolved = part.split_once(';').and_then(|(name, rest)| Some((character(name)?, rest)));
-        let (first, rest) = resolved.unwrap_or(('&', part));
-        plain.push(first);
-        plain.push_str(rest);
-    }
-    plain
-}
-
-fn character(reference: &str) -> Option<char> {
-    let named = [("amp", '&'), ("lt", '<'), ("gt", '>'), ("quot", '"'), ("apos", '\'')];
-    let Some(number) = reference.strip_prefix('#') else {
-        return named.into_iter().find(|(name, _)| *name == reference).map(|(_, character)| character);
-    };
-    let code = number.strip_prefix('x').map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
-    char::from_u32(code.ok()?)
 }
