@@ -147,11 +147,14 @@ struct FileCause {
 
 /// True when the host answered, but the head of its response could not be parsed.
 fn is_invalid_response(source: &Cause) -> bool {
-    let first: &(dyn Error + 'static) = &**source;
-    std::iter::successors(Some(first), |&cause| cause.source()).any(|cause| {
-        cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse)
-            || cause.downcast_ref::<FileCause>().is_some_and(|cause| cause.is_invalid_response)
-    })
+    find_cause(&**source).is_some_and(hyper::Error::is_parse)
+        || find_cause::<FileCause>(&**source).is_some_and(|cause| cause.is_invalid_response)
+}
+
+/// The first error of this type in a chain of causes. `io::Error::source` skips the error that it wraps, hence `get_ref`.
+pub(crate) fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
+    let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+    error.downcast_ref().or_else(|| find_cause(wrapped?)).or_else(|| find_cause(error.source()?))
 }
 
 fn connect_problem(source: &Cause) -> &'static str {

@@ -309,11 +309,7 @@ impl Service<Name> for Filter {
 
 /// The address for which a connection was refused here, if that is why it failed.
 pub(crate) fn refused(error: &(dyn Error + 'static)) -> Option<IpAddr> {
-    if let Some(refused) = error.downcast_ref::<Refused>() {
-        return Some(refused.address);
-    }
-    let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-    wrapped.and_then(|inner| refused(inner)).or_else(|| error.source().and_then(refused))
+    crate::error::find_cause::<Refused>(error).map(|refused| refused.address)
 }
 
 #[cfg(test)]

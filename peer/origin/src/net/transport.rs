@@ -1,6 +1,4 @@
 use std::collections::BTreeMap;
-use std::error::Error;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::config::Timeouts;
-use crate::error::{Cause, Detail, OriginError, Wait};
+use crate::error::{Cause, Detail, OriginError, Wait, find_cause};
 use crate::net::addresses::{self, Connector};
 use crate::net::budget::{BudgetTurn, BudgetTurns};
 use crate::net::headers::retry_after;
@@ -390,11 +388,6 @@ pub(crate) fn unreachable_host(host: &str, error: Unsent) -> OriginError {
     if tls { OriginError::Tls { host, source } } else { OriginError::Connect { host, source } }
 }
 
-/// `io::Error::source` skips the error that it wraps, hence `get_ref`.
-fn is_tls(error: &(dyn Error + 'static)) -> bool {
-    if error.is::<rustls::Error>() {
-        return true;
-    }
-    let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-    wrapped.is_some_and(|inner| is_tls(inner)) || error.source().is_some_and(is_tls)
+fn is_tls(error: &Unsent) -> bool {
+    find_cause::<rustls::Error>(error).is_some()
 }
