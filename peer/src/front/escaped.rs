@@ -1,9 +1,9 @@
 //! Percent-encodes the characters in a request's URL that curl sends as they are typed and hyper refuses, such as `<`.
 //!
-//! hyper answers such a request with an empty 400 before a service sees it, so [`EscapedUrls`] wraps the connection. `Scanner`
+//! hyper answers such a request with an empty 400 before a service sees it, so [`escaping`] wraps the connection. `Scanner`
 //! follows HTTP/1.1 just far enough to find each request line. Where that is uncertain, it changes no more bytes of the connection.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The bytes of a line that are examined. A `Content-Length` header needs fewer.
 const LINE_BYTES: usize = 64;
 
-pub struct EscapedUrls<S> {
+struct EscapedUrls<S> {
     stream: S,
     scanner: Scanner,
     /// Scanned bytes that the server has not read yet.
@@ -41,8 +41,14 @@ enum RequestPart {
     Unknown,
 }
 
+/// The same connection, with the URLs of its requests escaped.
+pub fn escaping<S: AsyncRead + AsyncWrite>(client: S) -> impl AsyncRead + AsyncWrite + Unpin {
+    let (requests, responses) = tokio::io::split(client);
+    tokio::io::join(EscapedUrls::new(requests), responses)
+}
+
 impl<S> EscapedUrls<S> {
-    pub fn new(stream: S) -> Self {
+    fn new(stream: S) -> Self {
         Self { stream, scanner: Scanner::default(), pending: Bytes::new() }
     }
 }
@@ -123,36 +129,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for EscapedUrls<S> {
         let fits = this.pending.len().min(buffer.remaining());
         buffer.put_slice(&this.pending.split_to(fits));
         Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for EscapedUrls<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

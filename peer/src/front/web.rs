@@ -21,7 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::front::escaped::EscapedUrls;
+use crate::front::escaped::escaping;
 use crate::front::tunnel::Silence;
 
 /// For the head of a request, and so for a connection that is idle.
@@ -70,7 +70,7 @@ pub async fn serve_http1(
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(BUFFER_BYTES)
         .preserve_header_case(true);
-    let mut served = server.serve_connection(TokioIo::new(EscapedUrls::new(client)), service).with_upgrades();
+    let mut served = server.serve_connection(TokioIo::new(escaping(client)), service).with_upgrades();
     (&mut served).await.map_err(io::Error::other)?;
     // Closing with unread input resets the connection, and a client that is still sending loses the response (RFC 9112, section 9.6).
     if let Some(mut rest) = served.into_parts().map(|parts| parts.io.into_inner()) {
