@@ -53,7 +53,7 @@ pub(super) async fn follow(
 }
 
 /// Empty if the name does not resolve.
-async fn look_up(entry: &str) -> Vec<SocketAddr> {
+pub(super) async fn look_up(entry: &str) -> Vec<SocketAddr> {
     match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(entry)).await {
         Ok(Ok(found)) => found.collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),

@@ -1,6 +1,5 @@
 //! Resolves the names in `gossip.join`, and finds this host's own address.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -10,12 +9,12 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
+
+use crate::cluster::addresses::look_up;
 
 /// The first and the longest pause between two lookups of a name. Its records change most while a cluster starts.
 const LOOKUP_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
-/// The longest delay of the peer's start by DNS.
-const START_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps the sorted addresses of all names in `contacts`. A name whose lookup fails keeps its last addresses.
 pub async fn follow(join: Vec<String>, contacts: watch::Sender<Vec<SocketAddr>>) {
@@ -37,10 +36,10 @@ pub async fn follow(join: Vec<String>, contacts: watch::Sender<Vec<SocketAddr>>)
 async fn follow_name(name: &str, publish: impl Fn(Vec<SocketAddr>)) {
     let (mut pause, mut was_failing) = (LOOKUP_PAUSES.0, false);
     loop {
-        let found = resolve(name).await;
+        let found = lookup_host(name).await;
         let is_failing = found.is_err();
         match found {
-            Ok(addresses) => publish(addresses),
+            Ok(addresses) => publish(addresses.collect()),
             Err(_) if was_failing => {}
             Err(error) => tracing::warn!(name, %error, "failed to resolve a name in gossip.join; retrying"),
         }
@@ -50,22 +49,17 @@ async fn follow_name(name: &str, publish: impl Fn(Vec<SocketAddr>)) {
     }
 }
 
-async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(lookup_host(name).await?.collect())
-}
-
 /// Returns this host's address on the route to a contact, or else that of its first network interface. The IPv6 `wildcard` allows both families.
 ///
 /// It avoids loopback addresses, because many hosts resolve their own name to one.
 pub async fn own_ip(join: &[String], wildcard: IpAddr) -> Option<IpAddr> {
-    let lookups = join_all(join.iter().map(|name| timeout(START_LOOKUP_TIMEOUT, resolve(name)))).await;
+    let lookups = join_all(join.iter().map(|name| look_up(name))).await;
     let source_towards = |contact: SocketAddr| {
         // Connecting a UDP socket only looks up the route.
         let socket = bind_udp((wildcard, 0).into()).ok()?;
         socket.connect(contact).and_then(|()| socket.local_addr()).ok().map(|own| own.ip().to_canonical())
     };
-    let routed: Vec<_> =
-        lookups.into_iter().flatten().flatten().flatten().filter_map(source_towards).collect();
+    let routed: Vec<_> = lookups.into_iter().flatten().filter_map(source_towards).collect();
     let interfaces =
         |family| getifaddrs().into_iter().flatten().filter_map(move |interface| ip_of(&interface, family));
     let ipv4 = wildcard.is_ipv6().then(|| interfaces(Ipv4Addr::UNSPECIFIED.into())).into_iter().flatten();
