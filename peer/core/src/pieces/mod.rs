@@ -2,7 +2,6 @@
 
 pub(crate) mod background;
 pub(crate) mod bulk;
-pub(crate) mod by_parent;
 pub(crate) mod crowd;
 pub(crate) mod hedge;
 pub(crate) mod import;

@@ -1,11 +1,10 @@
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 use d7y_types::{Lane, Moment, Role};
 
 use crate::Bits;
 use crate::pieces::bulk::Bulk;
-use crate::pieces::by_parent::ByParent;
 use crate::pieces::crowd::Crowd;
 use crate::pieces::import::Zone;
 use crate::pieces::runs::SequentialRuns;
@@ -38,11 +37,11 @@ pub(crate) struct Pieces {
     missing: u32,
     /// The bytes of all pieces, and of the longest.
     sizes: (u64, u32),
-    pub holders: ByParent<Bits>,
+    pub holders: BTreeMap<ParentId, Bits>,
     /// The number of parents that hold each piece, counting only nodes in this peer's zone: seeds hold all.
     copies: Vec<u16>,
     /// Those of the holders that are such nodes.
-    nodes: ByParent<()>,
+    nodes: BTreeSet<ParentId>,
     pub turn: Turn,
     pub crowd: Crowd,
     /// Present while the scheduler assigns parents by zone.
@@ -70,7 +69,7 @@ pub(crate) struct Pieces {
     /// The number of nodes among the parents that the scheduler names.
     pub named_nodes: usize,
     /// The position at which the search for each parent's next such piece resumes.
-    cursors: ByParent<u32>,
+    cursors: BTreeMap<ParentId, u32>,
     /// In which order pieces are fetched that nobody waits for.
     order: Walk,
     runs: SequentialRuns,
@@ -134,9 +133,9 @@ impl Pieces {
                 frame_bytes.iter().copied().max().unwrap_or(0),
             ),
             frame_bytes,
-            holders: ByParent::new(),
+            holders: BTreeMap::new(),
             copies: vec![0; pieces.len()],
-            nodes: ByParent::new(),
+            nodes: BTreeSet::new(),
             turn: Turn::default(),
             crowd: Crowd::default(),
             zone: None,
@@ -151,7 +150,7 @@ impl Pieces {
             last_request: 0,
             dealt_at: None,
             named_nodes: 0,
-            cursors: ByParent::new(),
+            cursors: BTreeMap::new(),
             order,
             pieces,
             // The first read of a task says nothing about the next.
@@ -170,7 +169,7 @@ impl Pieces {
         doubted.for_each(|((_, piece), _)| bits.clear(*piece));
         self.forget_copies(parent);
         if role == Role::Node && !self.is_far(parent) {
-            self.nodes.insert(parent, ());
+            self.nodes.insert(parent);
             bits.iter().for_each(|piece| self.copies[piece as usize] += 1);
         }
         self.holders.insert(parent, bits);
@@ -187,7 +186,7 @@ impl Pieces {
     }
 
     fn forget_copies(&mut self, parent: ParentId) {
-        if self.nodes.remove(&parent).is_some()
+        if self.nodes.remove(&parent)
             && let Some(bits) = self.holders.get(&parent)
         {
             bits.iter().for_each(|piece| self.copies[piece as usize] -= 1);
@@ -205,7 +204,7 @@ impl Pieces {
         };
         let pieces: Vec<u32> = pieces.into_iter().filter(is_believed).collect();
         self.spans.iter_mut().for_each(|spans| spans.has_come(parent));
-        let is_node = self.nodes.contains_key(&parent);
+        let is_node = self.nodes.contains(&parent);
         for piece in pieces.iter().copied() {
             self.copies[piece as usize] += u16::from(is_node && !bits.get(piece));
             bits.set(piece);
@@ -232,7 +231,7 @@ impl Pieces {
             let denied = self.denied.entry(parent).or_default();
             *denied += 1;
             is_none = *denied == quarter;
-            self.copies[piece as usize] -= u16::from(self.nodes.contains_key(&parent));
+            self.copies[piece as usize] -= u16::from(self.nodes.contains(&parent));
             let times = self.broken.entry((parent, piece)).or_default();
             *times = times.saturating_add(1);
             is_none |= *times == BROKEN_PROMISES;

@@ -1,8 +1,9 @@
 //! The choice of the parent that a piece is requested from.
 
+use std::collections::BTreeMap;
+
 use d7y_types::{Lane, Moment};
 
-use crate::pieces::by_parent::ByParent;
 use crate::pieces::parent::{Parent, Window};
 use crate::pieces::state::Pieces;
 use crate::plan::ParentId;
@@ -27,14 +28,14 @@ pub(super) enum Choice {
 /// The holder with the shortest estimated queue. When its window is full the piece waits for it: another holder would
 /// take longer still.
 pub(super) fn choose(
-    parents: &ByParent<Parent>,
+    parents: &BTreeMap<ParentId, Parent>,
     state: &Pieces,
     piece: u32,
     Terms { lane, window, guess, now }: Terms,
 ) -> Choice {
     let bytes = state.weight(piece);
     let mut best: Option<((bool, f64), ParentId, bool)> = None;
-    for (id, bits) in state.holders.iter() {
+    for (id, bits) in &state.holders {
         let Some(parent) = parents.get(id).filter(|_| bits.get(piece)) else { continue };
         let is_left = lane < Lane::Preheat && parent.has_stalled(now);
         let distance = if state.is_far(*id) { FAR_COST[lane as usize] } else { 1.0 };

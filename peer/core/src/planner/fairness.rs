@@ -11,7 +11,7 @@ use crate::policy::DEMAND_BACKLOG;
 impl Planner {
     /// Sets the number of connections that carry a parent's pieces. Each has a window of its own.
     pub fn set_connections(&mut self, parent: ParentId, count: u32) {
-        self.parents.update(parent, |parent| parent.set_connections(count));
+        self.parents.entry(parent).and_modify(|parent| parent.set_connections(count));
     }
 
     /// The window of a lane. A backlog of demands gets the narrow window of prefetches: a parent answers in

@@ -1,4 +1,4 @@
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 use self::choice::{Choice, Terms, choose};
 use crate::disk::disk_waits::DiskBacklog;
 use crate::pieces::background::Background;
-use crate::pieces::by_parent::ByParent;
 use crate::pieces::hedge::Hedge;
 use crate::pieces::link_speed::LinkSpeed;
 use crate::pieces::owed::Owed;
@@ -47,7 +46,7 @@ pub struct Planner {
     tasks: Tasks,
     /// Pieces in the order asked for, by lane. An entry whose piece has moved on is stale and skipped.
     queues: [VecDeque<(TaskNumber, u32)>; Lane::COUNT],
-    parents: ByParent<Parent>,
+    parents: BTreeMap<ParentId, Parent>,
     /// Bounded by the parents' windows.
     in_flight: HashMap<(TaskNumber, u32), InFlight>,
     /// Requested pieces, oldest first. An entry that does not match `in_flight` is stale and skipped.
@@ -85,7 +84,7 @@ impl Planner {
             limits,
             tasks: Tasks::default(),
             queues: Default::default(),
-            parents: ByParent::new(),
+            parents: BTreeMap::new(),
             in_flight: HashMap::new(),
             asked: VecDeque::new(),
             requests: 0,
@@ -121,14 +120,12 @@ impl Planner {
     }
 
     pub fn add_parent(&mut self, parent: ParentId, role: Role, name: NameHash) {
-        if !self.parents.contains_key(&parent) {
-            self.parents.insert(parent, Parent::new(role, name));
-        }
+        self.parents.entry(parent).or_insert_with(|| Parent::new(role, name));
     }
 
     /// Sets or clears the doubt on a parent: a doubted one is asked only for pieces that no other has.
     pub fn doubt(&mut self, parent: ParentId, doubted: bool) {
-        self.parents.update(parent, |parent| parent.doubted = doubted);
+        self.parents.entry(parent).and_modify(|parent| parent.doubted = doubted);
     }
 
     /// Forgets a parent; the pieces in flight from it are wanted again.
@@ -227,13 +224,13 @@ impl Planner {
     /// The parent has said what it holds, which answers no request.
     pub fn announced(&mut self, parent: ParentId) {
         self.unanswered = None;
-        self.parents.update(parent, Parent::announced);
+        self.parents.entry(parent).and_modify(Parent::announced);
     }
 
     /// The parent has answered a request, whatever becomes of it.
     pub fn heard(&mut self, parent: ParentId) {
         self.unanswered = None;
-        self.parents.update(parent, Parent::answered);
+        self.parents.entry(parent).and_modify(Parent::answered);
     }
 
     /// The parent has answered with a frame of this length on the wire.
@@ -284,7 +281,7 @@ impl Planner {
     pub fn refused(&mut self, task: TaskId, piece: u32, by: ParentId) -> bool {
         let Some((id, state)) = self.tasks.get_mut(task) else { return false };
         let is_none = state.broke_promise(by, piece);
-        self.parents.update(by, Parent::answered);
+        self.parents.entry(by).and_modify(Parent::answered);
         if self.in_flight.get(&(id, piece)).is_some_and(|flight| flight.parent == by) {
             self.put_back(id, piece);
         }

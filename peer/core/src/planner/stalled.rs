@@ -48,7 +48,7 @@ impl Planner {
         owed.retain(|((task, piece), from)| self.may_ask_another(*task, *piece, *from, now));
         // Backwards, so that the first is the first again.
         for ((task, piece), from) in owed.into_iter().rev() {
-            self.parents.update(from, |parent| parent.is_left_by_readers(now));
+            self.parents.entry(from).and_modify(|parent| parent.is_left_by_readers(now));
             self.ask_another(task, piece);
         }
     }

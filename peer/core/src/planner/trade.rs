@@ -1,13 +1,12 @@
 //! Trading of pieces that no reader waits for: every parent is kept busy, and seeds send each piece about once.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{Choice, InFlight, ParentId, Planner, Question, Request, choose};
-use crate::pieces::by_parent::ByParent;
 use crate::pieces::parent::Parent;
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::streams::{Seat, Streams};
@@ -112,7 +111,7 @@ impl Planner {
         let is_slow = |flight: &InFlight| flight.lane >= Lane::Preheat && now.since(flight.since) >= limit;
         let oldest = self.asked.front().and_then(|(key, _)| self.in_flight.get(key));
         let Some(oldest) = oldest.filter(|flight| is_slow(flight)) else { return };
-        self.parents.update(oldest.parent, Parent::is_slow);
+        self.parents.entry(oldest.parent).and_modify(Parent::is_slow);
         let is_endgame = self.in_flight.len() <= LAST && self.queues.iter().all(VecDeque::is_empty);
         // A piece that cannot be requested now would wait in the queue, and might go to the same parent again.
         let may_move = |lane| lane == Lane::Preheat || (lane == Lane::Background && self.is_quiet(now));
@@ -260,7 +259,7 @@ pub(super) fn slow_after(flight_time: Duration) -> Duration {
     (flight_time * 8).max(SLOW)
 }
 
-fn nodes_with(task: &Pieces, parents: &ByParent<Parent>) -> Vec<NameHash> {
+fn nodes_with(task: &Pieces, parents: &BTreeMap<ParentId, Parent>) -> Vec<NameHash> {
     let holders = task.holders.keys().filter(|id| !task.is_far(**id)).filter_map(|id| parents.get(id));
     holders.filter(|parent| parent.role == Role::Node).map(|parent| parent.name).collect()
 }

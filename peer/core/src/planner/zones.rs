@@ -1,10 +1,11 @@
 //! The planner's side of zones: pieces that no reader waits for enter a zone through its importers (`import`).
 
+use std::collections::BTreeMap;
+
 use d7y_types::{Lane, Moment, Role, TaskId};
 
 use super::{ParentId, Planner};
 use crate::Bits;
-use crate::pieces::by_parent::ByParent;
 use crate::pieces::import::{Import, ImportCheck, Progress, ZoneLinks};
 use crate::pieces::parent::Parent;
 use crate::pieces::state::{PieceState, Pieces};
@@ -92,7 +93,7 @@ impl Planner {
             return;
         }
         let nearby = Nearby::of(state, &self.parents);
-        let is_sound = |id: &&ParentId| self.parents.get(id).is_some_and(|parent| !is_failing(parent));
+        let is_sound = |id: &&ParentId| self.parents.get(*id).is_some_and(|parent| !is_failing(parent));
         let sources = import.sources.iter().filter(is_sound).filter_map(|id| state.holders.get(id));
         let at_sources = sources.map(|bits| u64::from(bits.count())).sum();
         let verdict = import
@@ -110,7 +111,7 @@ impl Planner {
 }
 
 impl Nearby {
-    fn of(state: &Pieces, parents: &ByParent<Parent>) -> Self {
+    fn of(state: &Pieces, parents: &BTreeMap<ParentId, Parent>) -> Self {
         let (mut seeds, mut failing) = (Vec::new(), Vec::new());
         for id in state.holders.keys() {
             match parents.get(id).map(|parent| (parent.role, is_failing(parent))) {
@@ -124,7 +125,7 @@ impl Nearby {
 
     /// True when no working parent in this zone holds the piece.
     fn lacks(&self, state: &Pieces, piece: u32) -> bool {
-        let holds = |id: &&ParentId| state.holders[id].get(piece);
+        let holds = |id: &&ParentId| state.holders[*id].get(piece);
         state.copies(piece) <= self.failing.iter().filter(holds).count()
             && !self.seeds.iter().any(|id| holds(&id))
     }
