@@ -15,7 +15,7 @@ use crate::pieces::unheld::Unheld;
 use crate::plan::ParentId;
 use crate::policy::{
     BROKEN_PROMISES, CANDIDATES, DENIED_PART, GROUP_PIECE_BYTES, GROUP_PIECES, GROUPS_FROM_PIECES,
-    MIN_WEIGHT_BYTES, MOST_BLOCKS, MOST_LOOKS, ORDINARY_FRAME_BYTES, SMALL_FILE_BYTES,
+    MIN_WEIGHT_BYTES, MOST_LOOKS, ORDINARY_FRAME_BYTES, SMALL_FILE_BYTES,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -424,8 +424,8 @@ impl Pieces {
         }
         let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.order.piece(parent.0));
         let (mut rarest, mut found, mut looks, mut next) = (None, 0, 0, start);
-        for range in self.bulk.around(start).take(MOST_BLOCKS) {
-            next = range.start;
+        for range in self.bulk.around(start) {
+            (next, looks) = (range.start, looks + 1);
             while found < CANDIDATES
                 && looks < MOST_LOOKS
                 && let Some(piece) = self.bulk.next_held(bits, next..range.end)

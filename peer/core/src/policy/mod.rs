@@ -421,9 +421,8 @@ pub(crate) const BROKEN_PROMISES: u8 = 2;
 
 /// Pieces that are compared when one is chosen that nobody waits for. With more, neighbours choose alike and have less to trade.
 pub(crate) const CANDIDATES: usize = 16;
-/// Pieces that are looked at for them, and the blocks in which they are sought.
+/// The pieces and blocks that are examined in the search for them.
 pub(crate) const MOST_LOOKS: u32 = 1024;
-pub(crate) const MOST_BLOCKS: usize = 1024;
 
 /// Assumed while no parent has shown more: 100 Mbit/s. One that has shown nothing is thought as fast as the fastest, or a
 /// seed that happened to be there first would keep the nodes from ever being tried.
