@@ -1,7 +1,7 @@
 use std::ops::Range;
 
 /// A fixed-size set of piece numbers; bit `n` of byte `n / 8`, least significant first, as on disk and on the wire.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bits {
     bytes: Vec<u8>,
     len: u32,
@@ -83,10 +83,6 @@ impl Bits {
             Some(bytes) => u64::from_le_bytes(*bytes),
             None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
         }
-    }
-
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

@@ -68,7 +68,7 @@ pub struct BackToSource {
     cases: BTreeMap<TaskId, Case>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Case {
     /// Pieces that were here when the wait began: when there are more, it begins anew.
     have: u32,
@@ -334,31 +334,12 @@ impl BackToSource {
     fn case(&mut self, task: TaskId, now: Moment) -> &mut Case {
         let delay = self.policy.first_pause_after_a_read();
         self.cases.entry(task).or_insert(Case {
-            have: 0,
-            waits: None,
-            alone_since: None,
             unheld_since: now,
-            has_holders: false,
-            asked: false,
-            lied_at: None,
-            is_forgotten: false,
-            asked_for: None,
-            running: None,
-            not_before: now,
-            in_vain_until: now,
             delay,
-            ask_again: now,
             ask_delay: ASK_AFTER,
             silence: UNANSWERED,
-            changed_until: None,
-            failure: None,
-            stands_until: now,
-            refused_at: None,
-            agreed: None,
-            reader_seen: None,
-            is_outage: false,
-            alone_not_before: now,
             alone_delay: delay,
+            ..Case::default()
         })
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::bits::Bits;
 use crate::policy::BLOCK;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Bulk {
     pieces: Bits,
     /// The number of waiting pieces in each block; blocks with none are left out.

@@ -30,7 +30,7 @@ pub(crate) enum PieceState {
 }
 
 /// One task as the planner sees it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pieces {
     pub frame_bytes: Vec<u32>,
     pub pieces: Vec<PieceState>,
@@ -77,7 +77,7 @@ pub(crate) struct Pieces {
 
 /// A walk over all pieces in equal steps, which comes to each once. Peers that walk differently have something to trade; if all
 /// went from the front to the back, whoever has the task would send each piece to each of them.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Walk {
     len: u64,
     first: u64,
@@ -133,28 +133,11 @@ impl Pieces {
                 frame_bytes.iter().copied().max().unwrap_or(0),
             ),
             frame_bytes,
-            holders: BTreeMap::new(),
             copies: vec![0; pieces.len()],
-            nodes: BTreeSet::new(),
-            turn: Turn::default(),
-            crowd: Crowd::default(),
-            zone: None,
-            planned_since: None,
-            named: None,
-            broken: HashMap::new(),
-            denied: HashMap::new(),
-            unheld: Unheld::default(),
-            spans: None,
             bulk: Bulk::new(pieces.len() as u32),
-            streams: Streams::default(),
-            last_request: 0,
-            dealt_at: None,
-            named_nodes: 0,
-            cursors: BTreeMap::new(),
             order,
             pieces,
-            // The first read of a task says nothing about the next.
-            runs: SequentialRuns::default(),
+            ..Self::default()
         }
     }
 

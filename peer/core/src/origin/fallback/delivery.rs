@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use d7y_types::{ByteRange, Moment};
 
-use super::{Allowance, Stall};
+use super::Stall;
 use crate::policy::{MEANWHILE_BYTES, ORIGIN_FAILURES, ORIGIN_FAILURES_ALONE};
 
 #[derive(Debug)]
@@ -71,10 +71,11 @@ impl Delivery {
 
     pub fn stalled(&mut self, stall: Stall, now: Moment) {
         self.since = now;
-        self.origin_until = match stall.allowance() {
-            Allowance::Little => self.rest.end.min(self.rest.start.saturating_add(MEANWHILE_BYTES)),
-            Allowance::All => self.rest.end,
-            Allowance::Nothing => 0,
+        self.origin_until = match stall {
+            // All nodes wait for the same bytes, so more than the program needs to go on would multiply the origin's load.
+            Stall::AtWork => self.rest.end.min(self.rest.start.saturating_add(MEANWHILE_BYTES)),
+            Stall::Silent | Stall::Refused => self.rest.end,
+            Stall::Limited => 0,
         };
     }
 

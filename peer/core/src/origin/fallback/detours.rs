@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use d7y_types::ByteRange;
 
-use super::{Allowance, Stall};
+use super::Stall;
 use crate::policy::{
     DETOUR_AFTER, DETOUR_BYTES, DETOUR_GRACE, DETOUR_PLACES, DETOUR_STEP_BYTES, MOUNTED_READ_DEADLINE,
     MOUNTED_READ_LIMIT, WANTS_ALL_BYTES,
@@ -41,7 +41,7 @@ impl Detours {
 
     pub fn after(&mut self, miss: Stall, range: ByteRange, waited: Duration) -> Detour {
         // A read cannot wait without end, so it gets a little even at a limit.
-        if !matches!(miss.allowance(), Allowance::All) && waited < DETOUR_AFTER {
+        if matches!(miss, Stall::AtWork | Stall::Limited) && waited < DETOUR_AFTER {
             if self.places.len() <= DETOUR_PLACES {
                 self.places.retain(|place| place.abs_diff(range.offset) > DETOUR_STEP_BYTES);
                 self.places.push(range.offset);

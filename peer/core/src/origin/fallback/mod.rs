@@ -25,24 +25,6 @@ pub enum Stall {
     Refused,
 }
 
-/// How much a reader may request from the origin.
-enum Allowance {
-    Nothing,
-    /// Enough that the program does not give up. All nodes wait for the same bytes, so more would multiply the origin's load.
-    Little,
-    All,
-}
-
-impl Stall {
-    fn allowance(self) -> Allowance {
-        match self {
-            Self::Limited => Allowance::Nothing,
-            Self::AtWork => Allowance::Little,
-            Self::Silent | Self::Refused => Allowance::All,
-        }
-    }
-}
-
 /// A download of a whole file through the node's peer.
 #[derive(Debug, Clone, Copy)]
 pub struct WholeFile {
