@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use d7y_types::Moment;
 
-use crate::policy::{DISK_SAMPLE, READER_LASTS, SLOW_DISK_BYTES_PER_SECOND, SLOW_DISK_LASTS};
+use super::rate::DiskRate;
+use crate::policy::{DISK_SAMPLE, READER_LASTS, SLOW_DISK_LASTS};
 
 /// The state of the write buffer while the disk is behind.
 #[derive(Debug, Clone, Copy)]
@@ -23,10 +24,10 @@ pub struct DiskWaits {
     counted_until: Moment,
     total: Duration,
     sample: Option<DiskSample>,
-    /// The disk's bytes per second, and the moment until which it counts as slow.
-    slow: Option<(f64, Moment)>,
-    /// The end of the last sample, if it was slow.
-    slow_sample_ended: Option<Moment>,
+    /// Of the samples in which the disk was the limit.
+    rate: DiskRate,
+    /// The moment until which the disk counts as slow.
+    slow_until: Moment,
     reader_until: Moment,
 }
 
@@ -45,8 +46,12 @@ impl DiskWaits {
     }
 
     pub fn begin_read(&mut self, now: Moment) {
-        if self.running == 0 {
-            self.sample.take_if(|_| now.since(self.counted_until) >= DISK_SAMPLE);
+        // Stalls that are far apart do not make a fast disk slow.
+        if self.running == 0 && now.since(self.counted_until) >= DISK_SAMPLE {
+            self.sample = None;
+            if now >= self.slow_until {
+                self.rate = DiskRate::default();
+            }
         }
         self.count(now);
         self.sample.get_or_insert(DiskSample { began: now, waited: Duration::ZERO, bytes: 0 });
@@ -58,16 +63,10 @@ impl DiskWaits {
         self.running -= 1;
         self.note_cached(bytes);
         let Some(sample) = self.sample.take_if(|sample| sample.waited >= DISK_SAMPLE) else { return };
-        let rate = sample.bytes as f64 / sample.waited.as_secs_f64();
         // Otherwise the link or the reader is the limit.
-        let is_the_limit = sample.waited * 3 >= now.since(sample.began) * 2;
-        let is_slow = is_the_limit && rate < SLOW_DISK_BYTES_PER_SECOND;
-        // A fast disk that stalls once gives one slow sample, with a rate that says nothing.
-        let before = std::mem::replace(&mut self.slow_sample_ended, is_slow.then_some(now));
-        if is_slow && before.is_some_and(|ended| sample.began < ended + DISK_SAMPLE) {
-            self.slow = Some((rate, now + SLOW_DISK_LASTS));
-        } else if is_the_limit && !is_slow {
-            self.slow = None;
+        if sample.waited * 3 >= now.since(sample.began) * 2 {
+            self.rate.note(sample.bytes, sample.waited);
+            self.slow_until = if self.rate.is_slow_for(0) { now + SLOW_DISK_LASTS } else { now };
         }
     }
 
@@ -77,12 +76,14 @@ impl DiskWaits {
 
     /// An upload has got a piece from the origin instead of the disk, which therefore is not measured.
     pub fn note_spared(&mut self, now: Moment) {
-        self.slow.iter_mut().for_each(|(_, until)| *until = now + SLOW_DISK_LASTS);
+        if now < self.slow_until {
+            self.slow_until = now + SLOW_DISK_LASTS;
+        }
     }
 
     /// The disk's bytes per second, if it holds up a reader.
     pub fn holding_up(&self, now: Moment) -> Option<f64> {
-        self.slow.filter(|(_, until)| now < *until && now < self.reader_until).map(|(rate, _)| rate)
+        (now < self.slow_until.min(self.reader_until)).then(|| self.rate.bytes_per_second())
     }
 
     /// The time during which at least one upload waited for the disk.

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use d7y_types::Moment;
 
+use super::rate::DiskRate;
 use crate::policy::{
-    DIRTY_BYTES, DIRTY_EXPIRY, DIRTY_TIME, DISK_IDLE, FIRST_DISK_RATE, LEAST_STEP_BYTES, LONGEST_STALL,
-    RATE_SECONDS, RECENT_STEPS, SLOW_DISK_BYTES_PER_SECOND, STEP_BYTES, STEP_OVERDUE, STEP_TIME,
+    DIRTY_BYTES, DIRTY_EXPIRY, DIRTY_TIME, DISK_IDLE, LEAST_STEP_BYTES, LONGEST_STALL, STEP_BYTES,
+    STEP_OVERDUE, STEP_TIME,
 };
 
 /// `P` says where pages are. Only the caller needs that.
@@ -21,13 +22,10 @@ pub(super) struct Writeback<P> {
     /// Includes the step that is running.
     dirty_bytes: u64,
     step_began: Option<Moment>,
-    /// The bytes and the seconds of recent steps.
-    measured: (f64, f64),
-    /// The same for each of the last steps, the latest first.
-    recent: VecDeque<(f64, f64)>,
+    rate: DiskRate,
     last_write: Option<Moment>,
-    /// The end of an idle time, until a step has measured later writes. The first guess applies meanwhile.
-    stale_since: Option<Moment>,
+    /// The end of the last idle time. The kernel may have written the pages from before.
+    idle_until: Moment,
 }
 
 #[derive(Debug)]
@@ -46,16 +44,8 @@ pub struct FlushStep<P> {
 
 impl<P> Default for Writeback<P> {
     fn default() -> Self {
-        let (ranges, recent, last_write, stale_since) = Default::default();
-        Self {
-            ranges,
-            dirty_bytes: 0,
-            step_began: None,
-            measured: FIRST_DISK_RATE,
-            recent,
-            last_write,
-            stale_since,
-        }
+        let (ranges, rate, last_write, idle_until) = Default::default();
+        Self { ranges, dirty_bytes: 0, step_began: None, rate, last_write, idle_until }
     }
 }
 
@@ -67,7 +57,7 @@ impl<P> Writeback<P> {
         let was_idle =
             self.last_write.replace(written.since).is_some_and(|at| written.since.since(at) >= DISK_IDLE);
         if was_idle && self.step_began.is_none() && !self.is_slow_for(0, written.since) {
-            self.stale_since = Some(written.since);
+            (self.rate, self.idle_until) = (DiskRate::default(), written.since);
         }
         self.dirty_bytes += written.bytes;
         self.ranges.push_back(written);
@@ -100,32 +90,19 @@ impl<P> Writeback<P> {
         self.dirty_bytes -= step.bytes;
         let Some(began) = self.step_began.take() else { return };
         // A short step shows the disk's latency, and not its rate. A quick one may have had old pages that the kernel has written.
-        let is_new = step.ranges.iter().all(|dirty| Some(dirty.since) >= self.stale_since);
+        let is_new = step.ranges.iter().all(|dirty| dirty.since >= self.idle_until);
         if (is_new || now.since(began) >= STEP_TIME) && step.bytes >= self.step_bytes() / 2 {
-            if self.stale_since.take().is_some() {
-                self.measured = (0.0, 0.0);
-            }
-            let ((bytes, seconds), took) = (self.measured, now.since(began).as_secs_f64().max(1e-5));
-            self.recent.truncate(RECENT_STEPS - 1);
-            self.recent.push_front((step.bytes as f64, took));
-            // Quick steps count as whole ones, so that the rate recovers after as many steps as it needs to fall.
-            let weight = (-took.max(STEP_TIME.as_secs_f64()) / RATE_SECONDS).exp();
-            self.measured = (bytes * weight + step.bytes as f64, seconds * weight + took);
+            self.rate.note(step.bytes, now.since(began));
         }
     }
 
     pub fn bytes_per_second(&self) -> Option<u64> {
-        (!self.recent.is_empty()).then(|| (self.measured.0 / self.measured.1) as u64)
+        self.rate.is_measured().then(|| self.rate.bytes_per_second() as u64)
     }
 
-    /// True for a slow disk, and for one that needs over a second for these bytes. Fast disks stall now and then, so the slowest of the last steps does not count.
+    /// As [`DiskRate::is_slow_for`], and true while a step hangs.
     pub fn is_slow_for(&self, bytes: u64, now: Moment) -> bool {
-        let slowest = self.recent.iter().min_by(|one, other| (one.0 / one.1).total_cmp(&(other.0 / other.1)));
-        let left_out = slowest.map_or((0.0, 0.0), |(bytes, seconds)| (-bytes, -seconds));
-        let others = self.recent.iter().fold(left_out, |sum, step| (sum.0 + step.0, sum.1 + step.1));
-        let has_hung = self.step_began.is_some_and(|began| now.since(began) >= LONGEST_STALL);
-        has_hung
-            || (self.recent.len() > 1 && others.0 / others.1 < SLOW_DISK_BYTES_PER_SECOND.max(bytes as f64))
+        self.rate.is_slow_for(bytes) || self.step_began.is_some_and(|began| now.since(began) >= LONGEST_STALL)
     }
 
     fn allowance(&self, most: u64) -> u64 {
@@ -138,8 +115,7 @@ impl<P> Writeback<P> {
     }
 
     fn bytes_in(&self, time: Duration) -> u64 {
-        let (bytes, seconds) = if self.stale_since.is_some() { FIRST_DISK_RATE } else { self.measured };
-        (bytes / seconds * time.as_secs_f64()) as u64
+        (self.rate.bytes_per_second() * time.as_secs_f64()) as u64
     }
 }
 

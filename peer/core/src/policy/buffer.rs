@@ -32,7 +32,7 @@ pub(crate) const LEAST_STEP_BYTES: u64 = 256 << 10;
 pub(crate) const STEP_OVERDUE: Duration = Duration::from_millis(400);
 /// The rate is an average over about this much of the disk's busy time.
 pub(crate) const RATE_SECONDS: f64 = 1.0;
-/// The steps that show whether the disk is slow or has only stalled, and the time after which a stall counts as slow.
+/// The samples that show whether the disk is slow or has only stalled, and the time after which a stall counts as slow.
 pub(crate) const RECENT_STEPS: usize = 5;
 pub(crate) const LONGEST_STALL: Duration = Duration::from_secs(5);
 /// Until the first steps, the rate is taken for 32 MiB/s, with the weight of one step.
