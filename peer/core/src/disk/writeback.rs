@@ -10,8 +10,7 @@ use d7y_types::Moment;
 
 use super::rate::DiskRate;
 use crate::policy::{
-    DIRTY_BYTES, DIRTY_EXPIRY, DIRTY_TIME, DISK_IDLE, LEAST_STEP_BYTES, LONGEST_STALL, STEP_BYTES,
-    STEP_OVERDUE, STEP_TIME,
+    DIRTY_BYTES, DIRTY_EXPIRY, DIRTY_TIME, DISK_IDLE, LONGEST_STALL, STEP_BYTES, STEP_OVERDUE, STEP_TIME,
 };
 
 /// `P` says where pages are. Only the caller needs that.
@@ -110,8 +109,7 @@ impl<P> Writeback<P> {
     }
 
     fn step_bytes(&self) -> u64 {
-        let usual = self.bytes_in(STEP_TIME).clamp(STEP_BYTES.start, STEP_BYTES.end);
-        usual.min(self.bytes_in(STEP_OVERDUE / 2).max(LEAST_STEP_BYTES))
+        self.bytes_in(STEP_TIME).clamp(STEP_BYTES.start, STEP_BYTES.end)
     }
 
     fn bytes_in(&self, time: Duration) -> u64 {
@@ -158,7 +156,7 @@ mod tests {
     fn steps_shrink_on_a_busy_disk_and_grow_again() {
         let (mut writeback, mut now) = (Writeback::<()>::default(), Moment::START);
         let steps = [1e6, 12.5e6].map(|rate| saturate(&mut writeback, &mut now, rate).1);
-        assert_eq!(steps, [LEAST_STEP_BYTES, STEP_BYTES.start]);
+        assert_eq!(steps, [STEP_BYTES.start, 3 * PIECE]);
     }
 
     #[test]

@@ -25,9 +25,7 @@ pub(crate) const DIRTY_BYTES: Range<u64> = 4 << 20..256 << 20;
 /// One step keeps the disk busy for this long, which is what it adds to another program's `fsync`. Other writers make a step take longer.
 /// The next one is then smaller, so the store yields to them.
 pub(crate) const STEP_TIME: Duration = Duration::from_millis(50);
-pub(crate) const STEP_BYTES: Range<u64> = 2 << 20..32 << 20;
-/// The size of a step on a disk that other writers keep so busy that a usual one would be overdue.
-pub(crate) const LEAST_STEP_BYTES: u64 = 256 << 10;
+pub(crate) const STEP_BYTES: Range<u64> = 256 << 10..32 << 20;
 /// A step that takes this long shows that the disk has become slower, before its end corrects the rate.
 pub(crate) const STEP_OVERDUE: Duration = Duration::from_millis(400);
 /// The rate is an average over about this much of the disk's busy time.
