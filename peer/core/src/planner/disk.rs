@@ -5,7 +5,7 @@ use d7y_types::{Lane, Moment};
 use super::Planner;
 use crate::disk::disk_waits::DiskBacklog;
 use crate::pieces::tasks::TaskNumber;
-use crate::policy::{TRICKLE, TRICKLE_WHEN_FULL};
+use crate::policy::TRICKLE;
 
 impl Planner {
     pub(super) fn waits_for_buffer(&self, lane: Lane) -> bool {
@@ -26,11 +26,11 @@ impl Planner {
         lane: Lane,
         now: Moment,
     ) -> Vec<TaskNumber> {
-        let Some(DiskBacklog { ahead_bytes, is_full }) = self.disk else { return tasks.to_vec() };
+        let Some(DiskBacklog { ahead_bytes, .. }) = self.disk else { return tasks.to_vec() };
         let readers: usize = self.tasks.iter().map(|task| task.streams.readers()).sum();
         let trickles = now >= self.trickle_at[lane as usize];
         if trickles {
-            self.trickle_at[lane as usize] = now + if is_full { TRICKLE_WHEN_FULL } else { TRICKLE };
+            self.trickle_at[lane as usize] = now + TRICKLE;
         }
         let mut allowed = tasks.to_vec();
         allowed.retain(|task| {

@@ -5,8 +5,6 @@ use std::time::Duration;
 /// A download that waits for the disk still takes a piece, or a window of pieces, this often. A steady reader would otherwise starve it, and
 /// its origin, its parent and its followers would time out.
 pub const TRICKLE: Duration = Duration::from_secs(1);
-/// The same while half of the buffer is unread. A window from each of many parents can be more than the disk takes in a second.
-pub(crate) const TRICKLE_WHEN_FULL: Duration = Duration::from_secs(5);
 /// The longest that discarded pieces wait for the write buffer to drain before they are requested again.
 pub const REFILL_AFTER: Duration = Duration::from_secs(60);
 /// The files whose discarded pieces a peer requests at once. It is well below the reads that a seed allows for one origin.
