@@ -32,6 +32,10 @@ async fn is_complete(node: &Peer) -> bool {
     layers.first().is_some_and(|file| file.chunks_present == file.chunks)
 }
 
+async fn why_incomplete(node: &Peer) -> Option<String> {
+    node.status().await.layers.into_iter().find_map(|file| file.incomplete)
+}
+
 /// Reads as a mount does: in order, while another request waits for the whole file.
 async fn assert_loads(node: &Peer, wanted: &GetFile, content: &[u8]) {
     let mut reports = node.client.file_reports();
@@ -93,6 +97,21 @@ async fn a_node_fetches_what_it_has_discarded_without_being_asked() {
     thaw(&node);
     until("the file is complete", async || is_complete(&node).await).await;
     assert!(node.metric(FROM_ORIGIN).await <= 2.0 * BYTES as f64);
+    assert_eq!(why_incomplete(&node).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_says_why_discarded_pieces_are_not_refilled() {
+    let (cluster, origin, content, file) = Cluster::new().with_file(BYTES).await;
+    let (node, wanted) = (cluster.start_with("node", &[], with_origin(Role::Node)).await, wanted(&file));
+    freeze(&node);
+    assert_loads(&node, &wanted, &content).await;
+    let says = async |words: &str| why_incomplete(&node).await.is_some_and(|cause| cause.contains(words));
+    until("the status names the disk", async || says("the disk was too slow").await).await;
+    origin.always(Turn::status(404));
+    thaw(&node);
+    until("the status names the origin", async || says("the origin did not send").await).await;
+    assert!(says("404").await, "{:?}", why_incomplete(&node).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

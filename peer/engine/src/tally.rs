@@ -1,6 +1,5 @@
 //! The bytes received since the peer started, by layer and source: for people who look at the node, not for decisions.
 
-use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
@@ -33,22 +32,33 @@ pub struct Received {
     last: Instant,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Tally {
-    layers: Mutex<HashMap<Sha256Digest, Received>>,
+    layers: Mutex<LruCache<Sha256Digest, Received>>,
     parents: Mutex<Vec<Parent>>,
     /// By a blob's digest, the task as which it was pulled first.
-    pulls: Mutex<Option<LruCache<Sha256Digest, Sha256Digest>>>,
+    pulls: Mutex<LruCache<Sha256Digest, Sha256Digest>>,
+    /// What has stopped a task's download since its last bytes came.
+    obstacles: Mutex<LruCache<Sha256Digest, String>>,
+}
+
+impl Default for Tally {
+    fn default() -> Self {
+        let most = NonZeroUsize::new(MAX_LAYERS).expect("not zero");
+        Self {
+            layers: LruCache::new(most).into(),
+            parents: Mutex::default(),
+            pulls: LruCache::new(most).into(),
+            obstacles: LruCache::new(most).into(),
+        }
+    }
 }
 
 impl Tally {
     pub fn received(&self, layer: Sha256Digest, source: Source, bytes: u64) {
+        self.obstacles.lock().pop(&layer);
         let mut layers = self.layers.lock();
-        if layers.len() >= MAX_LAYERS && !layers.contains_key(&layer) {
-            let oldest = layers.iter().min_by_key(|(_, received)| received.last).map(|(layer, _)| *layer);
-            oldest.and_then(|oldest| layers.remove(&oldest));
-        }
-        let entry = layers.entry(layer).or_insert_with(Received::nothing);
+        let entry = layers.get_or_insert_mut(layer, Received::nothing);
         entry.last = Instant::now();
         match source {
             Source::origin => entry.origin_bytes += bytes,
@@ -58,14 +68,21 @@ impl Tally {
     }
 
     pub fn of(&self, layer: Sha256Digest) -> Option<Received> {
-        self.layers.lock().get(&layer).copied()
+        self.layers.lock().peek(&layer).copied()
+    }
+
+    pub(crate) fn note_obstacle(&self, task: Sha256Digest, cause: String) {
+        self.obstacles.lock().put(task, cause);
+    }
+
+    pub(crate) fn obstacle(&self, task: Sha256Digest) -> Option<String> {
+        self.obstacles.lock().peek(&task).cloned()
     }
 
     /// False for the second form of a blob. A node may get a layer both as chunks and as the registry's blob, where a plain pull
     /// downloads it once. The same form again is a new pull, after a removal.
     pub fn is_new_pull(&self, blob: Sha256Digest, task: Sha256Digest) -> bool {
-        let most = NonZeroUsize::new(MAX_LAYERS).expect("not zero");
-        *self.pulls.lock().get_or_insert_with(|| LruCache::new(most)).get_or_insert(blob, || task) == task
+        *self.pulls.lock().get_or_insert(blob, || task) == task
     }
 
     /// Replaces the parents with an open connection.

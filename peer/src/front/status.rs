@@ -137,6 +137,8 @@ pub struct LayerView {
     pub reused_bytes: u64,
     /// The time since the last bytes came; nothing when none came since the start.
     pub quiet_ms: Option<u64>,
+    /// For a file that is not completely cached, the reason.
+    pub incomplete: Option<String>,
 }
 
 /// The views that the peer serves beside its metrics.
@@ -172,6 +174,7 @@ fn status(config: &Config, peer_id: &str, services: &Services, gossip: Option<Go
                 node_bytes: received.map_or(0, |received| received.node_bytes),
                 reused_bytes: layer.reused_bytes(),
                 quiet_ms: received.map(|received| received.quiet().as_millis() as u64),
+                incomplete: services.engine.downloader.why_incomplete(&layer),
             }
         })
         .collect();

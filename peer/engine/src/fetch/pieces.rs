@@ -66,7 +66,13 @@ impl FetchLoop {
         match arrival {
             Arrival::Kept | Arrival::Frame if !layer.backlog().may_announce(piece) => {}
             Arrival::Kept | Arrival::Frame => self.context.haves.announce(layer.pack(), piece),
-            Arrival::Uncached => drop(self.context.metrics.store_full.inc()),
+            Arrival::Uncached => {
+                self.context.metrics.store_full.inc();
+                self.context
+                    .metrics
+                    .tally
+                    .note_obstacle(layer.digest(), "the store is full or cannot be written".into());
+            }
             Arrival::Rejected => {}
         }
         let mut refused = Vec::new();

@@ -19,6 +19,8 @@ use crate::names::Names;
 const UNDER_WAY_MS: u64 = 5_000;
 /// Warnings and errors that are shown.
 const SHOWN_EVENTS: usize = 8;
+/// Incomplete files that are shown.
+const SHOWN_FILES: usize = 8;
 
 /// A node as its daemons see it; what is missing did not answer.
 #[derive(Debug, Serialize)]
@@ -106,6 +108,7 @@ impl Node {
         text.push_str(&volumes::table(&self.volumes));
         if let Some(peer) = &self.peer {
             text.push_str(&downloads(&peer.layers, &self.volumes));
+            text.push_str(&incomplete_files(&peer.layers));
         }
         text + &self.event_list()
     }
@@ -196,11 +199,30 @@ fn image_table(images: &[Status]) -> String {
     table.text() + &images.iter().map(Status::warnings).collect::<String>()
 }
 
+fn is_under_way(layer: &LayerView) -> bool {
+    layer.chunks_present < layer.chunks && layer.quiet_ms.is_some_and(|quiet| quiet < UNDER_WAY_MS)
+}
+
+/// The files that are neither complete nor being downloaded, the most recently downloaded first.
+fn incomplete_files(layers: &[LayerView]) -> String {
+    let mut files: Vec<_> = layers.iter().filter(|it| it.incomplete.is_some() && !is_under_way(it)).collect();
+    if files.is_empty() {
+        return String::new();
+    }
+    files.sort_by_key(|file| file.quiet_ms.unwrap_or(u64::MAX));
+    let mut table = Table::new(["INCOMPLETE", "PRESENT", "SIZE", "CAUSE"]);
+    for file in files.iter().take(SHOWN_FILES) {
+        let cause = file.incomplete.clone().unwrap_or_default();
+        table.row([short(&file.digest), percent(share(file)), amount(file.device_bytes), cause]);
+    }
+    match files.len().saturating_sub(SHOWN_FILES) {
+        0 => format!("\n{}", table.text()),
+        more => format!("\n{}and {more} more\n", table.text()),
+    }
+}
+
 fn downloads(layers: &[LayerView], volumes: &[VolumeView]) -> String {
-    let under_way = |layer: &&LayerView| {
-        layer.chunks_present < layer.chunks && layer.quiet_ms.is_some_and(|quiet| quiet < UNDER_WAY_MS)
-    };
-    let layers: Vec<_> = layers.iter().filter(under_way).collect();
+    let layers: Vec<_> = layers.iter().filter(|layer| is_under_way(layer)).collect();
     if layers.is_empty() {
         // The table of the volumes shows their downloads.
         let has_more =
@@ -227,6 +249,22 @@ mod tests {
             });
             assert_eq!(downloads(&[], &[serde_json::from_value(volume).unwrap()]), expected);
         }
+    }
+
+    #[test]
+    fn an_incomplete_file_shows_its_cause_once_its_download_has_stopped() {
+        let file = |quiet_ms: u64, incomplete: Option<&str>| -> LayerView {
+            let view = serde_json::json!({
+                "digest": "sha256:0123456789abcdef", "chunks": 4, "chunksPresent": 1, "deviceBytes": 4096,
+                "originBytes": 0, "seedBytes": 0, "nodeBytes": 0, "reusedBytes": 0,
+                "quietMs": quiet_ms, "incomplete": incomplete,
+            });
+            serde_json::from_value(view).unwrap()
+        };
+        assert_eq!(incomplete_files(&[file(0, Some("gone")), file(UNDER_WAY_MS, None)]), "");
+        let text = incomplete_files(&vec![file(UNDER_WAY_MS, Some("gone")); SHOWN_FILES + 2]);
+        assert_eq!(text.matches("gone").count(), SHOWN_FILES, "{text}");
+        assert!(text.contains("INCOMPLETE") && text.ends_with("and 2 more\n"), "{text}");
     }
 
     #[test]

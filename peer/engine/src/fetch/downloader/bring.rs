@@ -155,6 +155,19 @@ impl Downloader {
         });
     }
 
+    /// The reason why a file is not completely cached, if it is not. The completer reports on the layers of images.
+    pub fn why_incomplete(&self, file: &Layer) -> Option<String> {
+        let backlog = file.backlog();
+        let cause = match (backlog.has_discarded(), backlog.is_empty()) {
+            (true, _) => "the disk was too slow for some pieces, and they were not downloaded again yet",
+            (false, false) => "pieces wait in memory for the disk",
+            (false, true) => "only parts were requested, or the download has not finished",
+        };
+        let cause =
+            || self.origin_reads.metrics.tally.obstacle(file.digest()).unwrap_or_else(|| cause.into());
+        (file.reference().is_verbatim() && file.missing_chunks() > 0).then(cause)
+    }
+
     async fn fetch_missing(&self, layer: &Arc<Layer>, lane: Lane) -> Result<Brought, FetchError> {
         let (all, chunks) = (0..layer.chunk_count(), self.wake(layer).await?);
         let fetch = async |mut wanted: Vec<u32>| {
