@@ -245,8 +245,6 @@ pub(crate) const WORTH_RESUMING_BYTES: u64 = 8 << 20;
 pub const INTAKE_EVERY: Duration = Duration::from_millis(500);
 /// A holder without room for a task waits this long for the scheduler to take its offer, before it asks the origin.
 pub(crate) const OFFER_TAKES: Duration = Duration::from_millis(250);
-/// A smaller task is read without a look at the disk first: the look would cost more than the read in vain.
-pub const ROOM_LOOK_BYTES: u64 = 1 << 20;
 
 /// A seed's wait for pieces that no parent holds before it goes back to source for another peer: parents are still being dialled.
 pub(crate) const UNHELD: Duration = Duration::from_millis(500);

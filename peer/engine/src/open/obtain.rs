@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_origin::TreeProtocol;
-use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY, ROOM_LOOK_BYTES};
+use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY};
 use d7y_peer_core::{Headway, Kind, Order, Parent, ReadTerms, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
@@ -300,9 +300,7 @@ impl Opener {
 
     /// False when this seed could not keep all of a task. The disk may take its time to say so.
     async fn has_room_for(&self, content: &Content) -> bool {
-        let Some(bytes) =
-            self.store.expected_bytes(content).filter(|bytes| self.config.seed && *bytes >= ROOM_LOOK_BYTES)
-        else {
+        let Some(bytes) = self.store.expected_bytes(content).filter(|_| self.config.seed) else {
             return true;
         };
         let store = self.store.clone();
