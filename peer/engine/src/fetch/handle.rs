@@ -17,7 +17,7 @@ use crate::failure::chain;
 use crate::pipeline::Settled;
 
 /// Commands that may wait for the loop; a full queue slows whoever sends.
-const MAX_COMMANDS: usize = 4096;
+pub(super) const MAX_COMMANDS: usize = 4096;
 /// Orders that may wait for an opening: the core gives five at most before it needs an answer.
 const MAX_ORDERS: usize = 8;
 /// A read whose deadline has passed waits this long to hear why.

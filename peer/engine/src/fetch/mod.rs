@@ -24,15 +24,11 @@ use self::context::FetchContext;
 pub(crate) use self::context::inventory_state;
 pub(crate) use self::handle::Fetcher;
 pub use self::handle::{Brought, FetchError, Giver, Uncached};
-use self::handle::{Command, Interest, Job, ReadKind, Wanted, Work, unreadable};
+use self::handle::{Command, Interest, Job, MAX_COMMANDS, ReadKind, Wanted, Work, unreadable};
 use self::links::Links;
 use self::spans::Seekable;
 use crate::clock;
 use crate::content::slots::Slot;
-
-/// Commands that are applied before anything is asked for: parents that never stop must not keep everybody else waiting.
-const MAX_BATCH: usize = 4096;
-const TICKS_IN_A_ROW: usize = 3;
 
 struct FetchLoop {
     context: FetchContext,
@@ -111,7 +107,7 @@ impl FetchLoop {
                     self.disk_changed(lag);
                     false
                 }
-                _ = tokio::time::timeout(wake, commands.recv_many(&mut batch, MAX_BATCH)) => false,
+                _ = tokio::time::timeout(wake, commands.recv_many(&mut batch, MAX_COMMANDS)) => false,
             };
             if have_seeds_changed {
                 let known = seeds.borrow_and_update().clone();
@@ -122,15 +118,10 @@ impl FetchLoop {
         }
     }
 
-    /// A tick may cause events, which want another one. Commands do not wait for more than a few.
+    /// A tick may cause events, which want another one. It follows the commands that have come meanwhile.
     fn tick(&mut self) {
-        for _ in 0..TICKS_IN_A_ROW {
-            self.is_to_tick = false;
-            self.core.apply(Event::Tick, clock::now()).into_iter().for_each(|action| self.carry_out(action));
-            if !self.is_to_tick {
-                break;
-            }
-        }
+        self.is_to_tick = false;
+        self.core.apply(Event::Tick, clock::now()).into_iter().for_each(|action| self.carry_out(action));
         self.context.metrics.hedged_chunks.inc_by(self.core.take_hedged());
         self.context.metrics.waiting_reads.set(self.waiters.len() as i64);
     }
