@@ -8,8 +8,6 @@ use super::FAR_AHEAD_BYTES;
 pub const EARLY_GROUP_PIECES: u32 = 8;
 /// The groups of one file that are fetched at once. A peer that reads the origin holds each in memory.
 pub const EARLY_GROUPS: usize = 8;
-/// The bytes of a file that may run ahead of `rates.backToSource`. Otherwise each node's mount would read as many from the origin.
-pub const EARLY_BYTES_AT_A_LIMIT: u64 = super::DETOUR_BYTES;
 /// After this many failed groups in a row, readers wait for the download or read the origin themselves.
 pub const EARLY_FAILURES: u32 = 3;
 /// A reader waits for a piece that the download reaches within this time. An early piece crosses each link a second time.

@@ -365,7 +365,7 @@ pub(crate) const ORIGIN_FAILURES: u32 = 12;
 /// The same without a swarm, and without a pause: the program has retries of its own.
 pub(crate) const ORIGIN_FAILURES_ALONE: u32 = 2;
 /// Of a mounted file, from the origin while the swarm is at work: a footer, an index, a first tensor.
-pub(crate) const DETOUR_BYTES: u64 = 16 << 20;
+pub const DETOUR_BYTES: u64 = 16 << 20;
 /// In so many stretches, within which the kernel's reads lie no further apart than this.
 pub(crate) const DETOUR_PLACES: usize = 2;
 pub(crate) const DETOUR_STEP_BYTES: u64 = 2 << 20;

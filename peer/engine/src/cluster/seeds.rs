@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
-use d7y_peer_core::policy::{NEW_SEEDS, SEEDS_AGAIN, SEEDS_AGAIN_SOON};
+use d7y_peer_core::policy::{NEW_SEEDS, PARENT_GREETS, SEEDS_AGAIN, SEEDS_AGAIN_SOON};
 use d7y_peer_core::{Parent, Seed, Seeds};
 use d7y_types::TaskId;
 use futures_util::future::join_all;
@@ -16,8 +16,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::clock;
-
-const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct SeedBook {
@@ -94,7 +92,7 @@ impl SeedBook {
             let mut unknown = self.addresses();
             unknown.retain(|address| !self.ids.lock().contains_key(address));
             let greetings = unknown.iter().map(|address| async {
-                let id = d7y_transfer::identify(address.as_str(), &self.me, GREETING_TIMEOUT).await;
+                let id = d7y_transfer::identify(address.as_str(), &self.me, PARENT_GREETS).await;
                 id.map(|id| self.heard(address, &id)).is_ok()
             });
             let are_all = join_all(greetings).await.into_iter().all(|has_answered| has_answered);

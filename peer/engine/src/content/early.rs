@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
 use d7y_origin::FileAccess;
-use d7y_peer_core::policy::{EARLY_BYTES_AT_A_LIMIT, EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
+use d7y_peer_core::policy::{DETOUR_BYTES, EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
 use d7y_store::Staging;
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FileRef};
 use futures_util::{StreamExt, stream};
@@ -35,9 +35,9 @@ impl OriginReads {
         let (layout, parts, task) =
             (self.early_layout(staging)?, self.origin.file_parts(file, access)?, file.task());
         // The download pays the rate limit for these bytes only when it takes them, so only a few may run ahead of a limit.
+        // With none, each node's mount would read as many from the origin.
         let is_limited = self.rates.back_to_source.portion() != usize::MAX;
-        let (most, taken) =
-            (if is_limited { EARLY_BYTES_AT_A_LIMIT } else { u64::MAX }, Arc::new(AtomicU64::new(0)));
+        let (most, taken) = (if is_limited { DETOUR_BYTES } else { u64::MAX }, Arc::new(AtomicU64::new(0)));
         let (trust, origin) = (self.trust.clone(), parts.clone());
         let read = move |numbers: Range<u32>| {
             let (parts, trust) = (parts.clone(), trust.clone());

@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use d7y_identity::Identity;
-use d7y_peer_core::policy::REDIALS;
+use d7y_peer_core::policy::{PARENT_GREETS, REDIALS};
 use d7y_peer_core::{Event, LinkEvent, Parent, ParentId};
 use d7y_transfer::{Client, Connection, ParentWidth, Throttle};
 use d7y_types::{Moment, PackId};
@@ -16,8 +15,6 @@ use super::context::FetchContext;
 use super::handle::Command;
 use crate::failure::chain;
 use crate::metrics::Metrics;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Links {
     me: Identity,
@@ -106,7 +103,7 @@ impl Links {
 async fn dial(address: &str, me: &Identity) -> Option<(Client, Connection)> {
     let mut pauses = REDIALS.iter();
     loop {
-        match Client::connect(address, me, CONNECT_TIMEOUT).await {
+        match Client::connect(address, me, PARENT_GREETS).await {
             Ok(connected) => return Some(connected),
             Err(error) => {
                 tracing::debug!(%address, error = chain(&error), "cannot connect to a parent peer");
