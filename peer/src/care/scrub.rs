@@ -61,7 +61,7 @@ impl Scrubber {
                 }
             }
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            self.services.metrics.scrub_finished.set(now.as_secs());
+            self.services.metrics.scrub_finished_timestamp_seconds.set(now.as_secs());
             loop {
                 let again = self.asked + self.services.origin_fallback_after * ASK_AGAIN;
                 tokio::select! {

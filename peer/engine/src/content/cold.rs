@@ -227,7 +227,7 @@ impl ColdReads {
         let data = origin.read_file_range(file, &name.access, range).await.inspect_err(|error| {
             tracing::info!(task = %layer.digest(), %error, "failed to read a range from the origin; uploading it from the slow disk");
         }).ok()?;
-        self.reads.metrics.cold_bytes.inc_by(data.len() as u64);
+        self.reads.metrics.cold_origin_bytes.inc_by(data.len() as u64);
         self.reads.verified_pieces(layer, chunks, pieces, data).await.ok()
     }
 }
