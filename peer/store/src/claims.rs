@@ -46,10 +46,7 @@ impl Claims {
 
     /// Forgets on disk what is settled.
     pub fn end(directory: &Path, form: &str) -> io::Result<()> {
-        match fs::remove_file(directory.join(claims_of(form))) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+        crate::disk::remove_if_exists(directory.join(claims_of(form)))
     }
 }
 

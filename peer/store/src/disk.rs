@@ -1,6 +1,7 @@
 //! The store's directory: who has it, and what its file system can.
 
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -80,6 +81,13 @@ pub(crate) fn can_clone(directory: &Path) -> bool {
         .is_ok_and(|(from, to)| rustix::fs::ioctl_ficlone(to, from).is_ok());
     [from, to].iter().for_each(|path| drop(fs::remove_file(path)));
     cloned
+}
+
+pub(crate) fn remove_if_exists(path: impl AsRef<Path>) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 pub(crate) fn boot_id() -> String {

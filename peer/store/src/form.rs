@@ -60,14 +60,11 @@ impl Form {
         let bits = Bitmap::load(open(&bits_name)?, chunks.len() as u32);
         let bits = bits.map_err(StoreError::io(directory.join(&bits_name)))?;
         let claims = Claims::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
-        Ok(Self {
-            name,
-            file: Arc::new(open(name)?),
-            bits,
-            claims,
-            writing: Mutex::default(),
-            end: u64::MAX.into(),
-        })
+        Ok(Self::new(name, open(name)?, bits, claims))
+    }
+
+    fn new(name: &'static str, file: File, bits: Bitmap, claims: Bitmap) -> Self {
+        Self { name, file: Arc::new(file), bits, claims, writing: Mutex::default(), end: u64::MAX.into() }
     }
 
     /// An empty device of which nothing lasts.
@@ -75,14 +72,7 @@ impl Form {
         let file = memory_file()?;
         file.set_len(index.device_bytes())?;
         let none = || Bitmap::in_memory(Vec::new(), index.chunks.len() as u32);
-        Ok(Self {
-            name: DEVICE,
-            file: Arc::new(file),
-            bits: none(),
-            claims: none(),
-            writing: Mutex::default(),
-            end: u64::MAX.into(),
-        })
+        Ok(Self::new(DEVICE, file, none(), none()))
     }
 
     pub fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

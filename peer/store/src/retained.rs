@@ -1,7 +1,6 @@
 //! Tasks that a person wants kept (`d7y task pin`). The mark lies in the task's directory or in its slot, and goes with it.
 
 use std::fs::{self, File};
-use std::io;
 use std::sync::atomic::Ordering;
 
 use d7y_chassis::durable::{self, Readers};
@@ -37,10 +36,7 @@ impl Layer {
         let path = self.file(RETAINED);
         match &self.small {
             Some(small) => small.segments.set_pinned(self.digest(), false)?,
-            None => match fs::remove_file(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed.map_err(StoreError::io(path))?,
-            },
+            None => crate::disk::remove_if_exists(&path).map_err(StoreError::io(path))?,
         }
         self.retained.store(false, Ordering::Relaxed);
         Ok(())

@@ -183,12 +183,11 @@ impl Kept {
         total.fetch_add(counted.bytes, Ordering::Relaxed);
     }
 
-    /// Leaves the total, and gives its bytes.
-    pub fn leave(&self) -> u64 {
+    /// Leaves the total.
+    pub fn leave(&self) {
         let mut counted = self.0.lock();
         if let Some(total) = counted.total.take() {
             total.fetch_sub(counted.bytes, Ordering::Relaxed);
         }
-        counted.bytes
     }
 }

@@ -339,10 +339,8 @@ impl Segments {
     }
 
     fn delete(&self, number: u32) -> io::Result<()> {
-        match self.path_of(number).map(fs::remove_file) {
-            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => self.catalogue.lock().remove_segment(number),
-        };
+        self.path_of(number).map_or(Ok(()), crate::disk::remove_if_exists)?;
+        self.catalogue.lock().remove_segment(number);
         Ok(())
     }
 

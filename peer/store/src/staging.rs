@@ -105,26 +105,33 @@ pub(crate) enum Keep {
 }
 
 impl Staging {
-    /// Nothing stays of one that fails: the next has the same name.
+    /// Nothing stays of one that fails: the next has the same name. For a small file, `directory` is only for messages.
     pub(crate) fn create(
         directory: PathBuf,
         reference: Content,
         keep: Keep,
         area: StagingArea,
     ) -> Result<Self, StoreError> {
-        let made = Self::create_in(directory.clone(), reference, keep, area);
-        made.inspect_err(|_| drop(fs::remove_dir_all(&directory)))
-    }
-
-    /// Of a small file; `directory` is for messages.
-    pub(crate) fn in_memory(
-        directory: PathBuf,
-        reference: Content,
-        area: StagingArea,
-    ) -> Result<Self, StoreError> {
-        let device = Arc::new(memory_file().map_err(StoreError::io(&directory))?);
-        let mut staging = Self::without_files(directory, reference, Keep::Memory, area);
-        staging.device = Some(device);
+        let mut staging = Self::without_files(directory, reference, keep, area);
+        if keep == Keep::Memory {
+            staging.device = Some(Arc::new(memory_file().map_err(StoreError::io(&staging.directory))?));
+            return Ok(staging);
+        }
+        let directory = &staging.directory;
+        fs::create_dir_all(directory).map_err(StoreError::io(directory))?;
+        let create = |name: &str| {
+            let path = directory.join(name);
+            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
+            file.map(without_atime).map_err(StoreError::io(path))
+        };
+        staging.device = if keep == Keep::Frames { None } else { Some(Arc::new(create(DEVICE)?)) };
+        if keep == Keep::Device {
+            let path = directory.join(REFERENCE);
+            fs::write(&path, KeptReference::write(&staging.reference)).map_err(StoreError::io(path))?;
+            staging.proven = Some(create(PROVEN)?);
+        } else {
+            staging.pack = Some(Arc::new(create(PACK)?));
+        }
         Ok(staging)
     }
 
@@ -149,33 +156,6 @@ impl Staging {
             has_lost_pieces: AtomicBool::new(false),
             unwritten: Mutex::default(),
         }
-    }
-
-    fn create_in(
-        directory: PathBuf,
-        reference: Content,
-        keep: Keep,
-        area: StagingArea,
-    ) -> Result<Self, StoreError> {
-        fs::create_dir_all(&directory).map_err(StoreError::io(&directory))?;
-        let create = |name: &str| {
-            let path = directory.join(name);
-            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
-            file.map(without_atime).map_err(StoreError::io(path))
-        };
-        let device = if keep == Keep::Frames { None } else { Some(Arc::new(create(DEVICE)?)) };
-        let pack = if keep == Keep::Device { None } else { Some(Arc::new(create(PACK)?)) };
-        let proven = match keep {
-            Keep::Device => {
-                let path = directory.join(REFERENCE);
-                fs::write(&path, KeptReference::write(&reference)).map_err(StoreError::io(path))?;
-                Some(create(PROVEN)?)
-            }
-            Keep::Frames | Keep::FramesAndDevice | Keep::LargeLayer { .. } | Keep::Memory => None,
-        };
-        let mut staging = Self::without_files(directory, reference, keep, area);
-        (staging.device, staging.pack, staging.proven) = (device, pack, proven);
-        Ok(staging)
     }
 
     /// The part that an earlier process has left of a file; nothing where it is no file, or cannot be gone on with.
@@ -226,12 +206,31 @@ impl Staging {
         self.version.get()
     }
 
+    /// A file's staged piece and its bytes, if they still match its hash.
+    pub fn read_verified(&self, number: u32) -> Option<(Chunk, Vec<u8>)> {
+        let (chunk, place) = self.chunk(number)?;
+        let mut data = vec![0; chunk.bytes() as usize];
+        // A piece of zeros has no bytes on disk.
+        let is_right = chunk.codec == Codec::Zero
+            || (place.read_exact_at(&mut data, place.offset).is_ok()
+                && crate::verify::hash(&data) == chunk.hash);
+        is_right.then_some((chunk, data))
+    }
+
     /// The bytes of the one piece that the index has, where those are staged.
     pub(crate) fn only_piece(&self, index: &LayerIndex) -> Option<Vec<u8>> {
-        let (chunk, place) = self.chunk(0).filter(|(chunk, _)| index.chunks == [*chunk])?;
-        let mut data = vec![0; chunk.bytes() as usize];
-        place.read_exact_at(&mut data, place.offset).ok()?;
-        (crate::verify::hash(&data) == chunk.hash).then_some(data)
+        self.read_verified(0)
+            .filter(|(chunk, _)| index.chunks == [*chunk] && chunk.codec != Codec::Zero)
+            .map(|(_, data)| data)
+    }
+
+    pub fn last(&self) -> Option<Chunk> {
+        self.pieces.lock().chunks.last().copied()
+    }
+
+    /// The offset at which the next piece begins.
+    pub fn end(&self) -> u64 {
+        self.last().map_or(0, |last| last.device_range().end())
     }
 
     /// Those that count towards the store's limit.
@@ -252,8 +251,7 @@ impl Staging {
             return Err(StoreError::Full(Shortage::Limit));
         }
         let _appending = self.appending.lock();
-        let end = self.pieces.lock().chunks.last().map_or(0, |last| last.device_range().end());
-        if chunk.device_range().offset != end {
+        if chunk.device_range().offset != self.end() {
             let problem = "a piece does not continue the pieces that were downloaded before it";
             return Err(StoreError::Damaged { path: self.directory.clone(), problem });
         }
@@ -302,15 +300,8 @@ impl Staging {
         if *is_sound {
             return Ok(());
         }
-        let mut number = 0;
-        while let Some((chunk, place)) = self.chunk(number) {
-            let mut data = vec![0; chunk.bytes() as usize];
-            let is_read = chunk.codec == Codec::Zero || place.read_exact_at(&mut data, place.offset).is_ok();
-            if !is_read || (chunk.codec != Codec::Zero && blake3::hash(&data).as_bytes() != &chunk.hash.0) {
-                self.truncate(number)?;
-                break;
-            }
-            number += 1;
+        if let Some(damaged) = (0..self.len()).find(|number| self.read_verified(*number).is_none()) {
+            self.truncate(damaged)?;
         }
         *is_sound = true;
         Ok(())

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use d7y_types::Sha256Digest;
 
+use crate::bitmap::Bitmap;
 use crate::budget::{Budget, Usage};
 use crate::buffer::{Backlog, WriteBuffer};
 use crate::contents::{Contents, StoreOptions};
@@ -211,6 +212,11 @@ impl Store {
         self.contents.options.devices
     }
 
+    /// The chunks that a task has in the form that this store is for: nodes mount the unpacked data, and seeds pass frames on.
+    pub fn present<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
+        if self.keeps_devices() { layer.readable() } else { layer.shareable() }
+    }
+
     /// True when the store's file system shares blocks between files.
     pub fn clones(&self) -> bool {
         self.clones
@@ -271,19 +277,12 @@ impl Store {
         if layer.is_small() {
             return self.drop_small(layer).map(|()| true);
         }
-        let _naming = self.contents.naming.lock();
-        let mut layers = self.contents.layers.lock();
-        if self.contents.is_mounted(layer.digest()) {
-            return Ok(false);
-        }
-        if !layers.get(&layer.digest()).is_some_and(|held| Arc::ptr_eq(held, layer)) {
-            return Ok(true);
-        }
-        layers.remove(&layer.digest());
-        drop(layers);
-        layer.kept.leave();
-        self.contents.delete_layer(layer)?;
-        Ok(true)
+        let mut is_mounted = false;
+        self.budget.delete(|layers| {
+            is_mounted = self.contents.is_mounted(layer.digest());
+            layers.get(&layer.digest()).filter(|held| !is_mounted && Arc::ptr_eq(held, layer)).cloned()
+        })?;
+        Ok(!is_mounted)
     }
 
     fn open_layers(&self) -> Result<(), StoreError> {

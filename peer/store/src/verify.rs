@@ -23,13 +23,6 @@ pub enum Verified<'a> {
     Decoded(Buffer),
 }
 
-impl Verified<'_> {
-    /// Copies the bytes. [`Buffer::freeze`] keeps decoded ones without a copy.
-    pub fn into_owned(self) -> Vec<u8> {
-        self.to_vec()
-    }
-}
-
 impl Deref for Verified<'_> {
     type Target = [u8];
 
@@ -44,7 +37,7 @@ impl Deref for Verified<'_> {
 /// Decodes a frame and checks it against the chunk's hash: nothing is readable or forwarded before this. A chunk of zeros,
 /// which may be as long as the device, yields nothing.
 pub fn decode_chunk(chunk: &Chunk, frame: &[u8]) -> Result<Vec<u8>, VerifyError> {
-    verified(chunk, frame).map(Verified::into_owned)
+    verified(chunk, frame).map(|data| data.to_vec())
 }
 
 /// The same without a copy, and in a pooled buffer.

@@ -24,9 +24,8 @@ impl OriginReads {
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let staging = stage(&self.store, &file.clone().into()).await?;
-        self.store.stage_uncached(&staging);
         // A wait for room in the write buffer would hold up the layer's builder.
-        staging.backlog().bypass();
+        self.store.stage_uncached(&staging);
         let (this, reference, reports) = (self.clone(), file.clone(), reporter.clone());
         let store = move |body| {
             staging.truncate(0).map_err(kept_not)?;
@@ -52,10 +51,8 @@ impl OriginReads {
 /// Hashes the first `bytes` of the staged pieces.
 fn digest_of(staging: &Arc<Staging>, bytes: u64) -> io::Result<FileDigest> {
     let mut hash = FileDigest::new(staging.clone());
-    for (chunk, place) in (0..).map_while(|number| staging.chunk(number)) {
-        let mut data = vec![0; chunk.bytes() as usize];
-        // A piece of zeros has no bytes on disk.
-        place.read_exact_at(&mut data[..place.length as usize], place.offset)?;
+    for number in 0..staging.len() {
+        let (chunk, mut data) = staging.read_verified(number).ok_or(io::ErrorKind::InvalidData)?;
         data.truncate(bytes.saturating_sub(chunk.device_range().offset).min(chunk.bytes()) as usize);
         hash.update(data.into());
     }

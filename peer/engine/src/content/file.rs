@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_image::{Chunk, Codec, LayerIndex};
+use d7y_image::{Chunk, LayerIndex};
 use d7y_origin::{FileAccess, RangeUse, RangedBlob, Snapshot, is_resumable};
 use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
 use d7y_store::{Layer, Shortage, Staging, StoreError};
@@ -269,8 +269,13 @@ impl OriginReads {
     }
 
     fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {
-        let end = last_piece(&pieces.staging).map_or(0, |last| last.device_range().end());
-        FilePieces::new(self.store.clone(), pieces.staging.clone(), end, &self.workers, written)
+        FilePieces::new(
+            self.store.clone(),
+            pieces.staging.clone(),
+            pieces.staging.end(),
+            &self.workers,
+            written,
+        )
     }
 
     fn cut_pieces(
@@ -347,17 +352,14 @@ impl FileRead {
     pub fn resume(staging: Arc<Staging>) -> Result<Self, OpenFailure> {
         let failed = |error: StoreError| OpenFailure::internal(&error);
         staging.keep_proven().map_err(failed)?;
-        let last = last_piece(&staging);
+        let last = staging.last();
         let hash = Some(FileDigest::new(staging.clone()));
         let mut this = Self { hash, bytes: 0, piece_bytes: None, overlap: None, staging };
-        while let Some((chunk, place)) = this.staging.chunk(this.count()) {
-            let mut data = vec![0; chunk.bytes() as usize];
-            let is_read = chunk.codec == Codec::Zero || place.read_exact_at(&mut data, place.offset).is_ok();
-            let is_right = chunk.codec == Codec::Zero || blake3::hash(&data).as_bytes() == &chunk.hash.0;
-            if !is_read || !is_right {
+        while this.count() < this.staging.len() {
+            let Some((_, data)) = this.staging.read_verified(this.count()) else {
                 this.staging.truncate(this.count()).map_err(failed)?;
                 break;
-            }
+            };
             // The last piece is requested again, because it may not be whole. It stays staged, or every refused request would cost one.
             if this.count() + 1 == this.staging.len() {
                 break;
@@ -401,10 +403,6 @@ impl FileRead {
         self.bytes += filled as u64;
         buffer.slice(..padded)
     }
-}
-
-fn last_piece(staging: &Staging) -> Option<Chunk> {
-    Some(staging.chunk(staging.len().checked_sub(1)?)?.0)
 }
 
 /// As many bytes as there are, up to the buffer's length.

@@ -11,7 +11,7 @@ use d7y_image::{
 use d7y_memory::Reserved;
 use d7y_origin::{BlobStream, Origin, RangedBlob};
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Bitmap, Layer, StoreError};
+use d7y_store::{Layer, Scratch, StoreError};
 use d7y_types::{ByteRange, FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
@@ -64,7 +64,7 @@ impl OriginReads {
             self.suppliers.note_wrong_bytes(layer);
             if reply >= replies {
                 // A seed's path to the registry may be at fault, so its nodes leave the verdict to containerd.
-                let is_proven = wrong_digests == REPLIES && self.devices;
+                let is_proven = wrong_digests == REPLIES && self.store.keeps_devices();
                 let code = if is_proven { FailureCode::Misnamed } else { failure.code };
                 return Err(OpenFailure { code, ..failure });
             }
@@ -158,7 +158,7 @@ impl OriginReads {
             let blob = self.open_reply(name, reply).await?.into();
             let ReadAgain { built, other_chunks, is_done } = self.read_reply_again(sink, name, blob).await?;
             let failure = match built {
-                _ if is_done || self.wanted(layer).is_full() => break,
+                _ if is_done || self.store.present(layer).is_full() => break,
                 // The digest was right: whoever made the index cut the same layer up differently.
                 Ok(_) if other_chunks => return Err(changed()),
                 Ok(_) => break,
@@ -209,7 +209,7 @@ impl OriginReads {
         fetcher: &Fetcher,
         end: u32,
     ) -> Result<Option<MissingSink>, OpenFailure> {
-        let here = self.wanted(layer);
+        let here = self.store.present(layer);
         let Some(last) = (0..end).rfind(|number| !here.get(*number)) else { return Ok(None) };
         Ok(Some(MissingSink {
             last,
@@ -217,7 +217,6 @@ impl OriginReads {
             chunks: layer.chunks().map_err(|error| OpenFailure::internal(&error))?,
             store: self.store.clone(),
             fetcher: fetcher.clone(),
-            devices: self.devices,
             is_part: false,
             other_chunks: false,
             is_done: false,
@@ -237,11 +236,6 @@ impl OriginReads {
             Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
         };
         self.pump(name.task(), blob, &Meter::default(), work).await
-    }
-
-    /// The bitmap of the form in which this peer keeps layers: seeds pass frames on, nodes mount the unpacked data.
-    fn wanted<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
-        if self.devices { layer.readable() } else { layer.shareable() }
     }
 
     /// As [`Self::open_reply`] for a layer without an index, whose first reply may come over several connections, and which a node may supply.
@@ -292,9 +286,7 @@ impl OriginReads {
         options: &BuildOptions,
     ) -> Built<LayerIndex> {
         let built = match layer.format {
-            Format::Erofs => self
-                .store
-                .scratch(layer.task())
+            Format::Erofs => Scratch::new(self.store.clone(), layer.task())
                 .map_err(BuildError::Sink)
                 .and_then(|scratch| build_erofs_layer(layer, &mut body, &scratch, sink, options)),
             _ => build_layer(layer, &mut body, sink, options),

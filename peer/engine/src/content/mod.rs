@@ -75,8 +75,6 @@ pub struct OriginReads {
     is_reachable: bool,
     pub zstd_level: i32,
     pub layer_connections: Option<usize>,
-    /// True when this peer's layers are mounted, rather than only passed on.
-    pub devices: bool,
     /// Receives a copy of the registry's first response for a layer.
     pub blob_copy: Option<BlobCopy>,
 }
@@ -121,7 +119,6 @@ impl OriginReads {
             is_reachable: config.reachable,
             zstd_level: config.zstd_level,
             layer_connections: config.layer_connections,
-            devices: !config.seed,
             blob_copy: None,
         }
     }

@@ -67,8 +67,7 @@ impl Appender {
     /// A piece of zeros has no hash.
     fn append(&self, offset: u64, data: &[u8], hash: Option<ChunkHash>) -> Result<(), StoreError> {
         let Self { store, staging, written } = self;
-        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
-        let pack_offset = last.map_or(0, |(last, _)| last.pack_offset + u64::from(last.frame_bytes));
+        let pack_offset = staging.last().map_or(0, |last| last.pack_offset + u64::from(last.frame_bytes));
         let device_block = (offset / BLOCK_BYTES) as u32;
         let (codec, hash, frame) =
             hash.map_or((Codec::Zero, ChunkHash([0; 32]), &[][..]), |hash| (Codec::Raw, hash, data));

@@ -56,13 +56,13 @@ fn verify_and(chunk: &Chunk, frame: &[u8], keep: impl FnOnce(&[u8]) -> Result<()
     let Ok(data) = d7y_store::verified(chunk, frame) else { return Settled::Rejected };
     match keep(&data) {
         Ok(()) => Settled::Kept,
-        Err(StoreError::Full(_)) => Settled::Uncached(data.into_owned().into()),
+        Err(StoreError::Full(_)) => Settled::Uncached(Bytes::copy_from_slice(&data)),
         Err(error) => {
             tracing::error!(
                 error = chain(&error),
                 "failed to write a chunk to disk; serving it without caching it"
             );
-            Settled::Uncached(data.into_owned().into())
+            Settled::Uncached(Bytes::copy_from_slice(&data))
         }
     }
 }

@@ -70,7 +70,6 @@ pub struct MissingSink {
     pub chunks: Arc<[Chunk]>,
     pub store: Arc<Store>,
     pub fetcher: Fetcher,
-    pub devices: bool,
     /// The last chunk that was missing at first.
     pub last: u32,
     /// Ends at the first chunk that is something else.
@@ -102,8 +101,7 @@ impl ChunkSink for MissingSink {
             self.is_done = true;
             return Err(io::Error::other("stopped reading the origin, because all missing data has arrived"));
         }
-        let here = if self.devices { self.layer.readable() } else { self.layer.shareable() };
-        if here.get(number) {
+        if self.store.present(&self.layer).get(number) {
             return Ok(());
         }
         // The frame may differ in its compression; then only the uncompressed form is of use.

@@ -57,8 +57,7 @@ impl Staged {
     ) -> Result<Self, OpenFailure> {
         let staging = stage(to.store, content).await?;
         staging.keep_proven().map_err(|error| OpenFailure::internal(&error))?;
-        let last = staging.len().checked_sub(1).and_then(|last| staging.chunk(last));
-        let previous = last.map(|(chunk, _)| chunk);
+        let previous = staging.last();
         // A seed's children count on its copy.
         staging.allow_discards(to.store.keeps_devices());
         reporter.staging(&staging);

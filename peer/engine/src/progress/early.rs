@@ -53,7 +53,7 @@ struct EarlyStore {
     store: Arc<Store>,
     task: TaskId,
     layout: Layout,
-    scratch: OnceLock<Option<Scratch<Arc<Store>>>>,
+    scratch: OnceLock<Option<Scratch>>,
     turns: Semaphore,
     state: watch::Sender<EarlyState>,
 }

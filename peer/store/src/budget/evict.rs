@@ -237,7 +237,7 @@ impl Budget {
     }
 
     /// The same without counting it as an eviction. Also returns the layer's task.
-    pub(super) fn delete(
+    pub(crate) fn delete(
         &self,
         choose: impl FnOnce(&HashMap<Sha256Digest, Arc<Layer>>) -> Option<Arc<Layer>>,
     ) -> Result<Option<(Sha256Digest, u64)>, StoreError> {

@@ -1,13 +1,13 @@
 //! Turns the files of a staging area into those of a layer.
 
 use std::fs::{self, OpenOptions};
-use std::io;
 use std::sync::Arc;
 
 use d7y_image::{Chunk, Codec, LayerIndex};
 
 use super::{Keep, PROVEN, REFERENCE, Staging};
 use crate::bitmap::Bitmap;
+use crate::disk::remove_if_exists;
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, bits_of, clone_range, needs_no_pack};
 use crate::reference::KeptReference;
@@ -39,7 +39,7 @@ impl Staging {
             Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)
         };
         if matches!(self.keep, Keep::LargeLayer { .. }) && needs_no_pack(index, sealed) {
-            self.remove(PACK).map_err(path())?;
+            remove_if_exists(self.directory.join(PACK)).map_err(path())?;
         } else if let Some(pack) = &self.pack {
             for chunk in confirmed.iter().filter(|chunk| self.is_uncompressed(chunk)) {
                 let (from, to) = ((&*device, chunk.device_range().offset), (&**pack, chunk.pack_offset));
@@ -48,22 +48,12 @@ impl Staging {
             bits(PACK, &|_| true).map_err(path())?;
         }
         bits(DEVICE, &|chunk| self.device_for(chunk).is_some()).map_err(path())?;
-        if self.proven.is_some() {
-            self.remove(PROVEN).map_err(path())?;
-        }
+        remove_if_exists(self.directory.join(PROVEN)).map_err(path())?;
         // ext4 sends a file that was overwritten to the disk when it is closed, which waits if the disk is busy.
-        self.remove(REFERENCE).map_err(path())?;
+        remove_if_exists(self.directory.join(REFERENCE)).map_err(path())?;
         fs::write(self.directory.join(REFERENCE), KeptReference::write(&self.reference)).map_err(path())?;
         fs::write(self.directory.join("boot"), boot).map_err(path())?;
         fs::write(self.directory.join("index"), sealed).map_err(path())?;
         Ok(same as u32)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        match fs::remove_file(self.directory.join(name)) {
-            // An earlier attempt to commit came this far.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
     }
 }

@@ -28,7 +28,7 @@ impl Staging {
     /// Whether a download that has received a file up to this byte may take another piece. True once all those bytes are staged, when the
     /// download waits for [`Backlog::room`] instead.
     pub fn may_run_ahead(&self, received_bytes: u64) -> bool {
-        let staged_bytes = self.pieces.lock().chunks.last().map_or(0, |last| last.device_range().end());
+        let staged_bytes = self.end();
         received_bytes <= staged_bytes || self.backlog.has_room_after(received_bytes - staged_bytes)
     }
 

@@ -47,14 +47,17 @@ impl Store {
                     && small.bytes().is_some_and(|bytes| bytes <= SMALL_FILE_BYTES) =>
             {
                 let directory = self.contents.staging_path("small");
-                Staging::in_memory(directory, small, self.contents.staging_area()).map(Staging::shared)
+                Staging::create(directory, small, Keep::Memory, self.contents.staging_area())
+                    .map(Staging::shared)
             }
             content => self.stage_on_disk(content),
         }
     }
 
-    /// Keeps a large file out of the page cache while it is staged, because nobody will read it soon.
+    /// Keeps a large file out of the page cache while it is staged, because nobody will read it soon. No file that is staged so
+    /// waits for room in the write buffer.
     pub fn stage_uncached(&self, staging: &Staging) {
+        staging.backlog().bypass();
         if staging.reference().bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) {
             staging.backlog().uncache();
         }

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::ops::Deref;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,21 +13,15 @@ use super::Store;
 
 /// A file without a name. The store's limit counts what is written to it until it is freed or dropped.
 #[derive(Debug)]
-pub struct Scratch<S: Deref<Target = Store>> {
-    store: S,
+pub struct Scratch {
+    store: Arc<Store>,
     task: TaskId,
     file: Arc<File>,
     bytes: AtomicU64,
 }
 
-impl Store {
-    pub fn scratch(&self, task: TaskId) -> io::Result<Scratch<&Self>> {
-        Scratch::new(self, task)
-    }
-}
-
-impl<S: Deref<Target = Store>> Scratch<S> {
-    pub fn new(store: S, task: TaskId) -> io::Result<Self> {
+impl Scratch {
+    pub fn new(store: Arc<Store>, task: TaskId) -> io::Result<Self> {
         let path = store.contents.staging_path("scratch");
         let file = Arc::new(File::create_new(&path)?);
         fs::remove_file(path)?;
@@ -51,7 +44,7 @@ impl<S: Deref<Target = Store>> Scratch<S> {
     }
 }
 
-impl<S: Deref<Target = Store>> FileExt for Scratch<S> {
+impl FileExt for Scratch {
     fn read_at(&self, out: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file.read_at(out, offset)
     }
@@ -66,7 +59,7 @@ impl<S: Deref<Target = Store>> FileExt for Scratch<S> {
     }
 }
 
-impl<S: Deref<Target = Store>> Drop for Scratch<S> {
+impl Drop for Scratch {
     fn drop(&mut self) {
         self.store.contents.staged_bytes.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }

@@ -174,7 +174,8 @@ fn the_limit_gives_way_to_a_layer_that_somebody_waits_for_but_idle_tasks_do_firs
 #[test]
 fn scratch_counts_towards_the_limit_while_it_lives_and_has_no_name() {
     let (directory, store) = new_store(10_000);
-    let scratch = store.scratch(Sha256Digest([1; 32])).unwrap();
+    let store = std::sync::Arc::new(store);
+    let scratch = d7y_store::Scratch::new(store.clone(), Sha256Digest([1; 32])).unwrap();
     scratch.write_all_at(&[7; 6000], 0).unwrap();
     scratch.write_all_at(&[8; 4001], 6000).unwrap_err();
     scratch.write_all_at(&[9; 4000], 6000).unwrap();

@@ -102,7 +102,7 @@ impl Downloader {
         if layer.borrowed_chunks() > 0 {
             self.announce(layer);
         }
-        let bits = if self.config.seed { layer.shareable() } else { layer.readable() };
+        let bits = self.store.present(layer);
         let missing = (0..bits.len()).filter(|number| !bits.get(*number)).collect();
         self.complete(layer.clone(), missing).await;
     }
