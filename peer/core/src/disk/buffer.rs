@@ -78,6 +78,7 @@ impl<P> BufferRules<P> {
     }
 
     /// For tests: while `limit_bytes` is set, the disk seems to take nothing, and the buffer has this size.
+    #[cfg(feature = "testing")]
     pub fn freeze(&mut self, limit_bytes: Option<u64>) {
         self.is_frozen = limit_bytes.is_some();
         self.limit_bytes = limit_bytes.unwrap_or(self.limit_bytes);

@@ -43,11 +43,6 @@ impl Budget {
         Ok(())
     }
 
-    /// Of tasks that nobody uses, no more are kept than fit into this number.
-    pub fn set_most_tasks(&self, tasks: usize) {
-        self.most_tasks.store(tasks, Ordering::Relaxed);
-    }
-
     /// A lower limit is reached with the next chunks: each evicts until there is room again.
     pub fn set_limit(&self, limit_bytes: u64) {
         self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
@@ -104,11 +99,6 @@ impl Budget {
     /// The reason why something was not kept last.
     pub fn last_shortage(&self) -> Shortage {
         *self.contents.last_shortage.lock()
-    }
-
-    /// For how long layers are spared after their last use when the disk is short; a minute when not set.
-    pub fn spare_for(&self, used_within: Duration) {
-        *self.spared_for.lock() = used_within;
     }
 
     /// Drops the part of a registry's blob that a cancelled download has left.

@@ -14,6 +14,8 @@ mod preheats;
 mod quotas;
 pub(crate) mod removal;
 pub(crate) mod reservations;
+#[cfg(feature = "testing")]
+mod testing;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -140,11 +142,6 @@ impl Budget {
             while are_many() && self.evict_segment(&protected)?.is_some() {}
         }
         Ok(())
-    }
-
-    /// Of files that nobody has pinned, no more are kept in segments than this.
-    pub fn set_most_small_tasks(&self, tasks: usize) {
-        self.most_small_tasks.store(tasks, Ordering::Relaxed);
     }
 
     /// Deletes the oldest segment except for its `spared` files, and returns the freed bytes. `evicting` is held.

@@ -7,6 +7,8 @@
 mod backlog;
 mod flush;
 mod state;
+#[cfg(feature = "testing")]
+mod testing;
 
 pub(crate) use d7y_peer_core::Piece;
 pub use d7y_peer_core::{DiskLag, DiskState, Place};

@@ -48,11 +48,6 @@ impl WriteBuffer {
         self.change(|rules| rules.set_limit(bytes, now()));
     }
 
-    /// For tests; see [`BufferRules::freeze`].
-    pub fn freeze(self: &Arc<Self>, limit_bytes: Option<u64>) {
-        self.change(|rules| rules.freeze(limit_bytes));
-    }
-
     pub fn note_start(&self) {
         self.rules.lock().note_start(now());
     }

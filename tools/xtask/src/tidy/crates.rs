@@ -148,7 +148,7 @@ const USES: &[(&str, &[&str])] = &[
     ("tests", &["rig"]),
     ("tests/rig", &["fuse", "image", "peer-client", "proto", "transfer", "types"]),
     ("tests/suites", &["rig"]),
-    ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin"]),
+    ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin", "store"]),
     ("tests/sim", &["peer-core", "scheduler-core", "types", "width"]),
     (
         "tests/fuzz",
