@@ -1,5 +1,6 @@
 //! Calls of the store that may wait for the disk, and must not block the runtime.
 
+use std::error::Error;
 use std::sync::Arc;
 
 use d7y_chassis::buffers::Buffer;
@@ -11,6 +12,26 @@ use crate::failure::{OpenFailure, chain};
 
 /// The bytes that are read and hashed at once.
 const HASHED_BYTES: u64 = 1 << 20;
+
+/// Runs `work` on the blocking pool. Its error or panic is an internal failure.
+pub async fn on_disk<T: Send + 'static, E: Error + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, OpenFailure> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(|panic| OpenFailure::internal(&panic))?;
+    done.map_err(|error| OpenFailure::internal(&error))
+}
+
+/// Records a fact about a layer's access. A failure only costs another check after a restart.
+pub async fn mark<E: Error + Send + 'static>(
+    store: &Arc<Store>,
+    layer: &Arc<Layer>,
+    write: impl FnOnce(&Store, &Arc<Layer>) -> Result<(), E> + Send + 'static,
+) {
+    let (store, marked) = (store.clone(), layer.clone());
+    if let Err(failure) = on_disk(move || write(&store, &marked)).await {
+        tracing::debug!(layer = %layer.digest(), error = failure.message, "failed to record on disk who may read an image layer");
+    }
+}
 
 /// The store's task. A small file may have to be read first (`docs/adr/0020`); one that cannot be read counts as absent.
 pub async fn load(store: &Arc<Store>, task: TaskId) -> Option<Arc<Layer>> {

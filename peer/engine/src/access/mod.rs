@@ -43,8 +43,9 @@ use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::content::key::{self, KeyKind};
 use crate::content::names::Names;
 use crate::content::{OriginReads, blob_of, is_guarded, plain_file};
-use crate::failure::{OpenFailure, chain, of_origin};
+use crate::failure::{OpenFailure, of_origin};
 use crate::progress::Provenance;
+use crate::stored;
 
 /// A registry that has not said whether a blob is public is asked again this often, however many want it.
 const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
@@ -268,11 +269,8 @@ impl Access {
 
     /// The key of a task that is here. The index of a seekable layer does not have it.
     async fn key_of(&self, layer: &Arc<Layer>, kind: KeyKind) -> Result<AccessKey, OpenFailure> {
-        let read = || async {
-            let layer = layer.clone();
-            let key = tokio::task::spawn_blocking(move || key::in_index(&layer, kind)).await;
-            key.map_err(|panic| OpenFailure::internal(&panic))?.map_err(|error| OpenFailure::internal(&error))
-        };
+        let known = layer.clone();
+        let read = || stored::on_disk(move || key::in_index(&known, kind));
         let id = blake3::keyed_hash(&layer.pack().table.0, &[&layer.digest().0[..], &[kind as u8]].concat());
         match self.indexed.cell(id).get_or_try_init(read).await? {
             Some(key) => Ok(*key),
@@ -354,9 +352,6 @@ impl Access {
             self.small_public.lock().put(layer.pack(), ());
             return;
         }
-        let (store, marked) = (self.store.clone(), layer.clone());
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_public(&marked)).await {
-            tracing::debug!(layer = %layer.digest(), error = chain(&error), "failed to record on disk that an image layer needs no registry login");
-        }
+        stored::mark(&self.store, layer, Store::mark_public).await;
     }
 }

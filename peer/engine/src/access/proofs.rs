@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use d7y_chassis::HumanDuration;
-use d7y_store::{Layer, MarkTime, Visibility};
+use d7y_store::{Layer, MarkTime, Store, Visibility};
 use d7y_types::{Content, FailureCode, registry_host};
 use futures_util::future::{join_all, try_join_all};
 
@@ -18,8 +18,9 @@ use crate::background;
 use crate::content::answers::id_of;
 use crate::content::blob_of;
 use crate::content::names::Asker;
-use crate::failure::{self, OpenFailure, chain};
+use crate::failure::{self, OpenFailure};
 use crate::progress::Open;
+use crate::stored;
 
 /// For the answers of registries about one layer, with all attempts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -280,23 +281,12 @@ impl Access {
         if !needs_proof || place(layer.reference()) != place(name) {
             return;
         }
-        let (store, layer) = (self.store.clone(), layer.clone());
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_arrival(&layer)).await {
-            tracing::debug!(
-                error = chain(&error),
-                "failed to record the time at which a private layer arrived"
-            );
-        }
+        stored::mark(&self.store, layer, Store::mark_arrival).await;
     }
 
     pub(crate) async fn note_proof(&self, layer: &Arc<Layer>, name: &Content) {
-        let (store, layer, place) = (self.store.clone(), layer.clone(), place(name));
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.mark_proven(&layer, &place)).await {
-            tracing::debug!(
-                error = chain(&error),
-                "failed to save the registry's confirmation that this node may read a private image"
-            );
-        }
+        let place = place(name);
+        stored::mark(&self.store, layer, move |store, layer| store.mark_proven(layer, &place)).await;
     }
 
     fn refusal(&self, name: &Content, standing: Standing, failure: &OpenFailure) -> OpenFailure {

@@ -17,7 +17,7 @@ use crate::clock;
 use crate::content::answers::id_of;
 use crate::content::blob_of;
 use crate::content::names::Name;
-use crate::failure::chain;
+use crate::stored;
 
 /// A repository that refused a request without a login is asked at most this often, so that an image costs one request.
 const ASK_REPOSITORY_EVERY: Duration = Duration::from_secs(600);
@@ -111,13 +111,10 @@ impl Access {
         if visibility == Visibility::Public && id_of(name) == id_of(layer.reference()) {
             return self.mark_public(layer).await;
         }
-        let (store, layer, place) = (self.store.clone(), layer.clone(), place(name));
-        let marked = tokio::task::spawn_blocking(move || store.mark_visibility(&layer, &place, visibility));
-        if let Ok(Err(error)) = marked.await {
-            tracing::debug!(
-                error = chain(&error),
-                "failed to record on disk whether an image layer needs a registry login"
-            );
-        }
+        let place = place(name);
+        stored::mark(&self.store, layer, move |store, layer| {
+            store.mark_visibility(layer, &place, visibility)
+        })
+        .await;
     }
 }

@@ -128,15 +128,12 @@ impl Cache {
 
     pub async fn change(&self, file: Arc<Layer>, change: FileChange) -> Result<(), OpenFailure> {
         let store = self.store.clone();
-        let changing = tokio::task::spawn_blocking(move || match change {
+        stored::on_disk(move || match change {
             FileChange::Remove => store.drop_damaged(&file).map(drop),
             FileChange::Pin => file.retain(),
             FileChange::Unpin => file.release(),
-        });
-        changing
-            .await
-            .map_err(|panic| OpenFailure::internal(&panic))?
-            .map_err(|error| OpenFailure::internal(&error))
+        })
+        .await
     }
 
     /// Removes a preheated task unless it is in use, and tells the scheduler. `own_holds` counts the caller's own preheat holds on it.
@@ -145,11 +142,7 @@ impl Cache {
             return Ok(Removed::Stays(InUse::Downloading));
         }
         let store = self.store.clone();
-        let removed =
-            tokio::task::spawn_blocking(move || store.budget().remove_unused(task, own_holds)).await;
-        let removed = removed
-            .map_err(|panic| OpenFailure::internal(&panic))?
-            .map_err(|error| OpenFailure::internal(&error))?;
+        let removed = stored::on_disk(move || store.budget().remove_unused(task, own_holds)).await?;
         if let Removed::Freed(bytes @ 1..) = removed {
             tracing::info!(%task, bytes, "removed preheated content from the cache");
             self.cluster.announce(task, State::None);

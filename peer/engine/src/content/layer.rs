@@ -11,7 +11,7 @@ use d7y_image::{
 use d7y_memory::Reserved;
 use d7y_origin::{BlobStream, Origin, RangedBlob};
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Layer, Scratch, StoreError};
+use d7y_store::{Layer, Scratch};
 use d7y_types::{ByteRange, FailureCode, Format, LayerRef};
 use futures_util::future::BoxFuture;
 
@@ -23,6 +23,7 @@ use crate::pipeline::sinks::{MissingSink, StagingSink};
 use crate::progress::Provenance;
 use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
+use crate::stored::on_disk;
 
 /// A layer gets two workers. It gets one more for each this many bytes of its blob while the memory budget has room, because an
 /// image's many small layers are built at the same time.
@@ -301,12 +302,8 @@ impl OriginReads {
 /// From where the layer is read for this chunk, if that is not its beginning.
 async fn checkpoint_before(layer: &Arc<Layer>, chunk: u32) -> Result<Option<Checkpoint>, OpenFailure> {
     let layer = layer.clone();
-    let find = move || {
-        let sealed = layer.sealed_index()?;
-        Ok(LayerIndex::checkpoints_in(&sealed).before(chunk).cloned())
-    };
-    let found = tokio::task::spawn_blocking(find).await.map_err(|panic| OpenFailure::internal(&panic))?;
-    found.map_err(|error: StoreError| OpenFailure::internal(&error))
+    on_disk(move || layer.sealed_index().map(|it| LayerIndex::checkpoints_in(&it).before(chunk).cloned()))
+        .await
 }
 
 /// The result of one origin reply for a layer whose index is known.

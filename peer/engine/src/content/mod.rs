@@ -52,6 +52,7 @@ use crate::metrics::Metrics;
 use crate::pipeline::Workers;
 use crate::progress::reporter::Reporter;
 use crate::rates::Rates;
+use crate::stored::on_disk;
 use crate::trust::Trust;
 
 /// A registry refuses a blob sooner than this, and containerd then still gets to pull it.
@@ -179,11 +180,8 @@ impl OriginReads {
     ) -> Result<bool, OpenFailure> {
         let Some(blob) = blob_of(there) else { return Ok(true) };
         let (known, is_file) = (known.clone(), matches!(there, Content::File(_)));
-        let parts = tokio::task::spawn_blocking(move || {
-            if is_file { pieces(&known, choice) } else { samples(&known, choice) }
-        });
-        let parts = parts.await.map_err(|panic| OpenFailure::internal(&panic))?;
-        let parts = parts.map_err(|error| OpenFailure::internal(&error))?;
+        let choose = if is_file { pieces } else { samples };
+        let parts = on_disk(move || choose(&known, choice)).await?;
         self.shows(&blob, &parts).await.map(|()| !parts.is_empty())
     }
 
@@ -281,12 +279,5 @@ pub fn is_named_by_diff_id(content: &Content) -> bool {
 /// Makes the task's directory, for which the disk may take its time.
 pub async fn stage(store: &Arc<Store>, content: &Content) -> Result<Arc<Staging>, OpenFailure> {
     let (store, content) = (store.clone(), content.clone());
-    let begin = move || {
-        let staging = store.stage(content)?;
-        staging.keep_sound()?;
-        Ok::<_, StoreError>(staging)
-    };
-    let staged = tokio::task::spawn_blocking(begin).await;
-    let staged = staged.map_err(|panic| OpenFailure::internal(&panic))?;
-    staged.map_err(|error| OpenFailure::internal(&error))
+    on_disk(move || store.stage(content).and_then(|staging| staging.keep_sound().map(|()| staging))).await
 }

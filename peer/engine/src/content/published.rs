@@ -9,6 +9,7 @@ use d7y_types::{FailureCode, LayerRef};
 use crate::content::{OriginReads, stage};
 use crate::failure::{self, OpenFailure};
 use crate::metrics::{Source, opened};
+use crate::stored::on_disk;
 
 impl OriginReads {
     /// Nothing where there is none that is believed: the layer is read as ever.
@@ -27,7 +28,7 @@ impl OriginReads {
         let Some(sealed) = found.map_err(|error| failure::of_origin(&error))? else { return Ok(None) };
         self.metrics.received(Source::origin, sealed.len() as u64);
         let (trust, store) = (self.trust.clone(), self.store.clone());
-        let (index, sealed) = blocking(move || trust.adopt(&sealed)).await?;
+        let (index, sealed) = on_disk(move || trust.adopt(&sealed)).await?;
         if (index.layer, index.diff_id) != (layer.task(), layer.content_digest())
             || !LayerIndex::has_spans(&sealed)
         {
@@ -39,15 +40,8 @@ impl OriginReads {
         // Whoever has come by the index of a private layer has not got the layer by that.
         self.shows(layer, &index.samples.choose(rand::random())).await?;
         let staging = stage(&store, &layer.into()).await?;
-        let ready = blocking(move || store.commit(&staging, &index, &sealed)).await?;
+        let ready = on_disk(move || store.commit(&staging, &index, &sealed)).await?;
         self.metrics.opened(opened::PUBLISHED);
         Ok(Some(ready))
     }
-}
-
-async fn blocking<T: Send + 'static, E: std::error::Error + Send + 'static>(
-    work: impl FnOnce() -> Result<T, E> + Send + 'static,
-) -> Result<T, OpenFailure> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(|panic| OpenFailure::internal(&panic))?;
-    done.map_err(|error| OpenFailure::internal(&error))
 }

@@ -11,10 +11,11 @@ use tokio::sync::Semaphore;
 
 use crate::background;
 use crate::cluster::Cluster;
-use crate::failure::chain;
+use crate::failure::OpenFailure;
 use crate::fetch::context::inventory_state;
 use crate::fetch::handle::Fetcher;
 use crate::fetch::haves::Haves;
+use crate::stored::on_disk;
 
 /// Chunks hashed in one turn, some 4 MiB. Layers take turns: a large one does not hold up the others.
 const TURN_CHUNKS: usize = 64;
@@ -87,13 +88,10 @@ impl Rechecker {
         layer: &Arc<Layer>,
         work: impl FnOnce(&Layer) -> Result<(), StoreError> + Send + 'static,
     ) -> bool {
-        let layer = layer.clone();
-        let is_held = self.store.holds(&layer);
-        let run = move || {
-            let Err(error) = work(&layer) else { return true };
-            tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a layer after a reboot");
-            false
+        let (task, held) = (layer.digest(), layer.clone());
+        let warn = |failure: OpenFailure| {
+            tracing::warn!(layer = %task, error = failure.message, "failed to verify a layer after a reboot");
         };
-        is_held && tokio::task::spawn_blocking(run).await.unwrap_or(false)
+        self.store.holds(layer) && on_disk(move || work(&held)).await.map_err(warn).is_ok()
     }
 }

@@ -328,13 +328,10 @@ impl Opener {
             return;
         }
         let (store, content) = (self.store.clone(), content.clone());
-        if let Ok(Err(error)) =
-            tokio::task::spawn_blocking(move || store.budget().make_room_in_quota(&content)).await
+        if let Err(failure) =
+            crate::stored::on_disk(move || store.budget().make_room_in_quota(&content)).await
         {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "failed to evict files to meet an application's quota"
-            );
+            tracing::warn!(error = failure.message, "failed to evict files to meet an application's quota");
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::failure::{OpenFailure, chain};
 use crate::fetch::context::stock;
 use crate::fetch::dedup::Urgency;
 use crate::fetch::handle::{Job, Work};
+use crate::stored::on_disk;
 
 impl Downloader {
     /// Another peer's readers want pieces that no peer holds, `first` before the others. Ok when this peer sees to it.
@@ -162,12 +163,11 @@ impl Downloader {
             }
             Ok::<_, StoreError>(lost)
         };
-        match tokio::task::spawn_blocking(check).await {
-            Ok(Ok(lost)) => drop(self.refetch(layer, lost).await),
-            Ok(Err(error)) => {
-                tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to verify a cached layer");
+        match on_disk(check).await {
+            Ok(lost) => drop(self.refetch(layer, lost).await),
+            Err(failure) => {
+                tracing::warn!(layer = %layer.digest(), error = failure.message, "failed to verify a cached layer");
             }
-            Err(_) => {}
         }
     }
 }
