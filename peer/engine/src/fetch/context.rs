@@ -27,7 +27,7 @@ pub struct FetchContext {
     pub ranges: Ranges,
     pub workers: Workers,
     pub policy: Policy,
-    pub engaged: Arc<Engaged>,
+    pub engaged: Engaged,
     pub role: Role,
     /// True when all of a task is fetched, not only the parts that are read.
     pub background: bool,
@@ -39,24 +39,16 @@ pub struct Engaged(Mutex<HashMap<Sha256Digest, Weak<Layer>>>);
 
 impl Engaged {
     pub fn has(&self, layer: &Arc<Layer>) -> bool {
-        self.0.lock().get(&layer.digest()).is_some_and(|known| is_same(known, layer))
+        self.0.lock().get(&layer.digest()).is_some_and(|known| known.as_ptr() == Arc::as_ptr(layer))
     }
 
     pub(super) fn add(&self, layer: &Arc<Layer>) {
         self.0.lock().insert(layer.digest(), Arc::downgrade(layer));
     }
 
-    /// Another one of that name stays.
-    pub(super) fn remove(&self, layer: &Arc<Layer>) {
-        let mut engaged = self.0.lock();
-        if engaged.get(&layer.digest()).is_some_and(|known| is_same(known, layer)) {
-            engaged.remove(&layer.digest());
-        }
+    pub(super) fn remove(&self, task: Sha256Digest) {
+        self.0.lock().remove(&task);
     }
-}
-
-fn is_same(known: &Weak<Layer>, layer: &Arc<Layer>) -> bool {
-    std::ptr::eq(known.as_ptr(), Arc::as_ptr(layer))
 }
 
 impl FetchContext {

@@ -143,7 +143,7 @@ impl FetchLoop {
 
     fn let_go(&mut self, task: TaskId) {
         let Some(entry) = self.entries.remove(&task) else { return };
-        self.context.engaged.remove(&entry.layer);
+        self.context.engaged.remove(task);
         self.links.unbind(entry.layer.pack());
         if self.context.store.holds(&entry.layer) {
             self.context.cluster.announce(task, inventory_state(&entry.layer));

@@ -99,6 +99,7 @@ pub(super) enum Command {
         wanted: Wanted,
         reply: oneshot::Sender<Result<Brought, FetchError>>,
     },
+    /// Pieces in the order in which a container will touch them.
     Prefetch(Vec<(TaskId, u32)>),
     AskedToRead {
         layer: Arc<Layer>,
@@ -108,6 +109,7 @@ pub(super) enum Command {
     },
     /// The end of a job.
     Ended(Arc<Layer>, TaskEvent),
+    /// The end of [`Errand::TakeSlot`].
     Slot {
         layer: Arc<Layer>,
         slot: Slot,
@@ -122,7 +124,8 @@ pub(super) enum Command {
     },
     Dialled {
         link: ParentId,
-        client: Option<Client>,
+        parent: Parent,
+        client: Client,
     },
     Said {
         link: ParentId,
@@ -138,9 +141,15 @@ pub(super) enum Command {
 
 /// The reason for which a task is brought to the loop. `background`: all that is missing is fetched, behind everything else.
 pub(super) enum Interest {
-    Engage { background: bool },
-    Recount { background: bool },
+    Engage {
+        background: bool,
+    },
+    /// The disk may hold less of the task than was thought.
+    Recount {
+        background: bool,
+    },
     Complete(Lane, Vec<u32>),
+    /// Frames that were here: fetched behind everything else, also where only what can be mounted counts.
     Refetch(Vec<u32>),
     Another(Lane, Vec<u32>),
     ReadAlone,
@@ -213,54 +222,9 @@ impl Fetcher {
         self.send(Command::Add(layer, Interest::Engage { background })).await;
     }
 
-    /// The disk may hold less of the task than was thought.
-    pub async fn recount(&self, layer: Arc<Layer>, background: bool) {
-        self.send(Command::Add(layer, Interest::Recount { background })).await;
-    }
-
     /// Fetches the `missing` pieces of a task in this lane, without a waiter.
     pub async fn complete_in(&self, lane: Lane, layer: Arc<Layer>, missing: Vec<u32>) {
         self.send(Command::Add(layer, Interest::Complete(lane, missing))).await;
-    }
-
-    /// Frames that were here: fetched behind everything else, also where only what can be mounted counts.
-    pub async fn refetch(&self, layer: Arc<Layer>, lost: Vec<u32>) {
-        self.send(Command::Add(layer, Interest::Refetch(lost))).await;
-    }
-
-    /// Pieces in the order in which a container will touch them.
-    pub async fn prefetch(&self, pieces: Vec<(TaskId, u32)>) {
-        self.send(Command::Prefetch(pieces)).await;
-    }
-
-    /// Waits until pieces are on this node. A caller that drops it has given up: nothing is owed any more.
-    pub async fn ensure(
-        &self,
-        layer: &Arc<Layer>,
-        pieces: Vec<u32>,
-        caller: Option<Caller>,
-    ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, kind: ReadKind::Pieces, caller }).await
-    }
-
-    /// The same for a caller that wants all of a task and not one piece before the others. Ends with the first piece that is uncached.
-    pub async fn ensure_all(
-        &self,
-        layer: &Arc<Layer>,
-        pieces: Vec<u32>,
-        lane: Lane,
-    ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, kind: ReadKind::Stored(lane), caller: None }).await
-    }
-
-    /// The same for a caller that will take all pieces behind these, in their order.
-    pub async fn ensure_next(
-        &self,
-        layer: &Arc<Layer>,
-        pieces: Vec<u32>,
-        lane: Lane,
-    ) -> Result<Brought, FetchError> {
-        self.want(layer, Wanted { pieces, kind: ReadKind::Download(lane), caller: None }).await
     }
 
     /// Another peer wants pieces of a seekable layer. Dropped when the loop is busy: it says so again.
@@ -284,16 +248,6 @@ impl Fetcher {
         self.ask(|reply| Command::AskedToRead { layer, asker, first, reply }).await.unwrap_or_else(stopping)
     }
 
-    /// The end of a job.
-    pub async fn ended(&self, layer: Arc<Layer>, event: TaskEvent) {
-        self.send(Command::Ended(layer, event)).await;
-    }
-
-    /// The end of [`Errand::TakeSlot`].
-    pub async fn has_slot(&self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
-        self.send(Command::Slot { layer, slot, has_waited }).await;
-    }
-
     /// A piece that came from the origin was kept, or could not be. Blocks.
     pub fn settled_from_origin(&self, layer: &Arc<Layer>, number: u32, uncached: Option<Bytes>) {
         let (layer, outcome) = (layer.clone(), uncached.map_or(Settled::Kept, Settled::Uncached));
@@ -306,7 +260,15 @@ impl Fetcher {
         tokio::time::timeout(CAUSE_TIMEOUT, asking).await.ok()??
     }
 
-    async fn want(&self, layer: &Arc<Layer>, wanted: Wanted) -> Result<Brought, FetchError> {
+    /// Waits until pieces are on this node. A caller that drops it has given up: nothing is owed any more.
+    pub(super) async fn ensure(
+        &self,
+        layer: &Arc<Layer>,
+        pieces: Vec<u32>,
+        kind: ReadKind,
+        caller: Option<Caller>,
+    ) -> Result<Brought, FetchError> {
+        let wanted = Wanted { pieces, kind, caller };
         let answer = self.ask(|reply| Command::Ensure { layer: layer.clone(), wanted, reply }).await;
         answer.unwrap_or(Err(if self.0.is_closed() { FetchError::Stopping } else { FetchError::Cancelled }))
     }
@@ -317,7 +279,7 @@ impl Fetcher {
         answer.await.ok()
     }
 
-    async fn send(&self, command: Command) {
+    pub(super) async fn send(&self, command: Command) {
         let _ = self.0.send(command).await;
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use d7y_identity::Identity;
 use d7y_peer_core::policy::{PARENT_GREETS, REDIALS};
 use d7y_peer_core::{Event, LinkEvent, Parent, ParentId};
-use d7y_transfer::{Client, Connection, ParentWidth, Throttle};
+use d7y_transfer::{Client, Connection};
 use d7y_types::{Moment, PackId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -14,14 +14,9 @@ use tokio::task::JoinSet;
 use super::context::FetchContext;
 use super::handle::Command;
 use crate::failure::chain;
-use crate::metrics::Metrics;
 
 pub(super) struct Links {
-    me: Identity,
-    download: Throttle,
-    width: ParentWidth,
-    metrics: Arc<Metrics>,
-    dialling: HashMap<ParentId, Parent>,
+    context: Arc<FetchContext>,
     connected: HashMap<ParentId, Link>,
     /// One task per link; they end with the loop.
     tasks: JoinSet<()>,
@@ -35,18 +30,9 @@ pub(super) struct Link {
     pub told_of_reader: Option<Moment>,
 }
 
-/// What all of this peer's links share.
-struct LinkLimits {
-    download: Throttle,
-    width: ParentWidth,
-}
-
 impl Links {
-    pub fn new(context: &FetchContext, commands: mpsc::Sender<Command>) -> Self {
-        let (dialling, connected, tasks) = Default::default();
-        let (me, download, metrics) =
-            (context.identity.clone(), context.download.clone(), context.metrics.clone());
-        Self { me, download, width: context.width.clone(), metrics, dialling, connected, tasks, commands }
+    pub fn new(context: Arc<FetchContext>, commands: mpsc::Sender<Command>) -> Self {
+        Self { context, connected: HashMap::new(), tasks: JoinSet::new(), commands }
     }
 
     pub fn get(&self, link: ParentId) -> Option<&Link> {
@@ -62,19 +48,15 @@ impl Links {
     }
 
     pub fn dial(&mut self, link: ParentId, parent: Parent) {
-        let (me, commands) = (self.me.clone(), self.commands.clone());
-        let limits = LinkLimits { download: self.download.clone(), width: self.width.clone() };
-        self.tasks.spawn(attend(link, parent.address.clone(), me, limits, commands));
-        self.dialling.insert(link, parent);
+        self.tasks.spawn(attend(link, parent, self.context.clone(), self.commands.clone()));
     }
 
     /// Takes in the end of dialling; gives the id of the peer that has answered.
-    pub fn dialled(&mut self, link: ParentId, client: Option<Client>) -> Option<Arc<str>> {
-        let (parent, client) = self.dialling.remove(&link).zip(client)?;
+    pub fn dialled(&mut self, link: ParentId, parent: Parent, client: Client) -> Arc<str> {
         let peer = client.peer_id().into();
         self.connected.insert(link, Link { parent, client, told_of_reader: None });
         self.count();
-        Some(peer)
+        peer
     }
 
     pub fn remove(&mut self, link: ParentId) {
@@ -94,8 +76,8 @@ impl Links {
     }
 
     fn count(&self) {
-        self.metrics.connected_parents.set(self.connected.len() as i64);
-        self.metrics.tally.set_parents(self.connected.values().map(|link| link.parent.clone()));
+        self.context.metrics.connected_parents.set(self.connected.len() as i64);
+        self.context.metrics.tally.set_parents(self.connected.values().map(|link| link.parent.clone()));
     }
 }
 
@@ -114,18 +96,14 @@ async fn dial(address: &str, me: &Identity) -> Option<(Client, Connection)> {
 }
 
 /// Connects to a parent and passes on what it says until the connection ends, or the loop drops the client.
-async fn attend(
-    link: ParentId,
-    address: Arc<str>,
-    me: Identity,
-    limits: LinkLimits,
-    commands: mpsc::Sender<Command>,
-) {
-    let (client, connection) = dial(&address, &me).await.unzip();
-    let _ = commands.send(Command::Dialled { link, client }).await;
-    let Some(connection) = connection else { return };
+async fn attend(link: ParentId, parent: Parent, context: Arc<FetchContext>, commands: mpsc::Sender<Command>) {
+    let address = parent.address.clone();
+    let Some((client, connection)) = dial(&address, &context.identity).await else {
+        return drop(commands.send(Command::Event(Event::Link(link, LinkEvent::Unreachable))).await);
+    };
+    let _ = commands.send(Command::Dialled { link, parent, client }).await;
     let wrap = |said, reservation| Command::Said { link, said, reservation };
-    let connection = connection.within(limits.download).widened(&limits.width, address.to_string());
+    let connection = connection.within(context.download.clone()).widened(&context.width, address.to_string());
     if let Err(error) = connection.run(&commands, wrap).await {
         tracing::debug!(%address, error = chain(&error), "the connection to a parent peer ended");
     }

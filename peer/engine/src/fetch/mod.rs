@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use d7y_image::Chunk;
 use d7y_peer_core::policy::LINK_COMPRESSION;
-use d7y_peer_core::{Action, Bits, Core, Event, Headway, Layout, Order, Parent, ReaderId, Seeds, TaskEvent};
+use d7y_peer_core::{
+    Action, Bits, Core, Event, Headway, Layout, LinkEvent, Order, Parent, ReaderId, Seeds, TaskEvent,
+};
 use d7y_pressure::Pressure;
 use d7y_store::Layer;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
@@ -31,7 +33,7 @@ use crate::clock;
 use crate::content::slots::Slot;
 
 struct FetchLoop {
-    context: FetchContext,
+    context: Arc<FetchContext>,
     core: Core,
     /// The tasks that the core knows.
     entries: HashMap<TaskId, Entry>,
@@ -75,9 +77,9 @@ struct Waiter {
 
 impl FetchLoop {
     /// `begin` starts a job in a task of its own.
-    fn new(context: FetchContext, fetcher: &Fetcher, begin: impl Fn(Job) + Send + 'static) -> Self {
+    fn new(context: Arc<FetchContext>, fetcher: &Fetcher, begin: impl Fn(Job) + Send + 'static) -> Self {
         Self {
-            links: Links::new(&context, fetcher.commands()),
+            links: Links::new(context.clone(), fetcher.commands()),
             core: Core::new(context.identity.name().clone(), context.role, context.policy),
             context,
             entries: HashMap::new(),
@@ -175,7 +177,10 @@ impl FetchLoop {
             }
             // Evicted meanwhile, perhaps opened again: the one that is here now has nothing of it.
             Command::Ended(..) | Command::Slot { .. } | Command::Spans(..) | Command::Settled { .. } => {}
-            Command::Dialled { link, client } => self.dialled(link, client),
+            Command::Dialled { link, parent, client } => {
+                let peer = self.links.dialled(link, parent, client);
+                self.feed(Event::Link(link, LinkEvent::Connected(peer)));
+            }
             Command::Said { link, said, reservation } => self.said(link, said, reservation),
             Command::OriginFailure { task, since, reply } => {
                 drop(reply.send(self.core.origin_failure(task, since)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d7y_peer_core::{Arrival, Bits, Event, LinkEvent, ParentId, TaskEvent};
 use d7y_store::Layer;
-use d7y_transfer::{Client, Event as Said, Reservation};
+use d7y_transfer::{Event as Said, Reservation};
 use d7y_types::PackId;
 
 use super::handle::{Command, Giver, ReadKind};
@@ -21,11 +21,6 @@ struct Received {
 }
 
 impl FetchLoop {
-    pub(super) fn dialled(&mut self, link: ParentId, client: Option<Client>) {
-        let event = self.links.dialled(link, client).map_or(LinkEvent::Unreachable, LinkEvent::Connected);
-        self.feed(Event::Link(link, event));
-    }
-
     pub(super) fn said(&mut self, link: ParentId, said: Said, reservation: Reservation) {
         let event = match said {
             Said::Frame { pack, number, frame, wire_bytes } => {

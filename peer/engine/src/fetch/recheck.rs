@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::tasks::Tasks;
-use d7y_store::{Layer, Store, StoreError};
+use d7y_store::{Layer, StoreError};
 use tokio::sync::Semaphore;
 
 use crate::background;
-use crate::cluster::Cluster;
 use crate::failure::OpenFailure;
-use crate::fetch::context::inventory_state;
-use crate::fetch::handle::Fetcher;
-use crate::fetch::haves::Haves;
+use crate::fetch::context::{FetchContext, inventory_state};
+use crate::fetch::handle::{Command, Fetcher, Interest};
 use crate::stored::on_disk;
 
 /// Chunks hashed in one turn, some 4 MiB. Layers take turns: a large one does not hold up the others.
@@ -22,13 +20,9 @@ const TURN_CHUNKS: usize = 64;
 
 #[derive(Clone)]
 pub struct Rechecker {
-    pub store: Arc<Store>,
+    pub context: Arc<FetchContext>,
     pub fetcher: Fetcher,
-    pub haves: Arc<Haves>,
-    pub cluster: Arc<Cluster>,
     pub tasks: Tasks,
-    /// True when damaged chunks are to be fetched before a reader asks for them.
-    pub background: bool,
     /// One thread of hashing leaves the others to readers.
     pub turn: Arc<Semaphore>,
 }
@@ -52,7 +46,7 @@ impl Rechecker {
             let turn = self.turn.acquire().await.expect("never closed");
             let (began, has_work) =
                 (Instant::now(), numbers.iter().any(|number| layer.recheck().is_claimed(*number)));
-            let (store, hashed) = (self.store.clone(), numbers.to_vec());
+            let (store, hashed) = (self.context.store.clone(), numbers.to_vec());
             if !self
                 .on_disk(layer, move |layer| {
                     hashed.into_iter().try_for_each(|number| store.verify_claimed(layer, number))
@@ -63,21 +57,22 @@ impl Rechecker {
             }
             drop(turn);
             let shareable = numbers.iter().filter(|number| layer.shareable().get(**number));
-            shareable.for_each(|number| self.haves.announce(layer.pack(), *number));
+            shareable.for_each(|number| self.context.haves.announce(layer.pack(), *number));
             if has_work {
                 rest(began.elapsed()).await;
             }
         }
-        if !self.store.holds(layer) {
+        if !self.context.store.holds(layer) {
             return;
         }
         if layer.missing_chunks() > missing {
             tracing::warn!(layer = %layer.digest(), "cached layer data was lost in a reboot; it will be downloaded again");
         }
         tracing::info!(layer = %layer.digest(), chunks = claimed.len(), "verified the cached layer data that was written before the reboot");
-        self.cluster.announce(layer.digest(), inventory_state(layer));
+        self.context.cluster.announce(layer.digest(), inventory_state(layer));
         if !(layer.readable().is_full() && layer.shareable().is_full()) {
-            self.fetcher.recount(layer.clone(), self.background && !layer.readable().is_full()).await;
+            let background = self.context.background && !layer.readable().is_full();
+            self.fetcher.send(Command::Add(layer.clone(), Interest::Recount { background })).await;
         }
         self.on_disk(layer, |layer| layer.recheck().end()).await;
     }
@@ -92,6 +87,6 @@ impl Rechecker {
         let warn = |failure: OpenFailure| {
             tracing::warn!(layer = %task, error = failure.message, "failed to verify a layer after a reboot");
         };
-        self.store.holds(layer) && on_disk(move || work(&held)).await.map_err(warn).is_ok()
+        self.context.store.holds(layer) && on_disk(move || work(&held)).await.map_err(warn).is_ok()
     }
 }

@@ -30,11 +30,11 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
         store: store.store.clone(),
         metrics: Arc::default(),
         haves: Arc::default(),
-        engaged: Arc::default(),
+        engaged: context::Engaged::default(),
         cluster: Arc::new(Cluster::new(Arc::default())),
         role: Role::Node,
     };
-    FetchLoop::new(context, &Fetcher::new().0, |_| {})
+    FetchLoop::new(Arc::new(context), &Fetcher::new().0, |_| {})
 }
 
 #[test]

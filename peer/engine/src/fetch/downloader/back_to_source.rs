@@ -16,7 +16,7 @@ use crate::content::names::Asker;
 use crate::failure::{OpenFailure, chain};
 use crate::fetch::context::stock;
 use crate::fetch::dedup::Urgency;
-use crate::fetch::handle::{Job, Work};
+use crate::fetch::handle::{Command, Job, Work};
 use crate::stored::on_disk;
 
 impl Downloader {
@@ -72,7 +72,7 @@ impl Downloader {
                 }
             }
         };
-        self.fetcher.ended(layer, event).await;
+        self.fetcher.send(Command::Ended(layer, event)).await;
     }
 
     async fn ask_to_read(&self, peer: &Parent, layer: &Layer, first: Option<u32>) -> Consent {
@@ -116,7 +116,7 @@ impl Downloader {
             Some(slot) => (slot, false),
             None => (slots.acquire(registry, repository).await, true),
         };
-        self.fetcher.has_slot(layer, slot, has_waited).await;
+        self.fetcher.send(Command::Slot { layer, slot, has_waited }).await;
     }
 
     /// Under each of the task's names, until one helps.

@@ -10,7 +10,7 @@ use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
 use super::Downloader;
 use crate::background;
-use crate::fetch::handle::{Brought, FetchError, Giver, unreadable};
+use crate::fetch::handle::{Brought, Command, FetchError, Giver, Interest, ReadKind, unreadable};
 
 /// The chunks that a prefetch copies from other layers in one call of the blocking pool: at most 4 MiB.
 const COPIED_AT_ONCE: usize = 32;
@@ -48,8 +48,7 @@ impl Downloader {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(range).map_err(unreadable)?;
         self.dedup.note_read();
-        self.bring_to_reader(layer, chunks.collect(), |wanted| self.fetcher.ensure(layer, wanted, caller))
-            .await
+        self.bring_to_reader(layer, chunks.collect(), ReadKind::Pieces, caller).await
     }
 
     /// The same for the next part of a download that goes on to the end: it is traded with other nodes.
@@ -61,21 +60,21 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(part).map_err(unreadable)?;
-        self.bring_to_reader(layer, chunks.collect(), |wanted| self.fetcher.ensure_next(layer, wanted, lane))
-            .await
+        self.bring_to_reader(layer, chunks.collect(), ReadKind::Download(lane), None).await
     }
 
     /// Each of the chunks is on the device afterwards, or in the result's `uncached`.
-    pub(super) async fn bring_to_reader<F: Future<Output = Result<Brought, FetchError>>>(
+    pub(super) async fn bring_to_reader(
         &self,
         layer: &Arc<Layer>,
         mut missing: Vec<u32>,
-        fetch: impl Fn(Vec<u32>) -> F,
+        kind: ReadKind,
+        caller: Option<Caller>,
     ) -> Result<Brought, FetchError> {
         let mut brought = Brought::default();
         loop {
-            let more =
-                self.bring(layer, missing.clone().into_iter(), async |wanted| fetch(wanted).await).await?;
+            let fetch = async |wanted| self.fetcher.ensure(layer, wanted, kind, caller).await;
+            let more = self.bring(layer, missing.clone().into_iter(), fetch).await?;
             brought.last_from = more.last_from.or(brought.last_from);
             missing.retain(|number| more.uncached.iter().all(|(uncached, _)| uncached != number));
             brought.uncached.extend(more.uncached);
@@ -176,7 +175,9 @@ impl Downloader {
             while !wanted.is_empty() && brought.uncached.is_empty() {
                 let count = self.origin_reads.rates.pay_ahead(task, &wanted, &chunks).await;
                 let now = wanted.drain(..count).collect();
-                brought.uncached.extend(self.fetcher.ensure_all(layer, now, lane).await?.uncached);
+                brought
+                    .uncached
+                    .extend(self.fetcher.ensure(layer, now, ReadKind::Stored(lane), None).await?.uncached);
             }
             Ok(brought)
         };
@@ -223,7 +224,7 @@ impl Downloader {
         }
         self.dedup.expect_start(chunks.len());
         background::spawn(&self.tasks, "prefetch", async move {
-            this.fetcher.prefetch(chunks.clone()).await;
+            this.fetcher.send(Command::Prefetch(chunks.clone())).await;
             // The loop leaves out the chunks that another layer has.
             chunks.retain(|(task, number)| {
                 !layers[task].has_data(*number) && layers[task].may_be_here(*number)
@@ -246,9 +247,9 @@ impl Downloader {
 
     /// Fetches what the disk has lost, and says what is here again. Data with the urgency of a read: the device may be mounted, and then nobody asks.
     pub async fn refetch(&self, layer: &Arc<Layer>, lost: Lost) -> Result<(), FetchError> {
-        lost.mended.iter().for_each(|number| self.haves.announce(layer.pack(), *number));
+        lost.mended.iter().for_each(|number| self.context.haves.announce(layer.pack(), *number));
         if !lost.frames.is_empty() {
-            self.fetcher.refetch(layer.clone(), lost.frames).await;
+            self.fetcher.send(Command::Add(layer.clone(), Interest::Refetch(lost.frames))).await;
         }
         if lost.data.is_empty() {
             return Ok(());
@@ -256,8 +257,8 @@ impl Downloader {
         layer.backlog().bypass();
         self.engage(layer).await;
         let deadline = self.config.policy().refetch_within();
-        let fetched = tokio::time::timeout(deadline, self.fetcher.ensure(layer, lost.data, None)).await;
-        fetched.map_err(|_| FetchError::Deadline)?.map(drop)
+        let fetch = self.fetcher.ensure(layer, lost.data, ReadKind::Pieces, None);
+        tokio::time::timeout(deadline, fetch).await.map_err(|_| FetchError::Deadline)?.map(drop)
     }
 
     /// Replaces a damaged index: from another peer that has the layer, else the layer goes and is opened anew when it is
@@ -288,7 +289,7 @@ impl Downloader {
                 Ok(Recovered::OtherLayer) => {
                     reused = true;
                     if layer.shareable().get(number) || layer.backlog().has_frame(number) {
-                        self.haves.announce(layer.pack(), number);
+                        self.context.haves.announce(layer.pack(), number);
                     }
                 }
                 Ok(Recovered::No) | Err(_) => lost.push(number),

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
-use d7y_identity::Identity;
 use d7y_peer_core::{Event, TaskEvent};
 use d7y_store::{Layer, Store};
 use d7y_transfer::{HaveReader, ParentWidth};
@@ -23,7 +22,6 @@ use d7y_types::{Lane, Moment, PackId, TaskId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Access;
-use crate::cluster::Cluster;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::OriginReads;
 use crate::decoding::Decoding;
@@ -31,23 +29,18 @@ use crate::failure::OpenFailure;
 use crate::fetch::FetchLoop;
 use crate::fetch::context::{Engaged, FetchContext, inventory_state};
 use crate::fetch::dedup::{Dedup, Urgency};
-use crate::fetch::handle::Fetcher;
-use crate::fetch::haves::Haves;
+use crate::fetch::handle::{Command, Fetcher, Interest};
 use crate::fetch::recheck::Rechecker;
 
 pub struct Downloader {
     config: EngineConfig,
-    identity: Identity,
-    width: ParentWidth,
+    context: Arc<FetchContext>,
     store: Arc<Store>,
-    cluster: Arc<Cluster>,
     tasks: Tasks,
     access: Arc<Access>,
     origin_reads: OriginReads,
     decoding: Decoding,
     fetcher: Fetcher,
-    engaged: Arc<Engaged>,
-    haves: Arc<Haves>,
     rechecker: Rechecker,
     dedup: Dedup,
     refills: refills::RefillTurns,
@@ -62,47 +55,39 @@ impl Downloader {
     ) -> (Arc<Self>, impl Future<Output = ()> + Send + use<>) {
         let EngineParts { config, identity, trust, cluster, tasks, .. } = parts.clone();
         let (store, (fetcher, commands)) = (reads.store.clone(), Fetcher::new());
-        let (haves, engaged) = <(Arc<Haves>, Arc<Engaged>)>::default();
-        let context = FetchContext {
+        let context = Arc::new(FetchContext {
             download: parts.rates.download.clone(),
             width: ParentWidth::new(identity.clone()),
             ranges: reads.ranges.clone(),
             workers: reads.workers.clone(),
             policy: config.policy(),
-            identity: identity.clone(),
+            identity,
             store: store.clone(),
             metrics: parts.metrics.clone(),
-            haves: haves.clone(),
+            haves: Arc::default(),
             cluster: cluster.clone(),
-            engaged: engaged.clone(),
+            engaged: Engaged::default(),
             role: config.role(),
             background: config.background,
-        };
+        });
         let rechecker = Rechecker {
-            store: store.clone(),
+            context: context.clone(),
             fetcher: fetcher.clone(),
-            haves: haves.clone(),
-            cluster: cluster.clone(),
             tasks: tasks.clone(),
-            background: config.background,
             turn: Arc::new(Semaphore::new(1)),
         };
         store.layers().iter().for_each(|layer| cluster.announce(layer.digest(), inventory_state(layer)));
         let this = Arc::new(Self {
             dedup: Dedup::new(store.clone(), trust, config.background),
             access: access.clone(),
-            width: context.width.clone(),
+            context: context.clone(),
             origin_reads: reads.clone(),
             decoding: Decoding::default(),
             refills: refills::RefillTurns::default(),
             fetcher: fetcher.clone(),
             config,
-            identity,
             store,
-            cluster,
             tasks,
-            engaged,
-            haves,
             rechecker,
         });
         let worker = this.clone();
@@ -113,7 +98,7 @@ impl Downloader {
     /// Tells the core that a task is about to be read. Waits only for the loop, and may be cancelled.
     pub async fn engage(&self, layer: &Arc<Layer>) {
         self.rechecker.start(layer);
-        if self.config.is_whole(layer) || self.engaged.has(layer) {
+        if self.config.is_whole(layer) || self.context.engaged.has(layer) {
             return;
         }
         if let borrowed @ 1.. = layer.borrowed_chunks()
@@ -131,13 +116,13 @@ impl Downloader {
 
     /// Whether the fetch loop works on the layer.
     pub(crate) fn is_engaged(&self, layer: &Arc<Layer>) -> bool {
-        self.engaged.has(layer)
+        self.context.engaged.has(layer)
     }
 
     /// Tells the scheduler and the connected peers about a task that has just got its index.
     pub(crate) fn announce(&self, ready: &Arc<Layer>) {
-        self.cluster.announce(ready.digest(), inventory_state(ready));
-        self.haves.announce_all(ready);
+        self.context.cluster.announce(ready.digest(), inventory_state(ready));
+        self.context.haves.announce_all(ready);
     }
 
     /// Fetches the `missing` pieces in the background.
@@ -160,12 +145,12 @@ impl Downloader {
 
     /// The numbers of the pieces that arrive from now on.
     pub fn arrivals(&self, pack: PackId) -> HaveReader {
-        self.haves.follow(pack)
+        self.context.haves.follow(pack)
     }
 
     /// Makes the store evict last the tasks that connected peers still lack.
     pub(crate) fn protect_followed(&self) {
-        self.store.budget().set_lacked(self.haves.followed());
+        self.store.budget().set_lacked(self.context.haves.followed());
     }
 
     /// Starts to verify the pieces that were written before the last reboot.
@@ -190,8 +175,8 @@ impl Downloader {
 
     /// Announces the chunks that were copied from other layers, and fetches those that could not be copied.
     pub async fn duplicates_taken(&self, layer: Arc<Layer>) {
-        self.haves.announce_all(&layer);
-        self.fetcher.recount(layer, true).await;
+        self.context.haves.announce_all(&layer);
+        self.fetcher.send(Command::Add(layer, Interest::Recount { background: true })).await;
     }
 
     /// The queue of the fetch loop, for the groups that send it commands of their own.
@@ -201,7 +186,7 @@ impl Downloader {
 
     /// The connections that this peer may have to its parents.
     pub(crate) fn width(&self) -> &ParentWidth {
-        &self.width
+        &self.context.width
     }
 
     /// The memory budget that all indexes share while they are decoded.

@@ -32,7 +32,7 @@ impl Downloader {
         grant: Option<Grant>,
     ) -> Result<(), NoConsent> {
         let open = Open { grant, ..Open::back_to_source(content, first) };
-        let stream = OpenStream::connect(at, &self.identity, &open, PARENT_GREETS);
+        let stream = OpenStream::connect(at, &self.context.identity, &open, PARENT_GREETS);
         match stream.await?.next(SILENT_PARENT).await? {
             Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),
             _ => Ok(()),
@@ -42,7 +42,7 @@ impl Downloader {
     /// The unverified index of a layer that this node does not open. Only a seed that has the layer is asked, because any other would
     /// download it.
     pub(crate) async fn index_at_seed(&self, layer: &Content) -> Option<Bytes> {
-        let told = self.cluster.holders(layer.task()).await?;
+        let told = self.context.cluster.holders(layer.task()).await?;
         let holders = told.whereabouts?.holders;
         let seed = told
             .seeds
@@ -54,7 +54,7 @@ impl Downloader {
     async fn request_index(&self, from: &str, content: &Content, key: KeyKind) -> Result<Bytes, OpenFailure> {
         let open = Open::new(content);
         let ask = async |key| {
-            let stream = OpenStream::connect_with(from, &self.identity, &open, key, PARENT_GREETS);
+            let stream = OpenStream::connect_with(from, &self.context.identity, &open, key, PARENT_GREETS);
             stream.await.map_err(unreachable)?.next(SILENT_PARENT).await.map_err(unreachable)
         };
         let answer = match ask(None).await? {

@@ -6,7 +6,7 @@ use d7y_store::{Layer, Scrub, Store};
 use d7y_types::{ByteRange, Caller};
 
 use super::Downloader;
-use crate::fetch::handle::{Brought, FetchError, Uncached, unreadable};
+use crate::fetch::handle::{Brought, FetchError, ReadKind, Uncached, unreadable};
 
 impl Downloader {
     /// Looks at a range as a scrub does: what is damaged is mended where that can be done, and fetched otherwise. What the
@@ -25,8 +25,7 @@ impl Downloader {
         if lost.is_empty() {
             return Ok(Brought { uncached: from_frames, ..Brought::default() });
         }
-        let mut brought =
-            self.bring_to_reader(layer, lost, |wanted| self.fetcher.ensure(layer, wanted, caller)).await?;
+        let mut brought = self.bring_to_reader(layer, lost, ReadKind::Pieces, caller).await?;
         brought.uncached.extend(from_frames);
         Ok(brought)
     }
