@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::content::OriginReads;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, of_origin};
 use crate::metrics::Source;
 use crate::progress::meter::Meter;
 
@@ -169,6 +169,20 @@ pub struct Body {
 }
 
 impl Body {
+    /// Reads as many bytes as there are, up to the buffer's length.
+    pub(super) fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, OpenFailure> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match (self.read(&mut buffer[filled..]), &self.failure) {
+                (Ok(0), _) => break,
+                (Ok(bytes), _) => filled += bytes,
+                (Err(_), Some(origin)) => return Err(of_origin(origin)),
+                (Err(error), None) => return Err(OpenFailure::internal(&error)),
+            }
+        }
+        Ok(filled)
+    }
+
     fn receive(&mut self) -> Option<Option<Result<Bytes, OriginError>>> {
         let began = Instant::now();
         let part = self.parts.blocking_recv();

@@ -1,7 +1,7 @@
 //! Files: pieces of one length, as they are.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Instant;
@@ -293,10 +293,7 @@ impl OriginReads {
             }
             wait_for_room(pieces.staging.backlog());
             let mut buffer = Buffer::new(length);
-            let filled = fill(&mut body, &mut buffer).map_err(|error| match body.failure.take() {
-                Some(origin) => failure::of_origin(&origin),
-                None => OpenFailure::internal(&error),
-            })?;
+            let filled = body.fill(&mut buffer)?;
             if !pieces.fits(&buffer[..filled]) {
                 return Ok(());
             }
@@ -403,18 +400,6 @@ impl FileRead {
         self.bytes += filled as u64;
         buffer.slice(..padded)
     }
-}
-
-/// As many bytes as there are, up to the buffer's length.
-pub(super) fn fill(body: &mut Body, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match body.read(&mut buffer[filled..])? {
-            0 => break,
-            bytes => filled += bytes,
-        }
-    }
-    Ok(filled)
 }
 
 pub(super) fn kept_not(error: StoreError) -> OpenFailure {

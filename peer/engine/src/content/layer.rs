@@ -97,9 +97,9 @@ impl OriginReads {
     ) -> Result<(), OpenFailure> {
         let Some(sink) = self.missing_sink(layer, fetcher, layer.chunk_count())? else { return Ok(()) };
         match self.read_reply_again(sink, name, copy).await? {
-            ReadAgain { other_chunks: true, .. } => Err(changed()),
-            ReadAgain { built: Err(error), is_done: false, .. } => Err(failure::of_build(&error)),
-            ReadAgain { .. } => Ok(()),
+            (_, sink) if sink.other_chunks => Err(changed()),
+            (Err(error), sink) if !sink.is_done => Err(failure::of_build(&error)),
+            _ => Ok(()),
         }
     }
 
@@ -157,7 +157,8 @@ impl OriginReads {
         for reply in 1.. {
             let Some(sink) = self.missing_sink(layer, fetcher, end)? else { break };
             let blob = self.open_reply(name, reply).await?.into();
-            let ReadAgain { built, other_chunks, is_done } = self.read_reply_again(sink, name, blob).await?;
+            let (built, MissingSink { other_chunks, is_done, .. }) =
+                self.read_reply_again(sink, name, blob).await?;
             let failure = match built {
                 _ if is_done || self.store.present(layer).is_full() => break,
                 // The digest was right: whoever made the index cut the same layer up differently.
@@ -229,13 +230,10 @@ impl OriginReads {
         mut sink: MissingSink,
         name: &LayerRef,
         blob: Stream,
-    ) -> Result<ReadAgain, OpenFailure> {
+    ) -> Result<(Result<LayerIndex, BuildError>, MissingSink), OpenFailure> {
         let (this, reference) = (self.clone(), name.clone());
         let (options, _memory) = self.options_for(name, sink.is_uncompressed());
-        let work = move |body| {
-            let built = this.build(&reference, body, &mut sink, &options)?;
-            Ok(ReadAgain { built, other_chunks: sink.other_chunks, is_done: sink.is_done })
-        };
+        let work = move |body| Ok((this.build(&reference, body, &mut sink, &options)?, sink));
         self.pump(name.task(), blob, &Meter::default(), work).await
     }
 
@@ -304,15 +302,6 @@ async fn checkpoint_before(layer: &Arc<Layer>, chunk: u32) -> Result<Option<Chec
     let layer = layer.clone();
     on_disk(move || layer.sealed_index().map(|it| LayerIndex::checkpoints_in(&it).before(chunk).cloned()))
         .await
-}
-
-/// The result of one origin reply for a layer whose index is known.
-struct ReadAgain {
-    built: Result<LayerIndex, BuildError>,
-    /// It had chunks that the index does not have.
-    other_chunks: bool,
-    /// All that was missing has come.
-    is_done: bool,
 }
 
 fn changed() -> OpenFailure {

@@ -80,12 +80,6 @@ pub struct OriginReads {
     pub blob_copy: Option<BlobCopy>,
 }
 
-/// The pieces that are read again first, and the loop that hears of each.
-struct Missing<'a> {
-    first: Range<u32>,
-    fetcher: &'a Fetcher,
-}
-
 /// The builder's end of the copy of a layer's blob.
 #[derive(Clone)]
 pub struct BlobCopy {
@@ -234,9 +228,7 @@ impl OriginReads {
         self.metrics.origin_refills.inc();
         match &name.content {
             Content::Layer(layer) => self.read_layer_again(task, layer, fetcher, wanted).await,
-            Content::File(file) => {
-                self.read_file_again(task, file, &name.access, Missing { fetcher, first: wanted }).await
-            }
+            Content::File(file) => self.refill(task, fetcher).read(file, &name.access, wanted).await,
         }
     }
 }

@@ -16,45 +16,48 @@ use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::known::{check, range_of};
+use crate::content::OriginReads;
 use crate::content::body::Body;
-use crate::content::file::fill;
-use crate::content::{Missing, OriginReads};
-use crate::failure::{self, OpenFailure};
+use crate::failure::OpenFailure;
 use crate::fetch::Fetcher;
 use crate::pipeline::{keep_verified, wait_for_room};
 use crate::progress::meter::Meter;
 
 #[derive(Clone)]
-struct Refill {
+pub(super) struct Refill {
     reads: OriginReads,
     file: Arc<Layer>,
     fetcher: Fetcher,
 }
 
 impl OriginReads {
+    pub(super) fn refill(&self, file: &Arc<Layer>, fetcher: &Fetcher) -> Refill {
+        Refill { reads: self.clone(), file: file.clone(), fetcher: fetcher.clone() }
+    }
+
     /// True for a discarded piece of a file that was not requested from the origin again yet.
     pub(crate) fn awaits_refill(&self, file: &Layer, number: u32) -> bool {
         file.reference().is_verbatim()
             && file.backlog().place(number) == Place::Nowhere
             && self.second_reads.next_unread(file, number..number + 1, 1).is_some()
     }
+}
 
+impl Refill {
     /// Reads what is missing here: first what is wanted, then what comes before it.
-    pub(super) async fn read_file_again(
+    pub(super) async fn read(
         &self,
-        task: &Arc<Layer>,
         file: &FileRef,
         access: &FileAccess,
-        missing: Missing<'_>,
+        wanted: Range<u32>,
     ) -> Result<(), OpenFailure> {
-        let Missing { fetcher, first: wanted } = missing;
-        let refill = Refill { reads: self.clone(), file: task.clone(), fetcher: fetcher.clone() };
+        let Self { reads, file: task, .. } = self;
         let begins_gap = |number: &u32| !task.has_data(*number) && task.has_data(number - 1);
         let is_scattered = task.backlog().has_discarded()
             || (1..task.chunk_count()).filter(begins_gap).nth(FEW_GAPS).is_some();
         for mut pieces in [wanted.clone(), 0..wanted.start] {
-            if let Some(parts) = self.origin.file_parts(file, access).filter(|_| is_scattered) {
-                match Box::pin(refill.by_ranges(parts, pieces.clone())).await? {
+            if let Some(parts) = reads.origin.file_parts(file, access).filter(|_| is_scattered) {
+                match Box::pin(self.by_ranges(parts, pieces.clone())).await? {
                     None => continue,
                     // Each response then begins at the file's first byte.
                     Some(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
@@ -63,23 +66,22 @@ impl OriginReads {
                     Some(_) => {}
                 }
             }
-            while let Some(gap) = refill.next_gap(&mut pieces, u32::MAX) {
+            while let Some(gap) = self.next_gap(&mut pieces, u32::MAX) {
                 let last = pieces.clone().rfind(|number| is_scattered && !task.has_data(*number));
                 let span = gap.start..last.map_or(gap.end, |last| last + 1);
                 pieces.start = span.end;
                 let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
                 let from = range_of(task, &chunks, &span).offset;
                 let (stream, refill) =
-                    (self.open_file(file, access, from, RangeUse::default()).await?, refill.clone());
-                self.pump(task.digest(), stream, &Meter::default(), move |body| refill.by_body(span, body))
+                    (reads.open_file(file, access, from, RangeUse::default()).await?, self.clone());
+                reads
+                    .pump(task.digest(), stream, &Meter::default(), move |body| refill.by_body(span, body))
                     .await?;
             }
         }
         Ok(())
     }
-}
 
-impl Refill {
     /// Takes the next run of missing pieces, of at most this length, and all before it.
     fn next_gap(&self, pieces: &mut Range<u32>, most: u32) -> Option<Range<u32>> {
         let first = pieces.find(|number| !self.file.has_data(*number))?;
@@ -125,10 +127,7 @@ impl Refill {
         let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
         for (number, chunk) in pieces.clone().zip(&chunks[pieces.start as usize..]) {
             let mut data = Buffer::new(chunk.bytes() as usize);
-            let filled = fill(&mut body, &mut data).map_err(|error| match body.failure.take() {
-                Some(origin) => failure::of_origin(&origin),
-                None => OpenFailure::internal(&error),
-            })?;
+            let filled = body.fill(&mut data)?;
             data[filled..].fill(0);
             check(chunk, &data)?;
             self.keep(number, &data)?;

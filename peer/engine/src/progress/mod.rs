@@ -9,7 +9,6 @@ pub(crate) mod reporter;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_image::Seal;
 use d7y_peer_core::Relay;
@@ -87,21 +86,14 @@ pub enum Provenance {
 /// One peer at a time gets a layer's chunks before there is an index: the others could use none of them, all would be sent the same, and
 /// the link would have no room left for what comes from the origin. With the index each fetches what the others do not have.
 #[derive(Debug, Clone, Default)]
-pub struct Ahead(Arc<AtomicBool>);
+pub struct Ahead(Arc<tokio::sync::Mutex<()>>);
 
 /// The place of the one who gets them, until this is dropped.
-#[derive(Debug)]
-pub struct Taken(Ahead);
+pub type Taken = tokio::sync::OwnedMutexGuard<()>;
 
 impl Ahead {
     pub fn take(&self) -> Option<Taken> {
-        (!self.0.swap(true, Ordering::Relaxed)).then(|| Taken(self.clone()))
-    }
-}
-
-impl Drop for Taken {
-    fn drop(&mut self) {
-        self.0.0.store(false, Ordering::Relaxed);
+        self.0.clone().try_lock_owned().ok()
     }
 }
 
