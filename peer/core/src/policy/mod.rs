@@ -382,8 +382,6 @@ pub const MOUNTED_READ_DEADLINE: Duration = Duration::from_secs(120);
 pub(crate) const MOUNTED_READ_LIMIT: Duration = Duration::from_secs(3600);
 /// A file whose opening has failed for a passing reason is opened anew so often for one reader.
 pub const REOPENINGS: u32 = 3;
-/// A piece of a file is signed when it comes this long after the last signature: programs on other nodes get only what is signed.
-pub const SEAL_AFTER: Duration = Duration::from_millis(100);
 
 /// Requests to an origin at once for what readers of one layer wait for, and in each other lane for all layers together.
 pub(crate) const DEMAND_READS: usize = 8;

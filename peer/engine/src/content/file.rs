@@ -4,16 +4,14 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, LayerIndex};
 use d7y_origin::{FileAccess, RangeUse, RangedBlob, Snapshot, is_resumable};
-use d7y_peer_core::policy::{REPLIES, SEAL_AFTER};
+use d7y_peer_core::policy::REPLIES;
 use d7y_store::{Layer, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
-use parking_lot::Mutex;
 
 use crate::content::body::{Body, Stream};
 use crate::content::key::key_piece_hash;
@@ -30,11 +28,6 @@ const LEAST_BYTES: u64 = 64 << 10;
 const MOST_BYTES: u64 = 1 << 20;
 /// Of a file whose length nobody knows yet.
 const USUAL_BYTES: u64 = 256 << 10;
-/// This part of the pieces that are there comes between two seals. Programs on other nodes are so far behind, and who follows loses no more
-/// when this peer ends.
-const SEAL_PART: u32 = 64;
-/// The most pieces between two signatures. A follower holds them in its write buffer before a program may read them.
-const MOST_UNSIGNED: u32 = 8;
 /// The further URLs that one read tries. After them the callers hear of the refusal, and start another read.
 const MAX_RENEWALS: usize = 64;
 
@@ -245,27 +238,16 @@ impl OriginReads {
         reporter: &Reporter,
     ) -> Result<(), OpenFailure> {
         let (staging, trust, reports) = (pieces.staging.clone(), self.trust.clone(), reporter.clone());
-        let sealed = Mutex::new(None::<(u32, Instant)>);
         let mut writes = self.writes(pieces, move |count| {
             reports.staged(count);
-            // Signs now and then what is there, for followers.
-            let mut sealed = sealed.lock();
-            if sealed.is_none_or(|(last, at)| {
-                at.elapsed() >= SEAL_AFTER || count >= last + MOST_UNSIGNED.min(count / SEAL_PART)
-            }) {
-                let task = staging.reference().task();
-                reports.sealed(count, trust.seal_pieces(task, &staging.hash_of_records(count)));
-                *sealed = Some((count, Instant::now()));
-            }
+            // Programs on other nodes get only what is signed.
+            reports.sealed(
+                count,
+                trust.seal_pieces(staging.reference().task(), &staging.hash_of_records(count)),
+            );
         });
         let read = Self::cut_pieces(pieces, file, body, reporter, &mut writes);
-        writes.flush().map_err(kept_not).and(read)?;
-        // Followers need not wait for the index, which waits for the file's digest.
-        let (count, task) = (pieces.staging.len(), pieces.staging.reference().task());
-        if count > 1 && pieces.overlap.is_none() {
-            reporter.sealed(count, self.trust.seal_pieces(task, &pieces.staging.hash_of_records(count)));
-        }
-        Ok(())
+        writes.flush().map_err(kept_not).and(read)
     }
 
     fn writes(&self, pieces: &FileRead, written: impl Fn(u32) + Send + Sync + 'static) -> FilePieces {
