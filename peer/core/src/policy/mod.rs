@@ -472,7 +472,7 @@ pub const REGISTRY_SLOTS: usize = 16;
 pub const IMAGE_SLOTS: usize = 16;
 /// Of one registry.
 pub const IMAGE_SLOTS_OF_ONE: usize = 8;
-/// Shorter files have slots of their own: no package waits behind weights.
+/// Shorter files have slots of their own, and bypass the write buffer: no package waits behind weights.
 pub const SMALL_FILE_BYTES: u64 = 16 << 20;
 /// An address gets another opening while more than so many are free for each that it has. Alone it has an eighth of all, and each
 /// further one an eighth of the rest: dozens of hostile ones leave room for the layers of an image.

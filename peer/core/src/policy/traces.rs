@@ -6,9 +6,8 @@ use std::time::Duration;
 pub const TRACE_LOOK_UP: Duration = Duration::from_millis(300);
 /// The replay waits this long for the indexes of all layers. Otherwise a small layer that is read last would be fetched first.
 pub const TRACE_GATHERS: Duration = Duration::from_millis(250);
-/// The replay of the last release's trace waits this long for the look-up of its files in rebuilt layers, to keep its order.
-pub const PREDICTION_GATHERS: Duration = Duration::from_millis(500);
-/// The prefetch into the page cache waits this long for the look-up of the last release's files. The snapshotter's deadline is 1 s.
+/// The replay of the last release's trace, to keep its order, and the prefetch into the page cache wait this long for the look-up of its
+/// files in rebuilt layers. The snapshotter's deadline is 1 s.
 pub const PREDICTION_ENDS: Duration = Duration::from_millis(600);
 /// A seed sends predicted chunks once it has withheld the others for this long. Each build withholds them until it knows whether the
 /// origin is slow, and gaps from that time would stop older relays.

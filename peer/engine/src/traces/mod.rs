@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_image::LayerIndex;
-use d7y_peer_core::policy::{PREDICTION_ENDS, PREDICTION_GATHERS, TRACE_GATHERS, TRACE_LOOK_UP};
+use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP};
 use d7y_proto::local::RecordTrace;
 use d7y_proto::{layer_from_wire, layer_to_wire};
 use d7y_store::{Layer, Store};
@@ -201,7 +201,7 @@ impl Traces {
         let rest = async {
             // Prefetches are queued in order. An unchanged model must not get ahead of the rebuilt libraries that load it.
             let gather = found.by_ref().map(|more| add(&mut placed, &more)).collect::<()>();
-            let _ = timeout(PREDICTION_GATHERS, gather).await;
+            let _ = timeout(PREDICTION_ENDS, gather).await;
             // `first` has the lowest places.
             let gathered = in_order(&placed).split_off(first.len());
             let late = async {

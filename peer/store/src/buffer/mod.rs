@@ -11,6 +11,7 @@ mod state;
 mod testing;
 
 pub(crate) use d7y_peer_core::Piece;
+use d7y_peer_core::policy::SMALL_FILE_BYTES;
 pub use d7y_peer_core::{DiskLag, DiskState, Place};
 use d7y_types::Content;
 
@@ -18,10 +19,7 @@ pub use self::backlog::{Backlog, Cursor, WaitingReader};
 pub(crate) use self::state::PieceFiles;
 pub use self::state::WriteBuffer;
 
-/// A shorter file goes to the page cache at once. Programs need all of it before they go on, and it must not wait behind weights.
-const LEAST_FILE_BYTES: u64 = 16 << 20;
-
 /// `bytes` is the content's length, or as much of it as is known.
 pub(crate) fn is_worth_buffering(content: &Content, bytes: u64) -> bool {
-    !content.is_verbatim() || bytes > LEAST_FILE_BYTES
+    !content.is_verbatim() || bytes > SMALL_FILE_BYTES
 }
