@@ -19,6 +19,6 @@ mod task;
 
 pub use disk::Disk;
 pub use incident::{Condition, Incident, What};
-pub use settings::{Reading, Report, Settings};
+pub use settings::{Reading, Report, Settings, Spread};
 pub use sites::{Labels, Sites};
 pub use swarm::{run, time_to_start};

@@ -1,7 +1,5 @@
 use std::time::Duration;
 
-use d7y_types::Role;
-
 use crate::disk::Disk;
 use crate::incident::Incident;
 use crate::sites::Sites;
@@ -16,6 +14,7 @@ pub struct Settings {
     pub sites: Sites,
     /// Followers get pieces while the origin is still being read.
     pub streams_ahead: bool,
+    pub spread: Spread,
     /// The seeds have the task from the beginning; otherwise nobody has it.
     pub is_seeded: bool,
     /// Pieces that a container on each node reads, one after the other, before the node wants all.
@@ -29,6 +28,9 @@ pub struct Settings {
     /// Without a disk, storage takes no time. A seed that has the task from the beginning has none of it in memory.
     pub node_disk: Option<Disk>,
     pub seed_disk: Option<Disk>,
+    /// The link's rate and the disk of `node-1`, if they differ from those of the other nodes.
+    pub slow_link: Option<f64>,
+    pub slow_disk: Option<Disk>,
     /// Bytes per second that one peer gets from the origin over all its connections.
     pub origin_rate: f64,
     /// Bytes per second of one connection to the origin, and of one between peers. They may be infinite.
@@ -36,6 +38,8 @@ pub struct Settings {
     pub flow_rate: f64,
     /// The origin's time before the first byte of each response.
     pub origin_delay: Duration,
+    /// The share of a first read that waits in unfinished ranges. The pieces in order come that much slower, and the last ones at once.
+    pub origin_trail: f64,
     /// A peer announces together the pieces that have come in this time. Daemons announce each at once, which takes longer to simulate.
     pub haves_every: Duration,
     /// `fetch.originFallbackAfter`.
@@ -43,6 +47,16 @@ pub struct Settings {
     /// The time that a node's client waits for a sign that the task comes, as the snapshotter does. Without it, it waits like a preheat.
     pub client_waits: Option<Duration>,
     pub incidents: Vec<Incident>,
+}
+
+/// The way in which a new file reaches the nodes while the origin is read. Daemons use only the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Spread {
+    Line,
+    /// A line that branches by the rule for layers.
+    LongLine,
+    /// All peers have the table from the beginning, and the first seed announces each piece as it arrives.
+    Swarm,
 }
 
 /// The way in which a node's first reads go through the task.
@@ -65,6 +79,7 @@ impl Settings {
             schedulers_on_peers: false,
             sites: Sites::FLAT,
             streams_ahead: false,
+            spread: Spread::Line,
             is_seeded: true,
             reads: 0,
             reading: Reading::Container,
@@ -74,10 +89,13 @@ impl Settings {
             seed_rate: GIGABIT,
             node_disk: None,
             seed_disk: None,
+            slow_link: None,
+            slow_disk: None,
             origin_rate: GIGABIT,
             origin_connection_rate: f64::INFINITY,
             flow_rate: f64::INFINITY,
             origin_delay: Duration::ZERO,
+            origin_trail: 0.0,
             haves_every: Duration::from_millis(5),
             patience: Duration::from_secs(10),
             client_waits: None,
@@ -101,8 +119,25 @@ impl Settings {
         }
     }
 
-    pub(crate) fn rate_of(&self, role: Role) -> f64 {
-        if role == Role::Seed { self.seed_rate } else { self.node_rate }
+    /// The link's rate of the peer with this number. Seeds come first.
+    pub(crate) fn rate_of(&self, peer: usize) -> f64 {
+        match peer.checked_sub(self.seeds) {
+            None => self.seed_rate,
+            Some(1) => self.slow_link.unwrap_or(self.node_rate),
+            Some(_) => self.node_rate,
+        }
+    }
+
+    pub(crate) fn disk_of(&self, peer: usize) -> Option<Disk> {
+        match peer.checked_sub(self.seeds) {
+            None => self.seed_disk,
+            Some(1) => self.slow_disk.or(self.node_disk),
+            Some(_) => self.node_disk,
+        }
+    }
+
+    pub(crate) fn lines_up_as_layer(&self) -> bool {
+        self.reading == Reading::Container || self.spread == Spread::LongLine
     }
 
     pub(crate) fn task_bytes(&self) -> u64 {

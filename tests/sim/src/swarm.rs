@@ -26,7 +26,7 @@ use crate::agenda::Agenda;
 use crate::incident::{Condition, What};
 use crate::network::{Network, Part};
 use crate::peer::Peer;
-use crate::settings::{Report, Settings};
+use crate::settings::{Report, Settings, Spread};
 use crate::sites::Labels;
 use crate::task::{Load, Task};
 use origin::Origin;
@@ -168,6 +168,9 @@ impl Swarm {
         };
         let there: Vec<usize> = (0..swarm.peers.len()).filter(|at| !is_late(&swarm.peers[*at])).collect();
         there.into_iter().for_each(|peer| swarm.become_well(peer));
+        if swarm.settings.spread == Spread::Swarm {
+            swarm.expect_piece(0, LATENCY, 0..swarm.settings.pieces, 1);
+        }
         swarm.count_unfinished();
         swarm.after(TICK, Happening::Tick);
         swarm
@@ -180,10 +183,11 @@ impl Swarm {
         let info = PeerInfo { id: id.clone(), role, address, host: Some(host.into()), is_certified: true };
         let is_whole = role == Role::Seed && self.settings.is_seeded;
         let pieces = if is_whole { Bits::all(self.settings.pieces) } else { Bits::new(self.settings.pieces) };
-        self.network.host(self.settings.rate_of(role));
+        self.network.host(self.settings.rate_of(self.peers.len()));
         self.numbers.insert(id, self.peers.len());
         let reads_left = if role == Role::Node { self.settings.reads } else { 0 };
-        self.peers.push(Peer { reads_left, ..Peer::new(info, pieces, self.policy()) });
+        let has_table = is_whole || self.settings.spread == Spread::Swarm;
+        self.peers.push(Peer { reads_left, has_table, ..Peer::new(info, pieces, self.policy()) });
     }
 
     fn policy(&self) -> Policy {

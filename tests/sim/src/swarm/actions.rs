@@ -7,6 +7,7 @@ use d7y_scheduler_core::{Grievance, PeerInfo};
 use d7y_types::{Lane, Role};
 
 use super::{LATENCY, Swarm, TASK};
+use crate::settings::Spread;
 use crate::task::{Task, Wish};
 
 impl Swarm {
@@ -90,6 +91,8 @@ impl Swarm {
             Action::Errand(_, Errand::TakeSlot) => {
                 self.later(peer, TaskEvent::Slot { has_waited: false, stock: self.peers[peer].stock() });
             }
+            // The first seed is reading all pieces already.
+            Action::ReadOrigin(..) if self.settings.spread == Spread::Swarm => {}
             // A stream has no other beginning.
             Action::ReadOrigin(_, pieces) => self.expect_piece(peer, LATENCY, 0..pieces.end, 1),
             Action::Resign(_) => self.resign(peer),

@@ -7,6 +7,7 @@ use super::following::unavailable;
 use super::{DRIP, LATENCY, Swarm};
 use crate::incident::{Condition, What};
 use crate::peer::Process;
+use crate::settings::Spread;
 use crate::task::Task;
 
 impl Swarm {
@@ -121,6 +122,7 @@ impl Swarm {
         match (self.peers[number].has_table, self.peers[number].info.role) {
             (true, Role::Node) => self.engage(number),
             (false, Role::Node) => self.open(number),
+            (_, Role::Seed) if self.settings.spread == Spread::Swarm => self.engage(number),
             (_, Role::Seed) => {}
         }
         self.tick(number);
@@ -128,7 +130,7 @@ impl Swarm {
 
     /// Back to what it was before something befell it, with the same process.
     fn recover(&mut self, number: usize) {
-        let rate = self.settings.rate_of(self.peers[number].info.role);
+        let rate = self.settings.rate_of(number);
         self.network.set_up_rate(number, rate, self.now);
         self.expect_parts();
         let peer = &mut self.peers[number];

@@ -9,7 +9,6 @@ use d7y_peer_core::{Newcomer, ParentId};
 
 use super::{Swarm, TASK};
 use crate::peer::Feed;
-use crate::settings::Reading;
 use crate::task::{Load, Task};
 
 /// The link of a piece that comes ahead of the table. Cores number their links from 1.
@@ -25,7 +24,7 @@ impl Swarm {
         self.peers[asker].process.is_in_line = true;
         let has_zone = self.peers[asker].process.core.zone(TASK).is_some();
         let process = &mut self.peers[reader].process;
-        if self.settings.reading == Reading::Container {
+        if self.settings.lines_up_as_layer() {
             process.relay.count_layer_follower();
             if process.staged == 0 && !has_zone {
                 return process.unlined.push(asker);
@@ -42,9 +41,9 @@ impl Swarm {
         if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
             return self.to(reader, wait, Task::LineUp(child));
         }
-        let before = match self.settings.reading {
-            Reading::Container => relay.of_layer(&address, bytes, self.settings.piece_bytes),
-            Reading::Download => relay.of_file(Newcomer { address: &address, has: 0 }, Some(bytes)),
+        let before = match self.settings.lines_up_as_layer() {
+            true => relay.of_layer(&address, bytes, self.settings.piece_bytes),
+            false => relay.of_file(Newcomer { address: &address, has: 0 }, Some(bytes)),
         };
         let parent = before.map_or(reader, |address| address.parse().expect("addresses are numbers"));
         let pipe = self.network.pipe(parent, child);

@@ -129,7 +129,8 @@ impl Swarm {
             None => self.arrive(number, pieces.start, None, Arrival::Kept),
         }
         if pieces.len() > 1 && self.peers[number].complete_at.is_none() {
-            let time = self.time_of_origin_piece(number, self.origin_rate(number)).max(wait);
+            let time = self.time_of_origin_piece(number, self.origin_rate(number));
+            let time = self.in_order(number, pieces.start + 1, time).max(wait);
             return self.expect_piece(number, time, pieces.start + 1..pieces.end, 0);
         }
         if self.peers[number].has_table {
@@ -137,6 +138,13 @@ impl Swarm {
         }
         (0..self.settings.pieces).for_each(|piece| self.keep(number, piece));
         self.has_table(number);
+    }
+
+    /// The time until a piece is next in order, if it takes `time` on the network. Only a first read waits for the order.
+    fn in_order(&self, peer: usize, piece: u32, time: Duration) -> Duration {
+        let share = if self.peers[peer].has_table { 1.0 } else { 1.0 - self.settings.origin_trail };
+        let is_in_last_ranges = f64::from(piece) >= share * f64::from(self.settings.pieces);
+        if is_in_last_ranges { Duration::ZERO } else { time.div_f64(share) }
     }
 
     pub(super) fn expect_piece(&mut self, peer: usize, after: Duration, pieces: Range<u32>, attempt: u32) {
