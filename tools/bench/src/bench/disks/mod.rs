@@ -46,7 +46,7 @@ pub struct Options {
     /// Number of nodes that read a mount at once
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=100))]
     nodes: u8,
-    /// Divisor of the rates of links and disks [default: 10 for get and fsync, and 90 for the other rows]
+    /// Divisor of the rates of links and disks [default: 10 for get, get-seeded and fsync, and 90 for the other rows]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     slowdown: Option<u32>,
     /// Size of the model, the file and the image's weights, in MiB
@@ -79,6 +79,8 @@ enum Row {
     Image,
     /// `d7y get` of a new file to a slow disk, against curl
     Get,
+    /// The same with shards that the seed has
+    GetSeeded,
     /// A neighbour's fsync during an image's background download, against that during a plain pull
     Fsync,
 }
@@ -134,7 +136,7 @@ pub fn run(mut places: Places, options: &Options) -> Result<Samples> {
     Ok(samples)
 }
 
-/// Each row's baseline comes before it. The two rows of mounts share theirs.
+/// Each row's baseline comes before it. Rows with the same baseline share it.
 fn runs_of(rows: &[Row]) -> Vec<(Run, Row)> {
     let mut runs: Vec<(Run, Row)> = Vec::new();
     for &row in rows {
@@ -147,7 +149,7 @@ fn runs_of(rows: &[Row]) -> Vec<(Run, Row)> {
 impl Options {
     /// The disk bounds the time of `get` and `fsync`. The link bounds the others, which need more CPU for that reason.
     fn slowdown_of(&self, row: Row) -> u32 {
-        self.slowdown.unwrap_or(if matches!(row, Row::Get | Row::Fsync) { 10 } else { 90 })
+        self.slowdown.unwrap_or(if matches!(row, Row::Get | Row::GetSeeded | Row::Fsync) { 10 } else { 90 })
     }
 
     /// By default the content is ten times an eighth of the memory. A peer needs some memory whatever the content's size is.
@@ -174,7 +176,7 @@ impl Row {
         match self {
             Self::MountNew | Self::MountCold => Some(Run::Stream),
             Self::Image => None,
-            Self::Get => Some(Run::Curl),
+            Self::Get | Self::GetSeeded => Some(Run::Curl),
             Self::Fsync => Some(Run::PlainPull),
         }
     }
@@ -210,7 +212,8 @@ impl Run {
             }
             Self::D7y(Row::Image) => hosts.start(image?),
             Self::Curl => hosts.curl(file?),
-            Self::D7y(Row::Get) => hosts.get(file?),
+            Self::D7y(Row::Get) => hosts.get(file?, false),
+            Self::D7y(Row::GetSeeded) => hosts.get(shards?, true),
             Self::PlainPull => hosts.plain_pull(image?),
             Self::D7y(Row::Fsync) => hosts.background_download(image?),
         }
@@ -227,9 +230,9 @@ struct Content {
 impl Content {
     fn make(stock: &Lab, bytes: u64, rows: &[Row]) -> Result<Self> {
         let needs = |users: &[Row]| users.iter().any(|row| rows.contains(row));
-        let shards = needs(&[Row::MountNew, Row::MountCold])
+        let shards = needs(&[Row::MountNew, Row::MountCold, Row::GetSeeded])
             .then(|| Model::make(stock, "shards", SHARDS, bytes / u64::from(SHARDS)));
-        let file = needs(&[Row::Get]).then(|| Model::make(stock, "file", 1, bytes));
+        let file = needs(&[Row::Get, Row::GetSeeded]).then(|| Model::make(stock, "file", 1, bytes));
         let image = needs(&[Row::Image, Row::Fsync]).then(|| Weights::make(stock, bytes));
         Ok(Self { shards: shards.transpose()?, file: file.transpose()?, image: image.transpose()? })
     }
@@ -244,7 +247,7 @@ mod tests {
         let names = |rows| runs_of(rows).iter().map(|(run, _)| run.name()).collect::<Vec<_>>().join(" ");
         assert_eq!(
             names(Row::value_variants()),
-            "stream mount-new mount-cold image curl get plain-pull fsync"
+            "stream mount-new mount-cold image curl get get-seeded plain-pull fsync"
         );
         assert_eq!(names(&[Row::MountCold]), "stream mount-cold");
     }

@@ -103,9 +103,12 @@ impl<'a> Hosts<'a> {
     }
 
     /// The seed has a fast disk.
-    pub fn get(&self, model: &Model) -> Result<Vec<Figure>> {
-        let site = self.site;
-        let (disks, nodes) = self.peers(&site.cluster()?)?;
+    pub fn get(&self, model: &Model, is_preheated: bool) -> Result<Vec<Figure>> {
+        let (site, cluster) = (self.site, self.site.cluster()?);
+        if is_preheated {
+            model.bring_to_seed(site, &cluster)?;
+        }
+        let (disks, nodes) = self.peers(&cluster)?;
         self.download(model, &disks, &nodes, |node| model.fetch(site, node, Reader::Get))
     }
 
