@@ -3,7 +3,6 @@
 //! The credentials stay in this process. It lists the objects, and signs a URL for each that opens this one object for some hours;
 //! from there on it is a file like any other.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,12 +47,8 @@ pub struct Bucket {
 }
 
 enum Store {
-    /// `located` is the store in the bucket's own region, which is looked up before the first request.
-    Amazon {
-        configured: Box<S3>,
-        located: OnceCell<Box<S3>>,
-    },
-    Vendor(Box<S3>),
+    /// With the store in the bucket's own region, which is looked up before the first request.
+    S3(Box<S3>, OnceCell<Box<S3>>),
     Other(Box<dyn OtherStore>),
 }
 
@@ -94,7 +89,7 @@ impl Bucket {
                 S3::new(configure!(amazon()?,
                     "endpoint" => endpoint, "region" => region, "access_key_id" => access_key_id,
                     "secret_access_key" => access_key_secret, "session_token" => session_token))
-.map(|s3| Store::Amazon { configured: Box::new(s3), located: OnceCell::new() }),
+.map(|s3| Store::S3(s3.into(), OnceCell::new())),
                 "S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or from the \
                  machine's or pod's role, and the endpoint from AWS_REGION and AWS_ENDPOINT_URL; `aws \
                  configure export-credentials --format env` prints a profile's credentials",
@@ -108,7 +103,7 @@ impl Bucket {
                 let vendor = Vendor::of(scheme);
                 let variable = |name: &str| flags.variables.get(name).cloned().or_else(|| std::env::var(name).ok());
                 let builder = configure!(vendor.builder(bucket, flags, variable)?,);
-(S3::new(builder).map(|s3| Store::Vendor(Box::new(s3))), vendor.advice)
+(S3::new(builder).map(|s3| Store::S3(s3.clone().into(), Box::new(s3).into())), vendor.advice)
             }
             _ => (
                 configure!(MicrosoftAzureBuilder::from_env().with_container_name(bucket),
@@ -141,9 +136,9 @@ impl Bucket {
 
     pub async fn list(&self, budget: &ListingBudget) -> Result<Vec<Found>> {
         let prefix = self.file().map_or_else(|| self.key.clone(), |key| key + "/");
-        let mut listing = match self.ready().await? {
-            Ready::S3(s3) => Listing::new(s3.store(), &prefix),
-            Ready::Other(store) => Listing::new(store, &prefix),
+        let mut listing = match &self.store {
+            Store::S3(s3, located) => Listing::new(self.located(s3, located).await?.store(), &prefix),
+            Store::Other(store) => Listing::new(store.as_ref(), &prefix),
         };
         let (mut files, mut entries) = (Vec::new(), 0);
         while let Some(page) = listing.next_page().await.map_err(|error| advised(&error, self.advice))? {
@@ -156,37 +151,30 @@ impl Bucket {
                 "there are more than {MOST_ENTRIES} objects; download one prefix at a time"
             );
             for object in page {
-                budget.add_name(&object.key)?;
-                let path = object
-                    .key
+                let (key, entity_tag, bytes) = (object.key, object.entity_tag, Some(object.bytes));
+                budget.add_name(&key)?;
+                let path = key
                     .strip_prefix(&prefix)
                     .context("the object store lists an object outside of the prefix")?;
+                let path = path.split('/').filter(|name| !name.is_empty()).collect();
                 // Consoles make an empty object `a/` for a folder.
-                if object.key.ends_with('/') {
-                    if object.bytes > 0 {
-                        budget.warn(format_args!(
-                            "skipping {:?}: a file name cannot end with a slash",
-                            object.key
-                        ));
-                    }
-                    continue;
+                if !key.ends_with('/') {
+                    let version = FileVersion { entity_tag, bytes, ..FileVersion::default() };
+                    files.push(Found { version, ..Found::new(key, path) });
+                } else if bytes > Some(0) {
+                    budget.warn(format_args!("skipping {key:?}: a file name cannot end with a slash"));
                 }
-                let path: PathBuf = path.split('/').filter(|name| !name.is_empty()).collect();
-                let version = FileVersion {
-                    entity_tag: object.entity_tag,
-                    bytes: Some(object.bytes),
-                    ..FileVersion::default()
-                };
-                files.push(Found { version, ..Found::new(object.key, path) });
             }
         }
         Ok(without_folders(files))
     }
 
     pub async fn locate(&self, key: &str) -> Result<Download> {
-        let url = match self.ready().await? {
-            Ready::S3(s3) => s3.signed_url(Method::GET, key, SIGNED_FOR).await,
-            Ready::Other(store) => {
+        let url = match &self.store {
+            Store::S3(s3, located) => {
+                self.located(s3, located).await?.signed_url(Method::GET, key, SIGNED_FOR).await
+            }
+            Store::Other(store) => {
                 let path = exact_path(key).context(
                     "a name with `//`, `.` or `..` between slashes, a leading slash or a control character cannot be signed for this \
                      store; download it by a signed URL",
@@ -226,24 +214,11 @@ impl Bucket {
         Some(Problem::with_message(Reason::Denied, cause, message))
     }
 
-    async fn ready(&self) -> Result<Ready<'_>> {
-        Ok(match &self.store {
-            Store::Amazon { configured, located } => {
-                let key = self.file().filter(|key| exact_path(key).is_some()).unwrap_or_default();
-                let locating = || async { configured.located(&key, &self.transport).await.map(Box::new) };
-                Ready::S3(
-                    located.get_or_try_init(locating).await.map_err(|error| advised(&error, self.advice))?,
-                )
-            }
-            Store::Vendor(s3) => Ready::S3(s3),
-            Store::Other(store) => Ready::Other(store.as_ref()),
-        })
+    async fn located<'a>(&self, configured: &S3, located: &'a OnceCell<Box<S3>>) -> Result<&'a S3> {
+        let key = self.file().filter(|key| exact_path(key).is_some()).unwrap_or_default();
+        let locating = || async { configured.located(&key, &self.transport).await.map(Box::new) };
+        Ok(located.get_or_try_init(locating).await.map_err(|error| advised(&error, self.advice))?)
     }
-}
-
-enum Ready<'a> {
-    S3(&'a S3),
-    Other(&'a dyn OtherStore),
 }
 
 /// blobfuse makes an empty object `a` for a folder.

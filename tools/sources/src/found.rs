@@ -37,7 +37,7 @@ impl ListingSize {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// Its URL; in a bucket its key.
     pub name: String,
@@ -54,14 +54,7 @@ pub struct Found {
 
 impl Found {
     pub fn new(name: String, path: PathBuf) -> Self {
-        Self {
-            name,
-            path,
-            digest: None,
-            version: FileVersion::default(),
-            is_archive: false,
-            is_executable: false,
-        }
+        Self { name, path, ..Self::default() }
     }
 }
 
@@ -107,11 +100,11 @@ pub fn file_name(segment: &str) -> OsString {
 
 /// The digest of a file, of which the user, a list and its origin may each have said one.
 pub fn agreed(said: [Option<Sha256Digest>; 2]) -> Result<Option<Sha256Digest>> {
-    let mut said = said.into_iter().flatten();
-    let Some(first) = said.next() else { return Ok(None) };
-    match said.find(|other| *other != first) {
-        Some(other) => bail!("the file is listed with the digest {other}, but {first} was requested"),
-        None => Ok(Some(first)),
+    match said {
+        [Some(first), Some(other)] if first != other => {
+            bail!("the file is listed with the digest {other}, but {first} was requested")
+        }
+        [first, other] => Ok(first.or(other)),
     }
 }
 
@@ -133,12 +126,9 @@ pub fn choose(mut files: Vec<Found>, include: &[Glob], exclude: &[Glob]) -> Resu
         matches.next().is_some_and(|(included, excluded)| (included || include.is_empty()) && !excluded)
     });
     if files.is_empty() {
+        let cause = format!("none of the {listed} files is selected");
         let message = format!("--include and --exclude leave none of the {listed} files");
-        bail!(Problem::with_message(
-            Reason::Selection,
-            format!("none of the {listed} files is selected"),
-            message
-        ));
+        bail!(Problem::with_message(Reason::Selection, cause, message));
     }
     // Checked only now, so that --exclude can leave out an object whose key has `..` in it.
     files.iter().filter(|file| !file.is_archive).try_for_each(|file| below(&file.path).map(drop))?;

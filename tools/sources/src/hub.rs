@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use d7y_origin::{Forwarder, Hub, Incoming, Permission, RepositoryName as Name, Resolved, read_bounded};
 use d7y_proto::local::Header;
-use d7y_types::{FileRef, FileVersion, Sha256Digest, is_commit};
+use d7y_types::{FileRef, FileVersion, is_commit};
 use d7y_volume::Reason;
 use http::{HeaderValue, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -40,6 +40,7 @@ pub struct Repository {
     commit: OnceCell<String>,
     batches: Mutex<Batches>,
     snapshots: Snapshots,
+    choice: Choice,
     budget: ListingBudget,
 }
 
@@ -70,7 +71,8 @@ impl Repository {
             name,
             commit: OnceCell::new(),
             batches: Mutex::default(),
-            snapshots: Snapshots::new(args),
+            snapshots: Snapshots::default(),
+            choice: args.clone(),
             budget: ListingBudget::new(args),
         })
     }
@@ -126,21 +128,17 @@ impl Repository {
 
     /// The file at the commit that its revision means now.
     pub async fn pin(&self, file: Found) -> Result<Found> {
-        let Some(Download { version: Some(version), digest, .. }) = self.locate_in_snapshot(&file.name).await
-        else {
-            return Ok(Found { name: self.pin_url(&file.name).await?, ..file });
-        };
-        Ok(Found { version, digest: agreed([file.digest, digest])?, ..file })
-    }
-
-    async fn pin_url(&self, url: &str) -> Result<String> {
-        let pinned = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
-            Resolved::File(found) => found.pin(url),
+        if let Some(Download { version: Some(version), digest, .. }) =
+            self.locate_in_snapshot(&file.name).await
+        {
+            return Ok(Found { version, digest: agreed([file.digest, digest])?, ..file });
+        }
+        match self.hub.resolve(file.name.parse()?, self.authorization.as_ref()).await? {
+            Resolved::File(found) => Ok(Found { name: found.pin(&file.name).unwrap_or(file.name), ..file }),
             Resolved::Other(answer) => {
-                self.check_file(&answer).map(|()| None).context(self.name.path.clone())?
+                self.check_file(&answer).map(|()| file).context(self.name.path.clone())
             }
-        };
-        Ok(pinned.unwrap_or_else(|| url.to_owned()))
+        }
     }
 
     /// The place of a file's bytes: a signed URL that a seed can read, where the hub has one.
@@ -152,7 +150,9 @@ impl Repository {
         if let Some(download) = self.locate_as_listed(found).await {
             return Ok(download);
         }
-        if let Some((url, digest)) = self.signed_in_batch(url).await {
+        // The lock is held during the request, so that parallel downloads share one batch.
+        let signed = self.batches.lock().await.signed(url, |objects| self.request_batch(objects)).await;
+        if let Some((url, digest)) = signed {
             return Ok(Download { digest: Some(digest), ..Download::new(url, Vec::new()) });
         }
         let (file, needs_token) = match self.hub.resolve(url.parse()?, self.authorization.as_ref()).await? {
@@ -162,18 +162,16 @@ impl Repository {
                 (FileRef::new(url.to_owned(), FileVersion::default()), true)
             }
         };
-        let headers: Vec<_> = self.token_header().filter(|_| needs_token).into_iter().collect();
+        let headers = self.headers(needs_token);
         // The version saves the hub a second HEAD. A single file that is read with a token gets one, which may show it to be public.
         let has_version = file.digest.is_none() && (headers.is_empty() || found.version.bytes.is_some());
         let version = Some(file.version).filter(|version| has_version && version.is_named());
         Ok(Download { url: file.url, headers, digest: file.digest, version })
     }
 
-    fn token_header(&self) -> Option<Header> {
-        Some(Header {
-            name: "Authorization".into(),
-            value: self.authorization.as_ref()?.to_str().ok()?.into(),
-        })
+    fn headers(&self, with_token: bool) -> Vec<Header> {
+        let token = self.authorization.iter().filter(|_| with_token).filter_map(|value| value.to_str().ok());
+        token.map(|value| Header { name: "Authorization".into(), value: value.into() }).collect()
     }
 
     /// A hub names the commit in every response for a file. A sign-in page, or a redirect to one, does not.
@@ -182,17 +180,13 @@ impl Repository {
         if answer.headers().contains_key("x-repo-commit") {
             return Ok(());
         }
+        let status = answer.status();
         let cause = format!(
-            "the hub answers {} without X-Repo-Commit, so this may be a sign-in page and not the file",
-            answer.status()
+            "the hub answers {status} without X-Repo-Commit, so this may be a sign-in page and not the file"
         );
-        let redirect =
-            redirect(answer).map(|redirect| format!("; {redirect}; {REDIRECT_ADVICE}")).unwrap_or_default();
-        bail!(Problem::new(
-            Reason::Endpoint,
-            cause,
-            &format!("check the hub's endpoint and your token{redirect}")
-        ))
+        let redirect = redirect(answer).map(|redirect| format!("; {redirect}; {REDIRECT_ADVICE}"));
+        let advice = format!("check the hub's endpoint and your token{}", redirect.unwrap_or_default());
+        bail!(Problem::new(Reason::Endpoint, cause, &advice))
     }
 
     fn check<B>(&self, answer: &Response<B>) -> Result<()> {
@@ -224,17 +218,15 @@ impl Repository {
 
     /// The commit in a file's URL.
     pub fn commit_of(&self, url: &str) -> Option<String> {
-        let name = Name::in_path(url.strip_prefix(self.hub.endpoint())?, "resolve")?;
-        Some(name.revision).filter(|revision| is_commit(revision))
+        Some(self.name_in(url)?.revision).filter(|revision| is_commit(revision))
+    }
+
+    fn name_in(&self, url: &str) -> Option<Name> {
+        Name::in_path(url.strip_prefix(self.hub.endpoint())?, "resolve")
     }
 
     fn file_url(&self, revision: &str, path: &str) -> String {
         self.name.file_url(self.hub.root(), revision, path).into()
-    }
-
-    async fn signed_in_batch(&self, name: &str) -> Option<(String, Sha256Digest)> {
-        // The lock is held during the request, so that parallel downloads share one batch.
-        self.batches.lock().await.signed(name, |objects| self.request_batch(objects)).await
     }
 
     /// Signed URLs by the hex digest of their file.

@@ -31,11 +31,8 @@ pub struct S3 {
 impl S3 {
     pub fn new(builder: AmazonS3Builder) -> object_store::Result<Self> {
         let store = builder.clone().build()?;
-        Ok(Self {
-            builder: builder.with_credentials(store.credentials().clone()),
-            store,
-            is_anonymous: false,
-        })
+        let builder = builder.with_credentials(store.credentials().clone());
+        Ok(Self { builder, store, is_anonymous: false })
     }
 
     pub fn store(&self) -> &AmazonS3 {
@@ -45,6 +42,7 @@ impl S3 {
     /// A URL for exactly this key, which may have empty segments and control characters.
     pub async fn signed_url(&self, method: Method, key: &str, valid_for: Duration) -> Result<Url> {
         let mut url = self.sign(method, key, valid_for).await?;
+        url.set_fragment(None);
         if self.is_anonymous {
             url.set_query(None);
         }
@@ -64,9 +62,7 @@ impl S3 {
         let object = format!("{}{}#", &bucket[..Position::AfterPath], utf8_percent_encode(key, ESCAPED));
         let builder = self.builder.clone().with_virtual_hosted_style_request(true);
         let store = builder.with_config(AmazonS3ConfigKey::S3Endpoint, object).build()?;
-        let mut url = store.signed_url(method, &Path::default(), valid_for).await?;
-        url.set_fragment(None);
-        Ok(url)
+        Ok(store.signed_url(method, &Path::default(), valid_for).await?)
     }
 
     /// The store for this key, or for the bucket if the key is empty. Without credentials, a public bucket is read anonymously.

@@ -50,21 +50,6 @@ impl Batches {
         self.files.push(LargeFile { name, digest, bytes, signed: None });
     }
 
-    /// This file and the waiting files that follow it in the listing.
-    fn batch_from(&self, first: usize) -> Vec<usize> {
-        let is_due = |file: &LargeFile| self.waiting.contains_key(&file.name) && !file.is_fresh();
-        let others = (first + 1..self.files.len()).chain(0..first).filter(|at| is_due(&self.files[*at]));
-        std::iter::once(first).chain(others).take(BATCH_FILES).collect()
-    }
-}
-
-impl LargeFile {
-    fn is_fresh(&self) -> bool {
-        self.signed.as_ref().is_some_and(|(since, _)| since.elapsed() < FRESH_FOR)
-    }
-}
-
-impl Batches {
     /// The signed URL and the digest of a listed file. Each file gets one only once: a caller that asks again needs a new URL.
     pub async fn signed<F>(
         &mut self,
@@ -99,6 +84,19 @@ impl Batches {
         }
         let file = &mut self.files[at];
         Some((file.signed.take()?.1?, file.digest))
+    }
+
+    /// This file and the waiting files that follow it in the listing.
+    fn batch_from(&self, first: usize) -> Vec<usize> {
+        let is_due = |file: &LargeFile| self.waiting.contains_key(&file.name) && !file.is_fresh();
+        let others = (first + 1..self.files.len()).chain(0..first).filter(|at| is_due(&self.files[*at]));
+        std::iter::once(first).chain(others).take(BATCH_FILES).collect()
+    }
+}
+
+impl LargeFile {
+    fn is_fresh(&self) -> bool {
+        self.signed.as_ref().is_some_and(|(since, _)| since.elapsed() < FRESH_FOR)
     }
 }
 

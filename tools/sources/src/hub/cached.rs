@@ -1,6 +1,5 @@
 //! Lists and locates the files of a commit from its snapshot, which the cluster caches (`docs/adr/0061`).
 
-use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use d7y_types::{FileRef, FileVersion, is_commit};
 use tokio::sync::OnceCell;
 
 use super::Repository;
-use crate::args::{Choice, Purpose};
+use crate::args::Purpose;
 use crate::download::Download;
 use crate::found::Found;
 use crate::node_peer;
@@ -24,30 +23,13 @@ const MAX_GIT_FILE_BYTES: u64 = 10 << 20;
 /// The most requests that a check of the caller's right takes. It saves one for each small file.
 const PERMISSION_REQUESTS: usize = 3;
 
+#[derive(Default)]
 pub struct Snapshots {
-    purpose: Purpose,
-    socket: PathBuf,
-    proof_lifetime: Duration,
     /// A command reads one commit.
     found: OnceCell<Option<Snapshot>>,
     /// The caller's right to that commit, if it has no snapshot.
     listed: OnceCell<Option<Permission>>,
     has_many_small_files: OnceLock<bool>,
-}
-
-impl Snapshots {
-    pub fn new(choice: &Choice) -> Self {
-        let (purpose, socket, proof_lifetime) =
-            (choice.purpose, choice.peer_socket.clone(), choice.proof_lifetime);
-        Self {
-            purpose,
-            socket,
-            proof_lifetime,
-            found: OnceCell::new(),
-            listed: OnceCell::new(),
-            has_many_small_files: OnceLock::new(),
-        }
-    }
 }
 
 impl Repository {
@@ -60,7 +42,7 @@ impl Repository {
 
     /// The repository at a commit whose files are named by their listing.
     fn pinned_at(&self, revision: &str) -> Option<RepositoryName> {
-        let is_wanted = match self.snapshots.purpose {
+        let is_wanted = match self.choice.purpose {
             Purpose::Download | Purpose::Preheat => is_commit(&self.name.revision),
             Purpose::Volume => true,
             Purpose::PreheatAtOlderManager => false,
@@ -75,11 +57,8 @@ impl Repository {
 
     /// The repository and commit of a file outside Git LFS.
     fn small_file(&self, found: &Found) -> Option<RepositoryName> {
-        found
-            .version
-            .bytes
-            .filter(|bytes| (1..=MAX_GIT_FILE_BYTES).contains(bytes) && found.digest.is_none())?;
-        let file = RepositoryName::in_path(found.name.strip_prefix(self.hub.endpoint())?, "resolve")?;
+        let is_small = found.digest.is_none() && (1..=MAX_GIT_FILE_BYTES).contains(&found.version.bytes?);
+        let file = self.name_in(&found.name).filter(|_| is_small)?;
         // A gated repository shows these to everybody, so they say nothing about the other files.
         let is_shown = ["README", "LICENSE"].iter().any(|it| file.path.starts_with(it));
         (!is_shown && is_commit(&file.revision)).then(|| self.name.at(&file.revision))
@@ -88,7 +67,7 @@ impl Repository {
     /// A small file of a commit without a snapshot, under the name that a snapshot would give it. The hub is asked once for all of them.
     pub(super) async fn locate_as_listed(&self, found: &Found) -> Option<Download> {
         let name = self.small_file(found)?;
-        let is_wanted = match (self.snapshots.purpose, self.snapshots.has_many_small_files.get()) {
+        let is_wanted = match (self.choice.purpose, self.snapshots.has_many_small_files.get()) {
             (Purpose::Download, Some(false)) => false,
             (Purpose::Download | Purpose::Preheat, Some(true)) => true,
             _ => self.pinned_at(&name.revision).is_some(),
@@ -98,13 +77,13 @@ impl Repository {
             Box::pin(self.hub.permission(&name, &found.name.parse().ok()?, self.authorization.as_ref())).await
         };
         let permission = (*self.snapshots.listed.get_or_init(ask).await)?;
-        let headers = self.token_header().filter(|_| permission != Permission::Public).into_iter().collect();
+        let headers = self.headers(permission != Permission::Public);
         Some(Download { version: Some(version), ..Download::new(found.name.clone(), headers) })
     }
 
     /// The file of a URL at the hub, if it can be read without another request to the hub.
     pub(super) async fn locate_in_snapshot(&self, url: &str) -> Option<Download> {
-        let name = RepositoryName::in_path(url.strip_prefix(self.hub.endpoint())?, "resolve")?;
+        let name = self.name_in(url)?;
         let snapshot = self.snapshot(&name.revision).await?;
         let file = snapshot.locate(&snapshot.file(&name.path)?, self.authorization.as_ref())?.file;
         let is_usable = match snapshot.permission() {
@@ -114,22 +93,20 @@ impl Repository {
             Permission::Confirmed => false,
             Permission::Proven => {
                 let here = SnapshotRead { file: file.clone(), with_token: false, only_here: true };
-                self.ask_peer(&LocalClient::new(&self.snapshots.socket), here, u64::MAX).await.is_some()
+                self.ask_peer(&LocalClient::new(&self.choice.peer_socket), here, u64::MAX).await.is_some()
             }
         };
         let FileRef { url, digest, version, is_private, .. } = file;
-        let headers = self.token_header().filter(|_| is_private).into_iter().collect();
+        let headers = self.headers(is_private);
         is_usable.then(|| Download { digest, version: Some(version), ..Download::new(url, headers) })
     }
 
     async fn find_snapshot(&self, name: &RepositoryName) -> Option<Snapshot> {
-        let Snapshots { purpose, socket, proof_lifetime, .. } = &self.snapshots;
-        if *purpose == Purpose::Preheat {
+        if self.choice.purpose == Purpose::Preheat {
             return self.hub.public_snapshot(name).await.ok()?;
         }
-        node_peer::answers(socket).await.ok()?;
-        let (peer, lifetime) =
-            (&LocalClient::new(socket), self.authorization.as_ref().map(|_| *proof_lifetime));
+        let peer = &node_peer::connect(&self.choice.peer_socket).await.ok()?;
+        let lifetime = self.authorization.as_ref().map(|_| self.choice.proof_lifetime);
         let read = |wanted| async move { Some(self.ask_peer(peer, wanted, 0).await?.sent) };
         let snapshot = self.hub.find_snapshot(name, lifetime, read).await?;
         if snapshot.permission() == Permission::Proven {
@@ -149,10 +126,10 @@ impl Repository {
     ) -> Option<FileProgress> {
         let wanted = GetFile {
             file: Some(file_to_wire(&wanted.file)),
-            headers: self.token_header().filter(|_| wanted.with_token).into_iter().collect(),
+            headers: self.headers(wanted.with_token),
             only_here: wanted.only_here,
             send_from: Some(send_from),
-            for_pod: self.snapshots.purpose == Purpose::Volume,
+            for_pod: self.choice.purpose == Purpose::Volume,
             ..GetFile::default()
         };
         let (progress, _) = peer.get_file(wanted, PEER_TIMEOUT, PEER_TIMEOUT).await.ok()?;
