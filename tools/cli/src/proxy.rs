@@ -1,11 +1,11 @@
 //! `d7y proxy`: what programs need to download through this node's peer.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{self, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 use d7y_chassis::durable::{self, Readers};
+use d7y_command::http::reachable;
 use d7y_peer::Config;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -55,19 +55,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn variables(config: &Config) -> Result<Vec<(&'static str, String)>> {
-    let here =
-        |at: SocketAddr| if at.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, at.port()).into() } else { at };
-    let hub = config.hub.listen.map(here);
-    let mut variables: Vec<_> = hub
-        .into_iter()
-        .flat_map(|at| {
-            [
-                ("HF_ENDPOINT", format!("http://{at}")),
-                ("MODELSCOPE_ENDPOINT", format!("http://{at}/-/modelscope")),
-            ]
-        })
-        .collect();
-    if let Some(at) = config.proxy.listen.map(here) {
+    let (hub, mut variables) = (config.hub.listen.map(reachable), Vec::new());
+    if let Some(at) = hub {
+        variables.push(("HF_ENDPOINT", format!("http://{at}")));
+        variables.push(("MODELSCOPE_ENDPOINT", format!("http://{at}/-/modelscope")));
+    }
+    if let Some(at) = config.proxy.listen.map(reachable) {
         let encoded = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
         let login = config.proxy.login.expose().split_once(':');
         let login = login

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use anyhow::Result;
-use d7y_command::output::Form;
 use serde_json::Value;
 
 pub const CONFIGURATION: &str = include_str!("../../../docs/reference/configuration.md");
@@ -14,7 +13,8 @@ pub const METRICS: &str = include_str!("../../../docs/reference/metrics.md");
 pub const OPENAPI: &str = include_str!("../../../docs/reference/openapi.json");
 
 pub fn print(page: &str) -> Result<ExitCode> {
-    Form::Text.print(&Value::Null, page).map(|()| ExitCode::SUCCESS)
+    print!("{page}");
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The OpenAPI document of the manager's REST API.

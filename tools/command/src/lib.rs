@@ -4,6 +4,7 @@
 #[macro_use]
 pub mod printing;
 
+pub mod exit;
 pub mod files;
 pub mod http;
 pub mod node_peer;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use d7y_chassis::config::{self, DaemonArgs};
 use d7y_sources::node_peer::GROUP_REMEDY;
-pub use d7y_sources::node_peer::{answers, connect, unless_forwarded};
+pub use d7y_sources::node_peer::{answers, connect, message, unless_forwarded};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 

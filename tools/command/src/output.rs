@@ -1,5 +1,6 @@
 use anyhow::Result;
 use clap::ValueEnum;
+use serde::Serialize;
 use serde_json::Value;
 
 /// For whom a command prints.
@@ -15,6 +16,17 @@ pub enum Form {
     Text,
     Json,
     Yaml,
+}
+
+impl Output {
+    /// `value` is for programs, `text` for people.
+    pub fn print(self, value: &impl Serialize, text: &str) -> Result<()> {
+        match self {
+            Self::Text => print!("{text}"),
+            Self::Json => println!("{}", serde_json::to_string_pretty(value)?),
+        }
+        Ok(())
+    }
 }
 
 impl Form {

@@ -44,6 +44,16 @@ pub async fn answers(socket: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// An error that the peer could have sent if it were working.
+pub fn unavailable(message: String) -> ClientError {
+    ClientError::Refused { reason: Reason::Unavailable, message }
+}
+
+/// The text of an error, without the peer's reason code.
+pub fn message(error: ClientError) -> String {
+    if let ClientError::Refused { message, .. } = error { message } else { error.to_string() }
+}
+
 /// A call that passes a descriptor. Whatever forwards a socket drops that, which ends the connection, and the call would be made anew for ever.
 pub async fn unless_forwarded<T>(
     client: &LocalClient,
@@ -56,7 +66,7 @@ pub async fn unless_forwarded<T>(
         }
         let message = "the connection to the peer keeps closing; through a forwarded socket, only `d7y get \
          --transfer-from-peer` and `d7y task export` can transfer files";
-        Err(ClientError::Refused { reason: Reason::Unavailable, message: message.into() })
+        Err(unavailable(message.into()))
     };
     tokio::select! {
         answer = call => answer,

@@ -24,6 +24,16 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
     read().with_context(|| format!("cannot read {}", path.display()))
 }
 
+/// As [`read`], for a format that has to be UTF-8.
+pub fn text(path: &Path) -> Result<String> {
+    let text = String::from_utf8(read(path)?).ok();
+    text.with_context(|| format!("{} is not UTF-8; save it as UTF-8", name_of(path)))
+}
+
+pub fn name_of(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
+}
+
 /// Calls `parse` for each line that is neither blank nor a comment, without its indentation, and adds the line number to an error.
 pub fn parse_lines(text: &[u8], file: &str, mut parse: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
     let lines = text.split(|byte| *byte == b'\n');

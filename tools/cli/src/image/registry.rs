@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use d7y_image::{LayerIndex, MAX_INDEX_BYTES, open_unchanged, signer_of};
 use d7y_origin::image::{Image, ImageName, Platform};
 use d7y_origin::{BlobStream, Origin, OriginConfig};
@@ -18,8 +18,7 @@ pub struct Registry {
 
 impl Registry {
     pub fn new(config: OriginConfig) -> Result<Self> {
-        let origin =
-            Origin::new(config).context("the `origin` section of the peer's configuration is invalid")?;
+        let origin = crate::source::origin(config)?;
         Ok(Self { origin, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()? })
     }
 

@@ -129,16 +129,9 @@ fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCo
             read,
         ]);
     }
-    match output {
-        Output::Json => {
-            writeln!(io::stdout(), "{:#}", json!({ "manifest": shown.manifest, "layers": layers }))?
-        }
-        Output::Text => {
-            let manifest = shown.manifest.map(|digest| format!("{digest}\n")).unwrap_or_default();
-            write!(io::stdout(), "{}\n{manifest}\n{}", shown.name, table.text())?;
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+    let manifest = shown.manifest.map(|digest| format!("{digest}\n")).unwrap_or_default();
+    let text = format!("{}\n{manifest}\n{}", shown.name, table.text());
+    output.print(&json!({ "manifest": shown.manifest, "layers": layers }), &text).map(|()| ExitCode::SUCCESS)
 }
 
 fn tree(source: &impl Source, shown: &Shown) -> Result<ExitCode> {

@@ -1,10 +1,9 @@
 //! The arguments of `d7y preheat`.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use d7y_command::files::Choice;
 use d7y_command::output::Form;
 
@@ -115,11 +114,7 @@ impl Args {
             !self.filename.iter().any(|file| file == Path::new("-")),
             "-f - and --password-stdin both read standard input; write the manifests to a file, or store the login with `d7y registry-credential create`"
         );
-        let mut password = String::new();
-        std::io::stdin().read_to_string(&mut password).context("cannot read the password")?;
-        let password =
-            d7y_chassis::config::secret_in(&password).context("the password on standard input is empty")?;
-        Ok(Some(password.to_owned()))
+        crate::login::password("the registry", true).map(Some)
     }
 }
 

@@ -4,14 +4,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use d7y_command::exit::OVERDUE;
 use d7y_command::output::Form;
-use d7y_command::table::amount;
+use d7y_command::table::{self, amount};
 use serde_json::{Value, json};
 
 use super::job::{Job, State, items, text};
-
-/// Exit code when all that was missing is time.
-const OVERDUE: u8 = 3;
 
 /// `cold` counts the parts of the manifests that have no job.
 pub fn print(jobs: &[Job], cold: usize, form: Form) -> Result<ExitCode> {
@@ -170,11 +168,7 @@ fn has_exception(job: &Job) -> bool {
 }
 
 fn counted(count: u64, noun: &str) -> String {
-    match count {
-        0 => format!("no {noun}"),
-        1 => format!("1 {noun}"),
-        _ => format!("{count} {noun}s"),
-    }
+    if count == 0 { format!("no {noun}") } else { table::counted(count as usize, noun) }
 }
 
 #[cfg(test)]

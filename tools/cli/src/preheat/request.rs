@@ -69,10 +69,9 @@ impl Request {
         if left < Duration::from_secs(1) || !failed.would_help(job).await {
             return Ok(None);
         }
-        for other in self.planned.iter().enumerate().filter(|(place, _)| *place != number) {
-            if let Some(renewal) = &other.1.renewal {
-                renewal.refresh().await;
-            }
+        let others = self.planned.iter().enumerate().filter(|(place, _)| *place != number);
+        for renewal in others.flat_map(|(_, other)| &other.renewal) {
+            renewal.refresh().await;
         }
         self.create(api, left).await.map(Some).context("cannot renew the signed URLs")
     }
@@ -185,11 +184,8 @@ async fn jobs_for(
             wanted.is_from_manifest || (choice.include.is_empty() && choice.exclude.is_empty()),
             "images and artifacts are preheated whole, without --include and --exclude"
         );
-        return Ok(vec![Planned {
-            label: label(name),
-            body: body(args, wanted, name, password),
-            renewal: None,
-        }]);
+        let body = body(args, wanted, name, password);
+        return Ok(vec![Planned { label: label(name), body, renewal: None }]);
     }
     let Listing { files, origin, version } = files::of(name, &Choice { purpose, ..choice.clone() }).await?;
     let (source, jobs, mut files) = (shown(name), files.len().div_ceil(files::PER_JOB), files.into_iter());

@@ -7,6 +7,7 @@ use d7y_command::output::Form;
 use d7y_command::table::{Table, amount};
 use serde_json::Value;
 
+use super::job::items;
 use crate::manager::Api;
 
 /// As many as the manager gives at once.
@@ -19,13 +20,12 @@ const UNTIL: &str = "A peer keeps preheated content for an hour, and then until 
 pub async fn run(api: &Api, image: &str, form: Form) -> Result<()> {
     let image: String = url::form_urlencoded::byte_serialize(image.as_bytes()).collect();
     let answer = api.get(&format!("/api/v1/preheated?per_page={ROWS}&image={image}")).await?;
-    let rows = answer.as_array().map_or(&[][..], Vec::as_slice);
+    let rows = items(&answer);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let mut table =
         Table::new(["IMAGE", "PLATFORM", "CLUSTER", "JOB", "PREHEATED", "WHOLE", "PART", "ON", "UNTIL"]);
     for row in rows {
-        let holders = row["holders"].as_array().into_iter().flatten();
-        let mut on: Vec<_> = holders.take(NAMED).map(text).collect();
+        let mut on: Vec<_> = items(&row["holders"]).iter().take(NAMED).map(text).collect();
         on.extend((row["whole"].as_u64() > Some(NAMED as u64)).then(|| "…".to_owned()));
         let cell = |key: &str| text(&row[key]);
         let [url, platform, cluster, job, at, whole, part] =

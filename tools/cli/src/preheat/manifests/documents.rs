@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
-use crate::source::typed;
+use crate::source::typed::{self, name_of};
 
 /// The schemas of large CustomResourceDefinitions are about 40 levels deep. The JSON parser has its own limit of 128.
 const MAX_DEPTH: usize = 100;
@@ -23,9 +23,7 @@ type Visit<'a> = dyn FnMut(&str, &Value) -> Result<()> + 'a;
 pub fn read(path: &Path, visit: &mut Visit<'_>) -> Result<()> {
     let mut count = 0_usize;
     for file in files(path).with_context(|| format!("cannot read {}", path.display()))? {
-        let (name, bytes) = (name_of(&file), typed::read(&file)?);
-        let text = String::from_utf8(bytes).map_err(|_| anyhow!("{name} is not UTF-8; save it as UTF-8"))?;
-        parse(&text, &name, &mut |place, document| {
+        parse(&typed::text(&file)?, &name_of(&file), &mut |place, document| {
             count += 1;
             visit(place, document)
         })?;
@@ -44,10 +42,6 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     files.retain(|file| !file.is_dir() && EXTENSIONS.iter().any(|it| file.extension() == Some(it.as_ref())));
     files.sort();
     Ok(files)
-}
-
-fn name_of(path: &Path) -> String {
-    if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
 fn parse(text: &str, file: &str, visit: &mut Visit<'_>) -> Result<()> {
