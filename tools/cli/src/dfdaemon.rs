@@ -44,21 +44,19 @@ struct Service {
     threads: LocalPoolHandle,
 }
 
-pub fn run(args: &Args) -> Result<ExitCode> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let service = Service {
-            peer: args.peer.clone(),
-            origin: source::origin(&args.peer.config()?)?,
-            threads: LocalPoolHandle::new(THREADS),
-        };
-        let callers = UnixListenerStream::new(d7y_chassis::listen::bind_unix(&args.socket, "--socket")?);
-        let server = tonic::transport::Server::builder().max_concurrent_streams(CALLS_PER_CONNECTION);
-        tokio::select! {
-            served = server.serve_with_incoming(DfdaemonDownloadServer::new(service), callers) => served?,
-            signalled = signals::ended() => signalled.map(drop)?,
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+pub async fn run(args: &Args) -> Result<ExitCode> {
+    let service = Service {
+        peer: args.peer.clone(),
+        origin: source::origin(&args.peer.config()?)?,
+        threads: LocalPoolHandle::new(THREADS),
+    };
+    let callers = UnixListenerStream::new(d7y_chassis::listen::bind_unix(&args.socket, "--socket")?);
+    let server = tonic::transport::Server::builder().max_concurrent_streams(CALLS_PER_CONNECTION);
+    tokio::select! {
+        served = server.serve_with_incoming(DfdaemonDownloadServer::new(service), callers) => served?,
+        signalled = signals::ended() => signalled.map(drop)?,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 #[tonic::async_trait]
@@ -101,16 +99,13 @@ impl Service {
         (args.choice.tag, args.choice.application, args.choice.filter_query) =
             (asked.tag, asked.application, asked.filtered_query_params);
         args.disable_back_to_source = asked.disable_back_to_source;
-        let given = (!asked.digest.is_empty())
-            .then(|| source::args::digest(&asked.digest))
-            .transpose()
-            .map_err(anyhow::Error::msg)?;
-        let digest = agreed([given, blob(&asked.url).map(|(_, digest)| digest)])?;
-        let headers = asked
-            .request_header
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty())
-            .map(|(name, value)| Header { name, value });
+        let given = (!asked.digest.is_empty()).then(|| source::args::digest(&asked.digest));
+        let digest = agreed([
+            given.transpose().map_err(anyhow::Error::msg)?,
+            blob(&asked.url).map(|(_, digest)| digest),
+        ])?;
+        let headers = asked.request_header.into_iter().filter(|(_, value)| !value.is_empty());
+        let headers = headers.map(|(name, value)| Header { name, value });
         Ok((args, Download { digest, ..Download::new(asked.url, headers.collect()) }))
     }
 }
@@ -119,14 +114,10 @@ impl Service {
 async fn fetch(args: get::Args, download: Download, bytes: Option<u64>) -> Result<()> {
     if let Some((url, digest)) = blob(&download.url).filter(|_| bytes.is_some()) {
         let version = Some(FileVersion { bytes, ..FileVersion::default() });
+        let blob = Download { url, headers: download.headers.clone(), digest: Some(digest), version };
         let mut only_peer = args.clone();
         only_peer.disable_back_to_source = true;
-        match get::one(
-            &only_peer,
-            &Download { url, headers: download.headers.clone(), digest: Some(digest), version },
-        )
-        .await
-        {
+        match get::one(&only_peer, &blob).await {
             Ok(()) => return Ok(()),
             Err(error) => eprintln!("d7y: {digest}: {error:#}; trying its URL instead"),
         }

@@ -146,7 +146,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let known = known.version(version).mut_subcommand("get", |get| get.version(version));
     let matches = known.get_matches_from(&words);
     let done = kubernetes::host::forward(&words).and_then(|()| match resource::Call::meant(&matches) {
-        Some((call, matches)) => call.run(matches),
+        Some((call, matches)) => block_on(call.run(matches)),
         None => run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command),
     });
     source::end_ssh();
@@ -154,6 +154,15 @@ pub fn main(version: &'static str) -> ExitCode {
         eprintln!("d7y: {error:#}");
         ExitCode::FAILURE
     })
+}
+
+/// Runs a command on this thread.
+fn block_on(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(command);
+    // A name that is being looked up would be waited for.
+    runtime.shutdown_background();
+    done
 }
 
 fn command() -> clap::Command {
@@ -168,12 +177,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Cluster(args) => cluster::run(&args),
         Command::Containerd(args) => containerd_command::run(args),
         Command::ConfigReference => reference::print(reference::CONFIGURATION),
-        Command::Dfdaemon(args) => dfdaemon::run(&args),
+        Command::Dfdaemon(args) => block_on(dfdaemon::run(&args)),
         Command::Doctor(args) => doctor::run(&args),
         Command::Quick(QuickCommand::Get(args)) => get::run(&args),
         Command::Kubernetes(command) => kubernetes::run(&command),
-        Command::Login(args) => login::run(&args),
-        Command::Logout => login::logout(),
+        Command::Login(args) => block_on(login::run(&args)),
+        Command::Logout => block_on(login::logout()),
         Command::MetricsReference => reference::print(reference::METRICS),
         Command::Mirror(args) => mirror::of_all(args),
         Command::Crio(args) => mirror::of_one(mirror::Client::Crio, args),
@@ -181,15 +190,15 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Podman(args) => mirror::of_one(mirror::Client::Podman, args),
         Command::Mount(args) => mount::run(&args),
         Command::Node(args) => node::run(&args),
-        Command::Preheat(args) => preheat::run(&args),
+        Command::Preheat(args) => block_on(preheat::run(&args)),
         Command::Proxy(args) => proxy::run(&args),
         Command::Task(args) => task::run(&args),
         Command::Setup(args) => setup::run(&args),
         Command::Uninstall(args) => setup::uninstall::run(&args),
         Command::RestoreConfig => setup::switch::restore(),
         Command::Image(args) => image::run(&args),
-        Command::Status(args) => status::node(&args),
-        Command::WarmUp(args) => warm_up::run(&args),
-        Command::Why(args) => why::run(&args),
+        Command::Status(args) => block_on(status::node(&args)),
+        Command::WarmUp(args) => block_on(warm_up::run(&args)),
+        Command::Why(args) => block_on(why::run(&args)),
     }
 }

@@ -4,13 +4,14 @@
 //! asked for, for preheats only, in a file that nobody else may read.
 
 use std::fs;
-use std::io::{self, BufRead, IsTerminal, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::io::{self, IsTerminal, Read};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
+use d7y_chassis::durable::{self, Readers};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -71,22 +72,20 @@ pub struct Login {
     has_authority: bool,
 }
 
-pub fn run(args: &Args) -> Result<ExitCode> {
+pub async fn run(args: &Args) -> Result<ExitCode> {
     let path =
         file().context("cannot save the login without a home directory; set HOME or XDG_CONFIG_HOME")?;
     // A damaged login is replaced.
     let last = Login::load().ok().flatten();
     let last_manager = last.as_ref().map(|last| last.manager.as_str());
     let place = Place::parse(args.manager.as_deref().or(last_manager).unwrap_or(manager::DEFAULT));
-    let from_environment =
-        std::env::var_os(manager::AUTHORITY).filter(|file| !file.is_empty()).map(PathBuf::from);
-    let authority = args.ca_file.clone().or(from_environment).or_else(|| last?.authority_for(&place));
+    let authority =
+        args.ca_file.clone().or(path_in(manager::AUTHORITY)).or_else(|| last?.authority_for(&place));
     let read = |file: &PathBuf| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
     let certificates = authority.as_ref().map(read).transpose()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if !args.password_stdin && io::stdin().is_terminal() {
         // Before the user types a password in vain.
-        runtime.block_on(place.probe(authority.as_deref()))?;
+        place.probe(authority.as_deref()).await?;
     }
     let password = password(&format!("{} at {place}", args.username), args.password_stdin)?;
     let api = Api::with_password(&place, &args.username, &password).trusting(authority);
@@ -96,7 +95,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let name: String = name.trim_end().chars().take(64).collect();
     let scopes = if args.scope == ["all"] { &[][..] } else { &args.scope };
     let wanted = json!({ "name": name, "scopes": scopes, "expired_at": until });
-    let made = runtime.block_on(api.post(TOKENS, &wanted)).context("the login failed")?;
+    let made = api.post(TOKENS, &wanted).await.context("the login failed")?;
     let token = made["token"].as_str().context("the manager's response has no token")?.to_owned();
     if let Some(certificates) = &certificates {
         save(&path.with_file_name(AUTHORITY_FILE), certificates)?;
@@ -124,12 +123,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 /// The saved login is deleted even if the manager cannot revoke its token. The exit code is then 1.
-pub fn logout() -> Result<ExitCode> {
+pub async fn logout() -> Result<ExitCode> {
     let Some(path) = file().filter(|path| path.exists()) else {
         eprintln!("d7y: you are not logged in");
         return Ok(ExitCode::SUCCESS);
     };
-    let revoked = Login::read(&path).and_then(|login| login.revoke());
+    let revoked = async { Login::read(&path)?.revoke().await }.await;
     fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
     let _ = fs::remove_file(path.with_file_name(AUTHORITY_FILE));
     revoked.context(
@@ -167,12 +166,11 @@ impl Login {
         file().filter(|_| is_saved).map(|login| login.with_file_name(AUTHORITY_FILE))
     }
 
-    fn revoke(&self) -> Result<()> {
+    async fn revoke(&self) -> Result<()> {
         let id = self.token_id.context("an earlier release saved this login without the token's id")?;
         let place = Place::parse(&self.manager);
         let api = Api::with_token(&place, &self.token).trusting(self.authority_for(&place));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        match runtime.block_on(api.ask("DELETE", &format!("{TOKENS}/{id}"), None)) {
+        match api.ask("DELETE", &format!("{TOKENS}/{id}"), None).await {
             // It has expired, or is revoked already.
             Err(error) if matches!(error.downcast_ref(), Some(Refused { status: 401, .. })) => Ok(()),
             answer => answer.map(drop),
@@ -199,20 +197,19 @@ impl Login {
 fn save(path: &Path, content: &[u8]) -> Result<()> {
     let write = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-        let partial = path.with_extension(format!("{}.partial", std::process::id()));
-        let _ = fs::remove_file(&partial);
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&partial, path)
+        durable::replace(path, content, Readers::None)
     };
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn file() -> Option<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let config = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")))?;
+    let config = path_in("XDG_CONFIG_HOME").or_else(|| Some(path_in("HOME")?.join(".config")))?;
     Some(config.join("d7y").join("login.json"))
+}
+
+/// The path in an environment variable, unless that is empty.
+pub fn path_in(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// Reads the password from standard input, or asks for that of `account` on the terminal.
@@ -222,30 +219,16 @@ pub fn password(account: &str, from_stdin: bool) -> Result<String> {
         io::stdin().read_to_string(&mut text).context("cannot read the password")?;
     } else if io::stdin().is_terminal() {
         eprint!("Password of {account}: ");
-        let echo = without_echo()?;
-        let read = io::stdin().lock().read_line(&mut text);
-        drop(echo);
+        let before = tcgetattr(io::stdin())?;
+        let mut quiet = before.clone();
+        quiet.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(io::stdin(), OptionalActions::Flush, &quiet)?;
+        let read = io::stdin().read_line(&mut text);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &before);
         eprintln!();
         read.context("cannot read the password")?;
     } else {
         bail!("cannot prompt for a password without a terminal; use --password-stdin");
     }
     d7y_chassis::config::secret_in(&text).map(str::to_owned).context("the password is empty")
-}
-
-/// Until it is dropped.
-struct Echo(rustix::termios::Termios);
-
-fn without_echo() -> Result<Echo> {
-    let before = tcgetattr(io::stdin())?;
-    let mut quiet = before.clone();
-    quiet.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(io::stdin(), OptionalActions::Flush, &quiet)?;
-    Ok(Echo(before))
-}
-
-impl Drop for Echo {
-    fn drop(&mut self) {
-        let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
-    }
 }

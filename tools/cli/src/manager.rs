@@ -85,8 +85,7 @@ impl At {
         };
         let known = || kept.as_ref().map(|kept| Place::parse(&kept.manager));
         let manager = named.or_else(known).unwrap_or_else(|| Place::parse(DEFAULT));
-        let from_environment = std::env::var_os(AUTHORITY).filter(|file| !file.is_empty()).map(PathBuf::from);
-        let authority = from_environment.or_else(|| kept.as_ref()?.authority_for(&manager));
+        let authority = login::path_in(AUTHORITY).or_else(|| kept.as_ref()?.authority_for(&manager));
         if let Some(user) = &self.as_user {
             let password = login::password(&format!("{user} at {manager}"), !io::stdin().is_terminal())?;
             return Ok(Api::with_password(&manager, user, &password).trusting(authority));

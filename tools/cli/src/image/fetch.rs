@@ -33,7 +33,7 @@ pub struct FetchArgs {
     snapshotter: PathBuf,
 }
 
-pub fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs) -> Result<ExitCode> {
+pub async fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs) -> Result<ExitCode> {
     let settings = Settings::sound(peer, snapshotter)?;
     let containerd = settings.snapshotter.containerd.socket.as_ref();
     let containerd = containerd.context(
@@ -41,22 +41,17 @@ pub fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs) -> R
     )?;
     let mut names = vec![image.clone()];
     names.extend(image.parse::<ImageName>().map(|whole| whole.to_string()));
-    let ended = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let peer = node_peer::connect(&settings.peer.local.socket).await;
-        let peer = peer.map_err(|why| anyhow!("{why}; start d7y-peer, or use `ctr content fetch`"))?;
-        let (blobs, cancel) = (Blobs::new(containerd, peer), CancellationToken::new());
-        let mut fetching = std::pin::pin!(blobs.fetch(namespace, &names, &cancel));
-        let code = tokio::select! {
-            layers = &mut fetching => return anyhow::Ok(Ok(layers?)),
-            code = signals::interrupted() => code?,
-        };
-        cancel.cancel();
-        let _ = tokio::time::timeout(RELEASE_WITHIN, fetching).await;
-        Ok(Err(code))
-    })?;
-    let layers = match ended {
-        Ok(layers) => layers,
-        Err(code) => return Ok(code),
+    let peer = node_peer::connect(&settings.peer.local.socket).await;
+    let peer = peer.map_err(|why| anyhow!("{why}; start d7y-peer, or use `ctr content fetch`"))?;
+    let (blobs, cancel) = (Blobs::new(containerd, peer), CancellationToken::new());
+    let mut fetching = std::pin::pin!(blobs.fetch(namespace, &names, &cancel));
+    let layers = tokio::select! {
+        layers = &mut fetching => layers?,
+        code = signals::interrupted() => {
+            cancel.cancel();
+            let _ = tokio::time::timeout(RELEASE_WITHIN, fetching).await;
+            return code;
+        }
     };
     match layers.len() {
         0 => println!("containerd already has all unpacked layers of {image}"),

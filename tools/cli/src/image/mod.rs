@@ -9,7 +9,7 @@ mod registry;
 mod source;
 mod view;
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -90,15 +90,10 @@ struct Named {
 }
 
 impl Named {
-    fn open(&self) -> Result<(Registry, Image)> {
-        let registry = Registry::new(self.peer.config()?.origins())?;
-        let image = registry.image(&self.image, &self.platform)?;
-        Ok((registry, image))
-    }
-
-    /// The same for a command whose pushes may take so long each.
+    /// Each push may take as long as `upload`.
     fn open_to_push(&self, upload: Duration) -> Result<(Registry, Image)> {
-        let ((_, image), mut config) = (self.open()?, self.peer.config()?.origins());
+        let mut config = self.peer.config()?.origins();
+        let image = Registry::new(config.clone())?.image(&self.image, &self.platform)?;
         (config.timeouts.response, config.timeouts.no_progress) = (Some(upload.into()), (2 * upload).into());
         Ok((Registry::new(config)?, image))
     }
@@ -106,8 +101,8 @@ impl Named {
 
 pub fn run(args: &Args) -> Result<ExitCode> {
     let done = match &args.command {
-        Command::Status(args) => status::image(args),
-        Command::Fetch(args) => fetch::fetch(args),
+        Command::Status(args) => crate::block_on(status::image(args)),
+        Command::Fetch(args) => crate::block_on(fetch::fetch(args)),
         Command::Convert { image, target, format } => convert(image, target, *format),
         Command::Inspect { image, output } => image.show(View::Formats(*output)),
         Command::Tree(image) => image.show(View::Files),
@@ -125,7 +120,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 fn convert(named: &Named, target: &ImageName, format: TargetFormat) -> Result<ExitCode> {
     let (registry, image) = named.open_to_push(LAYER_UPLOAD)?;
     let manifest = convert::convert(&registry, &named.image, &image, target, format)?;
-    writeln!(io::stdout(), "{target}@{manifest}")?;
+    println!("{target}@{manifest}");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -141,7 +136,7 @@ fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
     let (registry, image) = named.open_to_push(UPLOAD)?;
     let code = each_layer(&image.layers, |layer| publish::publish(&registry, layer, &signer, existing));
     if code == ExitCode::SUCCESS {
-        let public_key = publish::public_key(&signer);
+        let public_key = hex::encode(signer.public_key());
         eprintln!(
             "To use the index, add this to the seeds' peer.yaml (the cluster's own key need not be listed):"
         );

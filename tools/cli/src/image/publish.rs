@@ -22,10 +22,6 @@ pub enum Existing {
     Replace,
 }
 
-pub fn public_key(signer: &IndexSigner) -> String {
-    signer.public_key().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Says what was done.
 pub fn publish(
     registry: &Registry,
@@ -42,15 +38,11 @@ pub fn publish(
     let Registry { origin, runtime } = registry;
     if let Some((index, key)) = registry.published(layer).filter(|_| existing == Existing::Keep) {
         ensure!(
-            key == public_key(signer),
+            key == hex::encode(signer.public_key()),
             "the layer's published index is signed by the key {key}; --force replaces it, which also affects clusters that trust only that key"
         );
-        if index
-            .spans
-            .blobs
-            .iter()
-            .all(|blob| runtime.block_on(origin.probe(&LayerRef { digest: *blob, ..layer.clone() })).is_ok())
-        {
+        let probe = |digest| runtime.block_on(origin.probe(&LayerRef { digest, ..layer.clone() }));
+        if index.spans.blobs.iter().all(|blob| probe(*blob).is_ok()) {
             return Ok("is already indexed".into());
         }
     }
@@ -62,15 +54,9 @@ pub fn publish(
     pack.push()?;
     let (pack_bytes, blobs) = (index.pack_bytes(), pack.pushed.iter().map(|part| part.digest).collect());
     let sealed = signer.seal(&LayerIndex { spans: Spans::of_frames(blobs, pack.places), ..index })?;
-    let said = format!(
-        "pushed an index of {} and a seekable copy of {}",
-        amount(sealed.len() as u64),
-        amount(pack_bytes)
-    );
-    runtime
-        .block_on(origin.publisher().publish(layer, sealed, &pack.pushed))
-        .context(NOT_PUSHED)
-        .map(|()| said)
+    let [index, copy] = [sealed.len() as u64, pack_bytes].map(amount);
+    runtime.block_on(origin.publisher().publish(layer, sealed, &pack.pushed)).context(NOT_PUSHED)?;
+    Ok(format!("pushed an index of {index} and a seekable copy of {copy}"))
 }
 
 struct Pack<'a> {

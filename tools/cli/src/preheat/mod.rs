@@ -28,7 +28,7 @@ use crate::manager::Api;
 /// Taken as images, these would preheat the names after them.
 const MISTAKEN_VERBS: [&str; 5] = ["remove", "delete", "ls", "list", "status"];
 
-pub fn run(args: &Args) -> Result<ExitCode> {
+pub async fn run(args: &Args) -> Result<ExitCode> {
     let (verb, names) = match args.images.split_first() {
         Some((verb, names)) if verb == "stat" || verb == "rm" => (verb.as_str(), names),
         _ => ("", args.images.as_slice()),
@@ -45,36 +45,36 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     let password = args.password()?;
     let list = Wishlist::read(args, names)?;
     let (api, password) = (args.manager.api()?, password.as_deref());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let (request, jobs) = match (verb, args.cancel, args.retry, &args.schedule) {
-            ("stat", ..) => {
-                ensure!(names.len() <= 1 && args.selector.is_none(), "`d7y preheat stat` takes at most one image, and no selector");
-                let name = names.first().map(|name| shown(name)).unwrap_or_default();
-                return stat::run(&api, &name, args.output).await.map(|()| ExitCode::SUCCESS);
-            }
-            ("rm", ..) => {
-                ensure!(!list.wanted.is_empty(), "`d7y preheat rm` needs an image or a model");
-                ensure!(
-                    args.schedule.is_none() && args.pin_until.is_none() && args.platform.is_empty(),
-                    "`d7y preheat rm` removes all platforms now, and takes no --schedule, --pin-until or --platform"
-                );
-                (Request::none(), request::remove(&api, args, &list, password).await?)
-            }
-            (_, Some(job), ..) => return cancel(&api, job, args.output).await.map(|()| ExitCode::SUCCESS),
-            (_, _, Some(failed), _) => (Request::none(), vec![retry(&api, args, failed, password).await?]),
-            (.., Some(cron)) => return schedule(&api, args, cron).await.map(|()| ExitCode::SUCCESS),
-            _ => Request::start(&api, args, &list, password).await?,
-        };
-        if args.wait {
-            let jobs = follow::until_certain(&api, &request, jobs, args.timeout).await?;
-            return report::print(&jobs, request.cold(), args.output);
+    let (request, jobs) = match (verb, args.cancel, args.retry, &args.schedule) {
+        ("stat", ..) => {
+            ensure!(
+                names.len() <= 1 && args.selector.is_none(),
+                "`d7y preheat stat` takes at most one image, and no selector"
+            );
+            let name = names.first().map(|name| shown(name)).unwrap_or_default();
+            return stat::run(&api, &name, args.output).await.map(|()| ExitCode::SUCCESS);
         }
-        let lines: Vec<_> = jobs.iter().map(|job| format!("{}\t{}\n", job.id, job.label.name)).collect();
-        let values = jobs.iter().map(|job| json!({ "id": job.id, "image": job.label.name }));
-        args.output.print(&values.collect(), &lines.concat())?;
-        Ok(if request.cold() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-    })
+        ("rm", ..) => {
+            ensure!(!list.wanted.is_empty(), "`d7y preheat rm` needs an image or a model");
+            ensure!(
+                args.schedule.is_none() && args.pin_until.is_none() && args.platform.is_empty(),
+                "`d7y preheat rm` removes all platforms now, and takes no --schedule, --pin-until or --platform"
+            );
+            (Request::none(), request::remove(&api, args, &list, password).await?)
+        }
+        (_, Some(job), ..) => return cancel(&api, job, args.output).await.map(|()| ExitCode::SUCCESS),
+        (_, _, Some(failed), _) => (Request::none(), vec![retry(&api, args, failed, password).await?]),
+        (.., Some(cron)) => return schedule(&api, args, cron).await.map(|()| ExitCode::SUCCESS),
+        _ => Request::start(&api, args, &list, password).await?,
+    };
+    if args.wait {
+        let jobs = follow::until_certain(&api, &request, jobs, args.timeout).await?;
+        return report::print(&jobs, request.cold(), args.output);
+    }
+    let lines: Vec<_> = jobs.iter().map(|job| format!("{}\t{}\n", job.id, job.label.name)).collect();
+    let values = jobs.iter().map(|job| json!({ "id": job.id, "image": job.label.name }));
+    args.output.print(&values.collect(), &lines.concat())?;
+    Ok(if request.cold() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn retry(api: &Api, args: &Args, failed: i64, password: Option<&str>) -> Result<Job> {

@@ -1,6 +1,5 @@
 //! A parameter or a field of a request, as an argument of its command.
 
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -8,8 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches};
 use d7y_chassis::config::secret_in;
 use serde_json::Value;
 
-/// As much as the manager takes in one request.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+use crate::source::typed;
 
 pub struct Field {
     pub name: &'static str,
@@ -105,7 +103,7 @@ fn with(mut so_far: Value, text: &str, schema: &Value) -> Result<Value> {
     let yaml = || serde_saphyr::from_str(text).with_context(|| format!("{text:?} is not valid YAML"));
     match kind(schema) {
         "string" => Ok(text.into()),
-        "secret" => Ok(secret_in(&read(Path::new(text))?).unwrap_or_default().into()),
+        "secret" => Ok(secret_in(&typed::text(Path::new(text))?).unwrap_or_default().into()),
         "array" | "object" if text.starts_with(['[', '{']) || text == "null" => yaml(),
         "array" => {
             let before = so_far.as_array().into_iter().flatten().cloned();
@@ -124,18 +122,4 @@ fn with(mut so_far: Value, text: &str, schema: &Value) -> Result<Value> {
         }
         _ => yaml(),
     }
-}
-
-/// A file, or with `-` standard input.
-pub fn read(path: &Path) -> Result<String> {
-    let mut text = String::new();
-    let read = match path == Path::new("-") {
-        true => std::io::stdin().take(MAX_FILE_BYTES + 1).read_to_string(&mut text),
-        false => {
-            std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
-        }
-    };
-    let bytes = read.with_context(|| format!("cannot read {}", path.display()))?;
-    anyhow::ensure!(bytes as u64 <= MAX_FILE_BYTES, "{} is larger than 1 MiB", path.display());
-    Ok(text)
 }

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::manager::{Api, At, Refused};
 use crate::reference::openapi;
+use crate::source::typed;
 use field::{Field, Part};
 
 /// The nouns that are commands. Their verbs are looked up only when one is used: other commands begin sooner.
@@ -98,10 +99,9 @@ impl Call {
     }
 
     /// Exit codes: 4 for what is not there, 5 for who may not, 6 for a conflict.
-    pub fn run(self, matches: &ArgMatches) -> Result<ExitCode> {
+    pub async fn run(self, matches: &ArgMatches) -> Result<ExitCode> {
         let Common { output, at } = Common::from_arg_matches(matches)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let error = match at.api().and_then(|api| runtime.block_on(self.ask(&api, matches))) {
+        let error = match async { self.ask(&at.api()?, matches).await }.await {
             // Programs that read it through a pipe expect YAML.
             Ok(answer)
                 if (self.noun, self.verb) == ("live", "overview") && std::io::stdout().is_terminal() =>
@@ -225,7 +225,7 @@ fn file(matches: &ArgMatches) -> Result<Value> {
     let Some(path) = WithBody::from_arg_matches(matches)?.file else { return Ok(json!({})) };
     // A snippet could show a password.
     let options = serde_saphyr::options! { with_snippet: false };
-    let fields: Value = serde_saphyr::from_str_with_options(&field::read(&path)?, options)
+    let fields: Value = serde_saphyr::from_str_with_options(&typed::text(&path)?, options)
         .with_context(|| format!("{} is not valid YAML or JSON", path.display()))?;
     ensure!(
         fields.is_object(),

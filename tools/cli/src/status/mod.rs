@@ -11,7 +11,6 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
-use d7y_chassis::recent::RecentEvent;
 use d7y_command::http;
 use d7y_command::output::Output;
 use d7y_installer::doctor::settings::Settings;
@@ -26,6 +25,8 @@ use crate::image_name::Known;
 use crate::names::Names;
 use node::Node;
 
+const PEER: &str = "d7y-peer";
+pub const SNAPSHOTTER: &str = "d7y-snapshotter";
 /// Between two looks of --watch.
 const WATCH_EVERY: Duration = Duration::from_secs(2);
 /// Clears the terminal and starts at its top.
@@ -75,30 +76,26 @@ struct Places {
     are_installed: bool,
 }
 
-pub fn node(args: &NodeArgs) -> Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let places = args.common.places()?;
+pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
+    let (places, output) = (args.common.places()?, args.common.output);
     if args.watch {
-        return runtime.block_on(watch(&places, args.common.output));
+        let mut interrupted = signal(SignalKind::interrupt())?;
+        return tokio::select! {
+            _ = interrupted.recv() => Ok(ExitCode::SUCCESS),
+            watched = watch(&places, output) => watched,
+        };
     }
-    let node = runtime.block_on(Node::look(&places, &mut WriteProbe::default()));
-    match args.common.output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&node)?),
-        Output::Text => print!("{}", node.text()),
-    }
+    let node = Node::look(&places, &mut WriteProbe::default()).await;
+    output.print(&node, &node.text())?;
     Ok(if node.is_whole() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Ends with Ctrl-C, or when nobody reads any more.
+/// Ends when the reader closes standard output.
 async fn watch(places: &Places, output: Output) -> Result<ExitCode> {
-    let mut interrupted = signal(SignalKind::interrupt())?;
     let mut stdout = std::io::stdout();
     let (on_terminal, mut probe) = (stdout.is_terminal(), WriteProbe::default());
     loop {
-        let node = tokio::select! {
-            _ = interrupted.recv() => return Ok(ExitCode::SUCCESS),
-            node = Node::look(places, &mut probe) => node,
-        };
+        let node = Node::look(places, &mut probe).await;
         let frame = match output {
             Output::Json => serde_json::to_string(&node)? + "\n",
             Output::Text if on_terminal => format!("{CLEAR}{}", node.text()),
@@ -110,42 +107,31 @@ async fn watch(places: &Places, output: Output) -> Result<ExitCode> {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
             written => written.context("cannot write to standard output")?,
         }
-        tokio::select! {
-            _ = interrupted.recv() => return Ok(ExitCode::SUCCESS),
-            () = tokio::time::sleep(WATCH_EVERY) => {}
-        }
+        tokio::time::sleep(WATCH_EVERY).await;
     }
 }
 
-pub fn image(args: &ImageArgs) -> Result<ExitCode> {
-    let ImageArgs { image, common } = args;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub async fn image(ImageArgs { image, common }: &ImageArgs) -> Result<ExitCode> {
     let places = common.places()?;
-    let (peer, images, left) = runtime.block_on(async {
-        let peer: StatusView = places.peer_status().await?;
-        // An older snapshotter does not know.
-        let left = places.left().await.unwrap_or_default();
-        anyhow::Ok((peer, places.images().await?, left))
-    })?;
-    let mut names = Names::default();
+    let peer: StatusView = ask(PEER, places.peer, "/status").await?;
+    // An older snapshotter does not know.
+    let left = places.ask_snapshotter("/left").await.unwrap_or_default();
+    let (images, mut names): (Vec<ImageView>, _) =
+        (places.ask_snapshotter("/images").await?, Names::default());
     if image::find(&images, image, &names).map_or(true, |found| Known::lacks_tag(&found.reference)) {
-        names = runtime.block_on(Names::ask(places.containerd.as_deref()));
+        names = Names::ask(places.containerd.as_deref()).await;
     }
     let found = match image::find(&images, image, &names) {
         Ok(found) => found,
         Err(error) => return not_lazy(image::left(left, image, &names), common.output, error),
     };
     let status = image::Status::of(found, &peer, &names).with_left(left);
-    match common.output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
-        Output::Text => print!("{}", status.text()),
-    }
-    Ok(ExitCode::SUCCESS)
+    common.output.print(&status, &status.text()).map(|()| ExitCode::SUCCESS)
 }
 
 /// What was left to containerd of an image; of the last one without a name. Nothing where an older snapshotter does not know.
 pub async fn left_at(snapshotter: SocketAddr, name: Option<&str>, names: &Names) -> Vec<LeftView> {
-    let all: Vec<LeftView> = ask("d7y-snapshotter", snapshotter, "/left").await.unwrap_or_default();
+    let all: Vec<LeftView> = ask(SNAPSHOTTER, snapshotter, "/left").await.unwrap_or_default();
     match name.map(str::to_owned).or_else(|| all.first().map(|last| last.reference.clone())) {
         Some(name) => image::left(all, &name, names),
         None => all,
@@ -154,14 +140,8 @@ pub async fn left_at(snapshotter: SocketAddr, name: Option<&str>, names: &Names)
 
 /// An image of which every layer was left to containerd, or one that nobody knows.
 pub fn not_lazy(left: Vec<LeftView>, output: Output, unknown: anyhow::Error) -> Result<ExitCode> {
-    if left.is_empty() {
-        return Err(unknown);
-    }
-    match output {
-        Output::Json => println!("{}", serde_json::to_string_pretty(&serde_json::json!({ "left": left }))?),
-        Output::Text => print!("{}\n{}", left[0].reference, image::left_text(&left)),
-    }
-    Ok(ExitCode::SUCCESS)
+    let text = format!("{}\n{}", left.first().ok_or(unknown)?.reference, image::left_text(&left));
+    output.print(&serde_json::json!({ "left": left }), &text).map(|()| ExitCode::SUCCESS)
 }
 
 impl CommonArgs {
@@ -187,36 +167,16 @@ impl CommonArgs {
 }
 
 impl Places {
-    async fn peer_status(&self) -> Result<StatusView> {
-        ask("d7y-peer", self.peer, "/status").await
-    }
-
-    async fn images(&self) -> Result<Vec<ImageView>> {
-        self.ask_snapshotter("/images").await
-    }
-
-    async fn left(&self) -> Result<Vec<LeftView>> {
-        self.ask_snapshotter("/left").await
-    }
-
     /// A seed mounts nothing, and has nothing to say.
     async fn ask_snapshotter<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
         match self.snapshotter {
-            Some(snapshotter) => ask("d7y-snapshotter", snapshotter, path).await,
+            Some(snapshotter) => ask(SNAPSHOTTER, snapshotter, path).await,
             None => Ok(T::default()),
         }
     }
-
-    async fn peer_events(&self) -> Result<Vec<RecentEvent>> {
-        ask("d7y-peer", self.peer, "/events").await
-    }
-
-    async fn snapshotter_events(&self) -> Result<Vec<RecentEvent>> {
-        self.ask_snapshotter("/events").await
-    }
 }
 
-async fn ask<T: DeserializeOwned>(daemon: &str, address: SocketAddr, path: &str) -> Result<T> {
+pub async fn ask<T: DeserializeOwned>(daemon: &str, address: SocketAddr, path: &str) -> Result<T> {
     let answer = http::get(address, path).await.with_context(|| {
         format!("{daemon} does not answer at http://{address} (check `systemctl status {daemon}`)")
     })?;

@@ -3,7 +3,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use d7y_chassis::recent::RecentEvent;
 use d7y_command::table::{Table, amount, counted, percent, short};
 use d7y_installer::doctor::{WriteProbe, slow_disk};
-use d7y_installer::installed;
+use d7y_installer::installed::{self, UNINSTALLING};
 use d7y_peer::Role;
 use d7y_peer::status::{DiskView, LayerView, StatusView};
 use d7y_snapshotter::report::images::ImageView;
@@ -11,7 +11,7 @@ use d7y_snapshotter::volumes::VolumeView;
 use serde::Serialize;
 
 use super::image::{Status, share};
-use super::{Places, volumes};
+use super::{PEER, Places, ask, volumes};
 use crate::image_name::Known;
 use crate::names::Names;
 
@@ -49,14 +49,14 @@ impl Node {
     pub async fn look(places: &Places, probe: &mut WriteProbe) -> Self {
         let mut faults = Vec::new();
         let mut or_fault = |error: anyhow::Error| faults.push(format!("{error:#}"));
-        let peer = places.peer_status().await.map_err(&mut or_fault).ok();
-        let images: Option<Vec<ImageView>> = match places.images().await {
+        let peer: Option<StatusView> = ask(PEER, places.peer, "/status").await.map_err(&mut or_fault).ok();
+        let images: Option<Vec<ImageView>> = match places.ask_snapshotter("/images").await {
             Err(_) if !places.expects_snapshotter => None,
             images => images.map_err(&mut or_fault).ok(),
         };
         let events = [
-            ("peer", places.peer_events().await.unwrap_or_default()),
-            ("snapshotter", places.snapshotter_events().await.unwrap_or_default()),
+            ("peer", ask(PEER, places.peer, "/events").await.unwrap_or_default()),
+            ("snapshotter", places.ask_snapshotter("/events").await.unwrap_or_default()),
         ];
         let of_daemon = |(daemon, events): (&'static str, Vec<RecentEvent>)| {
             events.into_iter().map(move |event| DaemonEvent { daemon, event })
@@ -88,10 +88,7 @@ impl Node {
     pub fn text(&self) -> String {
         let mut text = String::new();
         if self.uninstall_pending {
-            text.push_str(&format!(
-                "{}; journalctl -u d7y-uninstall names the containers\n",
-                installed::UNINSTALLING
-            ));
+            text += &format!("{UNINSTALLING}; journalctl -u d7y-uninstall names the containers\n");
         }
         if let Some(peer) = &self.peer {
             let place =

@@ -2,15 +2,13 @@
 
 use std::net::SocketAddr;
 
-use d7y_command::http;
 use d7y_command::table::{aligned, amount, counted, percent};
 use d7y_snapshotter::volumes::VolumeView;
 use d7y_volume::Progress;
 
 /// An older snapshotter has none.
 pub async fn at(snapshotter: SocketAddr) -> Vec<VolumeView> {
-    let answer = http::get(snapshotter, "/volumes").await.ok();
-    answer.and_then(|answer| serde_json::from_str(&answer.body).ok()).unwrap_or_default()
+    super::ask(super::SNAPSHOTTER, snapshotter, "/volumes").await.unwrap_or_default()
 }
 
 /// Empty if there are none.

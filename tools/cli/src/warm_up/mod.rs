@@ -10,19 +10,19 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use d7y_command::exit::OVERDUE;
 use d7y_manager_client::Asking;
 use d7y_origin::image::Platform;
 use d7y_proto::manager::WarmUpRequest;
 use d7y_proto::manager::warm_up_image::State;
 use d7y_proto::manager::warm_ups_client::WarmUpsClient;
+use humantime::format_duration;
 use tonic::Code;
 
 use crate::node_peer::NodePeer;
 
 /// Five hundred nodes then ask 250 times a second.
 const ASK_EVERY: Duration = Duration::from_secs(2);
-/// Exit code when all that was missing is time.
-const OVERDUE: u8 = 3;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -46,30 +46,24 @@ enum OnFailure {
     Hold,
 }
 
-pub fn run(args: &Args) -> Result<ExitCode> {
+pub async fn run(args: &Args) -> Result<ExitCode> {
     // First, so that a mistake in a manifest is not found ten minutes later.
     let node = args.marks.node()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let failure = match tokio::time::timeout(args.timeout, warm_up(&args.peer)).await {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some((ExitCode::FAILURE, format!("{error:#}"))),
-            Err(_) => Some((
-                OVERDUE.into(),
-                format!("timed out after {}", humantime::format_duration(args.timeout)),
-            )),
-        };
-        if let Some((code, why)) = failure {
-            eprintln!("d7y: the warm-up of this node is incomplete: {why}");
-            if args.on_failure == OnFailure::Hold {
-                return Ok(code);
-            }
+    let failure = match tokio::time::timeout(args.timeout, warm_up(&args.peer)).await {
+        Ok(Ok(())) => None,
+        Ok(Err(error)) => Some((ExitCode::FAILURE, format!("{error:#}"))),
+        Err(_) => Some((OVERDUE.into(), format!("timed out after {}", format_duration(args.timeout)))),
+    };
+    if let Some((code, why)) = failure {
+        eprintln!("d7y: the warm-up of this node is incomplete: {why}");
+        if args.on_failure == OnFailure::Hold {
+            return Ok(code);
         }
-        if let Some(node) = node {
-            node.release().await?;
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+    }
+    if let Some(node) = node {
+        node.release().await?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A manager that is away is waited for.

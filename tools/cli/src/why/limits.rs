@@ -4,20 +4,20 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use d7y_command::http;
 use d7y_command::table::{amount, short};
 use d7y_peer::status::DiskView;
 use d7y_peer_client::{LocalClient, digest_from_wire};
 use d7y_proto::local::{DiskStatus, LayerStatus};
 use d7y_snapshotter::report::images::ImageView;
 
+use crate::status::{SNAPSHOTTER, ask};
+
 /// The report is useful without the peer's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The sentences for the image with this manifest. Only root can ask the peer.
 pub async fn explain(snapshotter: SocketAddr, peer: &Path, manifest: &str) -> Option<Vec<String>> {
-    let images: Vec<ImageView> =
-        serde_json::from_str(&http::get(snapshotter, "/images").await.ok()?.body).ok()?;
+    let images: Vec<ImageView> = ask(SNAPSHOTTER, snapshotter, "/images").await.ok()?;
     let image = images.into_iter().find(|image| image.manifest == manifest)?;
     // The client would wait for a peer that is down, or that this user may not reach.
     tokio::net::UnixStream::connect(peer).await.ok()?;

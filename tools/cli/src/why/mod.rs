@@ -10,8 +10,8 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use d7y_chassis::config::{self, DaemonArgs};
-use d7y_command::http;
 use d7y_command::output::Output;
+use d7y_installer::doctor::DEFAULT_SNAPSHOTTER;
 use d7y_snapshotter::report::why::StartView;
 
 use crate::image_name::Known;
@@ -22,7 +22,6 @@ use crate::status;
 const ID_DIGITS: usize = 64;
 /// Fewer digits are more likely a part of a name.
 const MIN_ID_DIGITS: usize = 4;
-const SNAPSHOTTER_CONFIG: &str = "/etc/d7y/snapshotter.yaml";
 
 /// Explain where the time of a container's start went
 ///
@@ -45,27 +44,16 @@ pub struct Args {
     containerd: Option<PathBuf>,
 }
 
-pub fn run(args: &Args) -> Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let answer = runtime.block_on(http::get(args.snapshotter, "/starts")).with_context(|| {
-        format!(
-            "cannot reach d7y-snapshotter at {}; check `systemctl status d7y-snapshotter`, or pass --snapshotter",
-            args.snapshotter
-        )
-    })?;
-    if answer.status != 200 {
-        bail!("d7y-snapshotter at {} answered {}: {}", args.snapshotter, answer.status, answer.body.trim());
-    }
-    let starts: Vec<StartView> = serde_json::from_str(&answer.body)
-        .context("cannot parse d7y-snapshotter's response; check that it has the same version as d7y")?;
+pub async fn run(args: &Args) -> Result<ExitCode> {
+    let starts = status::ask(status::SNAPSHOTTER, args.snapshotter, "/starts").await;
+    let starts: Vec<StartView> = starts.context("cannot read the starts of containers from --snapshotter")?;
     let mut names = Names::default();
     let is_complete = |start: &&StartView| !Known::lacks_tag(&start.image) && !is_id(own_key(start));
     if !select(&starts, args, &names).is_ok_and(|found| found.iter().all(is_complete)) {
-        names = runtime.block_on(Names::ask(
-            args.containerd.clone().or_else(|| configured().containerd.socket).as_deref(),
-        ));
+        names =
+            Names::ask(args.containerd.clone().or_else(|| configured().containerd.socket).as_deref()).await;
     }
-    let mut volumes = runtime.block_on(status::volumes::at(args.snapshotter));
+    let mut volumes = status::volumes::at(args.snapshotter).await;
     let last_pod = starts.first().map(|last| names.of_container(own_key(last))).unwrap_or_default();
     volumes.retain(|volume| match &args.name {
         Some(name) => status::volumes::is_meant(volume, name),
@@ -76,36 +64,29 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Err(_) if !volumes.is_empty() => Vec::new(),
         // That it is not lazy may be why it is slow.
         Err(unknown) => {
-            let left = runtime.block_on(status::left_at(args.snapshotter, args.name.as_deref(), &names));
+            let left = status::left_at(args.snapshotter, args.name.as_deref(), &names).await;
             return status::not_lazy(left, args.output, unknown);
         }
     };
     let (now, has_volumes) = (SystemTime::now(), !volumes.is_empty());
     let text = |start: &&StartView| report::text(start, &title(start, &names), &starts, now, has_volumes);
-    let of_volumes: Vec<_> = volumes.iter().map(StartView::from).collect();
-    match args.output {
-        Output::Json => {
-            println!(
-                "{}",
-                serde_json::to_string_pretty(&wanted.into_iter().chain(&of_volumes).collect::<Vec<_>>())?
-            )
-        }
-        Output::Text => {
-            // The kubelet mounts the volumes before it starts a container.
-            let texts = volumes.iter().map(status::volumes::explain).chain(wanted.iter().map(text));
-            // The peer's socket is that of this host.
-            let last = wanted.first().filter(|_| args.snapshotter.ip().is_loopback());
-            let limits = last.and_then(|last| {
-                runtime.block_on(limits::explain(args.snapshotter, &configured().peer.socket, &last.manifest))
-            });
-            print!("{}", texts.chain(limits.into_iter().flatten()).collect::<Vec<_>>().join("\n"));
-        }
+    // The kubelet mounts the volumes before it starts a container.
+    let mut texts: Vec<_> =
+        volumes.iter().map(status::volumes::explain).chain(wanted.iter().map(text)).collect();
+    // The peer's socket is that of this host.
+    if let Some(last) =
+        wanted.first().filter(|_| args.output == Output::Text && args.snapshotter.ip().is_loopback())
+    {
+        let limits = limits::explain(args.snapshotter, &configured().peer.socket, &last.manifest).await;
+        texts.extend(limits.unwrap_or_default());
     }
-    Ok(ExitCode::SUCCESS)
+    let of_volumes: Vec<_> = volumes.iter().map(StartView::from).collect();
+    let all: Vec<_> = wanted.into_iter().chain(&of_volumes).collect();
+    args.output.print(&all, &texts.join("\n")).map(|()| ExitCode::SUCCESS)
 }
 
 fn configured() -> d7y_snapshotter::Config {
-    let file = Some(Path::new(SNAPSHOTTER_CONFIG)).filter(|file| file.exists()).map(PathBuf::from);
+    let file = Some(Path::new(DEFAULT_SNAPSHOTTER)).filter(|file| file.exists()).map(PathBuf::from);
     let args = DaemonArgs { config: file, ..DaemonArgs::default() };
     let loaded = config::load::<d7y_snapshotter::Config>(d7y_snapshotter::DAEMON.name, &args);
     loaded.map(|loaded| loaded.config).unwrap_or_default()
