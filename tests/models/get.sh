@@ -45,6 +45,14 @@ for node in none seed; do
 done
 is "$(cost at none get "$model" -o none.out/org/s20 --no-cache)" -gt 20
 
+# A large file that is in place is not downloaded again, even if the peer no longer has it.
+at seed get hf://org/ranks -o kept 2>>get.log
+at seed task rm hf://org/ranks/ 2>>get.log
+rm kept/model-1.bin; : >repos/requests
+at seed get hf://org/ranks -o kept 2>said; diff -r kept repos/org/ranks
+grep -q '^model-2.bin: .*already complete' said
+is "$(sent_of /stored/org/ranks/model-2)" = 0
+
 # A file that is changed while the others still download is not recorded as right.
 model=hf://$(pinned org/ranks)
 at none get "$model" -o edited --rate 1MB 2>>get.log & pid=$!

@@ -44,30 +44,30 @@ pub struct Args {
 /// A path below the directory, and its size in a tar.
 type Entry = (PathBuf, u64);
 
-pub fn pull(args: &Args, peer: &NodePeer) -> Result<ExitCode> {
-    get::run(&get::Args::of(&format!("oci://{}", args.key), &args.directory, peer)?)
+pub async fn pull(args: &Args, peer: &NodePeer) -> Result<ExitCode> {
+    get::run(&get::Args::of(&format!("oci://{}", args.key), &args.directory, peer)?).await
 }
 
-pub fn push(Args { directory, key }: &Args, peer: &NodePeer) -> Result<ExitCode> {
+pub async fn push(Args { directory, key }: &Args, peer: &NodePeer) -> Result<ExitCode> {
     ensure!(
         matches!(key.version, Version::Tag(_)),
         "cannot push to a digest; give a tag, and the digest is printed after the push"
     );
     let entries = entries(directory).with_context(|| format!("cannot push {}", directory.display()))?;
     let origin = source::origin(&peer.config()?)?;
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (mut descriptors, mut all, mut new) = (Vec::new(), 0, 0);
-        for (number, layer) in layers(&entries).enumerate() {
-            let (blob, was_there) = origin.publisher().push_missing(key, pack(directory, layer)?).await.with_context(|| format!("cannot push to {key}"))?;
-            (all, new) = (all + blob.bytes, new + if was_there { 0 } else { blob.bytes });
-            let annotations = json!({ TITLE: format!("{number}.tar.zst") });
-            descriptors.push(json!({ "mediaType": CACHE_LAYER, "digest": blob.digest, "size": blob.bytes, "annotations": annotations }));
-        }
-        let digest = origin.publisher().push_artifact(key, CONFIG, descriptors).await.with_context(|| format!("cannot push to {key}"))?;
-        eprintln!("{key}: {} files in {}, of which {} were new", entries.len(), amount(all), amount(new));
-        println!("{}", ImageName { version: Version::Digest(digest), ..key.clone() });
-        Ok(ExitCode::SUCCESS)
-    })
+    let (publisher, not_pushed) = (origin.publisher(), || format!("cannot push to {key}"));
+    let (mut descriptors, mut all, mut new) = (Vec::new(), 0, 0);
+    for (number, layer) in layers(&entries).enumerate() {
+        let (blob, was_there) =
+            publisher.push_missing(key, pack(directory, layer)?).await.with_context(not_pushed)?;
+        (all, new) = (all + blob.bytes, new + if was_there { 0 } else { blob.bytes });
+        let annotations = json!({ TITLE: format!("{number}.tar.zst") });
+        descriptors.push(json!({ "mediaType": CACHE_LAYER, "digest": blob.digest, "size": blob.bytes, "annotations": annotations }));
+    }
+    let digest = publisher.push_artifact(key, CONFIG, descriptors).await.with_context(not_pushed)?;
+    eprintln!("{key}: {} files in {}, of which {} were new", entries.len(), amount(all), amount(new));
+    println!("{}", ImageName { version: Version::Digest(digest), ..key.clone() });
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Sorted.
@@ -107,19 +107,11 @@ fn layers(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
 }
 
 fn pack(top: &Path, entries: &[Entry]) -> Result<Vec<u8>> {
-    let (top, mut tar) = (
-        File::open(top)?,
-        tar::Builder::new(zstd::Encoder::new(Vec::new(), zstd::DEFAULT_COMPRESSION_LEVEL)?),
-    );
+    let (top, flags) = (File::open(top)?, OFlags::NONBLOCK | OFlags::CLOEXEC);
+    let mut tar = tar::Builder::new(zstd::Encoder::new(Vec::new(), zstd::DEFAULT_COMPRESSION_LEVEL)?);
     for (path, bytes) in entries {
         // The directory may be a container's, which could put a link to the host's secrets there by now.
-        let file = rustix::fs::openat2(
-            &top,
-            path,
-            OFlags::NONBLOCK | OFlags::CLOEXEC,
-            Mode::empty(),
-            ResolveFlags::NO_SYMLINKS,
-        );
+        let file = rustix::fs::openat2(&top, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
         let file = File::from(file.with_context(|| format!("cannot read {path:?}"))?);
         let (before, bytes, mut header) = (file.metadata()?, bytes - ENTRY_BYTES, tar::Header::new_gnu());
         header.set_size(bytes);

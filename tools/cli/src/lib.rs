@@ -136,7 +136,7 @@ pub fn main(version: &'static str) -> ExitCode {
     if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("dfget")) {
         words = dfget::words(words.into_iter().skip(1));
     }
-    source::on_notice(|line| eprintln!("{line}"));
+    source::on_notice(get::print);
     let is_quick = words.get(1).and_then(|word| word.to_str()).is_some_and(QuickCommand::has_subcommand);
     let known = if is_quick {
         QuickCommand::augment_subcommands(clap::Command::new("d7y")).mut_subcommands(help::with_examples)
@@ -179,7 +179,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::ConfigReference => reference::print(reference::CONFIGURATION),
         Command::Dfdaemon(args) => block_on(dfdaemon::run(&args)),
         Command::Doctor(args) => doctor::run(&args),
-        Command::Quick(QuickCommand::Get(args)) => get::run(&args),
+        Command::Quick(QuickCommand::Get(args)) => block_on(get::run(&args)),
         Command::Kubernetes(command) => kubernetes::run(&command),
         Command::Login(args) => block_on(login::run(&args)),
         Command::Logout => block_on(login::logout()),
@@ -192,7 +192,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Node(args) => node::run(&args),
         Command::Preheat(args) => block_on(preheat::run(&args)),
         Command::Proxy(args) => proxy::run(&args),
-        Command::Task(args) => task::run(&args),
+        Command::Task(args) => block_on(task::run(&args)),
         Command::Setup(args) => setup::run(&args),
         Command::Uninstall(args) => setup::uninstall::run(&args),
         Command::RestoreConfig => setup::switch::restore(),

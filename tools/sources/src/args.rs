@@ -8,11 +8,10 @@ use anyhow::{Context, Result, anyhow, ensure};
 use d7y_origin::{FileAccess, OriginConfig};
 use d7y_proto::local::Header;
 use d7y_types::Sha256Digest;
-use globset::{Glob, GlobSet};
+use globset::Glob;
 use http::{HeaderName, HeaderValue};
 
 use super::checksums::Checksums;
-use super::found::Found;
 use super::typed;
 
 /// The files that are meant, and the means to open their origin.
@@ -75,15 +74,6 @@ pub struct Storage {
 }
 
 impl Choice {
-    /// Fails if `checksums` has a line for none of the `files`. With `--include`, or for an excluded path, that is intended.
-    pub fn require_listed(&self, checksums: &Checksums, files: &[Found]) -> Result<()> {
-        if self.include.is_empty() {
-            checksums.require_all(files, &GlobSet::new(&self.exclude)?)
-        } else {
-            Ok(())
-        }
-    }
-
     pub fn checksums(&self) -> Result<Option<Checksums>> {
         self.checksums.as_deref().map(Checksums::read).transpose()
     }

@@ -46,6 +46,7 @@ use globset::GlobSet;
 
 use self::args::{Choice, Purpose};
 use self::bucket::{Bucket, SCHEMES};
+use self::checksums::Checksums;
 use self::found::{Found, agreed, file_name, file_name_of, name_of};
 use self::hub::Repository;
 use self::limits::{ListingBudget, OverLimit};
@@ -56,8 +57,8 @@ pub enum Source {
     Web(Download),
     /// The same of a mounted path, of HDFS, FTP or SFTP.
     Tree(Download),
-    /// The text of `--input-file`, and the headers for all of it.
-    List(Vec<u8>, Vec<Header>),
+    /// The files of `--input-file`, and the headers for all of them.
+    List(Vec<Found>, Vec<Header>),
     Hub(Box<Repository>),
     Bucket(Box<Bucket>),
     ModelScope(Box<Model>),
@@ -105,14 +106,15 @@ impl Source {
 
     /// Reads `--input-file`.
     pub fn from_list(path: &Path, headers: Vec<Header>) -> Result<Self> {
-        let text = typed::read(path)?;
-        ensure!(!input_file::parse(&text)?.is_empty(), "no files are listed in {path:?}");
-        Ok(Self::List(text, headers))
+        let files = input_file::parse(&typed::read(path)?)?;
+        ensure!(!files.is_empty(), "no files are listed in {path:?}");
+        Ok(Self::List(files, headers))
     }
 
     /// The name of the one file that is meant, where the URL may be that of a file.
-    pub fn file(&self) -> Option<String> {
+    pub fn file(&self, choice: &Choice) -> Option<String> {
         match self {
+            _ if choice.recursive => None,
             Self::Web(download) => Some(download.url.clone()),
             Self::Tree(top) => Some(top.url.clone()).filter(|url| !tree::is_directory(url)),
             Self::List(..) | Self::Artifact(..) => None,
@@ -127,16 +129,14 @@ impl Source {
         let Self::Bucket(bucket) = self else { return false };
         let is_missing = async {
             let url = bucket.locate(&bucket.file()?).await.ok()?.url;
-            let found = origin(choice).ok()?.find_file(&url, &FileAccess::default()).await;
-            match found {
+            Some(match origin(choice).ok()?.find_file(&url, &FileAccess::default()).await {
                 // An empty object may stand for a folder.
-                Ok(version) => (version.bytes == Some(0)).then_some(()),
+                Ok(version) => version.bytes == Some(0),
                 // S3 answers 403 for a missing key if the caller may list only a prefix.
-                Err(OriginError::NoFile { .. } | OriginError::NoAccess { .. }) => Some(()),
-                Err(_) => None,
-            }
+                Err(error) => matches!(error, OriginError::NoFile { .. } | OriginError::NoAccess { .. }),
+            })
         };
-        if is_missing.await.is_none() {
+        if is_missing.await != Some(true) {
             return false;
         }
         let listed = bucket.list(&ListingBudget::new(choice)).await;
@@ -174,29 +174,40 @@ impl Source {
         Ok(Found { digest: agreed([choice.digest, found.digest])?, ..found })
     }
 
-    /// Those of all files that the flags leave.
-    pub async fn choose(&self, choice: &Choice) -> Result<Vec<Found>> {
+    /// The one file that `url` names, or else the chosen files of its directory.
+    pub async fn select(&self, url: &str, choice: &Choice, sums: Option<&Checksums>) -> Result<Vec<Found>> {
+        match self.file(choice).filter(|_| !url.ends_with('/')) {
+            Some(name) if !self.is_prefix(choice).await => {
+                let file = self.find(name, url, choice).await?;
+                // As a listing would have named it.
+                Ok(vec![if let Self::Hub(repository) = self { repository.pin(file).await? } else { file }])
+            }
+            _ => self.choose(choice, sums).await,
+        }
+    }
+
+    /// The files of a directory that the patterns leave. Without `--include`, each line of `sums` must be for one of them or be excluded.
+    pub async fn choose(&self, choice: &Choice, sums: Option<&Checksums>) -> Result<Vec<Found>> {
         ensure!(choice.digest.is_none(), "--digest applies to a single file; use --checksums for several");
-        let exclude = match choice.purpose {
+        let exclude = &match choice.purpose {
             Purpose::Volume => limits::glob_set(&choice.exclude)?,
             _ => GlobSet::new(&choice.exclude)?,
         };
-        let files = self.list(choice, &exclude).await?;
-        found::choose(files, &choice.include, &choice.exclude)
-    }
-
-    async fn list(&self, choice: &Choice, exclude: &GlobSet) -> Result<Vec<Found>> {
-        match self {
-            Self::Web(top) => {
-                listing::files_below(top, &origin(choice)?, exclude, &ListingBudget::new(choice)).await
-            }
+        let budget = &ListingBudget::new(choice);
+        let files = match self {
+            Self::Web(top) => listing::files_below(top, &origin(choice)?, exclude, budget).await,
             Self::Tree(top) => tree::files_below(top, &origin(choice)?, exclude).await,
-            Self::List(text, _) => input_file::parse(text),
+            Self::List(files, _) => Ok(files.clone()),
             Self::Hub(repository) => repository.list().await,
-            Self::Bucket(bucket) => bucket.list(&ListingBudget::new(choice)).await,
+            Self::Bucket(bucket) => bucket.list(budget).await,
             Self::ModelScope(model) => model.list().await,
             Self::Artifact(name, listed) => artifact::list(name, &origin(choice)?, listed).await,
+        };
+        let files = found::choose(files?, &choice.include, &choice.exclude)?;
+        if let Some(sums) = sums.filter(|_| choice.include.is_empty()) {
+            sums.require_all(&files, exclude)?;
         }
+        Ok(files)
     }
 
     /// The commit or the digest to which this listed file belongs. As [`Choice::pinned`], it selects the same files again.

@@ -20,18 +20,7 @@ const NO_VALIDATOR: &str =
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice) -> Result<Vec<Found>> {
     let (origin, checksums) = (crate::origin(choice)?, choice.checksums()?);
-    let mut files = match source.file().filter(|_| !choice.recursive && !url.ends_with('/')) {
-        Some(name) if !source.is_prefix(choice).await => {
-            vec![single(source, source.find(name, url, choice).await?).await?]
-        }
-        _ => {
-            let files = source.choose(choice).await?;
-            if let Some(checksums) = &checksums {
-                choice.require_listed(checksums, &files)?;
-            }
-            files
-        }
-    };
+    let mut files = source.select(url, choice, checksums.as_ref()).await?;
     let is_volume = choice.purpose == Purpose::Volume;
     if is_volume {
         limits::check_files(&files)?;
@@ -55,17 +44,16 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
     // It was fixed by the answer of the file's own URL.
     let is_listed = download.version.as_ref().is_some_and(|version| !version.is_named());
     let is_fixed = is_listed || matches!(source, Source::Web(_) | Source::Tree(_));
-    if is_fixed && (download.headers.is_empty() || !matches!(source, Source::Web(_))) {
-        return Ok(Download { version: Some(found.version.clone()), ..download });
-    }
-    let identity = source.identify(origin, &download).await;
     if is_fixed {
-        if identity.is_ok_and(|now| now.sharing == Sharing::Cluster && now.version == found.version) {
-            download.headers.clear();
+        if matches!(source, Source::Web(_)) && !download.headers.is_empty() {
+            let now = source.identify(origin, &download).await;
+            if now.is_ok_and(|now| now.sharing == Sharing::Cluster && now.version == found.version) {
+                download.headers.clear();
+            }
         }
         return Ok(Download { version: Some(found.version.clone()), ..download });
     }
-    let identity = identity?;
+    let identity = source.identify(origin, &download).await?;
     if identity.sharing == Sharing::Cluster {
         download.headers.clear();
     }
@@ -105,14 +93,6 @@ pub async fn admit_all(
         .into_iter()
         .map(async |file| admit(source, origin, file).await.with_context(|| format!("{:?}", file.path)));
     stream::iter(admitting).buffered(SIDE_BY_SIDE).try_collect().await
-}
-
-/// As a listing would have named it.
-async fn single(source: &Source, file: Found) -> Result<Found> {
-    Ok(match source {
-        Source::Hub(repository) => repository.pin(file).await?,
-        _ => file,
-    })
 }
 
 async fn fix(file: &mut Found, source: &Source, origin: &Origin) -> Result<()> {

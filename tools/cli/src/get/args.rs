@@ -8,9 +8,11 @@ use anyhow::Result;
 use clap::{FromArgMatches, ValueEnum};
 use d7y_chassis::config::ByteSize;
 use d7y_command::files::Choice;
+use d7y_proto::local::{self, GetFile};
 
 use super::checksum::Checksum;
 use super::dfget::DfgetFlags;
+use super::output::Target;
 use crate::node_peer::NodePeer;
 use crate::source::Source;
 
@@ -74,11 +76,11 @@ pub struct Args {
 #[derive(ValueEnum, Clone, Copy, Debug)]
 pub enum Priority {
     #[value(aliases = ["6"])]
-    High,
+    High = local::Priority::High as isize,
     #[value(aliases = ["0", "4", "5"])]
-    Normal,
+    Normal = local::Priority::Normal as isize,
     #[value(aliases = ["1", "2", "3"])]
-    Low,
+    Low = local::Priority::Low as isize,
 }
 
 impl Args {
@@ -107,6 +109,20 @@ impl Args {
         let path = Path::new(repository.path());
         let is_file = repository.file().is_some() && !self.choice.recursive;
         Some(top.join(path.parent().filter(|_| is_file).unwrap_or(path)).join(""))
+    }
+
+    /// The request for a file, with the options of this command.
+    pub fn request(&self, file: GetFile, target: &Target) -> GetFile {
+        GetFile {
+            fresh: self.no_cache,
+            rate: self.rate.as_u64(),
+            priority: self.priority as i32,
+            // The peer reads a public file without the caller's headers, which may have a quota of their own.
+            reports_rate_limit: file.headers.is_empty(),
+            ahead: !self.transfer_from_peer && !target.is_stream(),
+            send_from: self.transfer_from_peer.then_some(0),
+            ..file
+        }
     }
 
     /// True if progress bars would mix with the file.

@@ -44,7 +44,7 @@ impl Checksum {
         match self {
             Self::Sha512(wanted) => {
                 let hash = read(file, bytes, Context::new(&SHA512), Context::update, drop).await?;
-                let found = hex(hash.finish().as_ref());
+                let found = hex::encode(hash.finish());
                 ensure!(found == *wanted, "checksum mismatch: the file has sha512:{found}");
             }
             Self::Crc32(wanted) => {
@@ -54,6 +54,12 @@ impl Checksum {
         }
         Ok(())
     }
+}
+
+/// The SHA-256 of the first bytes of a file.
+pub async fn digest_of(file: &Arc<File>, bytes: u64) -> io::Result<Sha256Digest> {
+    let hasher = read(file, bytes, Hasher::digest(), Hasher::update, drop).await?;
+    Ok(Sha256Digest(hasher.finish().expect("a SHA-256 has 32 bytes")))
 }
 
 /// Adds the first bytes of a file to `sum`. `advanced` gets the offset after each step.
@@ -82,7 +88,8 @@ pub async fn read<S: Send + 'static>(
 /// The hash that identifies an output.
 #[derive(Default)]
 pub enum Hasher {
-    Digest(Box<Sha256>),
+    /// Without SHA instructions, `ring` is faster than `sha2`.
+    Digest(Box<Context>),
     Receipt(Box<blake3::Hasher>),
     #[default]
     None,
@@ -90,7 +97,7 @@ pub enum Hasher {
 
 impl Hasher {
     pub fn digest() -> Self {
-        Self::Digest(Sha256::new().into())
+        Self::Digest(Context::new(&SHA256).into())
     }
 
     pub fn update(&mut self, bytes: &[u8]) {
@@ -103,30 +110,9 @@ impl Hasher {
 
     pub fn finish(self) -> Option<[u8; 32]> {
         match self {
-            Self::Digest(hash) => Some(hash.finish().0),
+            Self::Digest(hash) => hash.finish().as_ref().try_into().ok(),
             Self::Receipt(hash) => Some(hash.finalize().into()),
             Self::None => None,
         }
     }
-}
-
-/// SHA-256 for whole files. Without SHA instructions, `ring` is faster than `sha2`.
-pub struct Sha256(Context);
-
-impl Sha256 {
-    pub fn new() -> Self {
-        Self(Context::new(&SHA256))
-    }
-
-    pub fn update(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
-    }
-
-    pub fn finish(self) -> Sha256Digest {
-        Sha256Digest(self.0.finish().as_ref().try_into().expect("a SHA-256 has 32 bytes"))
-    }
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -10,7 +10,7 @@ use d7y_types::Sha256Digest;
 use futures_util::{StreamExt, stream};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::checksum::{self, Sha256};
+use super::checksum::digest_of;
 use crate::source::Source;
 use crate::source::args::Choice;
 use crate::source::found::Found;
@@ -54,8 +54,7 @@ impl<'a> Record<'a> {
             && files.iter().all(is_there))
         .then_some(())?;
         let found = files.iter().map(async |(path, bytes)| {
-            let file = File::open(self.directory.join(path)).ok()?.into();
-            Some(checksum::read(&file, *bytes, Sha256::new(), Sha256::update, drop).await.ok()?.finish())
+            digest_of(&File::open(self.directory.join(path)).ok()?.into(), *bytes).await.ok()
         });
         let found = hash_of(stream::iter(found).buffered(FILES_AT_ONCE).collect::<Vec<_>>().await)?;
         (found == digests).then(|| files.into_iter().map(|(_, bytes)| bytes).collect())

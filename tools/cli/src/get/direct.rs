@@ -1,9 +1,5 @@
 //! Writes a file that is read from its origin, without a peer. It skips an output that is already right, and resumes a [`Partial`].
 
-use std::fs::File;
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -16,13 +12,12 @@ use indicatif::ProgressBar;
 use tokio::time::Instant;
 
 use super::args::Args;
-use super::checksum::{self, Hasher};
 use super::draft::Draft;
 use super::drain::Drain;
 use super::identity::{Identity, Mismatch};
 use super::output::Target;
 use super::partial::Partial;
-use super::progress::{Outcome, Progress, say_file};
+use super::progress::{Outcome, Progress, notice, say_file};
 use super::stall;
 use crate::source::{self, Located};
 
@@ -35,8 +30,6 @@ pub struct Direct<'a> {
     pub progress: &'a Progress,
     pub drain: &'a Drain,
     pub bar: &'a ProgressBar,
-    /// The file's name in messages.
-    pub name: &'a str,
 }
 
 impl Direct<'_> {
@@ -45,25 +38,22 @@ impl Direct<'_> {
         let (download, mut file) = (self.located.download(), self.located.direct(self.origin)?);
         let version = match &download.version {
             Some(version) => version,
-            None => stall::reported(file.identify(), self.name, self.bar).await?,
+            None => stall::reported(file.identify(), self.bar).await?,
         };
         self.bar.set_length(version.bytes.unwrap_or_default());
         let identity = Identity::new(&download, version.clone(), &self.args.choice.filter_query)?;
         let output = self.target.path().filter(|_| !self.args.no_cache);
-        let waiting = || {
-            self.progress.suspend(|| {
-                eprintln!("d7y: {}: waiting for another command that is downloading it", self.name)
-            })
-        };
+        let waiting = || notice(self.bar.prefix() + ": waiting for another command that is downloading it");
         let partial = match output.zip(identity.partial_name()) {
             Some((output, name)) => {
                 Partial::open(output, name, identity.can_be_skipped().then_some(waiting)).await
             }
             None => None,
         };
-        if let Some(bytes) = self.length_if_right(output, &identity).await {
-            self.say(bytes, "already complete");
-            return Ok(Outcome::Skipped(bytes));
+        if output.is_some()
+            && let Some(skipped) = identity.skip(self.target, self.bar, self.progress).await
+        {
+            return Ok(skipped);
         }
         let is_http = TreeProtocol::of(&download.url).is_none();
         if !is_http || identity.is_versioned() {
@@ -71,26 +61,14 @@ impl Direct<'_> {
                 Some(partial) => self.resume(partial, &identity).await,
                 None => self.get_once(file.whole(), &identity).await,
             };
-            // The file changes, or its servers disagree on its validators. One response is still one version.
-            if !(is_http
-                && got
-                    .as_ref()
-                    .is_err_and(|error| matches!(error.downcast_ref(), Some(OriginError::Changed { .. }))))
-            {
-                return got;
+            match got {
+                // The file changes, or its servers disagree on its validators. One response is still one version.
+                Err(error)
+                    if is_http && matches!(error.downcast_ref(), Some(OriginError::Changed { .. })) => {}
+                got => return got,
             }
         }
         self.get_once(file.one_response(), &Identity::new(&download, FileVersion::default(), &[])?).await
-    }
-
-    /// Hashes the whole output, because its length and time do not show that it is unchanged.
-    async fn length_if_right(&self, output: Option<&Path>, identity: &Identity) -> Option<u64> {
-        let output = Arc::new(File::open(output.filter(|path| path.is_file())?).ok()?);
-        let bytes = output.metadata().ok()?.len();
-        let has_length = identity.version().bytes.is_none_or(|wanted| wanted == bytes);
-        let expected = identity.expected(&output).filter(|_| has_length)?;
-        self.hash(&output, bytes, identity).await.ok()?.finish().filter(|found| *found == expected)?;
-        self.target.check(&output, bytes).await.ok().map(|()| bytes)
     }
 
     async fn resume(&self, partial: &Partial, identity: &Identity) -> Result<Outcome> {
@@ -120,7 +98,7 @@ impl Direct<'_> {
         let mut draft = self.target.begin()?;
         draft.continue_at(0, identity.hasher());
         let parts = parts.map_ok(|(_, bytes)| bytes).boxed();
-        stall::reported(self.append(parts, &mut draft), self.name, self.bar).await?;
+        stall::reported(self.append(parts, &mut draft), self.bar).await?;
         self.check(&mut draft, identity)?;
         let bytes = draft.bytes();
         self.target.finish(draft).await?;
@@ -129,12 +107,13 @@ impl Direct<'_> {
 
     /// Writes the rest of a file that has `kept` bytes.
     async fn write_from(&self, kept: u64, mut draft: Draft, identity: &Identity) -> Result<Draft> {
-        let hasher = self.hash(&draft.file, kept, identity).await.context("cannot read the partial file")?;
-        draft.continue_at(kept, hasher);
+        self.bar.set_position(0);
+        let hasher = identity.hash(&draft.file, kept, |at| self.progress.skip_to(self.bar, at)).await;
+        draft.continue_at(kept, hasher.context("cannot read the partial file")?);
         while Some(draft.bytes()) < identity.version().bytes {
             let url = self.located.url().current();
             let rest = async { self.append(self.open_at(draft.bytes(), identity).await?, &mut draft).await };
-            let Err(error) = stall::reported(rest, self.name, self.bar).await else { break };
+            let Err(error) = stall::reported(rest, self.bar).await else { break };
             let is_refused = matches!(error.downcast_ref(), Some(OriginError::NoAccess { .. }));
             if !is_refused || !self.located.url().renew(&url).await {
                 return Err(error);
@@ -173,22 +152,11 @@ impl Direct<'_> {
         Ok(())
     }
 
-    async fn hash(&self, file: &Arc<File>, bytes: u64, identity: &Identity) -> io::Result<Hasher> {
-        self.bar.set_position(0);
-        let advanced = |at| self.progress.skip_to(self.bar, at);
-        checksum::read(file, bytes, identity.hasher(), Hasher::update, advanced).await
-    }
-
     fn downloaded(&self, bytes: u64, kept: u64) -> Outcome {
         let resumed = if kept > 0 { format!("resumed at {}, ", amount(kept)) } else { String::new() };
-        self.say(bytes, &format!("{resumed}{} from origin", amount(bytes - kept)));
+        let how = format!("{resumed}{} from origin", amount(bytes - kept));
+        say_file(self.target, self.bar, bytes, &how, self.located.download().digest);
         Outcome::Written(bytes)
-    }
-
-    fn say(&self, bytes: u64, how: &str) {
-        let digest = self.located.download().digest.map(|it| format!(", {it}")).unwrap_or_default();
-        let took = self.bar.elapsed();
-        self.progress.suspend(|| say_file(self.target, bytes, took, &format!("{how}{digest}")));
     }
 }
 

@@ -119,7 +119,7 @@ impl Draft {
             hasher.update(&part);
             match &due {
                 Some(due) => (&*file).write_all(due)?,
-                None if may_be_there && read(&file, at, part.len()).is_some_and(|there| there == part) => {}
+                None if may_be_there && read(&file, at, part.len()).is_ok_and(|there| there == part) => {}
                 None => file.write_all_at(&part, at)?,
             }
             Ok(take(&mut hasher))
@@ -190,9 +190,9 @@ impl Draft {
     }
 }
 
-pub fn read(file: &File, at: u64, length: usize) -> Option<Vec<u8>> {
+pub fn read(file: &File, at: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length];
-    file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
+    file.read_exact_at(&mut bytes, at).map(|()| bytes)
 }
 
 /// Returns the error that closing the file would return, and leaves it open.

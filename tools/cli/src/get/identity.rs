@@ -4,14 +4,19 @@
 //! and the bytes. A change to any of them makes the receipt invalid.
 
 use std::fs::File;
+use std::io;
+use std::sync::Arc;
 
 use anyhow::Result;
 use d7y_origin::{TreeProtocol, entity_tag_of};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
+use indicatif::ProgressBar;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
-use super::checksum::Hasher;
+use super::checksum::{self, Hasher};
 use super::draft::Draft;
+use super::output::Target;
+use super::progress::{Outcome, Progress, say_file};
 use crate::source::Download;
 
 const RECEIPT: &str = "user.d7y.receipt";
@@ -77,12 +82,24 @@ impl Identity {
         }
     }
 
-    /// The hash that `output` has if it is right.
-    pub fn expected(&self, output: &File) -> Option<[u8; 32]> {
-        self.file.digest.map(|digest| digest.0).or_else(|| {
-            let mut receipt = [0; 32];
-            (self.has_receipt() && fgetxattr(output, RECEIPT, &mut receipt).is_ok()).then_some(receipt)
-        })
+    /// Returns the outcome if the output is already right. Hashes all of it, because its length and time do not show that it is unchanged.
+    pub async fn skip(&self, target: &Target, bar: &ProgressBar, progress: &Progress) -> Option<Outcome> {
+        let output = Arc::new(File::open(target.path().filter(|path| path.is_file())?).ok()?);
+        let bytes = output.metadata().ok()?.len();
+        let mut expected = self.file.digest.map_or([0; 32], |digest| digest.0);
+        let is_known = self.file.digest.is_some()
+            || (self.has_receipt() && fgetxattr(&output, RECEIPT, &mut expected).is_ok());
+        (is_known && self.version().bytes.is_none_or(|wanted| wanted == bytes)).then_some(())?;
+        let hasher = self.hash(&output, bytes, |at| progress.skip_to(bar, at)).await.ok()?;
+        hasher.finish().filter(|found| *found == expected)?;
+        target.check(&output, bytes).await.ok()?;
+        say_file(target, bar, bytes, "already complete", self.file.digest);
+        Some(Outcome::Skipped(bytes))
+    }
+
+    /// Hashes the first bytes of a file. `advanced` gets the offset after each step.
+    pub async fn hash(&self, file: &Arc<File>, bytes: u64, advanced: impl Fn(u64)) -> io::Result<Hasher> {
+        checksum::read(file, bytes, self.hasher(), Hasher::update, advanced).await
     }
 
     /// Checks the digest of a new file, or gives the file its receipt.

@@ -1,21 +1,24 @@
-//! Downloads the files of a directory, a repository or a list.
+//! Lists or downloads the files of a directory, a repository or a list.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use d7y_command::room;
+use d7y_command::table::{amount, counted};
 use d7y_origin::OriginError;
+use d7y_peer_core::PeerFailure;
 use d7y_types::Sha256Digest;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 
 use super::complete::Record;
 use super::output::{self, Target};
-use super::{Args, Getter, Throttled, unpack};
-use crate::node_peer;
-use crate::source::Source;
+use super::peer::Failed;
+use super::progress::notice;
+use super::{Args, Getter, unpack};
 use crate::source::found::Found;
+use crate::source::{Source, origin, pinned};
 
 /// Files side by side, whatever `--jobs` says.
 const MAX_JOBS: u16 = 32;
@@ -39,7 +42,8 @@ impl Getter<'_> {
         {
             self.progress.note_skipped(&lengths);
         } else {
-            let files = self.choose().await?;
+            let files = self.source.choose(&self.choice, self.checksums.as_ref()).await?;
+            self.check_count(&files)?;
             let done = self.progress.with_total(&files, self.get_each(&files, &directory)).await?;
             record.and_then(|record| record.write(&done));
         }
@@ -47,15 +51,32 @@ impl Getter<'_> {
         Ok(())
     }
 
-    pub(super) async fn choose(&self) -> Result<Vec<Found>> {
-        let files = self.source.choose(&self.choice).await?;
-        if let Some(checksums) = &self.checksums {
-            self.choice.require_listed(checksums, &files)?;
+    /// `--dry-run`: prints the files and their sizes.
+    pub(super) async fn list(&self) -> Result<()> {
+        let Self { source, choice, .. } = self;
+        // Without -r, `d7y get` takes an HTTP URL that ends with a slash for a file.
+        let url = self.args.url().trim_end_matches('/');
+        let (files, origin) = (source.select(url, choice, self.checksums.as_ref()).await?, origin(choice)?);
+        self.check_count(&files)?;
+        let length = async |file: &Found| match file.version.bytes {
+            None => anyhow::Ok(source.identify(&origin, &source.locate(file).await?).await?.version.bytes),
+            listed => Ok(listed),
+        };
+        let lengths: Vec<_> =
+            stream::iter(&files).map(length).buffered(pinned::SIDE_BY_SIDE).try_collect().await?;
+        for (file, bytes) in files.iter().zip(&lengths) {
+            let size = bytes.map_or("unknown".into(), amount);
+            println!("{size:>9}  {}", file.path.to_string_lossy().escape_debug());
         }
-        if let Some(most) = self.args.max_files.filter(|most| files.len() > *most) {
-            bail!("there are {} files, and --max-files allows {most}", files.len());
-        }
-        Ok(files)
+        let bytes = lengths.into_iter().flatten().fold(0, u64::saturating_add);
+        eprintln!("Total: {} ({})", counted(files.len(), "file"), amount(bytes));
+        Ok(())
+    }
+
+    fn check_count(&self, files: &[Found]) -> Result<()> {
+        let most = self.args.max_files.unwrap_or(usize::MAX);
+        ensure!(files.len() <= most, "there are {} files, and --max-files allows {most}", files.len());
+        Ok(())
     }
 
     /// A file that fails does not stop the others. Returns the files of a hub with their digests.
@@ -64,9 +85,7 @@ impl Getter<'_> {
         files: &'f [Found],
         directory: &Path,
     ) -> Result<Vec<(&'f Found, Option<Sha256Digest>)>> {
-        let report = |file: &Found, error| {
-            self.progress.suspend(|| eprintln!("d7y: {}: {error:#}", file.path.display()))
-        };
+        let report = |file: &Found, error| notice(format_args!("{}: {error:#}", file.path.display()));
         let room = self.room_for(files).await;
         let turns = Semaphore::new(room as usize);
         let getting = files.iter().map(async |file| {
@@ -74,20 +93,17 @@ impl Getter<'_> {
             (file, self.get_into(file, directory).await)
         });
         let mut getting = stream::iter(getting).buffer_unordered(self.args.jobs.min(MAX_JOBS).into());
-        let (mut failed, mut throttled, mut done) = (0, Vec::new(), Vec::new());
+        let (mut throttled, mut done) = (Vec::new(), Vec::new());
         while let Some((file, got)) = getting.next().await {
             match got {
                 Ok(digest) => done.push((file, digest)),
                 Err(error) if is_throttled(&error) && self.args.jobs > 1 => throttled.push((file, error)),
-                Err(error) => {
-                    report(file, error);
-                    failed += 1;
-                }
+                Err(error) => report(file, error),
             }
         }
         // The other files may have had all connections that the origin allows. If it still refuses, they were not the cause.
-        let mut may_retry = failed + throttled.len() < files.len();
-        if may_retry && throttled.iter().any(|(_, error)| error.is::<Throttled>()) {
+        let mut may_retry = !done.is_empty();
+        if may_retry && throttled.iter().any(|(_, error)| error.is::<Failed>()) {
             tokio::time::sleep(THROTTLED_PAUSE).await;
         }
         for (file, error) in throttled {
@@ -95,10 +111,11 @@ impl Getter<'_> {
                 Ok(digest) => done.push((file, digest)),
                 Err(error) => {
                     report(file, error);
-                    (failed, may_retry) = (failed + 1, false);
+                    may_retry = false;
                 }
             }
         }
+        let failed = files.len() - done.len();
         ensure!(failed == 0, "failed to download {failed} of {} files", files.len());
         Ok(done)
     }
@@ -131,12 +148,11 @@ impl Getter<'_> {
     /// The MiB of the files that are downloaded at once. More than the cache holds would evict each other before they are complete.
     async fn room_for(&self, files: &[Found]) -> u32 {
         let bytes = files.iter().filter_map(|file| file.version.bytes).fold(0, u64::saturating_add);
-        let room = if bytes < MIB {
-            u64::MAX
-        } else {
-            room::cache_bytes(&self.config, &self.choice.application).await
-        };
-        if bytes <= room || node_peer::answers(&self.config.local.socket).await.is_err() {
+        if bytes < MIB {
+            return u32::MAX;
+        }
+        let room = room::cache_bytes(&self.config, &self.choice.application).await;
+        if bytes <= room || self.find_peer().await.is_err() {
             return u32::MAX;
         }
         room::warn(bytes, room, NO_ROOM);
@@ -150,7 +166,7 @@ fn mebibytes(file: &Found) -> u32 {
 
 /// A 429 that names no time to wait, or one on which the peer has given up.
 fn is_throttled(error: &anyhow::Error) -> bool {
-    error.is::<Throttled>()
+    matches!(error.downcast_ref(), Some(Failed(PeerFailure::RateLimited, _)))
         || matches!(error.downcast_ref(), Some(OriginError::FileRateLimited { retry_after: None, .. }))
 }
 

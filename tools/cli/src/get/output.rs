@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context, Result, ensure};
 use d7y_types::Sha256Digest;
 
-use super::checksum::{self, Checksum, Sha256};
+use super::checksum::{Checksum, digest_of};
 use super::draft::{Draft, flush};
 
 /// As many symbolic links as Linux follows.
@@ -128,8 +128,7 @@ impl Target {
     /// Fails if the first bytes of a file do not have the checksum.
     pub async fn check(&self, file: &Arc<File>, bytes: u64) -> Result<()> {
         if let Some(digest) = &self.digest {
-            let _ =
-                digest.set(checksum::read(file, bytes, Sha256::new(), Sha256::update, drop).await?.finish());
+            let _ = digest.set(digest_of(file, bytes).await?);
         }
         let Some(checksum) = &self.checksum else { return Ok(()) };
         checksum.check(file, bytes).await
@@ -303,13 +302,9 @@ fn is_link(path: &Path) -> bool {
 
 /// True if a call can never succeed here, as for a mount point, another user's directory or a mounted bucket.
 fn is_refused(error: &io::Error) -> bool {
-    use ErrorKind::{
-        AlreadyExists, CrossesDevices, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, Unsupported,
-    };
-    matches!(
-        error.kind(),
-        AlreadyExists | CrossesDevices | PermissionDenied | ReadOnlyFilesystem | ResourceBusy | Unsupported
-    )
+    use ErrorKind::*;
+    [AlreadyExists, CrossesDevices, PermissionDenied, ReadOnlyFilesystem, ResourceBusy, Unsupported]
+        .contains(&error.kind())
 }
 
 /// For whoever may read it.

@@ -1,14 +1,17 @@
 //! Shows a bar and a final line for each file, and the same for all files of a command together.
 
+use std::fmt::{Arguments, Display};
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use d7y_command::table::{amount, counted};
+use d7y_proto::digest_from_wire;
 use d7y_proto::local::FileProgress;
-use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use d7y_types::Sha256Digest;
+use indicatif::{HumanDuration, MultiProgress, ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
-use super::checksum::hex;
 use super::output::Target;
 use crate::source::found::Found;
 
@@ -16,8 +19,10 @@ const DRAW_EVERY: Duration = Duration::from_millis(100);
 const TEMPLATE: &str =
     "{prefix} [{bar:24}] {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec} {eta} left";
 
+static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+
 pub struct Progress {
-    bars: MultiProgress,
+    is_hidden: bool,
     /// Hidden for a single file.
     total: ProgressBar,
     tally: Mutex<Tally>,
@@ -46,36 +51,36 @@ struct Tally {
 
 impl Progress {
     pub fn new(is_hidden: bool) -> Self {
-        let shown = if is_hidden { ProgressDrawTarget::hidden() } else { ProgressDrawTarget::stderr() };
-        let (bars, total) = (MultiProgress::with_draw_target(shown), styled(ProgressBar::hidden()));
-        Self { bars, total, tally: Mutex::default(), began: Instant::now() }
+        let is_hidden = is_hidden || BARS.is_hidden();
+        Self { is_hidden, total: hidden_bar(), tally: Mutex::default(), began: Instant::now() }
     }
 
     /// Shows the total of `files` while `download` runs.
     pub async fn with_total<T>(&self, files: &[Found], download: impl Future<Output = T>) -> T {
         *self.tally.lock() = Tally::new(files);
-        self.bars.add(self.total.clone());
         let drawing = async {
+            BARS.add(self.total.clone());
             loop {
                 self.draw();
                 tokio::time::sleep(DRAW_EVERY).await;
             }
         };
         let done = tokio::select! {
+            biased;
+            never = drawing, if !self.is_hidden => never,
             done = download => done,
-            never = drawing, if !self.bars.is_hidden() => never,
         };
         self.total.finish_and_clear();
         done
     }
 
-    pub fn begin(&self, file: &Found, target: &Target) -> ProgressBar {
-        if self.bars.is_hidden() {
-            return ProgressBar::hidden();
+    /// The bar of one file. Its prefix is the file's name in messages.
+    pub fn begin(&self, listed_bytes: Option<u64>, name: &str) -> ProgressBar {
+        if self.is_hidden {
+            return ProgressBar::hidden().with_prefix(name.to_owned());
         }
-        let bar = self.bars.insert_from_back(1, styled(ProgressBar::hidden()));
-        bar.set_prefix(target.name().unwrap_or_default().to_owned());
-        self.tally.lock().running.push((bar.clone(), file.version.bytes));
+        let bar = BARS.insert_from_back(1, hidden_bar()).with_prefix(name.to_owned());
+        self.tally.lock().running.push((bar.clone(), listed_bytes));
         bar
     }
 
@@ -83,7 +88,7 @@ impl Progress {
     pub fn end(&self, file: &Found, bar: &ProgressBar, outcome: Option<Outcome>) {
         // `finish_and_clear` also marks the bar for removal from the tally.
         bar.finish_and_clear();
-        self.bars.remove(bar);
+        BARS.remove(bar);
         self.tally.lock().end(file, outcome);
     }
 
@@ -95,11 +100,6 @@ impl Progress {
             bar.tick();
             bar.reset_eta();
         }
-    }
-
-    /// Hides the bars while `print` runs.
-    pub fn suspend(&self, print: impl FnOnce()) {
-        self.bars.suspend(print);
     }
 
     pub fn note_skipped(&self, lengths: &[u64]) {
@@ -164,34 +164,39 @@ impl Tally {
     }
 }
 
-/// A bar that is shown on its own.
-pub fn bar(target: &Target) -> ProgressBar {
-    styled(ProgressBar::new(0)).with_prefix(target.name().unwrap_or_default().to_owned())
+fn hidden_bar() -> ProgressBar {
+    let style = ProgressStyle::with_template(TEMPLATE).expect("the template is a valid constant");
+    ProgressBar::hidden().with_style(style.progress_chars("=> "))
 }
 
-fn styled(bar: ProgressBar) -> ProgressBar {
-    let style = ProgressStyle::with_template(TEMPLATE).expect("the template is a valid constant");
-    bar.with_style(style.progress_chars("=> "))
+/// Prints a line above the bars.
+pub fn print(line: Arguments<'_>) {
+    // Standard error has no buffer: each part of a format would be a write.
+    let line = format!("{line}\n");
+    BARS.suspend(|| eprint!("{line}"));
+}
+
+pub fn notice(text: impl Display) {
+    print(format_args!("d7y: {text}"));
 }
 
 /// Prints the line for a file from the peer.
-pub fn say(target: &Target, progress: &FileProgress, took: Duration) {
+pub fn say_sources(target: &Target, bar: &ProgressBar, progress: &FileProgress) {
     if progress.stale {
-        eprintln!("d7y: the origin cannot be reached; using the last known version");
+        notice("the origin cannot be reached; using the last known version");
     }
     let of =
         [(progress.origin_bytes, "origin"), (progress.seed_bytes, "seeds"), (progress.node_bytes, "nodes")];
     let given = of.into_iter().filter(|(bytes, _)| *bytes > 0);
     let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", amount(bytes))).collect();
     let given = if given.is_empty() { "already cached".to_owned() } else { given.join(", ") };
-    say_file(target, progress.bytes_total, took, &format!("{given}, sha256:{}", hex(&progress.digest)));
+    say_file(target, bar, progress.bytes_total, &given, digest_from_wire(&progress.digest).ok());
 }
 
-pub fn say_file(target: &Target, bytes: u64, took: Duration, details: &str) {
+pub fn say_file(target: &Target, bar: &ProgressBar, bytes: u64, how: &str, digest: Option<Sha256Digest>) {
     let Some(name) = target.name() else { return };
-    // Standard error has no buffer: each part of a format would be a write.
-    let line = format!("{name}: {} in {}, {details}\n", amount(bytes), HumanDuration(took));
-    eprint!("{line}");
+    let digest = digest.map(|digest| format!(", {digest}")).unwrap_or_default();
+    print(format_args!("{name}: {} in {}, {how}{digest}", amount(bytes), HumanDuration(bar.elapsed())));
 }
 
 #[cfg(test)]

@@ -4,12 +4,14 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 
+use super::progress::notice;
+
 /// The time without progress before the first message. It doubles with each message.
 const FIRST_MESSAGE_AFTER: Duration = Duration::from_secs(5);
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs `download`, and prints a message whenever `bar` has not advanced for a while.
-pub async fn reported<T>(download: impl Future<Output = T>, name: &str, bar: &ProgressBar) -> T {
+pub async fn reported<T>(download: impl Future<Output = T>, bar: &ProgressBar) -> T {
     let watching = async {
         let mut stall = Stall::new(0, Instant::now());
         loop {
@@ -17,8 +19,8 @@ pub async fn reported<T>(download: impl Future<Output = T>, name: &str, bar: &Pr
             let is_complete =
                 bar.is_finished() || bar.length().is_some_and(|all| (1..=bar.position()).contains(&all));
             if let Some(waited) = stall.note(bar.position(), Instant::now()).filter(|_| !is_complete) {
-                let seconds = waited.as_secs();
-                bar.suspend(|| eprintln!("d7y: {name}: no progress for {seconds} s; still trying"));
+                let (name, seconds) = (bar.prefix(), waited.as_secs());
+                notice(format_args!("{name}: no progress for {seconds} s; still trying"));
             }
         }
     };

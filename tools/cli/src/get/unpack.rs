@@ -4,14 +4,16 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Component, Path};
+use std::os::unix::fs::symlink;
+use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use tar::{Archive, EntryType};
+use tempfile::Builder;
 
-use super::draft::{Draft, PREFIX, flush};
+use super::draft::{DESCRIPTORS, Draft, PREFIX, flush};
 use crate::source::found::below;
 
 /// Of a long name or a PAX header, which the crate reads into memory.
@@ -59,6 +61,14 @@ fn enter(top: &Path, path: &Path) -> Result<OwnedFd> {
     })
 }
 
+/// Enters the directory of `path`. Returns its descriptor, and the paths of the directory and the entry through that descriptor.
+fn enter_parent(top: &Path, path: &Path) -> Result<(OwnedFd, PathBuf, PathBuf)> {
+    let (parent, name) = path.parent().zip(path.file_name()).context("the path has no file name")?;
+    let held = enter(top, parent)?;
+    let directory = Path::new(DESCRIPTORS).join(held.as_raw_fd().to_string());
+    Ok((held, directory.clone(), directory.join(name)))
+}
+
 fn decoded(archive: impl Read + 'static) -> Result<Box<dyn Read>> {
     let mut file = BufReader::new(archive);
     Ok(match file.fill_buf()? {
@@ -69,9 +79,7 @@ fn decoded(archive: impl Read + 'static) -> Result<Box<dyn Read>> {
 }
 
 fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Result<()> {
-    let held = enter(top, path.parent().context("the file's path has no parent directory")?)?;
-    let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
-    let path = directory.join(path.file_name().context("the path in the layer has no file name")?);
+    let (_held, directory, path) = enter_parent(top, path)?;
     let mut draft = Draft::new(&directory, entry.header().mode()? & 0o777)?;
     ensure!(io::copy(entry, &mut draft.file)? == entry.size(), "the layer ends in the middle of this file");
     flush(&draft.file)?;
@@ -83,21 +91,15 @@ fn write(entry: &mut tar::Entry<'_, impl Read>, top: &Path, path: &Path) -> Resu
 
 /// `..` may only lead the target. After a name, which may be another link, it could leave `top`.
 fn link(target: &Path, top: &Path, path: &Path) -> Result<()> {
-    let parent = path.parent().context("the link's path has no parent directory")?;
     let parts: Vec<_> = target.components().filter(|part| *part != Component::CurDir).collect();
     let up = parts.iter().take_while(|part| **part == Component::ParentDir).count();
     ensure!(
-        up <= parent.iter().count() && parts[up..].iter().all(|part| matches!(part, Component::Normal(_))),
+        up < path.iter().count() && parts[up..].iter().all(|part| matches!(part, Component::Normal(_))),
         "the link's target {target:?} may lie outside the output directory"
     );
-    let held = enter(top, parent)?;
-    let directory = Path::new("/proc/self/fd").join(held.as_raw_fd().to_string());
-    let draft = tempfile::Builder::new()
-        .prefix(PREFIX)
-        .make_in(&directory, |draft| std::os::unix::fs::symlink(target, draft))?;
-    Ok(draft
-        .into_temp_path()
-        .persist(directory.join(path.file_name().context("the link's path has no name")?))?)
+    let (_held, directory, path) = enter_parent(top, path)?;
+    let draft = Builder::new().prefix(PREFIX).make_in(directory, |draft| symlink(target, draft))?;
+    Ok(draft.into_temp_path().persist(path)?)
 }
 
 /// Gives only so many bytes.
@@ -106,12 +108,8 @@ struct Rationed<'a>(Box<dyn Read>, &'a std::cell::Cell<u64>);
 impl Read for Rationed<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let bytes = self.0.read(out)?;
-        self.1.set(
-            self.1
-                .get()
-                .checked_sub(bytes as u64)
-                .ok_or_else(|| io::Error::other("a tar header is larger than 1 MiB"))?,
-        );
+        let left = self.1.get().checked_sub(bytes as u64);
+        self.1.set(left.ok_or_else(|| io::Error::other("a tar header is larger than 1 MiB"))?);
         Ok(bytes)
     }
 }

@@ -1,14 +1,14 @@
 //! `d7y task import|export`.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use d7y_command::table::amount;
-use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_client::LocalClient;
 use d7y_proto::file_to_wire;
 use d7y_proto::local::locate_task::Name;
 use d7y_proto::local::{GetFile, ImportFile, Task};
@@ -18,7 +18,6 @@ use super::{ANSWER_WITHIN, lacks, means, whole_digest};
 use crate::source::args::digest;
 use crate::{get, node_peer};
 
-const HASHED_BYTES: usize = 1 << 20;
 /// The peer's disk, and then the seeds, are given [`ANSWER_WITHIN`] and a second for so many bytes.
 const LEAST_BYTES_PER_SECOND: u64 = 4 << 20;
 /// A seed that has nothing of the file for so long has died, or has no room.
@@ -48,9 +47,9 @@ pub struct ExportArgs {
     output: PathBuf,
 }
 
-pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode> {
+pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<()> {
     let (file, digest, bytes) =
-        hashed(&args.file).with_context(|| format!("cannot import {}", args.file.display()))?;
+        hashed(&args.file).await.with_context(|| format!("cannot import {}", args.file.display()))?;
     ensure!(
         args.digest.is_none_or(|wanted| wanted == digest),
         "digest mismatch: the file has the digest {digest}"
@@ -64,46 +63,33 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<ExitCode>
     };
     let patience = ANSWER_WITHIN + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
     let importing = node_peer::unless_forwarded(client, client.import_file(import, file, patience));
-    let asked = importing.await.map_err(|error| match error {
-        ClientError::Refused { message, .. } => anyhow!(message),
-        other => other.into(),
-    })?;
+    let asked = importing.await.map_err(|error| anyhow!(node_peer::message(error)))?;
     println!("{digest}");
     let seeds = holding_seeds(client, digest, &asked, Instant::now() + patience).await;
     let copies = seeds.as_ref().map_or(0, Vec::len);
-    match seeds {
-        Ok(seeds) if seeds.is_empty() => {
-            eprintln!("{title}: {}, pinned on this node; no seed has a copy", amount(bytes))
-        }
-        Ok(seeds) => {
-            eprintln!("{title}: {}, pinned on this node; copies at {}", amount(bytes), seeds.join(", "))
-        }
-        Err(problem) => eprintln!(
-            "{title}: {}, pinned on this node; other nodes need a scheduler to find it, but {problem}",
-            amount(bytes)
-        ),
-    }
+    let elsewhere = match seeds {
+        Ok(seeds) if seeds.is_empty() => "no seed has a copy".to_owned(),
+        Ok(seeds) => format!("copies at {}", seeds.join(", ")),
+        Err(problem) => format!("other nodes need a scheduler to find it, but {problem}"),
+    };
+    eprintln!("{title}: {}, pinned on this node; {elsewhere}", amount(bytes));
     let replicas = args.replicas.unwrap_or_default();
     ensure!(
         copies >= replicas as usize,
         "seeds stored only {copies} of the {replicas} copies that --replicas requires"
     );
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
-fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
+async fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
     // Before it is opened: that waits for the writer of a pipe.
     ensure!(
         path.metadata()?.is_file(),
         "the path is not a regular file; pack a directory with tar, or use `d7y cache push`"
     );
-    let (mut file, mut hash, mut buffer, mut bytes) =
-        (File::open(path)?, crate::get::Sha256::new(), vec![0; HASHED_BYTES], 0);
-    while let read @ 1.. = file.read(&mut buffer)? {
-        hash.update(&buffer[..read]);
-        bytes += read as u64;
-    }
-    Ok((file, hash.finish(), bytes))
+    let file = Arc::new(File::open(path)?);
+    let bytes = file.metadata()?.len();
+    Ok((file.try_clone()?, get::digest_of(&file, bytes).await?, bytes))
 }
 
 /// Those of the seeds that were asked that have all of the file, once all do, none of the others has been at it for a while, or the time is over.
@@ -129,7 +115,8 @@ async fn holding_seeds(
     }
 }
 
-pub async fn export(client: &LocalClient, args: &ExportArgs, all: &[Task]) -> Result<ExitCode> {
+pub async fn export(client: &LocalClient, args: &ExportArgs) -> Result<ExitCode> {
+    let all = client.tasks(ANSWER_WITHIN).await?;
     // A name is anybody's word, and may be another file's digest.
     let asked = whole_digest(&args.task);
     let is_asked = |task: &Task| {

@@ -33,14 +33,6 @@ pub struct Args {
     endpoint: Option<PathBuf>,
 }
 
-impl Args {
-    fn peer(&self) -> NodePeer {
-        let mut peer = self.peer.clone();
-        peer.socket.clone_from(&self.endpoint);
-        peer
-    }
-}
-
 #[derive(clap::Subcommand, Debug)]
 enum Command {
     /// List the running downloads, then the cached layers and files, the most recently used first
@@ -82,57 +74,37 @@ struct Named {
     tasks: Vec<String>,
 }
 
-pub fn run(args: &Args) -> Result<ExitCode> {
+pub async fn run(args: &Args) -> Result<ExitCode> {
+    let mut peer = args.peer.clone();
+    peer.socket.clone_from(&args.endpoint);
+    let connect = async || node_peer::connect(&peer.config()?.local.socket).await.map_err(anyhow::Error::msg);
     match &args.command {
-        Command::Ls(shown) => with_peer(args, async |client| {
-            show::list(&client.tasks_and_downloads(ANSWER_WITHIN).await?, shown.output)
-        }),
-        Command::Stat { named, shown } => {
-            with_tasks(args, async |client, all| show::stat(client, &named.tasks, all, shown.output).await)
+        Command::Ls(shown) => {
+            show::list(&connect().await?.tasks_and_downloads(ANSWER_WITHIN).await?, shown.output)?
         }
-        Command::Import(import) => with_peer(args, async |client| files::import(client, import).await),
-        Command::Export(export) => {
-            with_tasks(args, async |client, all| files::export(client, export, all).await)
-        }
-        Command::Rm(named) => change(args, named, Change::Remove, "removed"),
-        Command::Pin(named) => change(args, named, Change::Pin, "pinned"),
-        Command::Unpin(named) => change(args, named, Change::Unpin, "unpinned"),
-        Command::Push(directory) => cache::push(directory, &args.peer()),
-        Command::Pull(directory) => cache::pull(directory, &args.peer()),
+        Command::Stat { named, shown } => show::stat(&connect().await?, &named.tasks, shown.output).await?,
+        Command::Import(import) => files::import(&connect().await?, import).await?,
+        Command::Export(export) => return files::export(&connect().await?, export).await,
+        Command::Rm(named) => named.change(&connect().await?, Change::Remove, "removed").await?,
+        Command::Pin(named) => named.change(&connect().await?, Change::Pin, "pinned").await?,
+        Command::Unpin(named) => named.change(&connect().await?, Change::Unpin, "unpinned").await?,
+        Command::Push(directory) => return cache::push(directory, &peer).await,
+        Command::Pull(directory) => return cache::pull(directory, &peer).await,
     }
-}
-
-fn with_tasks(
-    args: &Args,
-    work: impl AsyncFnOnce(&LocalClient, &[Task]) -> Result<ExitCode>,
-) -> Result<ExitCode> {
-    with_peer(args, async |client| work(client, &client.tasks(ANSWER_WITHIN).await?).await)
-}
-
-fn with_peer(args: &Args, work: impl AsyncFnOnce(&LocalClient) -> Result<ExitCode>) -> Result<ExitCode> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let client =
-            node_peer::connect(&args.peer().config()?.local.socket).await.map_err(anyhow::Error::msg)?;
-        work(&client).await
-    })
-}
-
-fn change(args: &Args, named: &Named, change: Change, done: &str) -> Result<ExitCode> {
-    with_tasks(args, async |client, all| {
-        for task in named.among(all)? {
-            client.change_task(&task, change, ANSWER_WITHIN).await?;
-            eprintln!("{done} {} {}", short(&task.id), task.name);
-        }
-        Ok(ExitCode::SUCCESS)
-    })
+    Ok(ExitCode::SUCCESS)
 }
 
 impl Named {
-    fn among(&self, all: &[Task]) -> Result<Vec<Task>> {
+    async fn change(&self, client: &LocalClient, change: Change, done: &str) -> Result<()> {
+        let all = client.tasks(ANSWER_WITHIN).await?;
         if let Some(unknown) = self.tasks.iter().find(|name| !all.iter().any(|task| means(name, task))) {
             bail!(lacks(unknown));
         }
-        Ok(all.iter().filter(|task| self.tasks.iter().any(|name| means(name, task))).cloned().collect())
+        for task in all.iter().filter(|task| self.tasks.iter().any(|name| means(name, task))) {
+            client.change_task(task, change, ANSWER_WITHIN).await?;
+            eprintln!("{done} {} {}", short(&task.id), task.name);
+        }
+        Ok(())
     }
 }
 

@@ -1,13 +1,12 @@
 //! `d7y task ls|stat`.
 
 use std::collections::{HashMap, HashSet};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use d7y_command::output::Output;
 use d7y_command::table::{Table, amount, percent, short};
-use d7y_peer_client::{ClientError, LocalClient};
+use d7y_peer_client::LocalClient;
 use d7y_proto::digest_from_wire;
 use d7y_proto::local::locate_task::Name;
 use d7y_proto::local::{Download, Task, TaskHolder, Tasks, Whereabouts};
@@ -15,6 +14,7 @@ use d7y_types::FileRef;
 use serde_json::{Value, json};
 
 use super::{ANSWER_WITHIN, lacks, means, whole_digest};
+use crate::node_peer;
 
 /// All that is known of a task.
 enum Stat<'a> {
@@ -31,12 +31,9 @@ struct Row<'a> {
     is_stored: bool,
 }
 
-pub fn list(all: &Tasks, output: Output) -> Result<ExitCode> {
+pub fn list(all: &Tasks, output: Output) -> Result<()> {
     let rows = rows(all);
-    match output {
-        Output::Text => print(&table(&rows)),
-        Output::Json => print_json(rows.iter().map(Row::json)),
-    }
+    output.print(&Vec::from_iter(rows.iter().map(Row::json)), &table(&rows))
 }
 
 /// The running downloads first.
@@ -89,8 +86,8 @@ impl Row<'_> {
     }
 }
 
-pub async fn stat(client: &LocalClient, names: &[String], all: &[Task], output: Output) -> Result<ExitCode> {
-    let mut stats = Vec::new();
+pub async fn stat(client: &LocalClient, names: &[String], output: Output) -> Result<()> {
+    let (all, mut stats) = (client.tasks(ANSWER_WITHIN).await?, Vec::new());
     for task in all.iter().filter(|task| names.iter().any(|name| means(name, task))) {
         let holders = match stats.last() {
             // A scheduler that says nothing is waited for once.
@@ -102,17 +99,12 @@ pub async fn stat(client: &LocalClient, names: &[String], all: &[Task], output: 
     for name in names.iter().filter(|name| !all.iter().any(|task| means(name, task))) {
         stats.push(Stat::Elsewhere(elsewhere(client, name).await?));
     }
-    match output {
-        Output::Text => print(&stats.iter().map(Stat::text).collect::<Vec<_>>().join("\n")),
-        Output::Json => print_json(stats.iter().map(Stat::json)),
-    }
+    let texts: Vec<_> = stats.iter().map(Stat::text).collect();
+    output.print(&Vec::from_iter(stats.iter().map(Stat::json)), &texts.join("\n"))
 }
 
 pub async fn locate(client: &LocalClient, name: Name) -> Result<Whereabouts, String> {
-    client.locate_task(name, ANSWER_WITHIN).await.map_err(|error| match error {
-        ClientError::Refused { message, .. } => message,
-        other => other.to_string(),
-    })
+    client.locate_task(name, ANSWER_WITHIN).await.map_err(node_peer::message)
 }
 
 /// The holders of a task that this node lacks: by its id, by the digest with which it was imported or fetched, or by its URL.
@@ -224,18 +216,6 @@ fn task_json(task: &Task) -> Value {
         "keptBytes": task.kept_bytes, "pieces": task.pieces, "piecesPresent": task.pieces_present, "pinned": task.pinned,
         "application": task.application, "idleSeconds": task.idle_seconds, "originBytes": task.origin_bytes, "seedBytes": task.seed_bytes, "nodeBytes": task.node_bytes,
     })
-}
-
-fn print_json(all: impl Iterator<Item = Value>) -> Result<ExitCode> {
-    print(&(serde_json::to_string_pretty(&Vec::from_iter(all))? + "\n"))
-}
-
-fn print(text: &str) -> Result<ExitCode> {
-    match std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes()) {
-        // `| head` has seen enough.
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(ExitCode::SUCCESS),
-    }
 }
 
 fn table(rows: &[Row<'_>]) -> String {
