@@ -52,6 +52,8 @@ rm kept/model-1.bin; : >repos/requests
 at seed get hf://org/ranks -o kept 2>said; diff -r kept repos/org/ranks
 grep -q '^model-2.bin: .*already complete' said
 is "$(sent_of /stored/org/ranks/model-2)" = 0
+# The peer has now downloaded the other file twice, and this command only once.
+grep -q '^model-1.bin: .*, 3.0 MB from origin' said
 
 # A file that is changed while the others still download is not recorded as right.
 model=hf://$(pinned org/ranks)

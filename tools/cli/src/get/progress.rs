@@ -187,6 +187,8 @@ pub fn say_sources(target: &Target, bar: &ProgressBar, progress: &FileProgress) 
     }
     let of =
         [(progress.origin_bytes, "origin"), (progress.seed_bytes, "seeds"), (progress.node_bytes, "nodes")];
+    // The peer's figures include earlier downloads of a file that it has evicted since.
+    let of = of.map(|(bytes, by)| (bytes.min(progress.bytes_total), by));
     let given = of.into_iter().filter(|(bytes, _)| *bytes > 0);
     let given: Vec<_> = given.map(|(bytes, by)| format!("{} from {by}", amount(bytes))).collect();
     let given = if given.is_empty() { "already cached".to_owned() } else { given.join(", ") };
