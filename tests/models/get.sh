@@ -83,6 +83,11 @@ done
 is "$(sent_of /stored/org/near)" -le 6000100
 is "$(grep -c 'already cached' seed.said)" -ge 2
 unset HF_TOKEN
+# A saved token does not go to a hub that only a flag names.
+mkdir saved; echo hf_good >saved/token
+HF_HOME=saved at none get hf://org/gated -o logged-in 2>>get.log
+HF_HOME=saved HF_ENDPOINT='' at seed get hf://org/gated --hf-base-url "$HUB_URL/" -o configured 2>>get.log
+HF_HOME=saved HF_ENDPOINT='' refused 'none was given' at none get hf://org/gated --hf-base-url "$HUB_URL" -o none
 
 # One column of a table does not fetch the table.
 for range in 4-2000003 40000000-41999999; do

@@ -363,10 +363,8 @@ async fn get_agrees_with_hf_download_on_names_revisions_and_tokens() {
         ("", "org/sso config.json", "org/sso/config.json", false),
     ];
     for (row, (environment, theirs, ours, succeeds)) in rows.iter().enumerate() {
-        let hf = format!(
-            "{environment} HF_ENDPOINT=http://{}/hub HF_HUB_DISABLE_TELEMETRY=1 hf download {theirs} --local-dir hf{row}",
-            hub.address
-        );
+        let environment = format!("{environment} HF_ENDPOINT=http://{}/hub", hub.address);
+        let hf = format!("{environment} HF_HUB_DISABLE_TELEMETRY=1 hf download {theirs} --local-dir hf{row}");
         let d7y = format!("{environment} {get} hf://{ours} -o d7y{row}");
         let script = match succeeds {
             true => format!("{hf}; {d7y}; test -s d7y{row}/config.json; diff -r -x .cache hf{row} d7y{row}"),

@@ -151,10 +151,7 @@ impl Choice {
         // A preheat must name the files as the nodes will, and they do not have this environment.
         let of_environment = variable("HF_ENDPOINT").filter(|_| self.purpose == Purpose::Download);
         let hub = hub_behind(hubs.hf_base_url.or(of_environment), config);
-        // The token of the environment belongs to the hub of the environment.
-        let is_other_hub = variable("HF_ENDPOINT").is_some_and(|named| {
-            hub_behind(Some(named), config).trim_end_matches('/') != hub.trim_end_matches('/')
-        });
+        let hf_token = token(self.hf_token.as_deref(), hub.trim_end_matches('/'), config);
         args::Choice {
             digest: self.digest,
             checksums: self.checksums.clone(),
@@ -166,11 +163,7 @@ impl Choice {
             exclude: split(&self.exclude),
             purpose: self.purpose,
             pinned: self.pinned.clone(),
-            hugging_face: access(
-                hub,
-                token(self.hf_token.as_deref(), is_other_hub),
-                self.hf_revision.clone(),
-            ),
+            hugging_face: access(hub, hf_token, self.hf_revision.clone()),
             modelscope: access(
                 hubs.ms_base_url.or(modelscope).unwrap_or_else(|| config.hub.modelscope_endpoint.clone()),
                 hubs.ms_token.or_else(|| variable("MODELSCOPE_API_TOKEN")),
@@ -226,8 +219,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
-/// The token that `hf download` would send. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
-fn token(given: Option<&str>, is_other_hub: bool) -> Option<String> {
+/// The token that `hf download` would send, if it is for `hub`. `given` is the value of `--hf-token`, or else of `HF_TOKEN`.
+fn token(given: Option<&str>, hub: &str, config: &Config) -> Option<String> {
+    let is_usual_hub = hub_behind(variable("HF_ENDPOINT"), config).trim_end_matches('/') == hub;
+    // The token of the environment belongs to the hub of the environment.
+    let is_other_hub = !is_usual_hub && variable("HF_ENDPOINT").is_some();
     let given = given.filter(|token| !token.trim().is_empty()).map(str::to_owned);
     let is_typed = std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--hf-token"));
     let is_flag = given.is_some() && (is_typed || given != variable("HF_TOKEN"));
@@ -236,7 +232,9 @@ fn token(given: Option<&str>, is_other_hub: bool) -> Option<String> {
     if (is_disabled || is_other_hub) && !is_flag {
         return None;
     }
-    given.or_else(|| variable("HUGGING_FACE_HUB_TOKEN")).or_else(kept_token)
+    // A saved token is from an earlier login, so a hub that only `--hf-base-url` names does not get it, except Hugging Face.
+    let saved = || (is_usual_hub || hub == Config::default().hub.endpoint).then(kept_token)?;
+    given.or_else(|| variable("HUGGING_FACE_HUB_TOKEN")).or_else(saved)
 }
 
 /// As `hf auth login` leaves it.
