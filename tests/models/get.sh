@@ -110,7 +110,9 @@ diff -r nested repos/org/nested
 export AWS_ENDPOINT_URL=$STORE_URL AWS_METADATA_ENDPOINT=$HUB_URL
 at none get s3://public/m -o public 2>>get.log; diff -r public repos/public/m
 AWS_SKIP_SIGNATURE=true at seed get s3://public/m/model-1.bin -o skipped 2>>get.log; cmp skipped public/model-1.bin
-refused AWS_ACCESS_KEY_ID at none get s3://org/s1/1.json
+for private in s1/1.json s1/; do
+    refused 'answers 403 Forbidden without credentials' at none get s3://org/$private; grep -q AWS_ACCESS_KEY_ID said
+done
 as store 8101
 for row in InvalidObjectState:restore AccessDenied:presigned RequestTimeTooSkewed:clock ExpiredToken:AWS_ACCESS_KEY_ID; do
     echo "${row%:*}" >repos/org/s1/1.json.refused

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use d7y_origin::{StoreTransport, other_region};
 use http::{Method, StatusCode};
 use object_store::StaticCredentialProvider;
@@ -85,7 +85,12 @@ impl S3 {
         }
         match self.anonymous()?.in_own_region(key, transport).await? {
             (public, Some(StatusCode::OK | StatusCode::NOT_FOUND)) => Ok(public),
-            _ => Err(missing.into()),
+            (_, Some(status)) => {
+                bail!(
+                    "the store answers {status} without credentials, and none were found; the search for a role failed: {missing}"
+                )
+            }
+            (_, None) => Err(missing.into()),
         }
     }
 
