@@ -13,7 +13,7 @@ use d7y_origin::{Forwarder, Hub, Incoming, Permission, RepositoryName as Name, R
 use d7y_proto::local::Header;
 use d7y_types::{FileRef, FileVersion, is_commit};
 use d7y_volume::Reason;
-use http::{HeaderValue, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, OnceCell};
@@ -62,12 +62,9 @@ impl Repository {
     pub fn new(name: &str, access: &HubAccess, args: &Choice, forwarder: Arc<Forwarder>) -> Result<Self> {
         let name = Name::parse(name, &access.revision).context("the repository's name is not valid; write hf://ORG/NAME, or hf://datasets/ORG/NAME@REVISION/PATH")?;
         let name = Name { revision: args.pinned.clone().unwrap_or(name.revision), ..name };
-        let token = access.token.as_ref().filter(|token| !token.trim().is_empty());
-        let authorization = token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
-        let authorization = authorization.context("the hub's token is more than one line")?;
         Ok(Self {
             hub: Hub::new(&access.endpoint, forwarder)?.retrying(report_wait),
-            authorization,
+            authorization: authorization(access)?,
             name,
             commit: OnceCell::new(),
             batches: Mutex::default(),
@@ -241,6 +238,24 @@ impl Repository {
         let batch: Batch = document(answer, &self.budget.separate()).await?;
         Ok(batch.signed_urls(&self.hub))
     }
+}
+
+/// The organisation of a model that Hugging Face also knows without one, such as `gpt2`.
+pub async fn owner_of(model: &str, choice: &Choice, forwarder: Forwarder) -> Result<String> {
+    let access = &choice.hugging_face;
+    let hub = Hub::new(&access.endpoint, Arc::new(forwarder))?;
+    let url = hub.url(&format!("/api/models/{model}")).context("the model's name is not valid")?;
+    let (_, answer) = hub.ask(Method::GET, url, authorization(access)?.as_ref()).await?;
+    let status = answer.status();
+    ensure!(status.as_u16() < 400, "the hub answers {status} for {model}; write hf://ORG/{model}");
+    let described: Value = document(answer, &ListingBudget::new(choice)).await?;
+    Ok(described["id"].as_str().and_then(|id| id.split_once('/')).context(NO_HUB)?.0.to_owned())
+}
+
+fn authorization(access: &HubAccess) -> Result<Option<HeaderValue>> {
+    let token = access.token.as_deref().map(str::trim).filter(|token| !token.is_empty());
+    let value = token.map(|token| format!("Bearer {token}").parse()).transpose();
+    value.context("the hub's token is more than one line")
 }
 
 /// A hub's list of files.

@@ -14,7 +14,7 @@ use super::checksum::Checksum;
 use super::dfget::DfgetFlags;
 use super::output::Target;
 use crate::node_peer::NodePeer;
-use crate::source::Source;
+use crate::source::{Source, origin, owner_of};
 
 #[derive(clap::Args, Debug, Clone)]
 #[command(version, args_override_self = true)]
@@ -90,6 +90,18 @@ impl Args {
         let mut args = Self::from_arg_matches(&command.try_get_matches_from(["get", url])?)?;
         (args.output, args.choice.peer) = (Some(directory.to_owned()), peer.clone());
         Ok(args)
+    }
+
+    /// Adds the organisation to a URL such as `hf://gpt2` or `hf://gpt2@main/config.json`.
+    pub async fn with_owner(&self) -> Result<Self> {
+        let named = self.url().strip_prefix("hf://").unwrap_or_default();
+        let model = named.split('@').next().unwrap_or_default().trim_end_matches('/');
+        if model.is_empty() || model.contains('/') {
+            return Ok(self.clone());
+        }
+        let (_, choice) = self.resolve()?;
+        let owner = owner_of(model, &choice, origin(&choice)?.forwarder()?).await?;
+        Ok(Self { url: Some(format!("hf://{owner}/{named}")), ..self.clone() })
     }
 
     /// The peer's configuration, and the options for the source.

@@ -29,7 +29,7 @@ pub use progress::print;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use d7y_command::{exit, signals};
@@ -39,6 +39,7 @@ use d7y_peer_core::{Fallback, PeerFailure, WholeFile};
 use d7y_proto::local::GetFile;
 use indicatif::ProgressBar;
 use tokio::sync::OnceCell;
+use tokio::time::timeout;
 
 use self::direct::Direct;
 use self::drain::Drain;
@@ -76,6 +77,13 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
         }
     };
     args.dfget.say_what_is_ignored();
+    let (limit, began) = (args.timeout.unwrap_or(Duration::MAX), Instant::now());
+    let overdue = |advice: &str| {
+        notice(format_args!("the download of {} timed out after {limit:?}{advice}", public(args.url())));
+        ExitCode::from(exit::OVERDUE)
+    };
+    let Ok(args) = timeout(limit, args.with_owner()).await else { return Ok(overdue("")) };
+    let args = &args?;
     let getter = Getter::new(args, |choice| match &args.input_file {
         Some(list) => Source::from_list(list, headers),
         None => Source::new(args.url(), choice, headers),
@@ -97,17 +105,13 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
         }
     };
     tokio::pin!(getting);
-    let limit = args.timeout.unwrap_or(Duration::MAX);
     // A dropped download deletes its drafts. A write to a pipe may block and has no draft, so signals keep their default there.
     let has_drafts = !target.as_ref().is_some_and(Target::is_stream);
     tokio::select! {
-        ended = tokio::time::timeout(limit, &mut getting) => match ended {
+        ended = timeout(limit.saturating_sub(began.elapsed()), &mut getting) => match ended {
             Ok(done) => done.map(|()| ExitCode::SUCCESS),
-            Err(_) => {
-                let kept = if getter.origin.initialized() { "" } else { "; the peer keeps the downloaded part, so try again to resume" };
-                notice(format_args!("the download of {} timed out after {limit:?}{kept}", public(args.url())));
-                Ok(ExitCode::from(exit::OVERDUE))
-            }
+            Err(_) if getter.origin.initialized() => Ok(overdue("")),
+            Err(_) => Ok(overdue("; the peer keeps the downloaded part, so try again to resume")),
         },
         code = signals::interrupted(), if has_drafts => {
             getter.drain.finish(getting).await;
