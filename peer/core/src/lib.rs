@@ -29,7 +29,6 @@ pub use bits::Bits;
 pub use disk::buffer::{BufferRules, DiskLag, DiskState, OfferedPiece};
 pub use disk::buffered::{BufferedPieces, BufferedTask, Key, Piece, Place, StoredBytes};
 pub use disk::disk_waits::{DiskBacklog, DiskWaits};
-pub use disk::upload_order::UploadOrder;
 pub use disk::writeback::{DirtyPages, FlushStep};
 pub use jobs::completion::Completion;
 pub use jobs::preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};

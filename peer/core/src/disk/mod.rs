@@ -4,5 +4,4 @@ pub(crate) mod buffer;
 pub(crate) mod buffered;
 pub(crate) mod disk_waits;
 mod rate;
-pub(crate) mod upload_order;
 pub(crate) mod writeback;

@@ -45,12 +45,6 @@ pub const COLD_RANGE_WAITS: Duration = Duration::from_secs(60);
 /// After a range has failed or come late, its file is read only from the disk for this long.
 pub const COLD_FAILURE_STANDS: Duration = Duration::from_secs(60);
 
-/// The uploads from its disk that a seed remembers, of all files.
-pub(crate) const RECENT_UPLOADS: usize = 256;
-/// A piece continues a run if this many of the pieces just before it were uploaded. Several nodes request their shares in any local order.
-pub(crate) const RUN_PIECES: usize = 3;
-pub(crate) const NEAR_PIECES: u32 = 5;
-
 /// Such ranges are held in memory, so those of one file take a quarter of what the write buffer may have.
 pub fn second_range_bytes(buffer_bytes: u64) -> u64 {
     (buffer_bytes / 4 / u64::from(COLD_RANGES_AHEAD)).min(SECOND_RANGE_BYTES)

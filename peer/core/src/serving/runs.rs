@@ -36,6 +36,12 @@ impl ReadRuns {
         bytes + range.length
     }
 
+    /// Notes an upload. True at the beginning of a file, and in a run that is too long to be chance, so that a seed reads ahead only
+    /// where a reader will follow (`docs/adr/0063`).
+    pub fn is_in_order(&mut self, task: TaskId, range: ByteRange) -> bool {
+        self.note(task, range) > RUN_SLACK_BYTES || range.offset < RUN_SLACK_BYTES
+    }
+
     /// Notes a read. If it continues a sequential run, returns the number of bytes after it that are to be fetched.
     pub fn ahead_of(&mut self, task: TaskId, range: ByteRange) -> Option<u64> {
         let before = self.note(task, range) - range.length;
@@ -60,6 +66,20 @@ mod tests {
     #[test]
     fn a_run_is_sequential_after_its_first_bytes_in_any_local_order() {
         assert_eq!(sequential(&[0, 2, 1, 3, 5, 4]), [false, false, false, false, true, true]);
+    }
+
+    #[test]
+    fn only_uploads_at_the_beginning_and_in_long_runs_are_in_order() {
+        for (pieces, expected) in [
+            (&[2][..], true),
+            (&[41, 40, 43, 44, 42, 47, 45, 46, 48], true),
+            (&[40, 90, 17, 42], false),
+            (&[40, 40, 40, 41], false),
+        ] {
+            let mut runs = ReadRuns::default();
+            let note = |_, piece: &u64| runs.is_in_order(TASK, ByteRange::new(piece << 20, 1 << 20));
+            assert_eq!(pieces.iter().fold(false, note), expected, "{pieces:?}");
+        }
     }
 
     #[test]

@@ -17,9 +17,9 @@ use d7y_peer_core::policy::{
     COLD_FAILURE_STANDS, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGE_WAITS, COLD_RANGES_AHEAD,
     COLD_REQUESTS, second_range_bytes,
 };
-use d7y_peer_core::{DiskWaits, UploadOrder};
+use d7y_peer_core::{DiskWaits, ReadRuns};
 use d7y_store::{FrameLocation, Layer};
-use d7y_types::{Content, PackId, TaskId};
+use d7y_types::{ByteRange, Content, PackId, TaskId};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
@@ -43,7 +43,7 @@ pub struct ColdReads {
 #[derive(Default)]
 struct ColdState {
     waits: DiskWaits,
-    order: UploadOrder,
+    order: ReadRuns,
     /// By their first piece.
     ranges: BTreeMap<(TaskId, u32), ColdRange>,
     /// The files that are read only from the disk, and since when.
@@ -100,7 +100,8 @@ impl ColdReads {
             return Ok(None);
         }
         // Ranges after scattered pieces would take the memory, expire unused, and never be requested again.
-        let is_in_order = self.state.lock().order.note(layer.digest(), number);
+        let is_in_order =
+            self.state.lock().order.is_in_order(layer.digest(), ByteRange::new(frame.offset, length));
         if is_in_order || layer.content_bytes() <= self.reads.store.buffer().disk_state().limit_bytes / 2 {
             self.request_after(layer, number);
         }
