@@ -7,9 +7,7 @@ use d7y_types::{Lane, Moment, Span, TaskId};
 use super::{ParentId, Planner, Request};
 use crate::pieces::spans::{SpanState, SpanTerms, Supplier};
 use crate::pieces::tasks::TaskNumber;
-use crate::policy::{
-    BULK_READS, DEMAND_READS, FIRST_READS, GAP_PART, MOST_PREFETCH_READS, Policy, SPANS_IDLE,
-};
+use crate::policy::{BULK_READS, DEMAND_READS, GAP_PART, MOST_LANE_READS, Policy, SPANS_IDLE};
 
 /// One request to an origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,13 +135,13 @@ impl Planner {
             let mut turns = VecDeque::from(ids.clone());
             while let Some(id) = turns.pop_front() {
                 let under_way = load.reads[lane as usize];
-                let has_room = under_way < least
-                    || (under_way < MOST_PREFETCH_READS && load.prefetching_bytes < most_bytes);
+                let has_room =
+                    under_way < least || (under_way < MOST_LANE_READS && load.prefetching_bytes < most_bytes);
                 let is_allowed = |spans: &SpanState| {
                     let own = spans.reads[lane as usize];
                     let is_due = lane < Lane::Background || now.since(spans.urgent) >= SPANS_IDLE;
                     (has_room && (own < DEMAND_READS || lane == Lane::Prefetch))
-                        || (own == 0 && is_due && under_way < FIRST_READS)
+                        || (own == 0 && is_due && under_way < MOST_LANE_READS)
                 };
                 let Some(read) = self.begin_span(id, lane, is_allowed, now) else { continue };
                 load.reads[lane as usize] += 1;

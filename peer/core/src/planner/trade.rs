@@ -12,7 +12,7 @@ use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::streams::{Seat, Streams};
 use crate::pieces::tasks::TaskNumber;
 use crate::pieces::turn::Turn;
-use crate::policy::{ALONE, BEHIND_RELAYS, DOWNLOAD_WAITS, GATHERING, GIVEN_UP, LAST, RELAYS, SLOW};
+use crate::policy::{ALONE, BEHIND_RELAYS, DOWNLOAD_WAITS, GATHERING, GIVEN_UP, RELAYS, SLOW};
 
 impl Planner {
     /// Has the pieces from this one on fetched in their order, as far as they are wanted in this lane or in that of preheats.
@@ -112,7 +112,7 @@ impl Planner {
         let oldest = self.asked.front().and_then(|(key, _)| self.in_flight.get(key));
         let Some(oldest) = oldest.filter(|flight| is_slow(flight)) else { return };
         self.parents.entry(oldest.parent).and_modify(Parent::is_slow);
-        let is_endgame = self.in_flight.len() <= LAST && self.queues.iter().all(VecDeque::is_empty);
+        let is_endgame = self.queues.iter().all(VecDeque::is_empty);
         // A piece that cannot be requested now would wait in the queue, and might go to the same parent again.
         let may_move = |lane| lane == Lane::Preheat || (lane == Lane::Background && self.is_quiet(now));
         let slow = self.in_flight.iter().filter(|((task, _), flight)| {

@@ -10,7 +10,7 @@ use crate::pieces::import::{Import, ImportCheck, Progress, ZoneLinks};
 use crate::pieces::parent::Parent;
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::tasks::TaskNumber;
-use crate::policy::{ALONE, BEHIND_RELAYS, GATHERING, IMPORT_CHECKS};
+use crate::policy::{ALONE, BEHIND_RELAYS, GATHERING};
 
 /// The holders in this peer's zone that the count of a piece's copies does not describe.
 struct Nearby {
@@ -86,7 +86,7 @@ impl Planner {
 
     /// Compares an import with its last check, if the next one is due.
     pub(super) fn check_import(&mut self, task: TaskNumber, now: Moment) {
-        let interval = super::trade::slow_after(self.flight_time).max(IMPORT_CHECKS);
+        let interval = super::trade::slow_after(self.flight_time);
         let Some((_, state)) = self.tasks.by_id(task) else { return };
         let Some(import) = import_of(state) else { return };
         if import.last_check.as_ref().is_some_and(|check| now.since(check.at) < interval) {

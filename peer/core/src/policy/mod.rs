@@ -306,13 +306,9 @@ pub(crate) const CROWD_RESTS: Range<u32> = 5..160;
 pub(crate) const ALONE: Duration = Duration::from_millis(10);
 /// A piece that no reader waits for is slow when it takes eight times as long as others did, and at least this long.
 pub(crate) const SLOW: Duration = Duration::from_millis(250);
-/// The endgame: with at most this many pieces in flight and none left to request, another parent is asked for the slow ones.
-pub(crate) const LAST: usize = 64;
 
 /// A parent in another zone is asked for a piece that this zone has only when that is this many times as fast, by lane.
 pub(crate) const FAR_COST: [f64; Lane::COUNT] = [8.0, 64.0, 1024.0, 1024.0];
-/// The least interval between an importer's checks that the other importers and its sources make progress.
-pub(crate) const IMPORT_CHECKS: Duration = Duration::from_millis(500);
 /// An importer lags when it fetches this many times less than it could have, and than the fastest importer.
 pub(crate) const IMPORT_LAG: u32 = 4;
 /// An origin's reader collects followers until none has come for the first time, or for the second in all. Then it lines up one zone per step.
@@ -401,8 +397,9 @@ pub(crate) const UNASKED_BYTES: Range<u64> = 384 << 10..1536 << 10;
 /// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, a silent supplier is reminded, a
 /// full disk is tried again, and the rest is read however busy other layers are.
 pub(crate) const SPANS_IDLE: Duration = Duration::from_secs(30);
-/// Layers that have one request of a lane beside those, so that none starves and no slow registry keeps the others.
-pub(crate) const FIRST_READS: usize = 16;
+/// A lane has up to this many requests if prefetches fill their window, or so that each layer has one and no slow registry starves the
+/// others. It leaves half of a registry's connections to readers.
+pub(crate) const MOST_LANE_READS: usize = 16;
 
 /// Pieces that wait for a parent's window and are passed over in one call. More would cost time on every arrival.
 pub(crate) const LOOK_PAST: usize = 8;

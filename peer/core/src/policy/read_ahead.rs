@@ -38,8 +38,6 @@ pub(crate) const WINDOW_SAMPLES: usize = 32;
 pub(crate) const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The largest window. Responses are held in memory.
 pub(crate) const MOST_WINDOW_BYTES: u64 = 8 << 20;
-/// Prefetch requests at once, for all layers together. It leaves half of a registry's connections to readers.
-pub(crate) const MOST_PREFETCH_READS: usize = 16;
 /// A prefetch also reads a gap of up to this part of the window between two of its pieces, and saves a request.
 pub(crate) const GAP_PART: u64 = 4;
 /// With a smaller window, requests are too cheap to guess what a container reads next.
