@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use d7y_types::Moment;
 
-use crate::policy::{ORDERED_AGAIN, PREHEAT_AGAIN, PREHEAT_MOST, REFUSED_FOR, doubling};
+use crate::policy::{ORDERED_AGAIN, REFUSED_FOR, RIDE_OUT_FIRST, RIDE_OUT_MOST, doubling};
 
 /// The reason for which a task is not here after an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Attempts {
 
 impl Attempts {
     pub fn new(login: Login) -> Self {
-        Self { login, refused_since: None, pause: PREHEAT_AGAIN }
+        Self { login, refused_since: None, pause: RIDE_OUT_FIRST }
     }
 
     /// The pause before the next one; nothing when there is none.
@@ -51,7 +51,7 @@ impl Attempts {
                 }
             }
         }
-        Some(doubling(&mut self.pause, PREHEAT_MOST))
+        Some(doubling(&mut self.pause, RIDE_OUT_MOST))
     }
 }
 
@@ -101,16 +101,16 @@ mod tests {
 
     #[test]
     fn a_refusal_is_final_unless_a_newer_token_may_come() {
-        play(Login::Own, &[(0, Lack::Passing, Some(500)), (1, Lack::Refused, None)]);
-        let twenty_seconds = [(0, Lack::Refused, Some(500)), (20, Lack::Refused, Some(1000))];
+        play(Login::Own, &[(0, Lack::Passing, Some(1000)), (1, Lack::Refused, None)]);
+        let twenty_seconds = [(0, Lack::Refused, Some(1000)), (20, Lack::Refused, Some(2000))];
         play(Login::Renewed, &[&twenty_seconds[..], &[(21, Lack::Refused, None)]].concat());
-        let was_let_in = [(20, Lack::Passing, Some(2000)), (21, Lack::Refused, Some(4000))];
+        let was_let_in = [(20, Lack::Passing, Some(4000)), (21, Lack::Refused, Some(5000))];
         play(Login::Renewed, &[&twenty_seconds[..], &was_let_in].concat());
     }
 
     #[test]
     fn what_may_come_is_asked_for_as_long_as_it_takes() {
-        let seconds = [(0, 500), (1, 1000), (3, 2000), (6, 4000), (20, 5000), (100_000, 5000)];
+        let seconds = [(0, 1000), (1, 2000), (3, 4000), (20, 5000), (100_000, 5000)];
         play(Login::Own, &seconds.map(|(second, pause)| (second, Lack::Passing, Some(pause))));
         play(Login::Renewed, &[(0, Lack::Lasting, None)]);
     }

@@ -211,19 +211,17 @@ pub(crate) const SCHEDULER_RETURNS: Duration = Duration::from_secs(3);
 /// Seeds that are started together need this long to know each other. Until then a task may belong to whoever has not said its
 /// id: to be asked for it, it has to say so.
 pub const NEW_SEEDS: Duration = Duration::from_secs(3);
-/// The interval at which seeds that have not answered are asked for their ids; the second one applies while this peer is new.
-pub const SEEDS_AGAIN: Duration = Duration::from_secs(2);
-pub const SEEDS_AGAIN_SOON: Duration = Duration::from_millis(250);
 
-/// Between two rounds of asking all parents for a table; then twice as long, up to the second one: an answer may be there
-/// any moment, and a round costs a connection to each.
-pub(crate) const ROUND_FIRST: Duration = Duration::from_millis(100);
-pub(crate) const ROUND_MOST: Duration = Duration::from_secs(1);
+/// The first and the longest pause between two rounds of asking all parents for a table, or all seeds for their ids. An answer may be
+/// there any moment, and a round costs a connection to each.
+pub const ROUND_FIRST: Duration = Duration::from_millis(100);
+pub const ROUND_MOST: Duration = Duration::from_secs(1);
 
 /// The time for which a seed keeps trying an origin that is reachable but failing, beyond its own retries: if it gave up, every node would
 /// ask the same failing registry. This does not keep containerd waiting: it is left to pull after 15 s.
 pub(crate) const RIDE_OUT: Duration = Duration::from_secs(30);
-/// Between two such reads; then twice as long, up to the second one. That makes five reads before containerd pulls, the last after 12 s.
+/// The first and the longest pause between two such reads, and between two attempts of a preheat. That makes five reads before containerd
+/// pulls, the last after 12 s.
 pub(crate) const RIDE_OUT_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(5);
 /// The interval at which a seed counts the peers that wait meanwhile. Their number decides whether it reads again.

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-/// Between two attempts of a preheat; then twice as long, up to the second one.
-pub(crate) const PREHEAT_AGAIN: Duration = Duration::from_millis(500);
-pub(crate) const PREHEAT_MOST: Duration = Duration::from_secs(5);
 /// The time from the start of a session by which all preheats have been ordered again: a restarted scheduler hears of them from the
 /// manager, which polls each of them all the time.
 pub(crate) const ORDERED_AGAIN: Duration = Duration::from_secs(120);

@@ -6,9 +6,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_chassis::Backoff;
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
-use d7y_peer_core::policy::{NEW_SEEDS, PARENT_GREETS, SEEDS_AGAIN, SEEDS_AGAIN_SOON};
+use d7y_peer_core::policy::{NEW_SEEDS, PARENT_GREETS, ROUND_FIRST, ROUND_MOST};
 use d7y_peer_core::{Parent, Seed, Seeds};
 use d7y_types::TaskId;
 use futures_util::future::join_all;
@@ -86,7 +87,7 @@ impl SeedBook {
     }
 
     async fn greet(&self) {
-        let mut discovered = self.discovered.clone();
+        let (mut discovered, mut backoff) = (self.discovered.clone(), Backoff::new(ROUND_FIRST, ROUND_MOST));
         loop {
             discovered.borrow_and_update();
             let mut unknown = self.addresses();
@@ -97,12 +98,10 @@ impl SeedBook {
             });
             let are_all = join_all(greetings).await.into_iter().all(|has_answered| has_answered);
             self.known.send_if_modified(|known| !std::mem::replace(&mut known.are_asked, true));
-            let pause = match clock::now() < self.known.borrow().new_until {
-                _ if are_all => Duration::MAX,
-                true => SEEDS_AGAIN_SOON,
-                false => SEEDS_AGAIN,
-            };
-            let _ = tokio::time::timeout(pause, changed(&mut discovered)).await;
+            let pause = if are_all { Duration::MAX } else { backoff.next_delay() };
+            if tokio::time::timeout(pause, changed(&mut discovered)).await.is_ok() {
+                backoff.reset();
+            }
         }
     }
 
