@@ -31,6 +31,7 @@ use d7y_identity::ClusterConfig;
 use d7y_image::{IndexSigner, TrustedKeys};
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::OriginConfig;
+use d7y_peer_core::policy::SCHEDULERS_WORD;
 pub use d7y_peer_engine::PrivateContent;
 use d7y_store::file_system_bytes;
 use d7y_types::is_address;
@@ -258,10 +259,6 @@ pub struct FetchConfig {
     pub layer_connections: Option<u8>,
 }
 
-/// For as long the scheduler's word is waited for, and a reader waits before another peer is asked (`peer/core`):
-/// with less the whole cluster would read the registry itself, and all waits that are a multiple of it would be none.
-const LEAST_PATIENCE: Duration = Duration::from_secs(1);
-
 impl StoreConfig {
     fn faults(&self) -> impl Iterator<Item = Fault> {
         let limit = (1..1 << 20).contains(&self.limit.as_u64());
@@ -409,9 +406,9 @@ impl Validate for Config {
         if self.fetch.layer_connections.is_some_and(|connections| !(1..=16).contains(&connections)) {
             faults.push(Fault::new("fetch.layerConnections", "must be between 1 and 16"));
         }
-        if self.fetch.origin_fallback_after.get() < LEAST_PATIENCE {
+        if self.fetch.origin_fallback_after.get() < SCHEDULERS_WORD {
             let problem = format!(
-                "must be at least {LEAST_PATIENCE:?}, to leave time to ask other peers; without \
+                "must be at least {SCHEDULERS_WORD:?}, to leave time to ask other peers; without \
                  scheduler, manager and seeds a node reads the origin at once"
             );
             faults.push(Fault::new("fetch.originFallbackAfter", problem));

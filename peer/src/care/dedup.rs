@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use d7y_peer_core::policy::LONGEST_START;
+use d7y_peer_core::policy::{LONGEST_START, TRICKLE};
 use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_store::{Layer, Store, StoreError};
 
@@ -18,8 +18,6 @@ const TURN_BYTES: u64 = 4 << 20;
 /// The pause after a seed had no room for a borrowed chunk.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The longest wait for a slow disk after a turn. Downloads can keep it busy for hours.
-const DISK_WAIT: Duration = Duration::from_secs(1);
 const BUFFER_POLL: Duration = Duration::from_millis(20);
 
 /// A layer whose chunks are being copied.
@@ -93,7 +91,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             continue;
         }
         tokio::time::sleep(began.elapsed()).await;
-        let _ = tokio::time::timeout(DISK_WAIT, store.buffer().disk_room()).await;
+        let _ = tokio::time::timeout(TRICKLE, store.buffer().disk_room()).await;
         if is_paced && line.iter().all(|it| it.is_paced(began)) {
             // A layer that becomes urgent does not wait for the end of this pause.
             let _ = tokio::time::timeout(dedup.pause_after(TURN_BYTES), dedup.more_due()).await;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_peer_core::policy::{COMPLETION_EVERY, VERIFY_AFTER_TIMES, VERIFY_RESTS_TIMES};
+use d7y_peer_core::policy::{COMPLETION_EVERY, VERIFY_RESTS_TIMES, YIELDS_TIMES};
 use d7y_store::Store;
 use tokio::time::sleep;
 
@@ -25,7 +25,7 @@ pub async fn verify_images(services: Arc<Services>, store: Arc<Store>) {
         sleep((worked * VERIFY_RESTS_TIMES).max(downloader.dedup().pause_after(TURN_BYTES)))
     };
     loop {
-        sleep(COMPLETION_EVERY.max(services.origin_fallback_after * VERIFY_AFTER_TIMES)).await;
+        sleep(COMPLETION_EVERY.max(services.origin_fallback_after * YIELDS_TIMES)).await;
         let mut due: BTreeSet<_> = completer.layers().into_iter().filter_map(with_time).collect();
         // The layers that were written last come first, because a power cut loses those.
         while let Some((_, task)) = due.pop_last() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use d7y_types::Moment;
 
 use super::rate::DiskRate;
-use crate::policy::{DISK_SAMPLE, READER_LASTS, SLOW_DISK_LASTS};
+use crate::policy::{DISK_SAMPLE, READ_LASTS, SLOW_DISK_LASTS};
 
 /// The state of the write buffer while the disk is behind.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +42,7 @@ struct DiskSample {
 impl DiskWaits {
     /// A node has said that a program waits for its pieces.
     pub fn reader_waits(&mut self, now: Moment) {
-        self.reader_until = now + READER_LASTS;
+        self.reader_until = now + READ_LASTS;
     }
 
     pub fn begin_read(&mut self, now: Moment) {

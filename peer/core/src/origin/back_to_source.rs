@@ -18,9 +18,7 @@ use d7y_types::rendezvous::NameHash;
 use d7y_types::{FailureCode, Moment, OpenFailure, TaskId};
 
 use crate::plan::Lease;
-use crate::policy::{
-    ASK_AFTER, CHANGED, FORGET, MOST_PAUSE, MOST_SILENCE, Policy, REPORTED, UNANSWERED, doubling,
-};
+use crate::policy::{ASK_AFTER, FORGET, MOST_PAUSE, MOST_SILENCE, Policy, REPORTED, UNANSWERED, doubling};
 
 /// The reason for which a back-to-source attempt is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -246,7 +244,7 @@ impl BackToSource {
                 case.not_before = now + doubling(&mut case.delay, MOST_PAUSE);
                 case.stands_until = case.not_before;
             }
-            End::Changed => case.changed_until = Some(now + CHANGED),
+            End::Changed => case.changed_until = Some(now + MOST_PAUSE),
         }
     }
 

@@ -8,7 +8,7 @@ use d7y_types::{Moment, Role, TaskId};
 use crate::peer::event::SessionState;
 use crate::peer::seeds::{Seeds, outranks};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{SCHEDULER_RETURNS, SCHEDULERS_WORD};
+use crate::policy::{RESTART_TAKES, SCHEDULERS_WORD};
 
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -52,7 +52,7 @@ impl Directory {
 
     pub fn set_session(&mut self, state: SessionState, now: Moment) {
         if (self.session, state) == (SessionState::Heard, SessionState::Ended) {
-            self.awaited_until = now + SCHEDULER_RETURNS;
+            self.awaited_until = now + RESTART_TAKES;
         }
         // The words of an earlier session hold no more.
         if state == SessionState::Begun {
@@ -216,7 +216,7 @@ mod tests {
             (Role::Seed, &[Begun, Heard, Ended], &[], true, Some(true)),
         ] {
             let mut directory = directory(role, sessions, seeds);
-            let (inquiry, later) = (directory.want(TASK, START), START + SCHEDULER_RETURNS);
+            let (inquiry, later) = (directory.want(TASK, START), START + RESTART_TAKES);
             let plans = (directory.answer(TASK, inquiry, later), directory.known(TASK, later));
             let found = (plans.0.map(|plan| plan.ingest), plans.1.map(|plan| plan.ingest));
             assert_eq!(found, (Ok(opens), supplies), "{role:?} after {sessions:?} with {seeds:?}");

@@ -8,7 +8,7 @@ use d7y_types::{Lane, Moment, TaskId};
 use super::{Core, Task};
 use crate::peer::action::Action;
 use crate::peer::readers::{ReaderId, Since};
-use crate::policy::{DEMANDS_FOR, STREAM_LASTS};
+use crate::policy::{DEMANDS_FOR, READ_LASTS};
 
 /// Of one task.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl Core {
             downloads.waited_at = now;
             self.planner.stream(id, *first, lane);
         }
-        if now.since(downloads.waited_at) >= STREAM_LASTS {
+        if now.since(downloads.waited_at) >= READ_LASTS {
             self.planner.end_streams(id);
         }
     }

@@ -15,7 +15,7 @@ use crate::peer::action::{Action, Errand};
 use crate::peer::directory::Inquiry;
 use crate::peer::event::{Consent, Layout, Stock};
 use crate::plan::{Lease, Parent};
-use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD, STILL_SENDING};
+use crate::policy::{NODES_ASKED, RECHECK_EVERY, SCHEDULERS_WORD, STALLED_AFTER};
 
 #[derive(Debug)]
 pub(super) struct Run {
@@ -260,7 +260,7 @@ impl Core {
             return;
         };
         let (is_asked, len) = (*reason == Reason::Asked, task.len);
-        let do_parents_send = self.now.since(task.last_piece) < STILL_SENDING;
+        let do_parents_send = self.now.since(task.last_piece) < STALLED_AFTER;
         // Meanwhile somebody may have come back who has it all.
         if stock.is_whole {
             return self.end_run(id, Ok(End::Whole));

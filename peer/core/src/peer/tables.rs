@@ -14,9 +14,7 @@ use crate::peer::event::Headway;
 use crate::peer::opening::{Opening, Refusal, Sign, Step};
 use crate::peer::retries::{Retries, Retry};
 use crate::plan::{Lease, Parent, Plan};
-use crate::policy::{
-    COUNT_FOLLOWERS_EVERY, OFFER_AFTER, OFFER_TAKES, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST,
-};
+use crate::policy::{OFFER_AFTER, OFFER_TAKES, Policy, RELAY_COUNTS, REPLIES, RIDE_OUT_FIRST, STOCK_EVERY};
 
 #[derive(Debug)]
 pub(super) struct Search {
@@ -298,7 +296,7 @@ impl Searching<'_> {
         let Some(search) = self.searches.get_mut(&id) else { return };
         match search.retries.next(is_leased) {
             Retry::Read => self.inquire_anew(id),
-            Retry::Postpone => self.ride_out(id, COUNT_FOLLOWERS_EVERY),
+            Retry::Postpone => self.ride_out(id, STOCK_EVERY),
             Retry::Offer => {
                 search.retries.note_offer();
                 let pause = search.opening.next_read_pause();

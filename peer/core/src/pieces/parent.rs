@@ -5,8 +5,8 @@ use d7y_types::{Lane, Moment, Role};
 use d7y_width::Meter;
 
 use crate::policy::{
-    FILL, FIRST_GUESS_BYTES_PER_SECOND, LEAST_BYTES_PER_SECOND, LONGEST_WAY, MOST_STALL, PACE_TIME,
-    RATE_GAIN, SEED_COST, STALL, STALLED,
+    FILL, FIRST_GUESS_BYTES_PER_SECOND, HANGS, LEAST_BYTES_PER_SECOND, LONGEST_WAY, MOST_STALL, PACE_TIME,
+    RATE_GAIN, SEED_COST, STALL,
 };
 
 /// The limit on bytes in flight from one parent.
@@ -172,7 +172,7 @@ impl Parent {
 
     /// True when readers left it a moment ago.
     pub fn has_stalled(&self, now: Moment) -> bool {
-        self.stalled_at.is_some_and(|at| now.since(at) < STALLED)
+        self.stalled_at.is_some_and(|at| now.since(at) < HANGS)
     }
 
     /// True when readers have waited for `limit` and the parent has been silent throughout.

@@ -8,7 +8,7 @@ use d7y_types::rendezvous::NameHash;
 
 use super::*;
 use crate::pieces::owed::Unwanted;
-use crate::policy::{GIVEN_UP, STALL, STALLED, TWICE};
+use crate::policy::{GIVEN_UP, HANGS, STALL, TWICE};
 
 const TASK: TaskId = Sha256Digest([7; 32]);
 const SEED: ParentId = ParentId(1);
@@ -346,7 +346,7 @@ fn a_reader_waits_for_a_parent_that_has_what_no_other_has() {
     let mut rig = Rig::new(20);
     rig.want(&[3], Lane::Demand);
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![3])]);
-    rig.now += STALLED;
+    rig.now += HANGS;
     assert_eq!(rig.asked(), []);
 }
 

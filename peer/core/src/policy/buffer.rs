@@ -11,8 +11,9 @@ pub const SAVING_LASTS: Duration = Duration::from_secs(2);
 pub(crate) const START_LASTS: Duration = Duration::from_secs(5);
 /// Pulls that follow each other without a pause stop the store's writes for at most this long.
 pub(crate) const STARTS_LAST: Duration = Duration::from_secs(15);
-/// A task counts as being read for this long after a read of a buffered piece.
-pub(crate) const READ_LASTS: Duration = Duration::from_secs(5);
+/// A program counts as reading for this long after its last read or wait. Meanwhile its task gets more of the buffer, pieces come in
+/// order, and a seed spares it a slow disk.
+pub const READ_LASTS: Duration = Duration::from_secs(5);
 /// This part of the buffer keeps the pieces that were read last. A piece counts as read from its first byte on, and the kernel reads the
 /// rest in further requests.
 pub(crate) const PART_OF_LAST_READ: u64 = 8;

@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// The rest of an image waits for idle moments for this many times `fetch.originFallbackAfter`, by default 30 s, which covers most starts.
-/// It then moves to the lane of preheats, which gets a share of the link however busy containers are.
-pub(crate) const YIELDS_TIMES: u32 = 3;
+/// Background work leaves a start alone for this many times `fetch.originFallbackAfter`, by default 30 s, which covers most starts.
+/// The rest of an image then moves to the lane of preheats, which gets a share of the link however busy containers are.
+pub const YIELDS_TIMES: u32 = 3;
 /// While a start keeps the host busy, that move waits for up to this many times as long, by default 50 s. The layer may get nothing
 /// meanwhile, so this must stay below [`AT_RISK_TIMES`].
 pub(crate) const YIELDS_TO_A_START_TIMES: u32 = 5;
@@ -14,7 +14,8 @@ pub(crate) const AT_RISK_TIMES: u32 = 6;
 
 /// The interval between checks of incomplete images. The core counts a wait only while it is reported every two seconds.
 pub const COMPLETION_EVERY: Duration = Duration::from_secs(1);
-/// A layer of which nothing has arrived for this long is stalled: it is opened again, or filled from a local blob.
+/// A task of which nothing has arrived for this long is stalled. Its parents are not counted on when the origin is read, and a layer is
+/// opened again or filled from a local blob.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The pause between two attempts at a stalled layer doubles within these limits. Each attempt may cost the registry requests.
 pub(crate) const COMPLETION_PAUSE: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(300);
@@ -24,10 +25,8 @@ pub(crate) const WASTED_FACTOR: u32 = 8;
 /// The least such pause when the layer itself was corrupt or unsupported.
 pub(crate) const BAD_LAYER_PAUSE: Duration = Duration::from_secs(3600);
 
-/// The verification of unused images after a reboot begins after this many times `fetch.originFallbackAfter`, by default 30 s, so the
-/// node's own start has the disk first. One that has failed is repeated after the same time.
-pub const VERIFY_AFTER_TIMES: u32 = 3;
-/// It rests this many times as long as it has worked, and so takes at most a quarter of the disk's time and of one core.
+/// The verification of unused images after a reboot rests this many times as long as it has worked, and so takes at most a quarter of
+/// the disk's time and of one core.
 pub const VERIFY_RESTS_TIMES: u32 = 3;
 
 /// A layer that no snapshot names is abandoned when no pull has made a request for this long. A request waits for at most 15 s.

@@ -16,8 +16,6 @@ pub const REFILL_LASTS: Duration = Duration::from_secs(6 * 3600);
 
 /// A node tells a seed this often that a program waits for the pieces of a file.
 pub const READER_NOTICE: Duration = Duration::from_secs(1);
-/// The seed assumes a waiting program for this long afterwards, and the node fetches its other files in order for as long.
-pub const READER_LASTS: Duration = Duration::from_secs(3);
 /// A seed rates its disk each time that uploads have waited this long for it.
 pub(crate) const DISK_SAMPLE: Duration = Duration::from_millis(200);
 /// A disk is slow below this rate. The default disks of the large clouds deliver 130 to 180 MB/s.

@@ -197,16 +197,16 @@ pub const LOOK_FOR_FOLLOWERS: Duration = Duration::from_secs(5);
 pub(crate) const DENIES_FOR: Duration = Duration::from_secs(3);
 /// A parent's map that takes longer to come says nothing against it: it may have the rest by now.
 pub(crate) const MAP_TAKES: Duration = Duration::from_millis(500);
-/// A parent that is at work for this long without a piece is given up: a queue of layers takes minutes, not hours.
-pub(crate) const WORKING_COUNTS: Duration = Duration::from_secs(600);
-/// The same of one that was named by the peer that reads the task: it is there for the pieces alone, and may have no room for them.
+/// The longest wait for an opening that gets nowhere, by a peer that follows it or by a trace: a queue of layers takes minutes, not hours.
+pub const WORKING_COUNTS: Duration = Duration::from_secs(600);
+/// The same for a relay, which is there for the pieces alone and may have no room for them.
 pub(crate) const RELAY_COUNTS: Duration = Duration::from_secs(10);
 
 /// The time that an opening waits for the scheduler's answer before it uses the known seeds. Reads never wait for it.
-pub(crate) const SCHEDULERS_WORD: Duration = Duration::from_secs(1);
-/// A node that knows no seed waits this long for a scheduler whose session has ended, before it reads alone: all nodes have lost it at once,
-/// and a restart takes less.
-pub(crate) const SCHEDULER_RETURNS: Duration = Duration::from_secs(3);
+/// It is also the least `fetch.originFallbackAfter`: with less, the whole cluster would read the registry itself.
+pub const SCHEDULERS_WORD: Duration = Duration::from_secs(1);
+/// The wait for a process that may only be restarting: for the scheduler on a node that knows no seed, and for a node that supplies a blob.
+pub const RESTART_TAKES: Duration = Duration::from_secs(3);
 
 /// Seeds that are started together need this long to know each other. Until then a task may belong to whoever has not said its
 /// id: to be asked for it, it has to say so.
@@ -224,8 +224,6 @@ pub(crate) const RIDE_OUT: Duration = Duration::from_secs(30);
 /// pulls, the last after 12 s.
 pub(crate) const RIDE_OUT_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const RIDE_OUT_MOST: Duration = Duration::from_secs(5);
-/// The interval at which a seed counts the peers that wait meanwhile. Their number decides whether it reads again.
-pub const COUNT_FOLLOWERS_EVERY: Duration = Duration::from_millis(200);
 
 /// A lease's holder offers it when its read has crawled for this long, and again after as long: the time after which a silent parent hangs.
 pub(crate) const OFFER_AFTER: Duration = Duration::from_secs(3);
@@ -246,12 +244,11 @@ pub(crate) const OFFER_TAKES: Duration = Duration::from_millis(250);
 
 /// A seed's wait for pieces that no parent holds before it goes back to source for another peer: parents are still being dialled.
 pub(crate) const UNHELD: Duration = Duration::from_millis(500);
-/// Parents that have brought a piece within this time are counted on for the rest, when the origin is read beside them.
-pub(crate) const STILL_SENDING: Duration = Duration::from_secs(2);
 /// The shortest interval between rechecks of a task that another peer doubts.
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// The longest that a task waits for its next read of the origin after reads that did not fill it.
+/// The longest that a task waits for its next read of the origin after reads that did not fill it. An origin whose pieces differ from
+/// the table gets this pause at once: somebody may push the image again.
 pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(600);
 /// Readers that come back after this long count as new ones.
 pub(crate) const FORGET: Duration = Duration::from_secs(300);
@@ -261,8 +258,6 @@ pub(crate) const REPORTED: Duration = Duration::from_secs(2);
 pub(crate) const UNANSWERED: Duration = Duration::from_millis(500);
 /// And each further time twice as long, up to this: many nodes ask for many tasks.
 pub(crate) const MOST_SILENCE: Duration = Duration::from_secs(4);
-/// The time for which an origin is left alone when its pieces differ from the table: somebody may push the image anew.
-pub(crate) const CHANGED: Duration = Duration::from_secs(600);
 
 /// Connections to parents at once. A task is fetched from 12 at most; those that several tasks share come first.
 pub const MAX_LINKS: usize = 64;
@@ -275,7 +270,7 @@ pub const REDIALS: [Duration; 4] = [
 ];
 /// A parent that could not be reached however often, or whose connection ended at once, is dialled again after this long.
 pub(crate) const REDIAL: Duration = Duration::from_secs(1);
-/// A parent that hangs may be a machine that swaps: it is tried again after this long.
+/// A parent that has stalled or hangs may be a machine that swaps: it is tried again after this long.
 pub(crate) const HANGS: Duration = Duration::from_secs(2);
 /// And each further time twice as long, up to this.
 pub(crate) const MOST_HANGS: Duration = Duration::from_secs(60);
@@ -325,8 +320,6 @@ pub(crate) const GATHERING: Duration = Duration::from_millis(100);
 pub(crate) const DOWNLOAD_WAITS: Duration = Duration::from_millis(2250);
 /// After a read that was held up the next ones are demands, for this long.
 pub(crate) const DEMANDS_FOR: Duration = Duration::from_secs(5);
-/// When no download has waited for this long, their programs are slow or gone, and the rest comes in any order.
-pub(crate) const STREAM_LASTS: Duration = Duration::from_secs(5);
 /// Downloads of one task that take turns. One more takes the place of another, which comes back when it waits.
 pub(crate) const MOST_STREAMS: usize = 64;
 
@@ -336,8 +329,6 @@ pub(crate) const STALL: Duration = Duration::from_millis(250);
 pub(crate) const MOST_STALL: Duration = Duration::from_millis(500);
 /// The interval between checks for such parents while readers wait.
 pub(crate) const STALL_LOOKS: Duration = Duration::from_millis(50);
-/// No reader asks a parent that has stalled for this long, where there is another.
-pub(crate) const STALLED: Duration = Duration::from_secs(2);
 /// The stall after which all pieces that readers wait for at a parent are requested from others: they are unlikely to come.
 pub(crate) const GIVEN_UP: Duration = Duration::from_secs(1);
 /// Until then one byte in so many may be asked for twice, and as many as the second one before anything has come.
@@ -441,7 +432,8 @@ pub(crate) const BLOCK: u32 = 512;
 pub(crate) const DENIED_PART: u32 = 4;
 /// The core is woken no sooner and no later than this when nothing happens.
 pub(crate) const WAKE: Range<Duration> = Duration::from_millis(10)..Duration::from_secs(1);
-/// The pace at which the store is asked about unfinished tasks, parents are dialled again, and pieces that nobody holds are seen to.
+/// The interval at which a peer checks what nobody reports: the store's account of unfinished tasks, parents to dial again, pieces that
+/// nobody holds, and the peers that wait for a seed with a failing origin.
 pub const STOCK_EVERY: Duration = Duration::from_millis(250);
 
 /// Smaller tasks are sent sooner than another peer is dialled.

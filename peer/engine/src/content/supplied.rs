@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d7y_origin::{BlobStream, Contact, Origin, OriginError, RangedBlob};
+use d7y_peer_core::policy::RESTART_TAKES;
 use d7y_peer_core::policy::supplying::{MAX_ATTEMPTS, RECONNECT_TIME, SLOW_FAILURE};
 use d7y_transfer::{Supplied, Supply, SupplyRequest};
 use d7y_types::{ByteRange, Content, FailureCode, LayerRef};
@@ -25,8 +26,6 @@ use crate::metrics::Source;
 
 /// The longest wait for a node's next bytes. Its own request to the registry times out after 30 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
-/// The time for which a broken download waits for a node to return.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest range that a node reads into memory. A seed asks for samples of 64 KiB, or for the rest of the blob.
 const MAX_PART_BYTES: u64 = 1 << 20;
 
@@ -171,7 +170,7 @@ impl Download {
                 return Ok(None);
             }
             let (host, received, expected) = ("a node".into(), this.rest.offset, this.rest.end());
-            let part = this.next(RETURN_TIMEOUT).await;
+            let part = this.next(RESTART_TAKES).await;
             Ok(Some((part.ok_or(OriginError::Truncated { host, received, expected, source: None })?, this)))
         };
         Some(Stream::Supplied(stream::iter([Ok(first)]).chain(stream::try_unfold(this, next)).boxed()))

@@ -1,6 +1,6 @@
 //! The fetch loop's part in keeping slow disks away from readers (`docs/adr/0063`).
 
-use d7y_peer_core::policy::{READER_LASTS, READER_NOTICE};
+use d7y_peer_core::policy::{READ_LASTS, READER_NOTICE};
 use d7y_peer_core::{DiskBacklog, Event, Request, TaskEvent};
 use d7y_store::{DiskLag, Layer};
 use d7y_types::{Lane, Moment};
@@ -49,7 +49,7 @@ impl FetchLoop {
 
     /// While a program reads one file, those that are fetched ahead of it come in order too. A seed can then read ahead for them.
     pub(super) fn order_if_ahead(&mut self, layer: &Layer, kind: ReadKind) {
-        let has_reader = self.file_readers.sequential.is_some_and(|at| clock::now().since(at) < READER_LASTS);
+        let has_reader = self.file_readers.sequential.is_some_and(|at| clock::now().since(at) < READ_LASTS);
         if has_reader && layer.reference().is_verbatim() && matches!(kind, ReadKind::Stored(Lane::Preheat)) {
             self.tell(layer.digest(), TaskEvent::InOrder);
         }

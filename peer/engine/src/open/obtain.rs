@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d7y_origin::TreeProtocol;
-use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, INTAKE_EVERY};
+use d7y_peer_core::policy::{INTAKE_EVERY, STOCK_EVERY};
 use d7y_peer_core::{Headway, Kind, Order, Parent, ReadTerms, Refusal};
 use d7y_proto::scheduler::inventory::State;
 use d7y_store::Layer;
@@ -290,7 +290,7 @@ impl Opener {
 
     /// Tells the core how many peers wait for a layer at this seed, for as long as it is polled.
     async fn report_followers(&self, content: &Content, reporter: &Reporter) -> std::convert::Infallible {
-        let mut every = tokio::time::interval(COUNT_FOLLOWERS_EVERY);
+        let mut every = tokio::time::interval(STOCK_EVERY);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;

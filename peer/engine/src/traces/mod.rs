@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_image::LayerIndex;
-use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP};
+use d7y_peer_core::policy::{PREDICTION_ENDS, TRACE_GATHERS, TRACE_LOOK_UP, WORKING_COUNTS};
 use d7y_proto::local::RecordTrace;
 use d7y_proto::{layer_from_wire, layer_to_wire};
 use d7y_store::{Layer, Store};
@@ -45,8 +45,6 @@ use crate::progress::Open;
 
 /// A trace of a million chunk runs is not a start-up any more.
 const MAX_TRACE_BYTES: usize = 4 << 20;
-/// The time that a trace waits for the layers' indexes before it is of no use.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The images whose layers are remembered for their recordings.
 const MAX_IMAGES: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 /// The layers of the previous release whose files are looked up, and the time that each may take.
@@ -111,7 +109,7 @@ impl Traces {
         let has_trace = !own.is_empty();
         background::spawn(&self.tasks, "replay a trace", async move {
             let predict = this.predict(manifest, &layers, &opens, &own).map(|()| drop(predicting));
-            let _ = timeout(REPLAY_TIMEOUT, join(this.prefetch(&opens, &own), predict)).await;
+            let _ = timeout(WORKING_COUNTS, join(this.prefetch(&opens, &own), predict)).await;
         });
         has_trace
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use d7y_peer_core::policy::{COUNT_FOLLOWERS_EVERY, stands_for};
+use d7y_peer_core::policy::{STOCK_EVERY, stands_for};
 use d7y_peer_core::{Headway, Kind, Order, Refusal, TaskEvent, Word};
 use d7y_types::{OpenFailure, Role};
 
@@ -70,7 +70,7 @@ impl Swarm {
             self.tell(peer, TaskEvent::Opening(followers));
         }
         self.peers[peer].process.opening.iter_mut().for_each(|opening| opening.signs += 1);
-        self.to(peer, COUNT_FOLLOWERS_EVERY, Task::RideOut(read));
+        self.to(peer, STOCK_EVERY, Task::RideOut(read));
     }
 
     /// A node's client gives up when the core's word is that the task cannot be had.

@@ -80,14 +80,14 @@ fn an_origin_with_other_content_is_left_alone_and_a_filled_task_is_a_new_case() 
     rig.cases.begin_anew(TASK, rig.now);
     let mut reads_after = None;
     while reads_after.is_none() {
-        match rig.wait(CHANGED).expect("others are asked") {
+        match rig.wait(MOST_PAUSE).expect("others are asked") {
             Early => rig.cases.end(TASK, Ok(End::Elsewhere), rig.now),
             _ => reads_after = Some(rig.now.since(changed)),
         }
         let is_told = rig.cases.failure(TASK, rig.now).is_some();
         assert!(is_told || reads_after.is_some(), "and everybody who waits hears why");
     }
-    assert!(reads_after >= Some(CHANGED) && reads_after < Some(CHANGED * 2), "{reads_after:?}");
+    assert!(reads_after >= Some(MOST_PAUSE) && reads_after < Some(MOST_PAUSE * 2), "{reads_after:?}");
 }
 
 /// Its index could not be read once: nobody was asked for the task any more, and for ten minutes nobody read it.
