@@ -5,16 +5,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use d7y_peer_core::policy::{LONGEST_START, TRICKLE};
+use d7y_peer_core::policy::{LONGEST_START, TRICKLE, TURN_CHUNKS};
 use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_store::{Layer, Store, StoreError};
 
 use crate::services::Services;
 use d7y_peer_engine::failure::chain;
 
-/// Chunks taken in one turn, and their usual size together.
-const TURN_CHUNKS: usize = 64;
-const TURN_BYTES: u64 = 4 << 20;
 /// The pause after a seed had no room for a borrowed chunk.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -94,7 +91,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         let _ = tokio::time::timeout(TRICKLE, store.buffer().disk_room()).await;
         if is_paced && line.iter().all(|it| it.is_paced(began)) {
             // A layer that becomes urgent does not wait for the end of this pause.
-            let _ = tokio::time::timeout(dedup.pause_after(TURN_BYTES), dedup.more_due()).await;
+            let _ = tokio::time::timeout(dedup.pause_after_turn(), dedup.more_due()).await;
         }
     }
 }

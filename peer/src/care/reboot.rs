@@ -12,18 +12,14 @@ use tokio::time::sleep;
 
 use crate::services::Services;
 
-/// The usual size of the chunks and frames that are hashed in one turn.
-const TURN_BYTES: u64 = 6 << 20;
-
 /// Runs for as long as the peer does, because a cached layer can become part of an image at any time.
 pub async fn verify_images(services: Arc<Services>, store: Arc<Store>) {
     let (completer, downloader) = (&services.engine.completer, &services.engine.downloader);
     let unverified = |task| store.peek(task).filter(|layer| layer.recheck().is_due());
     let with_time =
         |task| Some((unverified(task)?.device_file().metadata().and_then(|it| it.modified()).ok(), task));
-    let rest = |worked: Duration| {
-        sleep((worked * VERIFY_RESTS_TIMES).max(downloader.dedup().pause_after(TURN_BYTES)))
-    };
+    let rest =
+        |worked: Duration| sleep((worked * VERIFY_RESTS_TIMES).max(downloader.dedup().pause_after_turn()));
     loop {
         sleep(COMPLETION_EVERY.max(services.origin_fallback_after * YIELDS_TIMES)).await;
         let mut due: BTreeSet<_> = completer.layers().into_iter().filter_map(with_time).collect();

@@ -35,6 +35,8 @@ pub const PULL_ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// A blob for containerd is kept if it is at most this part of the store. A seed needs three more such parts for the unpacked layer.
 pub const COPIED_PART: u64 = 4;
 
+/// The chunks that background work copies or hashes in one turn, usually 4 MiB. Layers take turns, so a large one holds up no other.
+pub const TURN_CHUNKS: usize = 64;
 /// Background work on this host continues at this rate, which takes about a twentieth of a core.
 const PACED_BYTES_PER_SECOND: f64 = 4_000_000.0;
 /// The same for downloads, whose bytes are compressed and cost about four times as much CPU.

@@ -10,7 +10,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use d7y_peer_core::policy::{LONGEST_START, paced_time, start_time};
+use d7y_image::CHUNK_BYTES;
+use d7y_peer_core::policy::{LONGEST_START, TURN_CHUNKS, paced_time, start_time};
 use d7y_pressure::Pressure;
 use d7y_store::{Layer, Store};
 use tokio::sync::{Mutex, Notify};
@@ -59,9 +60,10 @@ impl Dedup {
         *self.last_read.lock() = Some(Instant::now());
     }
 
-    /// The least pause after copying this many bytes. Copies are paced as downloads are while a container may be starting on a busy host.
-    pub fn pause_after(&self, bytes: u64) -> Duration {
+    /// The least pause after a turn of background work. It is paced as downloads are while a container may be starting on a busy host.
+    pub fn pause_after_turn(&self) -> Duration {
         let may_start = self.last_read.lock().is_some_and(|at| at.elapsed() < LONGEST_START);
+        let bytes = TURN_CHUNKS as u64 * u64::from(CHUNK_BYTES);
         if may_start && self.pressure.lock().is_high() { paced_time(bytes) } else { Duration::ZERO }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::tasks::Tasks;
+use d7y_peer_core::policy::TURN_CHUNKS;
 use d7y_store::{Layer, StoreError};
 use tokio::sync::Semaphore;
 
@@ -14,9 +15,6 @@ use crate::failure::OpenFailure;
 use crate::fetch::context::{FetchContext, inventory_state};
 use crate::fetch::handle::{Command, Fetcher, Interest};
 use crate::stored::on_disk;
-
-/// Chunks hashed in one turn, some 4 MiB. Layers take turns: a large one does not hold up the others.
-const TURN_CHUNKS: usize = 64;
 
 #[derive(Clone)]
 pub struct Rechecker {

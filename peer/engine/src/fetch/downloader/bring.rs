@@ -4,16 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use d7y_image::Chunk;
-use d7y_peer_core::policy::{LONGEST_START, REFILL_AFTER, REFILL_LASTS, REFILL_ROUNDS};
+use d7y_peer_core::policy::{LONGEST_START, REFILL_AFTER, REFILL_LASTS, REFILL_ROUNDS, TURN_CHUNKS};
 use d7y_store::{DiskLag, Layer, Recovered, Scrubbed, StoreError};
 use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
 use super::Downloader;
 use crate::background;
 use crate::fetch::handle::{Brought, Command, FetchError, Giver, Interest, ReadKind, unreadable};
-
-/// The chunks that a prefetch copies from other layers in one call of the blocking pool: at most 4 MiB.
-const COPIED_AT_ONCE: usize = 32;
 
 /// Chunks that were no longer here as they were.
 #[derive(Debug, Default)]
@@ -230,8 +227,7 @@ impl Downloader {
                 !layers[task].has_data(*number) && layers[task].may_be_here(*number)
             });
             let mut lag = this.store.buffer().watch_lag();
-            for batch in
-                chunks.chunk_by(|one, next| one.0 == next.0).flat_map(|run| run.chunks(COPIED_AT_ONCE))
+            for batch in chunks.chunk_by(|one, next| one.0 == next.0).flat_map(|run| run.chunks(TURN_CHUNKS))
             {
                 // Readers copy their own chunks, and the background copies the rest.
                 if tokio::time::timeout(LONGEST_START, lag.wait_for(|lag| *lag == DiskLag::None))
