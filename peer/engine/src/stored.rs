@@ -4,14 +4,12 @@ use std::error::Error;
 use std::sync::Arc;
 
 use d7y_chassis::buffers::Buffer;
+use d7y_image::MAX_CHUNK_BYTES;
 use d7y_store::{Layer, Store};
 use d7y_types::{Sha256Digest, TaskId};
 use ring::digest::{Context, SHA256};
 
 use crate::failure::{OpenFailure, chain};
-
-/// The bytes that are read and hashed at once.
-const HASHED_BYTES: u64 = 1 << 20;
 
 /// Runs `work` on the blocking pool. Its error or panic is an internal failure.
 pub async fn on_disk<T: Send + 'static, E: Error + Send + 'static>(
@@ -65,9 +63,9 @@ pub async fn discard(store: &Arc<Store>, wrong: Option<Arc<Layer>>) {
 
 /// The sha256 of a whole file as it lies on the disk. Blocks.
 pub fn digest_of(task: &Layer) -> Result<Sha256Digest, OpenFailure> {
-    let (mut hash, mut buffer) = (Context::new(&SHA256), Buffer::new(HASHED_BYTES as usize));
+    let (mut hash, mut buffer) = (Context::new(&SHA256), Buffer::new(MAX_CHUNK_BYTES as usize));
     for at in (0..task.content_bytes()).step_by(buffer.len()) {
-        let part = &mut buffer[..(task.content_bytes() - at).min(HASHED_BYTES) as usize];
+        let part = &mut buffer[..(task.content_bytes() - at).min(MAX_CHUNK_BYTES) as usize];
         task.read_device(part, at).map_err(|error| OpenFailure::internal(&error))?;
         hash.update(part);
     }

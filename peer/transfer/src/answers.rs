@@ -1,6 +1,7 @@
 use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
+use d7y_image::MAX_INDEX_BYTES;
 use d7y_types::{PackId, is_address};
 use tokio::time::Instant;
 
@@ -10,10 +11,8 @@ use crate::codec::{
 };
 use crate::compression::Chooser;
 use crate::haves::decode_runs;
-use crate::provider::{Opened, SEAL_BYTES};
+use crate::provider::Opened;
 
-/// A sealed index larger than this is refused before it fills memory.
-const MAX_INDEX_BYTES: usize = 128 << 20;
 /// The bits of 8 million chunks; an index of [`MAX_INDEX_BYTES`] describes at most 3.3 million.
 const MAX_HOLDING_BYTES: usize = 1 << 20;
 /// Of all Holdings that are under way on one connection.
@@ -236,7 +235,7 @@ impl OpenAnswers {
             Kind::Working if header.number == OTHER_ZONE => Ok(Some(Opened::OtherZone)),
             Kind::Working if header.number == ONE_CONNECTION => Ok(Some(Opened::OneConnection)),
             Kind::Working => Ok(Some(Opened::Working)),
-            Kind::Seal => match payload.first_chunk().filter(|_| payload.len() == SEAL_BYTES) {
+            Kind::Seal => match payload.as_array() {
                 Some(seal) => Ok(Some(Opened::Seal { pieces: header.number, seal: *seal })),
                 None => Err(WireError::Protocol("a malformed signature")),
             },

@@ -1,11 +1,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use crate::codec::Header;
-use crate::table::TableQuota;
+use d7y_types::Lane;
 
-/// More are forgotten, and sent: as many as a connection can have queued.
-const MOST: usize = 16 << 10;
+use crate::codec::Header;
+use crate::lanes::QUEUE_FRAMES;
+use crate::table::TableQuota;
 
 /// Stream and chunk, and the last request that the cancellation applies to.
 pub(crate) type Cancellation = ((u32, u32), u64);
@@ -20,7 +20,8 @@ impl Cancelled {
     pub fn note(&self, stream: u32, numbers: &[u32], request: u64, quota: &mut TableQuota) {
         let mut cancelled = self.0.lock().expect("no code panics with the lock held");
         for number in numbers {
-            if cancelled.len() >= MOST || !quota.allows(cancelled.len() + 1) {
+            // More than a connection can have queued are forgotten, and sent.
+            if cancelled.len() >= QUEUE_FRAMES * Lane::COUNT || !quota.allows(cancelled.len() + 1) {
                 cancelled.clear();
             }
             cancelled.insert((stream, *number), request);

@@ -3,14 +3,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::{Component, Identity};
+use d7y_image::CHUNK_RECORD_BYTES;
 use d7y_types::{Caller, Lane, PackId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::answers::{Binding, Event, OpenAnswers, Questions};
 use crate::codec::{
-    GET_BATCH, Header, Kind, PART_BYTES, RECORD_BYTES, WIDTH, WireError, encode_numbers, encode_numbers_for,
-    frame,
+    GET_BATCH, Header, Kind, PART_BYTES, WIDTH, WireError, encode_numbers, encode_numbers_for, frame,
 };
 use crate::compression::decode;
 use crate::connection::send;
@@ -312,7 +312,7 @@ impl OpenStream {
 
     /// The bytes in which the staged frame that [`Self::next`] has just returned travelled, without its record.
     pub fn frame_wire_bytes(&self) -> usize {
-        (self.wire_bytes as usize).saturating_sub(RECORD_BYTES)
+        (self.wire_bytes as usize).saturating_sub(CHUNK_RECORD_BYTES)
     }
 
     /// From now on [`Self::next`] also fails when not one byte comes for this long.

@@ -14,8 +14,6 @@ pub(crate) const MAX_BINDS: usize = 4096;
 /// More of a failure's message than this helps nobody.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 4096;
 pub(crate) const HEADER_BYTES: usize = 16;
-/// The chunk record in front of a staged frame.
-pub(crate) const RECORD_BYTES: usize = 40;
 pub(crate) const PROTOCOL_VERSION: u32 = 3;
 /// An index and the bits of a Holding travel in parts of this size.
 pub(crate) const PART_BYTES: usize = 256 << 10;

@@ -9,16 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
+use d7y_image::{CHUNK_RECORD_BYTES, MAX_CHUNK_BYTES};
 use d7y_width::Meter;
 use tokio::time::Instant;
 use zstd::bulk::{Compressor, Decompressor};
 
-use crate::codec::{Coding, Header, Kind, RECORD_BYTES, WireError};
+use crate::codec::{Coding, Header, Kind, WireError};
 
 /// As small as gzip, so that a slow link carries no more than in a plain pull.
 const LEVEL: i32 = 3;
-/// The longest frame that may travel compressed: the longest chunk of a layer.
-pub(crate) const MAX_DECODED_BYTES: usize = 1 << 20;
 /// A sample has at least this much content and lasts at least this long, which is several time slices of a busy processor.
 const SAMPLE_BYTES: u64 = 512 << 10;
 const SAMPLE_TIME: Duration = Duration::from_millis(20);
@@ -52,13 +51,13 @@ pub(crate) fn decode(header: Header, payload: Bytes) -> Result<(Header, Bytes), 
     }
     let prefix_bytes = match (header.coding, header.kind) {
         (Coding::Zstd, Kind::Frame) => 0,
-        (Coding::Zstd, Kind::Staged) => RECORD_BYTES,
+        (Coding::Zstd, Kind::Staged) => CHUNK_RECORD_BYTES,
         _ => return Ok((header, payload)),
     };
     let decoded = DECODER.with_borrow_mut(|decoder| {
         let (prefix, frame) = payload.split_at_checked(prefix_bytes)?;
         let bytes = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
-        let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_DECODED_BYTES)?;
+        let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_CHUNK_BYTES as usize)?;
         let mut decoded = Buffer::new(prefix_bytes + bytes);
         decoded[..prefix_bytes].copy_from_slice(prefix);
         if decoder.is_none() {
@@ -228,11 +227,11 @@ mod tests {
         let bytes = compress(&data, &mut frame).unwrap();
         frame.truncate(bytes);
         assert_eq!(decoded(Kind::Frame, &frame).unwrap(), (9000, data.clone().into()));
-        let record = [1; RECORD_BYTES];
+        let record = [1; CHUNK_RECORD_BYTES];
         let staged = decoded(Kind::Staged, &[&record, &*frame].concat()).unwrap();
         assert_eq!(staged, (9040, [&record, &*data].concat().into()));
 
-        let oversized = zstd::bulk::compress(&vec![7; MAX_DECODED_BYTES + 1], 1).unwrap();
+        let oversized = zstd::bulk::compress(&vec![7; MAX_CHUNK_BYTES as usize + 1], 1).unwrap();
         for bad in [&frame[..bytes - 1], &oversized, &frame.repeat(2), b"", b"no zstd"] {
             assert!(decoded(Kind::Frame, bad).is_err() && decoded(Kind::Staged, bad).is_err());
         }

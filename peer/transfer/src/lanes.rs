@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_identity::{Party, Quota, Quotas, Share};
+use d7y_image::MAX_CHUNK_BYTES;
 use d7y_memory::{MemoryBudget, Reserved};
 use d7y_types::Lane;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -14,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::cancelled::Cancelled;
 use crate::codec::{Coding, HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
-use crate::compression::{MAX_DECODED_BYTES, compress};
+use crate::compression::compress;
 use crate::credit::{Credit, cost};
 use crate::provider::{Provider, Region, UnderWay};
 use crate::serving::Serving;
@@ -22,7 +23,7 @@ use crate::table::HOST_TABLE_BYTES;
 use crate::zero_copy;
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
-const QUEUE_FRAMES: usize = 4096;
+pub(crate) const QUEUE_FRAMES: usize = 4096;
 /// Bytes in memory that a connection may have queued: haves, bits, parts of an index. A client that reads nothing
 /// costs this much and a few batches.
 const QUEUE_BYTES: usize = 1 << 20;
@@ -420,7 +421,7 @@ fn read_coded(
     }
     let mut data = Buffer::new(out.len());
     read(&mut data)?;
-    if let Some(bytes) = (data.len() <= MAX_DECODED_BYTES).then(|| compress(&data, out)).flatten() {
+    if let Some(bytes) = (data.len() <= MAX_CHUNK_BYTES as usize).then(|| compress(&data, out)).flatten() {
         return Ok((Coding::Zstd, bytes));
     }
     out.copy_from_slice(&data);

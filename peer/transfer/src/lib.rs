@@ -121,9 +121,7 @@ pub use d7y_types::{FailureCode, Lane};
 pub use greeting::ClientError;
 pub use have_log::{HaveGap, HaveLog, HaveReader};
 pub use limits::{ServerLimits, Stop};
-pub use provider::{
-    Asker, Feed, Feeder, FromMemory, Holding, Opened, Opening, Provider, Region, SEAL_BYTES, UnderWay,
-};
+pub use provider::{Asker, Feed, Feeder, FromMemory, Holding, Opened, Opening, Provider, Region, UnderWay};
 pub use request::{Grant, Open};
 pub use round_trip::round_trip;
 pub use server::serve;

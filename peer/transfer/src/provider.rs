@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_identity::Party;
+use d7y_image::Seal;
 use d7y_types::{FailureCode, Lane, PackId};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
 
 use crate::request::Open;
 use crate::serving::Served;
-use crate::supplier::{Requests, Supplier};
+use crate::supplier::{QUEUED, Requests, Supplier};
 use crate::throttle::Throttles;
 use crate::ticket::{Channel, Ticket};
 
@@ -36,9 +37,6 @@ impl std::fmt::Debug for FromMemory {
         f.write_str("FromMemory")
     }
 }
-
-/// A public key and its signature.
-pub const SEAL_BYTES: usize = 96;
 
 /// An answer to the opening of a task: any number of pieces and signs of life, then the index or a failure. Frames are parts of files
 /// where they are sent, and bytes where they have come.
@@ -65,7 +63,7 @@ pub enum Opening<F = Region> {
     /// The first so many staged pieces are what the origin has, by this signature.
     Seal {
         pieces: u32,
-        seal: [u8; SEAL_BYTES],
+        seal: Seal,
     },
     Index(Bytes),
     /// At this `host:port` a peer is being sent the same, and passes it on.
@@ -81,9 +79,6 @@ pub enum Opening<F = Region> {
 }
 
 pub type Opened = Opening<Bytes>;
-
-/// Entries of each of a feed's two queues.
-const QUEUED: usize = 32;
 
 /// The server's end of an opening. Dropped when nobody asks any more.
 #[derive(Debug)]

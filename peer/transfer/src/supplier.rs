@@ -4,8 +4,8 @@ use bytes::Bytes;
 use d7y_types::ByteRange;
 use tokio::sync::mpsc;
 
-/// The frames of one answer that wait for the seed: 512 KiB.
-const QUEUED_FRAMES: usize = 32;
+/// The entries of each queue between a connection and its provider: the two of a feed, and that of a supplier's answer.
+pub(crate) const QUEUED: usize = 32;
 
 /// A seed's request for a range of the opened layer's blob. An empty range cancels the last request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Supplier(pub(crate) mpsc::Sender<(SupplyRequest, mpsc::Sender<Supplie
 impl Supplier {
     /// The answer ends early if the client leaves. Dropping it cancels the request.
     pub async fn request(&self, wanted: SupplyRequest) -> mpsc::Receiver<Supplied> {
-        let (send, answer) = mpsc::channel(QUEUED_FRAMES);
+        let (send, answer) = mpsc::channel(QUEUED);
         let _ = self.0.send((wanted, send)).await;
         answer
     }

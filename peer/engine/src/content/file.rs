@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_image::{Chunk, LayerIndex};
+use d7y_image::{Chunk, LayerIndex, MAX_CHUNK_BYTES};
 use d7y_origin::{FileAccess, RangeUse, RangedBlob, Snapshot, is_resumable};
 use d7y_peer_core::policy::REPLIES;
-use d7y_store::{Layer, Shortage, Staging, StoreError};
+use d7y_store::{Layer, SMALL_FILE_BYTES, Shortage, Staging, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode, FileRef, FileVersion};
 
 use crate::content::body::{Body, Stream};
@@ -24,15 +24,13 @@ use crate::progress::reporter::Reporter;
 
 /// Pieces are as long as they may be in large files, and shorter in small ones: peers trade what they have, piece by piece.
 const PIECES: u64 = 256;
-const LEAST_BYTES: u64 = 64 << 10;
-const MOST_BYTES: u64 = 1 << 20;
 /// Of a file whose length nobody knows yet.
 const USUAL_BYTES: u64 = 256 << 10;
 /// The further URLs that one read tries. After them the callers hear of the refusal, and start another read.
 const MAX_RENEWALS: usize = 64;
 
 pub(super) fn piece_bytes(version: &FileVersion) -> u64 {
-    let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(LEAST_BYTES, MOST_BYTES);
+    let shared = |bytes: u64| (bytes / PIECES).next_power_of_two().clamp(SMALL_FILE_BYTES, MAX_CHUNK_BYTES);
     version.bytes.map_or(USUAL_BYTES, shared)
 }
 

@@ -20,7 +20,7 @@ const USES: &[(&str, &[&str])] = &[
     ("snapshotter/fuse", &["types"]),
     ("peer/core", &["types", "width"]),
     ("peer/gossip", &["types"]),
-    ("peer/transfer", &["chassis", "identity", "memory", "types", "width"]),
+    ("peer/transfer", &["chassis", "identity", "image", "memory", "types", "width"]),
     ("peer/origin", &["chassis", "memory", "types", "width"]),
     ("proto/local-client", &["proto", "types"]),
     ("peer/store", &["chassis", "image", "peer-core", "types"]),
