@@ -40,7 +40,7 @@ pub use error::{CredentialError, HelperError, Speaker};
 pub use file::{DirectFile, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
 pub use forward::Forwarder;
 pub use hub::name::RepositoryName;
-pub use hub::pages::{HubEntry, HubListing};
+pub use hub::pages::{HubEntry, HubListing, LISTING_TIMEOUT};
 pub use hub::snapshot::{Permission, Snapshot, SnapshotFile, SnapshotRead};
 pub use hub::{HUGGING_FACE, Hub, HubFile, MODELSCOPE, Resolved};
 pub use hyper::body::Incoming;
@@ -52,6 +52,7 @@ pub use origin::{Origin, passing::PassedOn, public::has_mirror, ranged_blob::Ran
 pub use read::ranged::{BodyStream, Fetched, RangeUse, Run};
 pub use registry::credentials::{Environment, Login};
 pub use registry::grant::{PullAccess, PullToken};
+pub use registry::{authorization::MAX_LIFE, endpoints::MAX_HOST_BYTES};
 pub use registry::{
     blob::BlobStream, endpoints::is_registry, fetch::PassthroughRequest, logged_in::LoggedIn,
 };

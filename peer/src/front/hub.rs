@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d7y_origin::{
-    FileAccess, Hub, HubFile, OriginError, Permission, RepositoryName, Resolved, is_same_for_both,
+    FileAccess, Hub, HubFile, LISTING_TIMEOUT, OriginError, Permission, RepositoryName, Resolved,
+    is_same_for_both,
 };
 use d7y_types::FileRef;
 use http::header::{
@@ -41,7 +42,6 @@ use d7y_peer_engine::metrics::Way;
 const MAX_LISTING_BYTES: usize = 8 << 20;
 /// Of all listings that are held in memory.
 const LISTINGS_BYTES: usize = 64 << 20;
-const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// A GET that follows its HEAD within this time costs the hub no second request: those are rationed.
 const RESOLVED_STANDS: Duration = Duration::from_secs(10);
 const MAX_RESOLVED: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");

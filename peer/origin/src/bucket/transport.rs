@@ -13,19 +13,15 @@ use object_store::{ClientOptions, RetryConfig};
 
 use crate::bucket::listing::{PageRequest, request_page};
 use crate::error::OriginError;
+use crate::error::printable::MAX_WORD_CHARS;
 use crate::forward::Forwarder;
-use crate::net::read_bounded;
+use crate::net::{MAX_RECORD_BYTES, read_bounded};
+use crate::tree::client::MAX_LISTING_BYTES;
 
 /// A file has to be read within this time: a terabyte at 400 Mbit/s.
 pub const SIGNED_FOR: Duration = Duration::from_secs(6 * 3600);
-/// Of a page of a listing, or of credentials.
-const MAX_ANSWER_BYTES: usize = 32 << 20;
 /// One page of a volume's listing. Azure's pages are the largest, with 5,000 entries and about 4 MiB.
 pub const MAX_VOLUME_PAGE_BYTES: usize = 8 << 20;
-/// Any other response to a volume: credentials, which each signed URL repeats, or an error.
-const MAX_VOLUME_ANSWER_BYTES: usize = 64 << 10;
-/// Longer than the error codes of S3, STS, Cloud Storage and Azure.
-const MAX_CODE_BYTES: usize = 64;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Without credentials a cloud's metadata is asked, which elsewhere never answers.
 const RETRY_FOR: Duration = Duration::from_secs(5);
@@ -78,8 +74,8 @@ impl StoreTransport {
             let (head, body) = answer.map_err(unanswered)?.into_parts();
             let limit = match self.0.is_for_tenant() {
                 true if is_page && head.status.is_success() => MAX_VOLUME_PAGE_BYTES,
-                true => MAX_VOLUME_ANSWER_BYTES,
-                false => MAX_ANSWER_BYTES,
+                true => MAX_RECORD_BYTES,
+                false => MAX_LISTING_BYTES,
             };
             let interrupted = |error| HttpError::new(HttpErrorKind::Interrupted, error);
             let body =
@@ -100,7 +96,7 @@ impl StoreTransport {
 /// The only part of a store's error that is fit for a pod's Event. The rest can quote the session token or the signature.
 fn error_code(body: &[u8]) -> Option<&str> {
     let (code, _) = str::from_utf8(body).ok()?.split_once("<Code>")?.1.split_once("</Code>")?;
-    (code.len() <= MAX_CODE_BYTES && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
+    (code.len() <= MAX_WORD_CHARS && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
 }
 
 fn unanswered(error: OriginError) -> HttpError {

@@ -2,7 +2,7 @@
 
 mod answer;
 mod credentials;
-mod printable;
+pub(crate) mod printable;
 
 use std::error::Error;
 use std::fmt;

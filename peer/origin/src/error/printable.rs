@@ -3,8 +3,8 @@
 use std::fmt;
 
 const MAX_DETAIL_CHARS: usize = 200;
-/// Longer than a digest with its algorithm; tokens and signed URLs are longer still.
-const MAX_WORD_CHARS: usize = 72;
+/// The longest word of a server that is shown. It is longer than error codes and digests; tokens and signed URLs are longer still.
+pub(crate) const MAX_WORD_CHARS: usize = 72;
 
 /// The registry's own message about an error, made safe to print; may be empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

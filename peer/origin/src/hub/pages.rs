@@ -23,7 +23,7 @@ use crate::net::{host_and_port, next_data, parsed_json_bytes, retry_after};
 /// A page has 1,000 entries of some hundred bytes.
 const MAX_DOCUMENT_BYTES: usize = 2 << 20;
 /// For all requests of one listing.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+pub const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The memory that [`Hub::entries`] allows for each entry. Those of Hugging Face take about 3 KiB.
 const ENTRY_BYTES: usize = 4 << 10;
 /// A listing of up to about 250 files stays below this much memory, and so never waits for another hub's listing.

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
+/// The longest answer that holds one record: a token, credentials, a file's status or an error. A cloud's token has about 10 KiB.
+pub(crate) const MAX_RECORD_BYTES: usize = 64 << 10;
 /// The memory that `serde_json::Value` allocates for an object, for an array, and for each further member of either.
 const OBJECT_BYTES: usize = 704;
 const ARRAY_BYTES: usize = 176;

@@ -20,7 +20,7 @@ mod transport;
 mod want;
 mod width;
 
-pub(crate) use bounded::next_data;
+pub(crate) use bounded::{MAX_RECORD_BYTES, next_data};
 pub use bounded::{parsed_json_bytes, read_bounded};
 pub use budget::BudgetTurns;
 pub use contact::Contact;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use http::HeaderValue;
 use tokio::time::Instant;
 
-/// Tokens that claim more, and passwords, are renewed after this, so that a withdrawn credential is noticed.
-pub(crate) const MAX_LIFE: Duration = Duration::from_secs(300);
+/// A login that a registry has accepted is checked again after this time, whatever its token claims, so that a withdrawal is noticed.
+pub const MAX_LIFE: Duration = Duration::from_secs(300);
 
 /// The value of an Authorization header for one repository of one registry.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,9 +8,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use toml_edit::{DocumentMut, Item, Table, Value};
 use url::Url;
 
-/// Directories that are looked at, and bytes of a hosts.toml; no node has a thousandth of them.
+use crate::registry::credentials::MAX_SETTINGS_BYTES;
+
+/// The directories that are read. No node has a thousandth of them.
 const MAX_DIRECTORIES: usize = 1024;
-const MAX_FILE_BYTES: u64 = 1 << 20;
 /// The directory for all that have none of their own.
 pub(crate) const DEFAULT: &str = "_default";
 
@@ -117,7 +118,7 @@ impl Hosts {
         };
         let fault =
             |text: String| Self { faults: vec![format!("{}: {text}", file.display())], ..Self::default() };
-        if size > MAX_FILE_BYTES {
+        if size > MAX_SETTINGS_BYTES {
             return fault("larger than 1 MiB".to_owned());
         }
         match std::fs::read_to_string(&file) {

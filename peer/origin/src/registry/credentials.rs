@@ -12,8 +12,8 @@ use tokio::io::AsyncReadExt;
 use crate::error::CredentialError;
 use crate::registry::helper::{HelperName, Helpers};
 
-/// A file with a thousand registries has some 200 KiB.
-const MAX_DOCKER_CONFIG_BYTES: u64 = 1 << 20;
+/// The longest `config.json` or `hosts.toml`. A file with a thousand registries has some 200 KiB.
+pub(super) const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 
 /// `docker login` has sometimes left the padding out.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -159,8 +159,8 @@ async fn read(path: &Path) -> Result<Option<Vec<u8>>, CredentialError> {
         Err(error) => return Err(fault(error)),
     };
     let mut text = Vec::new();
-    file.take(MAX_DOCKER_CONFIG_BYTES + 1).read_to_end(&mut text).await.map_err(fault)?;
-    if text.len() as u64 > MAX_DOCKER_CONFIG_BYTES {
+    file.take(MAX_SETTINGS_BYTES + 1).read_to_end(&mut text).await.map_err(fault)?;
+    if text.len() as u64 > MAX_SETTINGS_BYTES {
         return Err(CredentialError::TooLarge(path.to_owned()));
     }
     Ok(Some(text))

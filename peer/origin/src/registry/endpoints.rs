@@ -16,7 +16,7 @@ use crate::registry::clients::Clients;
 use crate::registry::fetch::Object;
 
 /// RFC 1035, and a port.
-const MAX_HOST_BYTES: usize = 253 + 6;
+pub const MAX_HOST_BYTES: usize = 253 + 6;
 /// Distribution specification, "Pulling manifests": registries may limit names to 255 characters with the host.
 const MAX_REPOSITORY_BYTES: usize = 255;
 /// The host that image names call `docker.io`.

@@ -10,10 +10,9 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::error::{HelperError, safe_to_print};
+use crate::net::MAX_RECORD_BYTES;
 use crate::registry::credentials::Login;
 
-/// Cloud tokens take a few KiB.
-const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 /// The wait for the rest of a failed helper's standard error. A daemon that the helper has started may keep the pipe open.
 const STDERR_WAIT: Duration = Duration::from_millis(200);
 const ALWAYS_PASSED: [&str; 3] = ["PATH", "HOME", "DOCKER_CONFIG"];
@@ -113,7 +112,7 @@ async fn converse(
     let stderr = child.stderr.take();
     let mut reading = std::pin::pin!(async move {
         let Some(mut stderr) = stderr else { return };
-        let _ = (&mut stderr).take(MAX_OUTPUT_BYTES).read_to_end(errors).await;
+        let _ = (&mut stderr).take(MAX_RECORD_BYTES as u64).read_to_end(errors).await;
         // A full pipe would block the helper.
         let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
     });
@@ -135,7 +134,7 @@ async fn answer(child: &mut Child, server: &str) -> io::Result<(ExitStatus, Vec<
     }
     let mut output = Vec::new();
     if let Some(stdout) = child.stdout.take() {
-        stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
+        stdout.take(MAX_RECORD_BYTES as u64).read_to_end(&mut output).await?;
     }
     Ok((child.wait().await?, output))
 }

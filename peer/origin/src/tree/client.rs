@@ -22,7 +22,8 @@ use crate::tree::tree_url::TreeUrl;
 
 /// Of one directory.
 pub(crate) const MAX_ENTRIES: usize = 100_000;
-/// So many entries, as WebHDFS writes them; and their URLs, each of which repeats the directory's.
+/// The longest listing that is read at once: a page of a bucket, so many entries as WebHDFS writes them, or their URLs, each of which
+/// repeats the directory's.
 pub(crate) const MAX_LISTING_BYTES: usize = 32 << 20;
 
 /// One path at such an origin. Each call is one attempt.

@@ -9,17 +9,15 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::error::printable::MAX_WORD_CHARS;
 use crate::error::{OriginError, TreeFault};
-use crate::net::{Body, BodyFault, Patience, Want};
+use crate::net::{Body, BodyFault, MAX_RECORD_BYTES, Patience, Want};
 use crate::tree::client::{ListedKind, MAX_LISTING_BYTES, TreePath, TreeRead, expect_version};
 use crate::tree::tree_url::{HDFS_USER, TreeUrl};
 use crate::web::client::{FileClient, FileReply};
 
 /// The header in which a caller gives its delegation token. As all headers it stays with this peer, and is no part of a task's name.
 pub const HDFS_TOKEN: &str = "x-hadoop-delegation-token";
-/// Of one file's status, or of an exception with its stack.
-const MAX_STATUS_BYTES: usize = 64 << 10;
-const MAX_EXCEPTION_CHARS: usize = 64;
 
 pub(crate) struct HdfsPath {
     /// Its URL lacks only the operation.
@@ -78,7 +76,7 @@ impl HdfsPath {
         if reply.status == StatusCode::OK {
             return Ok(reply);
         }
-        let said = reply.body.read_whole(MAX_STATUS_BYTES, patience).await.unwrap_or_default();
+        let said = reply.body.read_whole(MAX_RECORD_BYTES, patience).await.unwrap_or_default();
         let (fault, problem) = refusal(reply.status, &said);
         Err(fault.at(&self.url, problem))
     }
@@ -105,7 +103,7 @@ impl HdfsPath {
 #[async_trait]
 impl TreePath for HdfsPath {
     async fn version(&self, patience: &mut Patience) -> Result<FileVersion, OriginError> {
-        let one: OfOne<HdfsStatus> = self.document("GETFILESTATUS", MAX_STATUS_BYTES, patience).await?;
+        let one: OfOne<HdfsStatus> = self.document("GETFILESTATUS", MAX_RECORD_BYTES, patience).await?;
         let HdfsStatus { kind, length, modification_time, file_id, .. } = one.file_status;
         if kind != "FILE" {
             return Err(TreeFault::Absent.at(&self.url, "not a regular file; use -r to download a directory"));
@@ -174,7 +172,7 @@ impl TreeRead for Body {
 pub(crate) fn refusal(status: StatusCode, said: &[u8]) -> (TreeFault, String) {
     let said: serde_json::Value = serde_json::from_slice(said).unwrap_or_default();
     let exception = said["RemoteException"]["exception"].as_str().filter(|name| {
-        name.len() <= MAX_EXCEPTION_CHARS && name.bytes().all(|letter| letter.is_ascii_alphabetic())
+        name.len() <= MAX_WORD_CHARS && name.bytes().all(|letter| letter.is_ascii_alphabetic())
     });
     let (fault, advice) = match (exception, status.as_u16()) {
         (Some("FileNotFoundException"), _) => (TreeFault::Absent, "check the path"),

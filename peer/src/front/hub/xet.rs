@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use d7y_origin::{HubFile, OriginError, Permission, RepositoryName, Resolved};
+use d7y_origin::{HubFile, MAX_HOST_BYTES, OriginError, Permission, RepositoryName, Resolved};
 use d7y_types::{ByteRange, TaskId, is_commit};
 use futures_util::{TryStreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LINK, RANGE};
@@ -43,8 +43,6 @@ const MAX_TICKETS: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 const TOKEN_STANDS: Duration = Duration::from_secs(3600);
 /// The token of a client that has none.
 const ANONYMOUS: &str = "anonymous";
-/// A name and a port. It stands in the URL of each xorb.
-const MAX_HOST_BYTES: usize = 260;
 /// The files of a larger repository are left to the hub's own Xet server.
 const MAX_LISTED: usize = 10_000;
 const MAX_LISTINGS: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");

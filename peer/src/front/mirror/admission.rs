@@ -6,7 +6,7 @@
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use d7y_origin::{Login, Origin};
+use d7y_origin::{Login, MAX_LIFE, Origin};
 use d7y_types::Sha256Digest;
 use http::HeaderValue;
 use lru::LruCache;
@@ -16,8 +16,6 @@ use serde::Deserialize;
 
 use crate::config::OfflineConfig;
 
-/// For how long a client that the registry has let into a repository is given blobs without asking it again.
-const ADMITTED_FOR: Duration = Duration::from_secs(300);
 const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// No blob is longer: what a registry says is no reason to reckon with more.
 const MAX_BLOB_BYTES: u64 = 1 << 40;
@@ -111,7 +109,7 @@ impl Admissions {
 
     /// The length of a blob of which the registry need not be asked.
     pub fn size(&self, client: &Client, digest: Sha256Digest) -> Option<u64> {
-        self.noted_size(client, digest).filter(|_| self.is_admitted(client, ADMITTED_FOR))
+        self.noted_size(client, digest).filter(|_| self.is_admitted(client, MAX_LIFE))
     }
 
     /// The same, whether or not the client may have it.

@@ -14,10 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
+use crate::net::MAX_RECORD_BYTES;
+
 /// Only root can create or use it.
 const AGENT_SOCKET: &str = "/run/d7y-agent.sock";
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_ANSWER_BYTES: u64 = 64 << 10;
 /// As long as the cluster's DNS lets clients keep an answer. An older one is used only while the agent does not answer, and never a local one.
 const FRESH_FOR: Duration = Duration::from_secs(30);
 const MAX_KNOWN: usize = 1024;
@@ -82,7 +83,7 @@ async fn ask_agent(name: &str, namespace: &str) -> io::Result<Service> {
     let request = json!({ "service": { "namespace": namespace, "name": name } });
     stream.write_all(request.to_string().as_bytes()).await?;
     stream.shutdown().await?;
-    stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer).await?;
+    stream.take(MAX_RECORD_BYTES as u64).read_to_end(&mut answer).await?;
     Ok(serde_json::from_slice(&answer)?)
 }
 

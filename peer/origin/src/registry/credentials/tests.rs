@@ -243,7 +243,7 @@ async fn a_helper_that_hangs_is_ended() {
 async fn files_that_cannot_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let large = dir.path().join("large.json");
-    std::fs::write(&large, vec![b' '; MAX_DOCKER_CONFIG_BYTES as usize + 1]).unwrap();
+    std::fs::write(&large, vec![b' '; MAX_SETTINGS_BYTES as usize + 1]).unwrap();
     let helpers = Helpers::new(Duration::from_secs(1), Vec::new());
     let find = |path: Option<PathBuf>| {
         let store = CredentialStore::new(path, helpers.clone());

@@ -12,15 +12,13 @@ use url::{Url, form_urlencoded};
 
 use super::Target;
 use crate::error::{OriginError, ProtocolFault, Speaker};
-use crate::net::{Ask, Lane, Patience, Payload, Transport, host_and_port};
+use crate::net::{Ask, Lane, MAX_RECORD_BYTES, Patience, Payload, Transport, host_and_port};
 use crate::registry::authorization::{Authorization, MAX_LIFE, sensitive};
 use crate::registry::challenge::Bearer;
 use crate::registry::credentials::Login;
 use crate::registry::endpoints::Endpoint;
 use crate::registry::refusal::refusal;
 
-/// The longest token in use (a cloud's, with claims) has some 10 KiB.
-const MAX_TOKEN_ANSWER_BYTES: usize = 64 << 10;
 /// The lifetime of a token when the answer does not state one (distribution specification, token authentication).
 const DEFAULT_LIFE: Duration = Duration::from_secs(60);
 const CLIENT_ID: &str = "d7y";
@@ -102,7 +100,7 @@ pub(super) async fn fetch_token(
     if !reply.status.is_success() {
         return Err(refusal(target, Speaker::TokenService, reply, patience).await);
     }
-    let body = reply.body.read_whole(MAX_TOKEN_ANSWER_BYTES, patience).await.ok_or_else(unusable)?;
+    let body = reply.body.read_whole(MAX_RECORD_BYTES, patience).await.ok_or_else(unusable)?;
     let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
     // As in containerd, `access_token` wins, and an empty field counts as absent.
     let mut tokens = [answer.access_token, answer.token].into_iter().flatten();
