@@ -13,6 +13,7 @@ use d7y_fuse::inherited;
 use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
 use d7y_origin::Origin;
+use d7y_peer_engine::cache::CHECK_STORE_EVERY;
 use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions, WriteBuffer};
 use d7y_transfer::ServerLimits;
 use tokio::net::{TcpListener, UnixListener};
@@ -47,8 +48,6 @@ use d7y_peer_engine::{Engine, EngineConfig, EngineParts};
 
 /// The configuration key of the store's place.
 const STORE: &str = "store.directory";
-/// The interval at which store and origins are checked for metrics and the alarm.
-const STORE_WATCH: Duration = Duration::from_secs(2);
 /// The time for which the disk must accept every chunk before the alarm ends: reads come in bursts, and each burst is not an alarm of its
 /// own.
 const STORE_CALM: Duration = Duration::from_secs(10);
@@ -410,7 +409,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
     let mut alarm: Option<Instant> = None;
     let mut lost = false;
     loop {
-        tokio::time::sleep(STORE_WATCH).await;
+        tokio::time::sleep(CHECK_STORE_EVERY).await;
         // Not while buffers are in use, so that a running transfer takes no new page faults.
         if d7y_chassis::buffers::release_unused() {
             d7y_chassis::heap::trim();

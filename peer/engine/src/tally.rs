@@ -1,6 +1,5 @@
 //! The bytes received since the peer started, by layer and source: for people who look at the node, not for decisions.
 
-use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use d7y_peer_core::Parent;
@@ -8,6 +7,8 @@ use d7y_types::Sha256Digest;
 use lru::LruCache;
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelValue;
+
+use crate::content::names::MAX_TASKS;
 
 /// The source of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
@@ -19,9 +20,6 @@ pub enum Source {
     #[expect(non_camel_case_types, reason = "label values are lower case")]
     node,
 }
-
-/// Layers that are remembered; of more, those that received nothing for longest are forgotten.
-const MAX_LAYERS: usize = 4096;
 
 /// The bytes received for one layer, by source.
 #[derive(Debug, Clone, Copy)]
@@ -44,12 +42,11 @@ pub struct Tally {
 
 impl Default for Tally {
     fn default() -> Self {
-        let most = NonZeroUsize::new(MAX_LAYERS).expect("not zero");
         Self {
-            layers: LruCache::new(most).into(),
+            layers: LruCache::new(MAX_TASKS).into(),
             parents: Mutex::default(),
-            pulls: LruCache::new(most).into(),
-            obstacles: LruCache::new(most).into(),
+            pulls: LruCache::new(MAX_TASKS).into(),
+            obstacles: LruCache::new(MAX_TASKS).into(),
         }
     }
 }
@@ -129,10 +126,10 @@ mod tests {
         tally.received(layer(0), Source::origin, 1);
         let found = tally.of(layer(0)).unwrap();
         assert_eq!((found.origin_bytes, found.seed_bytes, found.node_bytes), (1, 7, 0));
-        for number in 1..=MAX_LAYERS {
+        for number in 1..=MAX_TASKS.get() {
             tally.received(layer(number), Source::node, 1);
         }
         assert!(tally.of(layer(0)).is_none() && tally.of(layer(1)).is_some());
-        assert_eq!(tally.layers.lock().len(), MAX_LAYERS);
+        assert_eq!(tally.layers.lock().len(), MAX_TASKS.get());
     }
 }

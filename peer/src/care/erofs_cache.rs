@@ -19,6 +19,7 @@ use containerd_client::services::v1::namespaces_client::NamespacesClient;
 use containerd_client::services::v1::snapshots::ListSnapshotsRequest;
 use containerd_client::services::v1::snapshots::snapshots_client::SnapshotsClient;
 use d7y_image::{Codec, ImageUuid, layer_tree, open_unchanged, write_image_head};
+use d7y_peer_engine::cache::CHECK_STORE_EVERY;
 use d7y_store::{Layer, Store, free_bytes};
 use d7y_types::Sha256Digest;
 use sha2::{Digest, Sha256};
@@ -28,8 +29,6 @@ use crate::config::ErofsCacheConfig;
 use crate::services::Services;
 use d7y_peer_engine::is_named_by_diff_id;
 
-/// Between two looks at the store, which read no disk.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// While the store is as it was: what has failed is tried again, and containerd may have removed images.
 const TEND_EVERY: Duration = Duration::from_secs(60);
 /// For containerd to list all its snapshots.
@@ -62,7 +61,7 @@ pub async fn keep(services: Arc<Services>, store: Arc<Store>, config: ErofsCache
             };
             (tended, due) = (state, Instant::now() + if hidden > 0 { Duration::ZERO } else { TEND_EVERY });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_STORE_EVERY).await;
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use d7y_chassis::metrics::Health;
 use d7y_origin::image::Platform;
+use d7y_peer_engine::cluster::starts::MAX_TEXT_CHARS;
 use d7y_proto::observe::{Report, Task, Traffic, Vitals};
 use d7y_store::{Layer, Tenure};
 
@@ -17,7 +18,6 @@ use crate::overview::RiskView;
 use crate::services::Services;
 use d7y_peer_engine::metrics::{BySource, Source};
 
-const MAX_NAME_CHARS: usize = 256;
 const MAX_DOCTOR_BYTES: u64 = 64 << 10;
 /// A snapshotter that is back within this time, as after an upgrade, is not reported as a problem.
 const SNAPSHOTTER_GRACE: Duration = Duration::from_secs(30);
@@ -151,7 +151,7 @@ impl Observed {
         Task {
             id: task.digest().to_string(),
             is_layer: !content.is_verbatim(),
-            name: name.chars().take(MAX_NAME_CHARS).collect(),
+            name: name.chars().take(MAX_TEXT_CHARS).collect(),
             bytes: task.content_bytes(),
             pieces: task.chunk_count(),
             pieces_present: task.summary().pieces_present,
@@ -178,7 +178,7 @@ impl Observed {
 fn not_shared(all: &[(String, String)]) -> String {
     let [(repository, cause), others @ ..] = all else { return String::new() };
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    let cause: String = cause.chars().filter(|letter| !letter.is_control()).take(MAX_NAME_CHARS).collect();
+    let cause: String = cause.chars().filter(|letter| !letter.is_control()).take(MAX_TEXT_CHARS).collect();
     format!("{repository}{more}: the seed failed with \"{cause}\"")
 }
 

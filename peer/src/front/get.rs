@@ -31,8 +31,8 @@ use crate::front::answers::refuse;
 use crate::front::tasks;
 use crate::services::Services;
 
-/// The bytes of a file in one answer.
-const SENT_BYTES: u64 = 4 << 20;
+/// The bytes of a file or layer in one answer. One read of the kernel is at most 1 MiB.
+pub(super) const SENT_BYTES: u64 = 4 << 20;
 /// A caller that copies pieces as they arrive copies those of the last two reports after the download. So it gets reports at this
 /// interval near the end of the file. Earlier ones are rarer, because each lists all pieces.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);

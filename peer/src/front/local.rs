@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use d7y_chassis::spans::{About, Spans};
 use d7y_peer_client::{Answer, Handler, digest_from_wire, layer_from_wire};
+use d7y_peer_core::policy::SLOW_READ;
 use d7y_proto::local::{
     CheckAccess, EnsureRange, GetStatus, ImageOpened, LayerOpened, LayerStatus, OpenImage, OpenLayer,
     PutLogin, RangePresent, Reason, RecordTrace, Request, Source, Status, request, response,
@@ -29,15 +30,10 @@ use d7y_peer_engine::progress::Supply;
 use d7y_peer_engine::read::reader::assemble;
 use d7y_peer_engine::traces::Traces;
 
-/// One read of the kernel is at most 1 MiB.
-const MAX_RANGE_BYTES: u64 = 4 << 20;
 /// Layers of one image; containerd itself stops earlier.
 const MAX_IMAGE_LAYERS: usize = 1024;
 /// Repositories of one image: each may cost a request.
 const MAX_REPOSITORIES: usize = 16;
-
-/// A read that waited this long is in the log of an ordinary day.
-const SLOW_READ: Duration = Duration::from_secs(1);
 
 pub struct LocalService {
     pub peer_id: Arc<str>,
@@ -205,7 +201,7 @@ impl LocalService {
                 "the layer is not in the peer's cache; request it again",
             );
         };
-        if range.length > MAX_RANGE_BYTES || range.end() > layer.device_bytes() {
+        if range.length > get::SENT_BYTES || range.end() > layer.device_bytes() {
             return Answer::failure(
                 Reason::Invalid,
                 "the requested byte range lies outside the layer's data or is too long",

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use d7y_chassis::tasks::OnEnd;
 use d7y_origin::PullToken;
+use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::{
     Answer, Check, PeerMessage, Preheat, PullGrant, Query, Removal, peer_message, query,
@@ -31,8 +32,6 @@ use crate::services::Services;
 const MAX_JOBS: usize = 1024;
 /// Queries that are answered at once. Each may take a thread while the disk stalls. Further ones time out, and the manager repeats them.
 const MAX_QUERIES: usize = 64;
-/// The scheduler does not wait longer for an answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between checks for preheats that ended while there was no session.
 const ENDED_EVERY: Duration = Duration::from_secs(10);
 

@@ -435,6 +435,8 @@ pub(crate) const WAKE: Range<Duration> = Duration::from_millis(10)..Duration::fr
 /// The interval at which a peer checks what nobody reports: the store's account of unfinished tasks, parents to dial again, pieces that
 /// nobody holds, and the peers that wait for a seed with a failing origin.
 pub const STOCK_EVERY: Duration = Duration::from_millis(250);
+/// A read that takes this long, of this node or of another peer, is logged at INFO.
+pub const SLOW_READ: Duration = Duration::from_secs(1);
 
 /// Smaller tasks are sent sooner than another peer is dialled.
 pub(crate) const RELAYED_FROM_BYTES: u64 = 8 << 20;

@@ -1,20 +1,17 @@
 //! The inventory: nobody reports evictions and mended frames, so the store is compared with what the scheduler was told.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use d7y_proto::scheduler::inventory::State;
 use tokio::time::MissedTickBehavior;
 
-use super::Cache;
+use super::{CHECK_STORE_EVERY, Cache};
 use crate::fetch::inventory_state;
-
-const INVENTORY_EVERY: Duration = Duration::from_secs(2);
 
 impl Cache {
     /// Runs for as long as the peer does.
     pub async fn keep_inventory(self: Arc<Self>) {
-        let mut every = tokio::time::interval(INVENTORY_EVERY);
+        let mut every = tokio::time::interval(CHECK_STORE_EVERY);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;

@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::is_resumable;
@@ -24,6 +25,9 @@ use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
 use crate::open::Opener;
 use crate::{background, stored};
+
+/// The store announces no changes, so the inventory, the metrics and the EROFS cache check it this often.
+pub const CHECK_STORE_EVERY: Duration = Duration::from_secs(2);
 
 pub struct Cache {
     store: Arc<Store>,

@@ -32,7 +32,7 @@ pub use orders::PreheatOrders;
 use queue::{Queue, Topic};
 pub use routes::{KnownScheduler, Routes, SessionId};
 
-/// Traces kept from the schedulers' answers; the newest asked for are what counts.
+/// The traces that are kept from the schedulers' answers, and that wait to be sent to each scheduler.
 const MAX_TRACES: usize = 64;
 /// The wait for the holders of a task; a scheduler that is older never names them.
 const HOLDERS_TIMEOUT: Duration = Duration::from_secs(5);

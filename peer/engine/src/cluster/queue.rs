@@ -13,8 +13,8 @@ use d7y_proto::scheduler::{BudgetDemand, Complaint, LayerProgress, PreheatProgre
 use d7y_types::Sha256Digest;
 use tokio::sync::Notify;
 
-/// Traces that wait to be published.
-const MAX_TRACES: usize = 64;
+use super::MAX_TRACES;
+
 /// Complaints that wait to be sent. Beyond this number, other peers will report the same faults.
 const MAX_COMPLAINTS: usize = 1024;
 

@@ -16,14 +16,15 @@ use tokio::sync::Notify;
 
 use crate::metrics::Metrics;
 
-/// Less than the scheduler waits.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for an answer to the scheduler, which does not wait longer.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Long enough for a snapshotter on an overloaded node.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Half of what a message to the scheduler may have.
 const MAX_BYTES: u32 = 2 << 20;
-const MAX_REASON_CHARS: usize = 256;
+/// The longest name or cause in a report to the scheduler.
+pub const MAX_TEXT_CHARS: usize = 256;
 const ASK_FOR_STARTS: u8 = 0;
 const ASK_FOR_HEALTH: u8 = 1;
 const NOT_RUNNING: &str = "d7y-snapshotter is not running";
@@ -129,7 +130,7 @@ impl Starts {
         if reason.is_empty() || reason.starts_with('[') {
             *self.outage.lock() = None;
         } else {
-            let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
+            let reason: String = reason.chars().take(MAX_TEXT_CHARS).collect();
             self.fail(&format!("d7y-snapshotter is unhealthy ({reason})"));
         }
     }

@@ -5,8 +5,8 @@ use d7y_types::{Content, OpenFailure, TaskId, registry_host};
 use lru::LruCache;
 use parking_lot::Mutex;
 
-/// Tasks whose names are remembered; of more, those that nobody has asked for longest are forgotten.
-const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+/// The tasks of which names, failures and counts are remembered. Beyond this number the oldest are forgotten.
+pub const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 const MAX_NAMES: usize = 4;
 
 /// The asker of a task, which decides whether this peer may go to the origin for it.

@@ -1,6 +1,5 @@
 //! The pieces that an origin has sent twice. A seed does not request those again to spare its disk (`docs/adr/0063`).
 
-use std::num::NonZeroUsize;
 use std::ops::Range;
 
 use d7y_peer_core::Bits;
@@ -9,8 +8,7 @@ use d7y_types::PackId;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-/// The files that are remembered. Each takes one bit per piece.
-const MAX_FILES: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+use crate::content::names::MAX_TASKS;
 
 /// The pieces that this process has read from their origin after it had the file's index.
 #[derive(Debug)]
@@ -18,7 +16,7 @@ pub struct SecondReads(Mutex<LruCache<PackId, Bits>>);
 
 impl Default for SecondReads {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_FILES)))
+        Self(Mutex::new(LruCache::new(MAX_TASKS)))
     }
 }
 

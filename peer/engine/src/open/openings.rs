@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::content::can_be_supplied;
-use crate::content::names::{self, Asker};
+use crate::content::names::{self, Asker, MAX_TASKS};
 use crate::failure::OpenFailure;
 use crate::open::inherited::Inherited;
 use crate::progress::meter::Meter;
@@ -29,8 +29,6 @@ use crate::progress::{Outcome, Progress, RunningOpening, Supply};
 
 /// Openings at once; each takes about 35 KiB, a task and a place in the queue for the origin.
 const MAX_OPENINGS: usize = 4096;
-/// Failures that are remembered at once: of more, each costs the origin one more refusal.
-const MAX_FAILURES: usize = 4096;
 
 struct Registered {
     /// As it was asked for first: a forged config must not stand between others and their layer.
@@ -322,7 +320,7 @@ impl Openings {
         match &outcome {
             // From now on the store has the layer.
             Outcome::Ready(_) => openings.remove(layer),
-            Outcome::Failed(_) if !has_origin || openings.failures.len() >= MAX_FAILURES => {
+            Outcome::Failed(_) if !has_origin || openings.failures.len() >= MAX_TASKS.get() => {
                 openings.remove(layer)
             }
             Outcome::Failed(OpenFailure { code: FailureCode::BadReply, .. }) if is_whole_blob => {

@@ -18,6 +18,7 @@ use d7y_chassis::buffers::Buffer;
 use d7y_chassis::quotas::Party;
 use d7y_chassis::spans::{About, Spans};
 use d7y_chassis::tasks::Tasks;
+use d7y_peer_core::policy::SLOW_READ;
 use d7y_store::{Layer, Place, Store};
 use d7y_transfer::{
     AccessKey, Asker as Client, Channel, Feed, Feeder, FromMemory, Holding, Open, Opening, Provider, Purpose,
@@ -46,9 +47,6 @@ use crate::progress::{self, Outcome, Progress};
 use crate::rates::Rates;
 use crate::traces::Predictor;
 use crate::trust::Trust;
-
-/// Another peer's read that is answered this late is logged at INFO.
-const SLOW_ANSWER_MS: u64 = 1000;
 
 #[derive(Clone)]
 pub struct Uploads {
@@ -327,7 +325,7 @@ impl Provider for Uploads {
         let (request_id, layer, ms) = (caller.request, pack.layer, began.elapsed().as_millis() as u64);
         // Quoted in the log: it is what the other side says.
         let asker = asker.as_ref();
-        if ms >= SLOW_ANSWER_MS {
+        if began.elapsed() >= SLOW_READ {
             tracing::info!(%request_id, %layer, chunks, missing, bytes, ms, asker, "served another peer's read request slowly");
         } else {
             tracing::debug!(%request_id, %layer, chunks, missing, bytes, ms, asker, "served another peer's read request");
