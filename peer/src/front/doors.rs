@@ -28,8 +28,6 @@ use crate::services::Services;
 
 /// Of one listener, tunnels included; more wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 2048;
-/// A client that takes nothing, or whose machine does not answer, for this long is cut off: others wait for its place.
-const STALLED_SECONDS: u32 = 120;
 
 /// Each with the address that the configuration names.
 pub struct Listeners(Vec<(SocketAddr, TcpListener)>);
@@ -122,8 +120,8 @@ impl Doors {
 
     async fn connection(self: Arc<Self>, stream: TcpStream, visit: Visit) -> io::Result<()> {
         stream.set_nodelay(true)?;
-        setsockopt(&stream, sockopt::TcpUserTimeout, &(STALLED_SECONDS * 1000))?;
-        setsockopt(&stream, sockopt::TcpKeepIdle, &(STALLED_SECONDS / 2))?;
+        setsockopt(&stream, sockopt::TcpUserTimeout, &(web::STALLED_SECONDS * 1000))?;
+        setsockopt(&stream, sockopt::TcpKeepIdle, &(web::STALLED_SECONDS / 2))?;
         setsockopt(&stream, sockopt::KeepAlive, &true)?;
         let service = service_fn(|request| {
             let (this, visit) = (self.clone(), visit.clone());

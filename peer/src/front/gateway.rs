@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_origin::{FileAccess, Forwarder, OriginError, Renewal};
+use d7y_peer_core::Shedder;
 use d7y_types::{ByteRange, FileRef, Priority, TaskId};
 use futures_util::StreamExt;
 use http::header::{
@@ -28,8 +29,6 @@ use d7y_peer_engine::read::deliver::{Deliveries, Located, Unshared};
 
 /// Files that are given at once, each with up to half a MiB for a slow client; further requests are passed on.
 const MAX_DOWNLOADS: usize = 1024;
-/// The pause that is asked of a client whose file is shed: no priority comes back sooner.
-const SHED_SECONDS: u32 = 5;
 /// RFC 9110, section 7.6.1.
 const HOP_BY_HOP: [HeaderName; 8] = [
     CONNECTION,
@@ -102,7 +101,7 @@ impl Gateway {
         let priority = self.services.engine.files.priorities().of(&file, priority);
         if self.services.engine.files.sheds(&file, priority) {
             let mut refusal = self.refuse(StatusCode::SERVICE_UNAVAILABLE, SHED);
-            refusal.headers_mut().insert(RETRY_AFTER, SHED_SECONDS.into());
+            refusal.headers_mut().insert(RETRY_AFTER, Shedder::recovery_time().as_secs().into());
             return Ok(refusal);
         }
         let (task, size) = (file.task(), file.version.bytes.ok_or(Bypass("no-length"))?);

@@ -26,6 +26,8 @@ use crate::front::tunnel::Silence;
 
 /// For the head of a request, and so for a connection that is idle.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client that sends or takes nothing for this long, or whose machine does not answer, is cut off: others wait for its place.
+pub const STALLED_SECONDS: u32 = 120;
 /// For the rest of an upload that was refused.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Of the head of a request. Also, no further part of a body is read while this much waits for the client.
@@ -132,6 +134,15 @@ pub fn part_of(wanted: &str, size: u64) -> Option<ByteRange> {
         (first, last) => position(first)?..position(last)?.min(size.checked_sub(1)?) + 1,
     };
     (range.start < range.end).then(|| ByteRange::new(range.start, range.end - range.start))
+}
+
+/// A copy of the headers for a cache, unless they are too long. Each original value would keep its connection's whole buffer alive.
+pub fn cached(headers: &HeaderMap, most_bytes: usize) -> Option<HeaderMap> {
+    let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let copy = |(name, value): (&HeaderName, &HeaderValue)| {
+        Some((name.clone(), HeaderValue::from_bytes(value.as_bytes()).ok()?))
+    };
+    (bytes <= most_bytes).then(|| headers.iter().filter_map(copy).collect())
 }
 
 pub fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {

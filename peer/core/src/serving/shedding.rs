@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use d7y_types::Priority;
 
-use crate::policy::{CALM_ROUNDS, LOOKS_OF_ROUND};
+use crate::policy::{CALM_ROUNDS, LOAD_LOOK_EVERY, LOOKS_OF_ROUND};
 
 #[derive(Debug)]
 pub struct Shedder {
@@ -22,6 +22,11 @@ pub struct Shedder {
 impl Shedder {
     pub fn new(limit: Duration) -> Self {
         Self { limit, least: Priority::Low, looks: 0, late_looks: 0, calm_rounds: 0 }
+    }
+
+    /// The least time until a priority that is shed comes back.
+    pub fn recovery_time() -> Duration {
+        LOAD_LOOK_EVERY * LOOKS_OF_ROUND * CALM_ROUNDS
     }
 
     /// Takes the delay of one look, and gives the lowest priority that is begun from now on.

@@ -5,7 +5,7 @@
 //! their URL. A client whose ticket is refused, as after a restart, asks for the reconstruction again.
 //!
 //! A client that has saved a listing from the hub itself knows the files' Xet hashes, and asks only for a token. It gets one for this
-//! server too, and [`XetPaths`] finds its files by their hashes.
+//! server too, and [`XetState`] finds its files by their hashes.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -56,22 +56,17 @@ const UNKNOWN: Refusal = (
 const NO_RANGE: Refusal =
     (StatusCode::RANGE_NOT_SATISFIABLE, "the requested byte range lies outside the file");
 
-pub struct Tickets(Mutex<LruCache<u128, (Instant, Box<HubFile>)>>);
-
-impl Default for Tickets {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_TICKETS)))
-    }
-}
-
 type PathsByHash = Arc<HashMap<String, String>>;
 
-/// The paths of the files of recent repositories, by their Xet hashes. A path opens nothing: the hub is asked for each file.
-pub struct XetPaths(Mutex<LruCache<RepositoryName, (Instant, PathsByHash)>>);
+pub struct XetState {
+    tickets: Mutex<LruCache<u128, (Instant, Box<HubFile>)>>,
+    /// The paths of the files of recent repositories, by their Xet hashes. A path opens nothing: the hub is asked for each file.
+    paths: Mutex<LruCache<RepositoryName, (Instant, PathsByHash)>>,
+}
 
-impl Default for XetPaths {
+impl Default for XetState {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_LISTINGS)))
+        Self { tickets: LruCache::new(MAX_TICKETS).into(), paths: LruCache::new(MAX_LISTINGS).into() }
     }
 }
 
@@ -96,7 +91,7 @@ impl HubEndpoint {
     }
 
     async fn xet_paths(&self, name: &RepositoryName, token: Option<&HeaderValue>) -> Option<PathsByHash> {
-        let known = self.xet_paths.0.lock().get(name).cloned();
+        let known = self.xet.paths.lock().get(name).cloned();
         if let Some((_, paths)) =
             known.filter(|(since, _)| is_commit(&name.revision) || since.elapsed() < TICKET_STANDS)
         {
@@ -110,7 +105,7 @@ impl HubEndpoint {
             |entry: &Value| Some((entry["xetHash"].as_str()?.to_owned(), entry["path"].as_str()?.to_owned()));
         let paths: PathsByHash = Arc::new(entries.iter().filter_map(pair).collect());
         (!paths.is_empty())
-            .then(|| self.xet_paths.0.lock().put(name.clone(), (Instant::now(), paths.clone())))?;
+            .then(|| self.xet.paths.lock().put(name.clone(), (Instant::now(), paths.clone())))?;
         Some(paths)
     }
 
@@ -209,13 +204,13 @@ impl HubEndpoint {
         if range.offset == 0 {
             self.gateway.expect_all(task);
         }
-        self.tickets.0.lock().put(ticket, (Instant::now(), found));
+        self.xet.tickets.lock().put(ticket, (Instant::now(), found));
         Ok(document(&reconstruction(task, range, &format!("{base}xorbs/{ticket}"))))
     }
 
     async fn xorb(&self, ticket: &str, range: &str, asked: &HeaderMap) -> Result<WebAnswer, Refusal> {
         let known =
-            ticket.parse::<u128>().ok().and_then(|ticket| self.tickets.0.lock().get(&ticket).cloned());
+            ticket.parse::<u128>().ok().and_then(|ticket| self.xet.tickets.lock().get(&ticket).cloned());
         let (_, found) = known
             .filter(|(since, _)| since.elapsed() < TICKET_STANDS)
             .ok_or((StatusCode::FORBIDDEN, "this URL has expired"))?;

@@ -138,27 +138,17 @@ impl Head {
         end_to_end(&mut headers);
         let (version, now) = (version_of(status, &headers), SystemTime::now());
         let policy = policy(&headers, now);
-        let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         Bypass::first_of([
             ("status", ![StatusCode::OK, StatusCode::PARTIAL_CONTENT].contains(&status)),
             ("private", !policy.is_storable() || headers.contains_key(SET_COOKIE)),
             ("varies", headers.contains_key(CONTENT_ENCODING)),
-            ("status", bytes > MAX_HEAD_BYTES),
             ("no-length", version.bytes.is_none()),
         ])?;
         // They are of one message's body, which ours need not be.
         headers.remove("content-md5");
         headers.remove("content-digest");
-        // Each value is a part of the connection's whole buffer, and would keep that.
-        let own = headers.iter().filter_map(|(name, value)| {
-            Some((name.clone(), HeaderValue::from_bytes(value.as_bytes()).ok()?))
-        });
-        Ok(Self {
-            version,
-            headers: own.collect(),
-            came: Instant::now(),
-            fresh_for: policy.time_to_live(now),
-        })
+        let headers = web::cached(&headers, MAX_HEAD_BYTES).ok_or(Bypass("status"))?;
+        Ok(Self { version, headers, came: Instant::now(), fresh_for: policy.time_to_live(now) })
     }
 
     /// The origin would have chosen the same for a request with these headers (RFC 9111, section 4.1).

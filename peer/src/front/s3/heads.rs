@@ -3,10 +3,11 @@
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use lru::LruCache;
 
 use super::call::Resource;
+use crate::front::web;
 
 const MAX_HEADS: NonZeroUsize = NonZeroUsize::new(8192).expect("not zero");
 /// S3 allows 2 KiB of metadata.
@@ -37,14 +38,9 @@ impl Heads {
     /// The answer to a question of that moment, unless a write may have overtaken it.
     pub fn put(&mut self, asked: HeadKey, since: Instant, head: &HeaderMap) {
         if self.written < Some(since)
-            && head.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>()
-                <= MAX_HEAD_BYTES
+            && let Some(head) = web::cached(head, MAX_HEAD_BYTES)
         {
-            // Each value is a part of the connection's whole buffer, and would keep that.
-            let own = head.iter().filter_map(|(name, value)| {
-                Some((name.clone(), HeaderValue::from_bytes(value.as_bytes()).ok()?))
-            });
-            self.known.put((folded(&asked.0), asked.1), (since, asked.0.key, own.collect()));
+            self.known.put((folded(&asked.0), asked.1), (since, asked.0.key, head));
         }
     }
 

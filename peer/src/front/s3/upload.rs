@@ -17,8 +17,6 @@ use super::error::{Code, S3Error};
 use super::signature::{CONTENT_SHA256, Signed, Signer, UNSIGNED, sha256_of};
 use crate::front::web;
 
-const PART_BYTES: u64 = 64 << 10;
-const PART_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_LINE_BYTES: u64 = 256;
 const MAX_TRAILER_BYTES: u64 = 1024;
 
@@ -116,7 +114,7 @@ impl<R: AsyncBufRead + Unpin + Send + 'static> Upload<R> {
         let parts = stream::try_unfold(Some(self), async |upload| {
             let Some(mut upload) = upload else { return Ok(None) };
             let late = Err(S3Error(Code::RequestTimeout, "no body data arrived for two minutes"));
-            let part = tokio::time::timeout(PART_TIMEOUT, upload.part())
+            let part = tokio::time::timeout(Duration::from_secs(web::STALLED_SECONDS.into()), upload.part())
                 .await
                 .unwrap_or(late)
                 .map_err(io::Error::other)?;
@@ -126,7 +124,7 @@ impl<R: AsyncBufRead + Unpin + Send + 'static> Upload<R> {
     }
 
     async fn part(&mut self) -> Result<Vec<u8>, S3Error> {
-        let mut part = vec![0; self.left.min(PART_BYTES) as usize];
+        let mut part = vec![0; self.left.min(web::BUFFER_BYTES as u64) as usize];
         self.left -= part.len() as u64;
         if let Framing::Chunks(chunks) = &mut self.framing {
             chunks.fill(&mut self.from, &mut part).await?;
