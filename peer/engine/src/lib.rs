@@ -51,7 +51,7 @@
 //! 5. When the layer's digests have matched, `content` commits the signed index, and `serve` sends it.
 
 pub mod access;
-mod background;
+pub mod background;
 pub mod cache;
 pub mod cluster;
 mod config;

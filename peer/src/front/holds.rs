@@ -1,14 +1,13 @@
 //! `HoldFiles`: keeps the files of a pod's volume in the cache for as long as its mount runs.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytesize::ByteSize;
-use d7y_chassis::tasks::OnEnd;
 use d7y_peer_client::Answer;
 use d7y_peer_engine::access::user::Requester;
+use d7y_peer_engine::background;
 use d7y_proto::file_from_wire;
 use d7y_proto::local::{CacheRoom, HoldFiles, Reason, response};
 use d7y_store::{Room, Shortage};
@@ -57,12 +56,10 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
         Ok(Err(room)) => return Answer::failure(Reason::NotTaken, lack_of_room(bytes, room)),
         Err(panic) => return Answer::failure(Reason::Internal, panic.to_string()),
     };
-    let stopping = services.tasks.shutdown().stopping();
-    services.tasks.spawn("hold the files of a volume", OnEnd::Expected, async move {
+    background::spawn(&services.tasks, "hold the files of a volume", async move {
         // The caller sends nothing, so the read ends when it closes the socket.
-        stopping.run_until_cancelled(socket.read_u8()).await;
+        let _ = socket.read_u8().await;
         drop(hold);
-        Ok::<_, Infallible>(())
     });
     done()
 }

@@ -22,8 +22,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use d7y_chassis::tasks::OnEnd;
 use d7y_origin::{FileAccess, Renewal, StreamedBody, version_of};
+use d7y_peer_engine::background;
 use d7y_types::{FileRef, Lane};
 use futures_util::{FutureExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
@@ -262,16 +262,14 @@ impl Drop for Write {
         self.forget();
         if self.is_replicated {
             let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.services.tasks);
-            let stopping = tasks.shutdown().stopping();
-            tasks.spawn("the replicas of a written object", OnEnd::Expected, async move {
-                if stopping.run_until_cancelled(s3.preheat(resource.clone())).await == Some(None) {
+            background::spawn(tasks, "the replicas of a written object", async move {
+                if s3.preheat(resource.clone()).await.is_none() {
                     tracing::debug!(
                         resource.bucket,
                         resource.key,
                         "failed to replicate a written object; it will be cached when it is read"
                     );
                 }
-                Ok::<_, std::convert::Infallible>(())
             });
         }
     }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_chassis::tasks::Tasks;
 use d7y_origin::StreamedBody;
+use d7y_peer_engine::background;
 use d7y_types::ByteRange;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -50,14 +51,12 @@ impl Visit {
     }
 
     pub fn spawn(&self, name: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
-        let (stopping, place) = (self.tasks.shutdown().stopping(), self.place.clone());
-        let work = Box::pin(work);
-        self.tasks.spawn(name, OnEnd::Expected, async move {
-            if let Some(Err(error)) = stopping.run_until_cancelled(work).await {
+        let (place, work) = (self.place.clone(), Box::pin(work));
+        background::spawn(&self.tasks, name, async move {
+            if let Err(error) = work.await {
                 tracing::debug!(%error, "{name} ended");
             }
             drop(place);
-            Ok::<_, Infallible>(())
         });
     }
 }

@@ -4,12 +4,11 @@
 //! parts again. Only pins and keep times are remembered over a restart: the scheduler repeats its orders, and what is on disk by then is done.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_chassis::tasks::OnEnd;
 use d7y_origin::PullToken;
+use d7y_peer_engine::background;
 use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::{
@@ -114,11 +113,10 @@ impl Preheater {
         // A part that waits for its index has nothing new to report until then.
         job.report_all();
         let (this, running) = (self.clone(), job.running());
-        self.services.tasks.spawn("preheat", OnEnd::Expected, async move {
+        background::finish(&self.services.tasks, "preheat", async move {
             this.carry_out(&job, hold).await;
             this.jobs.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
             drop(running);
-            Ok::<_, Infallible>(())
         });
     }
 
@@ -162,8 +160,8 @@ impl Preheater {
             );
             return;
         };
-        let (this, stopping) = (self.clone(), self.services.tasks.shutdown().stopping());
-        let answering = async move {
+        let this = self.clone();
+        background::spawn(&self.services.tasks, "preheat query", async move {
             let answer = match query.kind {
                 Some(query::Kind::Check(check)) => this.check(check).await,
                 Some(query::Kind::Removal(removal)) => this.remove(&removal).await,
@@ -175,10 +173,6 @@ impl Preheater {
                 let _ = session.send_timeout(PeerMessage { message }, ANSWER_TIMEOUT).await;
             }
             drop(permit);
-        };
-        self.services.tasks.spawn("preheat query", OnEnd::Expected, async move {
-            stopping.run_until_cancelled(answering).await;
-            Ok::<_, Infallible>(())
         });
     }
 

@@ -1,11 +1,11 @@
 //! The body of a proxied request.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use d7y_chassis::tasks::{OnEnd, Tasks};
+use d7y_chassis::tasks::Tasks;
+use d7y_peer_engine::background;
 use http::{Request, Version};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -54,11 +54,10 @@ impl Drop for LingeringBody {
     fn drop(&mut self) {
         let unread = self.body.take().filter(|body| !body.is_end_stream());
         let (Some(mut body), Some(tasks)) = (unread, &self.tasks) else { return };
-        tasks.spawn("the rest of an upload", OnEnd::Expected, async move {
+        background::spawn(tasks, "the rest of an upload", async move {
             let discard = async { while let Some(Ok(_)) = body.frame().await {} };
             // After the timeout, dropping the body resets the stream.
             let _ = tokio::time::timeout(LINGER_TIMEOUT, discard).await;
-            Ok::<_, Infallible>(())
         });
     }
 }
