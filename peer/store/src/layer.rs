@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use d7y_image::{Chunk, Codec, LayerIndex, open_unchanged};
-use d7y_types::{BLOCK_BYTES, Content, PackId, Sha256Digest, TableHash};
+use d7y_types::{BLOCK_BYTES, Content, PackId, Sha256Digest};
 use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
@@ -16,9 +16,8 @@ use crate::error::StoreError;
 use crate::form::{DEVICE, Form, PACK, bits_of, needs_no_pack};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, LastUse};
-use crate::table::{Table, table_key};
+use crate::table::{Table, table_hash, table_key};
 use crate::version::Version;
-use crate::written::Written;
 
 mod padding;
 pub(crate) mod recheck;
@@ -66,7 +65,8 @@ pub struct Layer {
     /// Held by who writes a chunk: a clone that proves wrong must not end up over bytes that are right.
     writing: [Mutex<()>; WRITERS],
     pub(crate) duplicates: Duplicates,
-    pub(crate) written: Written,
+    /// The chunks that were written since the disk was last waited for.
+    pub(crate) written: Mutex<Vec<u32>>,
     backlog: Arc<Backlog>,
     pub(crate) version: Version,
     /// While it is being sent.
@@ -121,7 +121,7 @@ impl Layer {
             sealed_hash: blake3::hash(sealed),
             small: None,
             bits_damaged: false,
-            pack_id: PackId { layer: index.layer, table: hash_table(&index.chunks) },
+            pack_id: PackId { layer: index.layer, table: table_hash(&index.chunks) },
             reference,
             directory,
             device_bytes: index.device_bytes(),
@@ -139,7 +139,7 @@ impl Layer {
             last_use: LastUse::default(),
             writing: Default::default(),
             duplicates: Duplicates::default(),
-            written: Written::default(),
+            written: Mutex::default(),
             backlog: Backlog::none(),
             version: Version::default(),
             shared_index: Mutex::default(),
@@ -272,7 +272,7 @@ impl Layer {
             return Ok(());
         }
         let index = open_unchanged(sealed)?;
-        if (PackId { layer: index.layer, table: hash_table(&index.chunks) }) != self.pack_id
+        if (PackId { layer: index.layer, table: table_hash(&index.chunks) }) != self.pack_id
             || (self.has_spans && !LayerIndex::has_spans(sealed))
         {
             let path = self.directory.join("index");
@@ -361,14 +361,6 @@ impl Layer {
     fn pack_matches(&self, number: u32, chunk: &Chunk) -> bool {
         self.read_frame(number).is_ok_and(|frame| crate::decode_chunk(chunk, &frame).is_ok())
     }
-}
-
-fn hash_table(chunks: &[Chunk]) -> TableHash {
-    let mut hasher = blake3::Hasher::new();
-    for chunk in chunks {
-        hasher.update(&chunk.encode());
-    }
-    TableHash(*hasher.finalize().as_bytes())
 }
 
 /// Chunks of zeros are holes: readable and shareable from the start.

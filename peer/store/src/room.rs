@@ -142,7 +142,7 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
     Some(Space::of(path)?.free_bytes)
 }
 
-/// The bytes that one layer keeps; part of a running total while the layer is in the store.
+/// The bytes that one layer, staging area or scratch file keeps, as a part of a running total.
 #[derive(Debug, Default)]
 pub(crate) struct Kept(Mutex<Counted>);
 
@@ -153,6 +153,10 @@ struct Counted {
 }
 
 impl Kept {
+    pub fn within(total: &Arc<AtomicU64>) -> Self {
+        Self(Mutex::new(Counted { bytes: 0, total: Some(total.clone()) }))
+    }
+
     pub fn bytes(&self) -> u64 {
         self.0.lock().bytes
     }

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use d7y_image::{Chunk, Codec};
+use d7y_image::{Chunk, Codec, MAX_CHUNK_BYTES};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
@@ -25,10 +25,6 @@ use crate::reference::KeptReference;
 use crate::store::Store;
 use crate::uncached::Uncached;
 use crate::verify::hash;
-use crate::written::Unwritten;
-
-/// Zeros that are read at once, where a file system keeps no holes.
-const ZEROS_BYTES: u64 = 128 << 10;
 
 /// One layer being scrubbed.
 #[derive(Debug)]
@@ -196,7 +192,7 @@ impl Scrub {
         let (mut at, end) = (chunk.device_range().offset, chunk.device_range().end());
         let (mut scrubbed, mut damaged) = (Scrubbed::default(), false);
         while let Some(found) = self.next_data(at, end)? {
-            let bytes = (end - found).min(ZEROS_BYTES) as usize;
+            let bytes = (end - found).min(MAX_CHUNK_BYTES) as usize;
             scrubbed.read_bytes += bytes as u64;
             let zeros = self.read_device(found, bytes).is_ok_and(|data| data.iter().all(|byte| *byte == 0));
             if !zeros {
@@ -221,24 +217,6 @@ impl Scrub {
             Ok(_) | Err(Errno::NXIO) => Ok(None),
             Err(error) => Err(StoreError::io(self.layer.file("device"))(error.into())),
         }
-    }
-}
-
-impl Layer {
-    /// Staged chunks have been written as well.
-    pub(crate) fn note_all_written(&self) {
-        let bits = self.shareable();
-        self.written.note_all((0..bits.len()).filter(|number| bits.get(*number)));
-    }
-
-    /// True when anything was written since [`Self::write_out`].
-    pub fn has_written(&self) -> bool {
-        !self.written.is_empty()
-    }
-
-    /// Waits until all that was written lies on the disk. What does not is to be looked at with [`Scrub::check`].
-    pub fn write_out(&self) -> Option<Unwritten> {
-        self.written.write_out(self.files())
     }
 }
 

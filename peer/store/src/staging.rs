@@ -15,7 +15,7 @@ use crate::buffer::{Backlog, Place, WriteBuffer};
 use crate::error::StoreError;
 use crate::form::{DEVICE, PACK, memory_file, without_atime};
 use crate::reference::{FrameLocation, KeptReference};
-use crate::room::Shortage;
+use crate::room::{Kept, Shortage};
 use crate::segment::SMALL_FILE_BYTES;
 use crate::version::Version;
 
@@ -50,9 +50,8 @@ pub struct Staging {
     recorded: Mutex<usize>,
     /// False of what an earlier process has left, until it has been looked at.
     is_sound: Mutex<bool>,
-    bytes: AtomicU64,
-    /// The bytes of all that is being staged; the store's limit counts them.
-    total_bytes: Arc<AtomicU64>,
+    /// A part of the bytes of all that is being staged, which the store's limit counts.
+    pub(crate) kept: Kept,
     pub(crate) last_use: Mutex<Instant>,
     pub(crate) version: Version,
     backlog: Arc<Backlog>,
@@ -146,8 +145,7 @@ impl Staging {
             proven: None,
             recorded: Mutex::default(),
             is_sound: Mutex::new(true),
-            bytes: AtomicU64::new(0),
-            total_bytes: area.total_bytes,
+            kept: Kept::within(&area.total_bytes),
             last_use: Mutex::new(Instant::now()),
             appending: Mutex::default(),
             version: Version::default(),
@@ -188,7 +186,7 @@ impl Staging {
         (staging.device, staging.proven) = (Some(Arc::new(device)), Some(proven));
         staging.recorded = Mutex::new(pieces.lock().proven);
         (staging.pieces, staging.is_sound) = (pieces, Mutex::new(false));
-        staging.count(bytes);
+        staging.kept.add(bytes);
         Ok(Some(staging))
     }
 
@@ -233,11 +231,6 @@ impl Staging {
         self.last().map_or(0, |last| last.device_range().end())
     }
 
-    /// Those that count towards the store's limit.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn skip(&self, chunk: Chunk) -> Result<u32, StoreError> {
         self.append(chunk, |number| {
             self.unwritten.lock().insert(number, Unwritten::Skipped);
@@ -257,7 +250,7 @@ impl Staging {
         }
         let number = self.len();
         write(number).map_err(StoreError::io(&self.directory))?;
-        self.count(self.cost_of(&chunk));
+        self.kept.add(self.cost_of(&chunk));
         self.pieces.lock().chunks.push(chunk);
         Ok(number)
     }
@@ -312,7 +305,7 @@ impl Staging {
         let (count, _paused, _appending) = (count as usize, self.backlog.pause(), self.appending.lock());
         let (mut recorded, mut pieces) = (self.recorded.lock(), self.pieces.lock());
         let Some(gone) = pieces.chunks.get(count..).filter(|gone| !gone.is_empty()) else { return Ok(()) };
-        self.release(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
+        self.kept.subtract(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
         self.has_lost_pieces.fetch_or(pieces.proven > count + 1, Ordering::Relaxed);
         self.backlog.cut(count as u32);
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
@@ -337,20 +330,9 @@ impl Staging {
         self.version.change(|| self.device.as_ref().map_or(Ok(()), cut))
     }
 
-    /// Counts bytes towards the store's limit until the layer is dropped or handed over.
-    pub(crate) fn count(&self, bytes: u64) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
     /// The bytes that were counted here are counted elsewhere from now on.
     pub(crate) fn hand_over(&self) {
-        self.release(self.bytes());
-    }
-
-    fn release(&self, bytes: u64) {
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.kept.subtract(self.kept.bytes());
     }
 
     /// Gives pieces up, the last first, until so many bytes are free.

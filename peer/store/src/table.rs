@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use d7y_image::{Chunk, Codec};
+use d7y_types::TableHash;
 use parking_lot::Mutex;
 
 const STEP: usize = 64;
@@ -82,9 +83,17 @@ pub(crate) fn prefix(chunk: &Chunk) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
-/// Another hash of the records than the one that names them.
+/// The hash that names the records.
+pub(crate) fn table_hash(chunks: &[Chunk]) -> TableHash {
+    TableHash(hash_with(blake3::Hasher::new(), chunks))
+}
+
+/// Another hash of them, which only those know who have the records.
 pub(crate) fn table_key(chunks: &[Chunk]) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new_derive_key("d7y 2026-12-26 key of a table");
+    hash_with(blake3::Hasher::new_derive_key("d7y 2026-12-26 key of a table"), chunks)
+}
+
+fn hash_with(mut hasher: blake3::Hasher, chunks: &[Chunk]) -> [u8; 32] {
     for chunk in chunks {
         hasher.update(&chunk.encode());
     }

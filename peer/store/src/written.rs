@@ -7,11 +7,7 @@
 use std::fs::File;
 use std::io;
 
-use parking_lot::Mutex;
-
-/// Chunks that were written since the disk was last waited for.
-#[derive(Debug, Default)]
-pub(crate) struct Written(Mutex<Vec<u32>>);
+use crate::layer::Layer;
 
 /// Chunks of which nobody knows whether they are on the disk.
 #[derive(Debug)]
@@ -20,27 +16,24 @@ pub struct Unwritten {
     pub chunks: Vec<u32>,
 }
 
-impl Written {
-    pub fn note(&self, number: u32) {
-        self.0.lock().push(number);
+impl Layer {
+    pub(crate) fn note_written(&self, numbers: impl IntoIterator<Item = u32>) {
+        self.written.lock().extend(numbers);
     }
 
-    pub fn note_all(&self, numbers: impl Iterator<Item = u32>) {
-        self.0.lock().extend(numbers);
+    /// True when anything was written since [`Self::write_out`].
+    pub fn has_written(&self) -> bool {
+        !self.written.lock().is_empty()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
-    }
-
-    /// Waits until all that was noted lies on the disk.
-    pub fn write_out(&self, files: [&File; 2]) -> Option<Unwritten> {
-        let mut chunks = std::mem::take(&mut *self.0.lock());
+    /// Waits until all that was noted lies on the disk. What does not is to be looked at with [`crate::Scrub::check`].
+    pub fn write_out(&self) -> Option<Unwritten> {
+        let mut chunks = std::mem::take(&mut *self.written.lock());
         if chunks.is_empty() {
             return None;
         }
         // Both: each tells its own error, and only once.
-        let [device, pack] = files.map(File::sync_data);
+        let [device, pack] = self.files().map(File::sync_data);
         let error = device.and(pack).err()?;
         chunks.sort_unstable();
         chunks.dedup();

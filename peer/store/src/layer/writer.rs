@@ -118,7 +118,7 @@ impl ChunkWriter<'_> {
     }
 
     fn vouch(&self, form: &Form, number: u32, bytes: u64) -> Result<(), StoreError> {
-        self.layer.written.note(number);
+        self.layer.note_written([number]);
         if form.vouch(number).map_err(StoreError::io(&self.layer.directory))? {
             self.layer.kept.add(bytes);
         }

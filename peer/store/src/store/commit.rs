@@ -171,7 +171,7 @@ impl Store {
             }
             other => other?,
         }
-        staging.count(overhead);
+        staging.kept.add(overhead);
         // A piece that was written between the bits and the layer's taking over would get no bit.
         let (backlog, paused) = (staging.backlog(), staging.backlog().pause());
         let confirmed = staging.settle(index, sealed, &self.boot)?;
@@ -179,7 +179,7 @@ impl Store {
         let layer =
             Arc::new(Layer::open(&staging.directory, &self.boot, backlog.clone())?.moved_to(target.clone()));
         layer.version.inherit(&staging.version);
-        layer.note_all_written();
+        layer.note_written((0..layer.chunk_count()).filter(|number| layer.shareable().get(*number)));
         layer.last_use.is_now(self.contents.clock.fetch_add(1, Ordering::Relaxed));
         self.budget.keep_few(index.layer)?;
         let _naming = self.contents.naming.lock();

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use d7y_types::TaskId;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::Store;
+use crate::room::Kept;
 
 /// A file without a name. The store's limit counts what is written to it until it is freed or dropped.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct Scratch {
     store: Arc<Store>,
     task: TaskId,
     file: Arc<File>,
-    bytes: AtomicU64,
+    kept: Kept,
 }
 
 impl Scratch {
@@ -25,7 +25,7 @@ impl Scratch {
         let path = store.contents.staging_path("scratch");
         let file = Arc::new(File::create_new(&path)?);
         fs::remove_file(path)?;
-        Ok(Self { store, task, file, bytes: AtomicU64::new(0) })
+        Ok(Self { kept: Kept::within(&store.contents.staged_bytes), store, task, file })
     }
 
     pub fn file(&self) -> &Arc<File> {
@@ -37,9 +37,7 @@ impl Scratch {
         if fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, bytes)
             .is_ok()
         {
-            for count in [&self.bytes, &self.store.contents.staged_bytes] {
-                count.fetch_sub(bytes, Ordering::Relaxed);
-            }
+            self.kept.subtract(bytes);
         }
     }
 }
@@ -52,15 +50,13 @@ impl FileExt for Scratch {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         self.store.budget.make_room(bytes.len() as u64, self.task).map_err(io::Error::other)?;
         let written = self.file.write_at(bytes, offset)?;
-        for count in [&self.bytes, &self.store.contents.staged_bytes] {
-            count.fetch_add(written as u64, Ordering::Relaxed);
-        }
+        self.kept.add(written as u64);
         Ok(written)
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        self.store.contents.staged_bytes.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
+        self.kept.leave();
     }
 }

@@ -95,7 +95,7 @@ impl Store {
         let layer = self.small_layer(staging.reference().clone(), index, sealed.to_vec())?;
         let data = if layer.readable().is_full() { Some(Vec::new()) } else { staging.only_piece(index) };
         if let Some(data) = data {
-            match self.append(&layer, &data, staging.bytes()) {
+            match self.append(&layer, &data, staging.kept.bytes()) {
                 Ok(()) => layer.fill(&data)?,
                 Err(StoreError::Full(_)) => {}
                 Err(error) => return Err(error),
