@@ -1,7 +1,8 @@
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use d7y_types::Lane;
+use parking_lot::Mutex;
 
 use crate::codec::Header;
 use crate::lanes::QUEUE_FRAMES;
@@ -18,7 +19,7 @@ pub(crate) struct Cancelled(Arc<Mutex<HashMap<(u32, u32), u64>>>);
 impl Cancelled {
     /// Takes back these chunks as far as they were asked for up to a request.
     pub fn note(&self, stream: u32, numbers: &[u32], request: u64, quota: &mut TableQuota) {
-        let mut cancelled = self.0.lock().expect("no code panics with the lock held");
+        let mut cancelled = self.0.lock();
         for number in numbers {
             // More than a connection can have queued are forgotten, and sent.
             if cancelled.len() >= QUEUE_FRAMES * Lane::COUNT || !quota.allows(cancelled.len() + 1) {
@@ -30,7 +31,7 @@ impl Cancelled {
 
     /// True when a frame that was asked for with this request is not to be sent.
     pub fn has(&self, frame: &Header, request: u64) -> bool {
-        let cancelled = self.0.lock().expect("no code panics with the lock held");
+        let cancelled = self.0.lock();
         cancelled.get(&(frame.stream, frame.number)).is_some_and(|last| request <= *last)
     }
 }

@@ -1,10 +1,11 @@
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::{Component, Identity};
 use d7y_image::CHUNK_RECORD_BYTES;
 use d7y_types::{Caller, Lane, PackId};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
@@ -102,7 +103,7 @@ impl Client {
     ///
     /// It shows a ticket of `key` where the parent asks for tickets.
     pub fn bind_with(&self, pack: PackId, key: Option<AccessKey>) -> bool {
-        match lock(&self.questions).bind(pack) {
+        match self.questions.lock().bind(pack) {
             Binding::Done => true,
             Binding::Full => false,
             Binding::Ask(stream) => {
@@ -115,12 +116,12 @@ impl Client {
 
     /// Forgets that the layer was bound: the next [`Self::bind_with`] asks anew. What was asked for still comes.
     pub fn unbind(&self, pack: PackId) {
-        lock(&self.questions).unbind(pack);
+        self.questions.lock().unbind(pack);
     }
 
     /// Asks for chunks of a bound layer; they come as events. The parent is told the `caller`. False as for [`Self::bind_with`].
     pub fn get_for(&self, caller: Option<Caller>, pack: PackId, lane: Lane, chunks: &[u32]) -> bool {
-        let Some((stream, coding)) = lock(&self.questions).ask(pack, chunks) else { return false };
+        let Some((stream, coding)) = self.questions.lock().ask(pack, chunks) else { return false };
         chunks.chunks(GET_BATCH).all(|batch| {
             let (kind, payload) = match caller {
                 Some(caller) => (Kind::GetFor, encode_numbers_for(caller, batch)),
@@ -133,7 +134,7 @@ impl Client {
 
     /// Tells the parent of chunks of a bound layer that nobody holds. It leaves half of the queue to requests, and drops the rest.
     pub fn want(&self, pack: PackId, lane: Lane, chunks: &[u32]) {
-        let Some(stream) = lock(&self.questions).stream_of(pack) else { return };
+        let Some(stream) = self.questions.lock().stream_of(pack) else { return };
         for batch in chunks.chunks(GET_BATCH).take(self.send.capacity().saturating_sub(SEND_QUEUE / 2)) {
             let payload = encode_numbers(batch);
             let header = Header { lane, ..Header::new(Kind::Want, stream, 0, payload.len()) };
@@ -144,7 +145,7 @@ impl Client {
     /// Takes back what was asked for of these chunks and has not come. What the parent does not send any more comes as
     /// [`Event::TakenBack`].
     pub fn cancel(&self, pack: PackId, chunks: &[u32]) {
-        let Some((stream, owed)) = lock(&self.questions).cancel(pack, chunks) else { return };
+        let Some((stream, owed)) = self.questions.lock().cancel(pack, chunks) else { return };
         for batch in owed.chunks(GET_BATCH) {
             let payload = encode_numbers(batch);
             // A connection that does not take it brings the chunks in vain.
@@ -176,7 +177,7 @@ impl Connection {
         wrap: impl Fn(Event, Reservation) -> T,
     ) -> Result<(), WireError> {
         let Self { mut queue, questions, mut incoming, traffic, mut writer, download } = self;
-        let count_open = || traffic.iter().for_each(|it| it.set_open_chunks(lock(&questions).open_chunks()));
+        let count_open = || traffic.iter().for_each(|it| it.set_open_chunks(questions.lock().open_chunks()));
         let sending = async {
             while let Some(bytes) = queue.recv().await {
                 count_open();
@@ -191,7 +192,7 @@ impl Connection {
                     Arrival::Frame(header, payload) => {
                         download.pay(payload.len()).await;
                         let (_, payload) = decode(header, payload)?;
-                        let Some(event) = lock(&questions).answer(header, payload)? else { continue };
+                        let Some(event) = questions.lock().answer(header, payload)? else { continue };
                         count_open();
                         event
                     }
@@ -210,10 +211,6 @@ impl Connection {
             result = receiving => result,
         }
     }
-}
-
-fn lock(questions: &Mutex<Questions>) -> MutexGuard<'_, Questions> {
-    questions.lock().expect("no code panics with the lock held")
 }
 
 /// A connection that opens one task. Pieces are sent to it about as fast as [`Self::next`] is called.

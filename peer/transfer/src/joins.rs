@@ -4,10 +4,11 @@
 //! it gets in its own task. So a slow flow gets fewer batches, and encryption spreads over the cores.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use d7y_identity::Party;
 use d7y_width::JOINED_PER_SERVER;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use crate::codec::{
@@ -72,7 +73,7 @@ impl Groups {
     ) -> (Group, mpsc::UnboundedReceiver<FreeSocket>, watch::Receiver<Members>) {
         let ((slots, offered), (members, count)) =
             (mpsc::unbounded_channel(), watch::channel(Members::default()));
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut number = state.last_number % MAX_CONNECTION_NUMBER + 1;
         while state.by_number.contains_key(&number) {
             number = number % MAX_CONNECTION_NUMBER + 1;
@@ -105,17 +106,13 @@ impl Groups {
     }
 
     fn admit(&self, party: &Party, number: u32, proof: &[u8], is_direct: bool) -> Option<Member> {
-        let entry = self.lock().by_number.get(&number).cloned();
+        let entry = self.state.lock().by_number.get(&number).cloned();
         let entry = entry.filter(|entry| {
             entry.party == *party && entry.channel.is(proof) && entry.is_direct == is_direct
         })?;
         let _place = self.places.clone().try_acquire_owned().ok()?;
         entry.members.send_modify(|members| members.count += 1);
         Some(Member { entry, has_left: false, _place })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, GroupTable> {
-        self.state.lock().expect("no code panics with the lock held")
     }
 }
 
@@ -127,7 +124,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        self.groups.lock().by_number.remove(&self.number);
+        self.groups.state.lock().by_number.remove(&self.number);
     }
 }
 

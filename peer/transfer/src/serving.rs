@@ -1,7 +1,8 @@
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use d7y_types::{Caller, PackId};
+use parking_lot::Mutex;
 
 /// A question of a client that says for whom it asks, until all of it is answered.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl Serving {
     /// One chunk more is answered: with a frame of so many bytes, or that it is not here. What the last one yields is
     /// for [`Provider::served`](crate::Provider::served).
     pub fn answered(&self, frame_bytes: Option<u32>) -> Option<Served> {
-        let Answers { so_far, open } = &mut *self.0.lock().expect("no code panics with the lock held");
+        let Answers { so_far, open } = &mut *self.0.lock();
         match frame_bytes {
             Some(bytes) => so_far.bytes += u64::from(bytes),
             None => so_far.missing += 1,

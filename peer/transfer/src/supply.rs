@@ -4,11 +4,12 @@
 //! one replaces it. TCP holds the client back while the seed takes no bytes.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use d7y_types::{ByteRange, Lane};
 use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use crate::codec::{Header, Kind, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, WireError};
@@ -39,7 +40,7 @@ impl Pending {
                 Some(()) = dropped => (SupplyRequest::default(), None),
                 else => break,
             };
-            *self.0.lock().expect("no code panics with the lock held") = answer;
+            *self.0.lock() = answer;
             let ByteRange { offset, length } = wanted.range;
             let payload = [offset.to_le_bytes(), length.to_le_bytes()].concat();
             let mode = if wanted.skips_mirrors { 2 } else { wanted.accepts_url.into() };
@@ -62,7 +63,7 @@ impl Pending {
     }
 
     fn current(&self) -> Option<(u32, mpsc::Sender<Supplied>)> {
-        self.0.lock().expect("no code panics with the lock held").clone()
+        self.0.lock().clone()
     }
 }
 

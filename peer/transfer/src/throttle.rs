@@ -1,8 +1,9 @@
 //! A rate of bytes that many connections share, each in its turn.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Time that was not used is made up for up to this: timers are late, and a disk has its moments.
@@ -36,7 +37,7 @@ impl Due {
 impl Throttle {
     /// From now on; 0 for no limit.
     pub fn set(&self, bytes_per_second: u64) {
-        let mut pace = self.pace();
+        let mut pace = self.0.lock();
         let paid = pace.as_ref().map_or_else(Instant::now, |pace| pace.paid);
         *pace = (bytes_per_second > 0).then_some(Pace { bytes_per_second, paid });
     }
@@ -48,7 +49,7 @@ impl Throttle {
 
     /// Counts so many bytes more, for who may be dropped while he waits and must not pay again.
     pub fn book(&self, bytes: usize) -> Due {
-        Due(self.pace().as_mut().and_then(|pace| {
+        Due(self.0.lock().as_mut().and_then(|pace| {
             let (now, cost) = (Instant::now(), bytes as f64 / (pace.bytes_per_second as f64 * SHARE));
             pace.paid = pace.paid.max(now - SLACK) + Duration::from_secs_f64(cost);
             (pace.paid > now).then_some(pace.paid)
@@ -57,16 +58,12 @@ impl Throttle {
 
     /// True while somebody has to wait for it.
     pub fn holds_back(&self) -> bool {
-        self.pace().as_ref().is_some_and(|pace| pace.paid > Instant::now())
+        self.0.lock().as_ref().is_some_and(|pace| pace.paid > Instant::now())
     }
 
     /// The most that may be paid for at once if no second is to have more than the rate.
     pub fn portion(&self) -> usize {
-        self.pace().as_ref().map_or(usize::MAX, |pace| (pace.bytes_per_second / 100).max(1) as usize)
-    }
-
-    fn pace(&self) -> MutexGuard<'_, Option<Pace>> {
-        self.0.lock().expect("no code panics with the lock held")
+        self.0.lock().as_ref().map_or(usize::MAX, |pace| (pace.bytes_per_second / 100).max(1) as usize)
     }
 }
 

@@ -4,14 +4,15 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_width::{Limits, Width};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -91,11 +92,7 @@ impl ParentWidth {
     /// Lengthens the samples, so that a trial outlasts the slow start of its connections. A parent whose own download fills its link has
     /// long round trips even when it is near.
     pub(crate) fn note_round_trip(&self, time: Duration) {
-        self.lock().set_response_time(time * SLOW_START_ROUND_TRIPS);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Width> {
-        self.0.width.lock().expect("no code panics with the lock held")
+        self.0.width.lock().set_response_time(time * SLOW_START_ROUND_TRIPS);
     }
 }
 
@@ -121,7 +118,7 @@ impl Traffic {
     fn record(&self, bytes: u64, waited: Duration) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
-        self.width.lock().record(bytes, waited, self.width.0.began.elapsed());
+        self.width.0.width.lock().record(bytes, waited, self.width.0.began.elapsed());
     }
 }
 
@@ -153,7 +150,8 @@ impl WidthShare {
         };
         self.set_busy(until);
         let BusyParents { busy, began, .. } = &*self.width().0;
-        let share = self.width().lock().divide(busy.load(Ordering::Relaxed), began.elapsed()).max(least);
+        let share =
+            self.width().0.width.lock().divide(busy.load(Ordering::Relaxed), began.elapsed()).max(least);
         Some(if until.is_some() && share > 1 { share } else { 0 })
     }
 
