@@ -131,11 +131,10 @@ impl<P: Provider> Server<P> {
         let mut sending = std::pin::pin!(write_lanes(receivers, output, joined, provider.clone()));
         let connection = Connection {
             provider: provider.clone(),
-            asker: hello.name(),
+
             binds_quota: TableQuota::of::<(u32, Bound)>(&memory.binds, &party),
             cancellations_quota: TableQuota::of::<Cancellation>(&memory.cancellations, &party),
-            party,
-            channel,
+            asker: Asker { peer_id: hello.name(), party, channel },
             undecided,
             lanes,
             members,
@@ -231,10 +230,7 @@ struct Admitted {
 
 struct Connection<P> {
     provider: Arc<P>,
-    /// The client's peer id, as it says.
-    asker: Arc<str>,
-    party: Party,
-    channel: Channel,
+    asker: Asker,
     undecided: Option<Undecided>,
     lanes: Lanes,
     members: watch::Receiver<Members>,
@@ -282,13 +278,8 @@ impl<P: Provider> Connection<P> {
                 }
                 Request::Open(mut open) => {
                     open.relay =
-                        open.relay.and_then(|relay| advertised(&relay, Some(self.party.address)).ok());
-                    let asker = Asker {
-                        peer_id: self.asker.clone(),
-                        party: self.party.clone(),
-                        channel: self.channel,
-                    };
-                    let feed = self.provider.open(*open, asker);
+                        open.relay.and_then(|relay| advertised(&relay, Some(self.asker.party.address)).ok());
+                    let feed = self.provider.open(*open, self.asker.clone());
                     return self.open(feed, header.coding, reader).await;
                 }
                 Request::Credit { .. } | Request::Supply => {
@@ -368,7 +359,7 @@ impl<P: Provider> Connection<P> {
             // What was unknown may have come since.
             _ => {}
         }
-        let is_admitted = self.provider.admits(pack, ticket, self.channel);
+        let is_admitted = self.provider.admits(pack, ticket, self.asker.channel);
         let holding = is_admitted.then(|| self.provider.holding(pack)).flatten();
         self.binds.insert(stream, Bound { pack, known: holding.is_some(), ticket, is_admitted });
         let bits = holding.as_ref().map_or(&[][..], |holding| &holding.bits);
@@ -387,7 +378,8 @@ impl<P: Provider> Connection<P> {
     fn admitted(&mut self, stream: u32) -> Result<Option<PackId>, WireError> {
         let bound = self.binds.get_mut(&stream);
         let bound = bound.ok_or(WireError::Protocol("a stream that no layer was bound to"))?;
-        bound.is_admitted = bound.is_admitted || self.provider.admits(bound.pack, bound.ticket, self.channel);
+        bound.is_admitted =
+            bound.is_admitted || self.provider.admits(bound.pack, bound.ticket, self.asker.channel);
         Ok(bound.is_admitted.then_some(bound.pack))
     }
 
@@ -414,7 +406,8 @@ impl<P: Provider> Connection<P> {
         // The pieces of a file travel on the joined connections, and leave this one to containers.
         let is_bulk = self.members.borrow().count > 0 && self.provider.is_file(pack);
         let lane = if is_bulk { lane.max(Lane::Prefetch) } else { lane };
-        let serving = caller.map(|caller| Arc::new(Serving::new(caller, &self.asker, pack, chunks.len())));
+        let serving =
+            caller.map(|caller| Arc::new(Serving::new(caller, &self.asker.peer_id, pack, chunks.len())));
         for &number in chunks {
             let sent = match self.provider.frame(pack, number) {
                 Some(region) => {
