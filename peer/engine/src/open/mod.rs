@@ -261,7 +261,7 @@ impl Opener {
         let mut is_cancelled = false;
         let obtained = tokio::select! {
             obtained = self.obtain(&content, &reporter) => obtained,
-            () = reporter.given_up() => {
+            () = reporter.given_up.cancelled() => {
                 Err(OpenFailure::new(FailureCode::Unavailable, "no peer or registry supplied the layer in time, so it is pulled without d7y"))
             }
             () = reporter.deserted() => {

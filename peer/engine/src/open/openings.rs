@@ -48,13 +48,17 @@ impl Registered {
     /// True when its failure says anything of this layer. What another registry refused, this one may have; only the layer's
     /// own bytes are the same everywhere.
     fn speaks_for(&self, content: &Content) -> bool {
-        let of_bytes = matches!(
-            &self.progress.borrow().outcome,
-            Some(Outcome::Failed(OpenFailure { code: FailureCode::NotTaken, .. }))
-        );
+        let of_bytes = self.failure().is_some_and(|failure| failure.code == FailureCode::NotTaken);
         self.content.is_same_as(content)
             && self.content.is_at_same_place(content)
             && (source(&self.content) == source(content) || of_bytes)
+    }
+
+    fn failure(&self) -> Option<OpenFailure> {
+        match &self.progress.borrow().outcome {
+            Some(Outcome::Failed(failure)) => Some(failure.clone()),
+            _ => None,
+        }
     }
 
     fn is_supplied(&self) -> bool {
@@ -193,11 +197,7 @@ impl Openings {
     /// The failure of the task's last opening, while it stands.
     pub fn failure(&self, task: Sha256Digest) -> Option<OpenFailure> {
         let openings = self.table.lock();
-        let opening = openings.get(&task).filter(|opening| opening.failed_until > Some(Instant::now()))?;
-        match &opening.progress.borrow().outcome {
-            Some(Outcome::Failed(failure)) => Some(failure.clone()),
-            _ => None,
-        }
+        openings.get(&task).filter(|opening| opening.failed_until > Some(Instant::now()))?.failure()
     }
 
     /// True from the beginning of an opening to its outcome.
@@ -282,12 +282,7 @@ impl Openings {
     pub fn forget_denial(&self, layer: Sha256Digest) {
         let mut openings = self.table.lock();
         let is_denied = |opening: &Registered| {
-            let progress = opening.progress.borrow();
-            let code = |outcome: &Outcome| match outcome {
-                Outcome::Failed(failure) => Some(failure.code),
-                Outcome::Ready(_) => None,
-            };
-            let code = progress.outcome.as_ref().and_then(code);
+            let code = opening.failure().map(|failure| failure.code);
             // The node may have a mirror that has the layer.
             code == Some(FailureCode::Unauthorized)
                 || (code == Some(FailureCode::NotFound) && can_be_supplied(&opening.content))

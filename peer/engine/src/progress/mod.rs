@@ -105,8 +105,8 @@ impl Progress {
 
     /// The bytes of the staged chunks as they are stored. Chunks are staged in the order of the pack.
     pub fn staged_bytes(&self) -> u64 {
-        let last = self.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
-        last.map_or(0, |(chunk, _)| chunk.pack_offset + u64::from(chunk.frame_bytes))
+        let last = self.staging.as_ref().and_then(|staging| staging.last());
+        last.map_or(0, |chunk| chunk.pack_offset + u64::from(chunk.frame_bytes))
     }
 
     /// True when this peer itself is reading the layer from its origin.
@@ -126,10 +126,10 @@ pub struct RunningOpening {
 
 impl RunningOpening {
     pub(crate) fn new(content: Content, progress: &Progress, meter: &Meter) -> Self {
-        let last = progress.staging.as_ref().and_then(|staging| staging.chunk(staging.len().checked_sub(1)?));
+        let last = progress.staging.as_ref().and_then(|staging| staging.last());
         let (read, total_bytes) = (meter.bytes(), content.bytes());
         let (done_bytes, total_bytes) = match last {
-            Some((chunk, _)) if content.is_verbatim() => (read.max(chunk.device_range().end()), total_bytes),
+            Some(chunk) if content.is_verbatim() => (read.max(chunk.device_range().end()), total_bytes),
             Some(_) if read == 0 => (progress.staged_bytes(), None),
             _ => (read, total_bytes),
         };

@@ -19,6 +19,7 @@ use crate::progress::{Outcome, Progress, Provenance, WORKING_EVERY};
 #[derive(Debug, Clone)]
 pub struct Reporter {
     progress: Arc<watch::Sender<Progress>>,
+    /// Cancelled when nobody needs the layer any more.
     pub given_up: CancellationToken,
     pub wanted_here: Arc<AtomicBool>,
     pub meter: Arc<Meter>,
@@ -92,11 +93,6 @@ impl Reporter {
                 return;
             }
         }
-    }
-
-    /// Returns when nobody needs the layer any more.
-    pub async fn given_up(&self) {
-        self.given_up.cancelled().await;
     }
 
     pub fn supplied(&self) {

@@ -85,7 +85,7 @@ async fn what_nobody_gives_is_given_up_in_time() {
     };
     assert!(matches!(supply, Supply::NotShown(_)), "being at work shows nothing: {supply:?}");
     assert_eq!(began.elapsed(), WITHIN);
-    reporter.given_up().await;
+    reporter.given_up.cancelled().await;
 }
 
 #[tokio::test(start_paused = true)]
