@@ -75,9 +75,6 @@ struct ConfigJson {
     rootfs: RootFs,
 }
 
-/// The platform fields of an image config (OCI image specification, config.md).
-type ConfigPlatform = PlatformJson;
-
 impl IndexEntry {
     /// True when the entry names a platform: attestations of buildkit name `unknown/unknown`.
     pub fn names_platform(&self) -> bool {
@@ -87,7 +84,7 @@ impl IndexEntry {
 
 /// True when an image with this config is for the platform; one that names none is for any.
 pub(super) fn runs_on(config: &[u8], wanted: &Platform) -> bool {
-    let Ok(of) = serde_json::from_slice::<ConfigPlatform>(config) else { return false };
+    let Ok(of) = serde_json::from_slice::<PlatformJson>(config) else { return false };
     (of.os.is_empty() || of.os == wanted.os)
         && (of.architecture.is_empty() || of.architecture == wanted.architecture)
         && (wanted.variant.is_none() || of.variant.is_none() || of.variant == wanted.variant)
@@ -95,7 +92,7 @@ pub(super) fn runs_on(config: &[u8], wanted: &Platform) -> bool {
 
 /// The operating system and architecture that a config names.
 pub(super) fn platform_of(config: &[u8]) -> Option<Platform> {
-    let of = serde_json::from_slice::<ConfigPlatform>(config).ok()?;
+    let of = serde_json::from_slice::<PlatformJson>(config).ok()?;
     format!("{}/{}", of.os, of.architecture).parse().ok()
 }
 

@@ -1,4 +1,4 @@
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -39,7 +39,7 @@ pub struct HostStats {
 pub(crate) struct Hosts {
     bulk_per_host: usize,
     pub memory: MemoryBudget,
-    by_name: Mutex<HashMap<String, Arc<Host>>>,
+    by_name: Mutex<BTreeMap<String, Arc<Host>>>,
 }
 
 #[derive(Debug)]
@@ -96,16 +96,11 @@ impl Hosts {
     }
 
     pub fn stats(&self) -> OriginStats {
-        let hosts = self.by_name.lock();
-        let mut hosts: Vec<_> = hosts
-            .iter()
-            .map(|(name, host)| HostStats {
-                host: name.clone(),
-                requests: host.requests.load(Ordering::Relaxed),
-                bytes: host.bytes.load(Ordering::Relaxed),
-            })
-            .collect();
-        hosts.sort_by(|a, b| a.host.cmp(&b.host));
-        OriginStats { hosts }
+        let stats = |host: &Arc<Host>| HostStats {
+            host: host.name.clone(),
+            requests: host.requests.load(Ordering::Relaxed),
+            bytes: host.bytes.load(Ordering::Relaxed),
+        };
+        OriginStats { hosts: self.by_name.lock().values().map(stats).collect() }
     }
 }

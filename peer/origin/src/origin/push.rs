@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -16,7 +16,7 @@ use url::{Position, Url};
 
 use crate::error::{OriginError, Wait};
 use crate::net::redirect::location;
-use crate::net::{Ask, Lane, Patience, Paused, Payload, StreamedBody, unreachable_host};
+use crate::net::{Ask, Lane, Patience, Paused, Payload, StreamedBody, read_bounded, unreachable_host};
 use crate::origin::Origin;
 use crate::origin::passing::PassedOn;
 use crate::registry::challenge::{Bearer, Challenge};
@@ -96,10 +96,9 @@ impl Publisher<'_> {
         let (mut head, body) = self.send_while_it_flows(&ask, request, &endpoint.name).await?.into_parts();
 
         let body =
-            timeout(self.origin.config.timeouts.short_idle(), Limited::new(body, MAX_ANSWER_BYTES).collect())
-                .await;
+            timeout(self.origin.config.timeouts.short_idle(), read_bounded(body, MAX_ANSWER_BYTES)).await;
         // The status says what has happened; words that break off do not undo that.
-        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes().into()).unwrap_or_default();
+        let body = body.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let next = location(&url, &head.headers).ok();
         head.headers.remove(LOCATION);
         head.headers.extend(next.as_ref().and_then(|next| Some((LOCATION, next.as_str().parse().ok()?))));
