@@ -1,12 +1,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use d7y_types::Lane;
 use parking_lot::Mutex;
 
 use crate::codec::Header;
-use crate::lanes::QUEUE_FRAMES;
 use crate::table::TableQuota;
+
+/// More are forgotten, and sent: as many as a connection can have queued.
+const MOST: usize = 16 << 10;
 
 /// Stream and chunk, and the last request that the cancellation applies to.
 pub(crate) type Cancellation = ((u32, u32), u64);
@@ -21,8 +22,7 @@ impl Cancelled {
     pub fn note(&self, stream: u32, numbers: &[u32], request: u64, quota: &mut TableQuota) {
         let mut cancelled = self.0.lock();
         for number in numbers {
-            // More than a connection can have queued are forgotten, and sent.
-            if cancelled.len() >= QUEUE_FRAMES * Lane::COUNT || !quota.allows(cancelled.len() + 1) {
+            if cancelled.len() >= MOST || !quota.allows(cancelled.len() + 1) {
                 cancelled.clear();
             }
             cancelled.insert((stream, *number), request);

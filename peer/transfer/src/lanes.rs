@@ -23,7 +23,7 @@ use crate::table::HOST_TABLE_BYTES;
 use crate::zero_copy;
 
 /// Frames queued per lane before the connection stops reading requests; most hold no data yet.
-pub(crate) const QUEUE_FRAMES: usize = 4096;
+const QUEUE_FRAMES: usize = 4096;
 /// Bytes in memory that a connection may have queued: haves, bits, parts of an index. A client that reads nothing
 /// costs this much and a few batches.
 const QUEUE_BYTES: usize = 1 << 20;
