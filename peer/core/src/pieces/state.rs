@@ -70,54 +70,13 @@ pub(crate) struct Pieces {
     pub named_nodes: usize,
     /// The position at which the search for each parent's next such piece resumes.
     cursors: BTreeMap<ParentId, u32>,
-    /// In which order pieces are fetched that nobody waits for.
-    order: Walk,
+    /// Differs from peer to peer, and with it the positions at which those searches begin. If all peers went from the front to the back,
+    /// they would have nothing to trade.
+    rotation: u64,
     runs: SequentialRuns,
 }
 
-/// A walk over all pieces in equal steps, which comes to each once. Peers that walk differently have something to trade; if all
-/// went from the front to the back, whoever has the task would send each piece to each of them.
-#[derive(Debug, Clone, Copy, Default)]
-struct Walk {
-    len: u64,
-    first: u64,
-    step: u64,
-    /// The step back: `step * back = 1`, modulo `len`.
-    back: u64,
-}
-
-impl Walk {
-    fn new(rotation: u64, len: u32) -> Self {
-        let len = u64::from(len).max(1);
-        let (first, wanted) = (rotation % len, (rotation >> 32) % len);
-        let steps = (0..len).map(|more| (wanted + more) % len);
-        let found = steps.filter_map(|step| Some((step, inverse(step, len)?))).next();
-        let (step, back) = found.unwrap_or((1, 1));
-        Self { len, first, step, back }
-    }
-
-    fn piece(self, place: u32) -> u32 {
-        ((self.first + u64::from(place) * self.step) % self.len) as u32
-    }
-
-    fn place(self, piece: u32) -> u32 {
-        ((u64::from(piece) + self.len - self.first) % self.len * self.back % self.len) as u32
-    }
-}
-
-/// The number that a step is multiplied with to give one, modulo `len`: there is one when the two have no common divisor.
-fn inverse(step: u64, len: u64) -> Option<u64> {
-    let (mut remainders, mut factors) = ((len as i64, step as i64), (0_i64, 1_i64));
-    while remainders.1 != 0 {
-        let quotient = remainders.0 / remainders.1;
-        remainders = (remainders.1, remainders.0 - quotient * remainders.1);
-        factors = (factors.1, factors.0 - quotient * factors.1);
-    }
-    (remainders.0 == 1).then(|| factors.0.rem_euclid(len as i64) as u64)
-}
-
 impl Pieces {
-    /// `rotation` differs from peer to peer, and with it the order of what nobody waits for.
     pub fn new(frame_bytes: Vec<u32>, present: &Bits, rotation: u64) -> Self {
         let state = |(n, bytes): (usize, &u32)| match *bytes == 0 || present.get(n as u32) {
             true => PieceState::Present,
@@ -125,7 +84,6 @@ impl Pieces {
         };
         let pieces: Vec<_> = frame_bytes.iter().enumerate().map(state).collect();
         let missing = pieces.iter().filter(|state| **state != PieceState::Present).count() as u32;
-        let order = Walk::new(rotation, pieces.len() as u32);
         Self {
             missing,
             sizes: (
@@ -135,7 +93,7 @@ impl Pieces {
             frame_bytes,
             copies: vec![0; pieces.len()],
             bulk: Bulk::new(pieces.len() as u32),
-            order,
+            rotation,
             pieces,
             ..Self::default()
         }
@@ -239,17 +197,15 @@ impl Pieces {
         u64::from(self.frame_bytes[piece as usize]).max(MIN_WEIGHT_BYTES)
     }
 
-    /// All pieces, in background order.
-    pub fn all(&self) -> impl Iterator<Item = u32> + use<> {
-        let order = self.order;
-        (0..self.len()).map(move |place| order.piece(place))
-    }
-
-    /// These pieces in background order.
-    pub fn in_order(&self, pieces: impl IntoIterator<Item = u32>) -> Vec<u32> {
-        let mut asked: Vec<u32> = pieces.into_iter().filter(|piece| *piece < self.len()).collect();
-        asked.sort_by_cached_key(|piece| self.order.place(*piece));
-        asked
+    /// The position at which the search in a parent's pieces begins. The step has no common divisor with the number of pieces, so each
+    /// parent has a position of its own.
+    fn first_position(&self, parent: ParentId) -> u32 {
+        fn divisor(one: u64, other: u64) -> u64 {
+            if other == 0 { one } else { divisor(other, one % other) }
+        }
+        let len = u64::from(self.len().max(1));
+        let step = ((self.rotation >> 32) % len..).find(|step| divisor(*step, len) == 1).unwrap_or(1);
+        ((self.rotation % len + u64::from(parent.0) * step) % len) as u32
     }
 
     pub fn is_complete(&self) -> bool {
@@ -345,12 +301,10 @@ impl Pieces {
         Some(lane)
     }
 
-    /// Pieces that were set aside and that `holder` has, in background order.
+    /// Pieces that were set aside and that `holder` has.
     pub fn unheld_of(&self, holder: ParentId) -> Vec<u32> {
         let Some(bits) = self.holders.get(&holder) else { return Vec::new() };
-        let mut held: Vec<u32> = self.unheld.all().filter(|piece| bits.get(*piece)).collect();
-        held.sort_by_cached_key(|piece| self.order.place(*piece));
-        held
+        self.unheld.all().filter(|piece| bits.get(*piece)).collect()
     }
 
     pub fn is_unheld(&self, piece: u32) -> bool {
@@ -405,7 +359,7 @@ impl Pieces {
             let is_open = |piece: &u32| bits.get(*piece) && self.waits_in(*piece, lane) && fits(self, *piece);
             return self.streams.windows().find(is_open);
         }
-        let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.order.piece(parent.0));
+        let start = self.cursors.get(&parent).copied().unwrap_or_else(|| self.first_position(parent));
         let (mut rarest, mut found, mut looks, mut next) = (None, 0, 0, start);
         for range in self.bulk.around(start) {
             (next, looks) = (range.start, looks + 1);
@@ -448,25 +402,5 @@ impl Pieces {
             _ => {}
         }
         before
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn every_order_comes_to_each_piece_once_and_knows_its_place() {
-        for len in [1, 2, 3, 12, 97, 800] {
-            for rotation in [0, 1, 7 << 32, u64::MAX, 0x1234_5678_9abc_def0] {
-                let order = Walk::new(rotation, len);
-                let pieces: Vec<u32> = (0..len).map(|place| order.piece(place)).collect();
-                let all: BTreeSet<u32> = pieces.iter().copied().collect();
-                assert_eq!(all.len() as u32, len, "{order:?}");
-                assert!((0..).zip(&pieces).all(|(place, piece)| order.place(*piece) == place), "{order:?}");
-            }
-        }
     }
 }

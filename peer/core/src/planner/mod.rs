@@ -178,11 +178,6 @@ impl Planner {
         let Some((id, state)) = self.tasks.get_mut(task) else { return };
         let len = state.len();
         let mut read: Option<Range<u32>> = None;
-        // What nobody waits for in this order is fetched in another one by each peer.
-        let pieces = match lane {
-            Lane::Demand | Lane::Prefetch => pieces.into_iter().collect(),
-            Lane::Preheat | Lane::Background => state.in_order(pieces),
-        };
         for piece in pieces.into_iter().filter(|piece| *piece < len) {
             if state.want(piece, lane) {
                 self.queues[lane as usize].push_back((id, piece));
@@ -246,8 +241,8 @@ impl Planner {
 
     /// Queues all that is missing of a task in the background lane.
     pub fn want_rest(&mut self, task: TaskId, now: Moment) {
-        let Some(all) = self.tasks.get(task).map(Pieces::all) else { return };
-        self.want(task, all, Lane::Background, now);
+        let len = self.tasks.get(task).map_or(0, Pieces::len);
+        self.want(task, 0..len, Lane::Background, now);
     }
 
     /// A verified piece is on this node, from whomever.
