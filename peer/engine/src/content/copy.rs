@@ -49,8 +49,8 @@ impl OriginReads {
 }
 
 /// Hashes the first `bytes` of the staged pieces.
-fn digest_of(staging: &Arc<Staging>, bytes: u64) -> io::Result<FileDigest> {
-    let mut hash = FileDigest::new(staging.clone());
+fn digest_of(staging: &Staging, bytes: u64) -> io::Result<FileDigest> {
+    let mut hash = FileDigest::new();
     for number in 0..staging.len() {
         let (chunk, mut data) = staging.read_verified(number).ok_or(io::ErrorKind::InvalidData)?;
         data.truncate(bytes.saturating_sub(chunk.device_range().offset).min(chunk.bytes()) as usize);

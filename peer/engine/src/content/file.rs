@@ -295,9 +295,7 @@ impl OriginReads {
     /// Nothing when the content is not what was asked for.
     pub(super) fn finish(&self, pieces: FileRead, file: &FileRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
         let FileRead { staging, hash, bytes, .. } = pieces;
-        let digest =
-            hash.map(FileDigest::finish).transpose().map_err(|error| OpenFailure::internal(&error))?;
-        let Some(digest) = digest.or(file.digest) else { return Ok(None) };
+        let Some(digest) = hash.map(FileDigest::finish).or(file.digest) else { return Ok(None) };
         if file.digest.is_some_and(|wanted| wanted != digest) {
             return Ok(None);
         }
@@ -330,7 +328,7 @@ impl FileRead {
         let failed = |error: StoreError| OpenFailure::internal(&error);
         staging.keep_proven().map_err(failed)?;
         let last = staging.last();
-        let hash = Some(FileDigest::new(staging.clone()));
+        let hash = Some(FileDigest::new());
         let mut this = Self { hash, bytes: 0, piece_bytes: None, overlap: None, staging };
         while this.count() < this.staging.len() {
             let Some((_, data)) = this.staging.read_verified(this.count()) else {
