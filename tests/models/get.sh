@@ -100,8 +100,8 @@ mkdir opened; echo old >opened/kept
 refused 404 at none get hf://org/s1/absent -o /dev/fd/7/kept 7<opened; is "$(<opened/kept)" = old
 refused 'write hf://org/s1$' at none get org/s1
 at none get hf://s1 2>>get.log; diff -r s1 repos/org/s1
-at seed get hf://s1@main/1.json -o short 2>>get.log; cmp short s1/1.json
-refused 'write hf://ORG/absent$' at none get hf://absent
+at seed get hf://old-s1@main/1.json -o short 2>>get.log; cmp short s1/1.json
+refused 'absent, a model without an organisation.*check the name' at none get hf://absent
 is "$(at none get hf://org/s3 --include '1.*, *.{bin,md}' --exclude a,README.md --dry-run -o dry 2>>get.log | xargs)" = '100 B 1.json 2.0 MB model.bin'
 is "$(at none get hf://org/s3/model.bin --dry-run -o dry/ 2>>get.log | xargs)" = '2.0 MB model.bin'
 is ! -e dry

@@ -4,7 +4,7 @@ usage: hub.py DIRECTORY HOST [BYTES PER SECOND AND CONNECTION]
 
 DIRECTORY/ORG/NAME are the repositories. Files that end with .bin, .safetensors or .gguf are in Git LFS.
 The hub is at port 8100. A file NAME.claims beside NAME holds the sha256 that the hub states for it.
-The API redirects a model's name without an organisation to org/NAME.
+The API redirects a model's name without an organisation, NAME or old-NAME, to org/NAME.
 Repositories named gated* need a token from the file DIRECTORY/tokens.
 Its storage, the buckets ORG and STS are at port 8101. The role NAMESPACE trusts that namespace's service accounts.
 If ORG/NAME is a link to one of ORG/NAME-*, those are its commits, and the link is its branch.
@@ -98,7 +98,7 @@ class Origin(BaseHTTPRequestHandler):
     do_HEAD = do_POST = do_GET
 
     def hub(self, path):
-        if (short := re.fullmatch(r"/api/models/([^/]+)", path)) and (TOP / "org" / short[1]).is_dir():
+        if (short := re.fullmatch(r"/api/models/(?:old-)?([^/]+)", path)) and (TOP / "org" / short[1]).is_dir():
             return self.reply(307, headers={"Location": f"/api/models/org/{short[1]}"})
         found = re.fullmatch(r"(/api/models)?/([^/]+/[^/]+?)(?:/(revision|tree|resolve|xet-read-token)/([^/]+)/?(.*))?", path)
         _, name, verb, revision, rest = found.groups() if found else [None] * 5

@@ -187,30 +187,8 @@ impl Repository {
     }
 
     fn check<B>(&self, answer: &Response<B>) -> Result<()> {
-        let (status, Name { owner, repository, revision, .. }) = (answer.status(), &self.name);
-        let said =
-            answer.headers().get("x-error-message").map(|said| format!(": {said:?}")).unwrap_or_default();
-        let said = format!("the hub answers {status} for {owner}/{repository}@{revision}{said}");
-        let (reason, advice) = match status.as_u16() {
-            401 | 403 if self.authorization.is_some() => (
-                Reason::Denied,
-                "check the name; a private or gated repository needs HF_TOKEN with access, and the hub has refused the one given",
-            ),
-            401 | 403 => (
-                Reason::Denied,
-                "check the name; a private or gated repository needs HF_TOKEN, and none was given",
-            ),
-            404 => {
-                (Reason::NotFound, "check the name, the revision and the path, and end a directory with /")
-            }
-            429 => (
-                Reason::RateLimited,
-                "its rate limit is used up, so try again later or set HF_TOKEN for a higher one",
-            ),
-            400.. => bail!(said),
-            _ => return Ok(()),
-        };
-        bail!(Problem::new(reason, said, advice))
+        let Name { owner, repository, revision, .. } = &self.name;
+        check_status(answer, &format!("{owner}/{repository}@{revision}"), self.authorization.is_some())
     }
 
     /// The commit in a file's URL.
@@ -240,16 +218,39 @@ impl Repository {
     }
 }
 
-/// The organisation of a model that Hugging Face also knows without one, such as `gpt2`.
-pub async fn owner_of(model: &str, choice: &Choice, forwarder: Forwarder) -> Result<String> {
-    let access = &choice.hugging_face;
-    let hub = Hub::new(&access.endpoint, Arc::new(forwarder))?;
+/// The current `ORG/NAME` of a model that Hugging Face also knows without an organisation, such as `gpt2`.
+pub async fn full_name(model: &str, choice: &Choice, forwarder: Forwarder) -> Result<String> {
+    let authorization = authorization(&choice.hugging_face)?;
+    let hub = Hub::new(&choice.hugging_face.endpoint, Arc::new(forwarder))?.retrying(report_wait);
     let url = hub.url(&format!("/api/models/{model}")).context("the model's name is not valid")?;
-    let (_, answer) = hub.ask(Method::GET, url, authorization(access)?.as_ref()).await?;
-    let status = answer.status();
-    ensure!(status.as_u16() < 400, "the hub answers {status} for {model}; write hf://ORG/{model}");
+    let (_, answer) = hub.ask(Method::GET, url, authorization.as_ref()).await?;
+    check_status(&answer, &format!("{model}, a model without an organisation"), authorization.is_some())?;
     let described: Value = document(answer, &ListingBudget::new(choice)).await?;
-    Ok(described["id"].as_str().and_then(|id| id.split_once('/')).context(NO_HUB)?.0.to_owned())
+    Ok(described["id"].as_str().filter(|id| id.contains('/')).context(NO_HUB)?.to_owned())
+}
+
+fn check_status<B>(answer: &Response<B>, name: &str, has_token: bool) -> Result<()> {
+    let status = answer.status();
+    let said = answer.headers().get("x-error-message").map(|said| format!(": {said:?}")).unwrap_or_default();
+    let said = format!("the hub answers {status} for {name}{said}");
+    let (reason, advice) = match status.as_u16() {
+        401 | 403 if has_token => (
+            Reason::Denied,
+            "check the name; a private or gated repository needs HF_TOKEN with access, and the hub has refused the one given",
+        ),
+        401 | 403 => (
+            Reason::Denied,
+            "check the name; a private or gated repository needs HF_TOKEN, and none was given",
+        ),
+        404 => (Reason::NotFound, "check the name, the revision and the path, and end a directory with /"),
+        429 => (
+            Reason::RateLimited,
+            "its rate limit is used up, so try again later or set HF_TOKEN for a higher one",
+        ),
+        400.. => bail!(said),
+        _ => return Ok(()),
+    };
+    bail!(Problem::new(reason, said, advice))
 }
 
 fn authorization(access: &HubAccess) -> Result<Option<HeaderValue>> {

@@ -26,7 +26,7 @@ pub mod typed;
 mod vendor;
 
 pub use download::{Download, pairs};
-pub use hub::{last_hub_wait, owner_of};
+pub use hub::{full_name, last_hub_wait};
 pub use located::Located;
 pub use notices::on_notice;
 pub use problem::Problem;

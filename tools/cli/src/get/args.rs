@@ -14,7 +14,7 @@ use super::checksum::Checksum;
 use super::dfget::DfgetFlags;
 use super::output::Target;
 use crate::node_peer::NodePeer;
-use crate::source::{Source, origin, owner_of};
+use crate::source::{Source, full_name, origin};
 
 #[derive(clap::Args, Debug, Clone)]
 #[command(version, args_override_self = true)]
@@ -100,8 +100,8 @@ impl Args {
             return Ok(self.clone());
         }
         let (_, choice) = self.resolve()?;
-        let owner = owner_of(model, &choice, origin(&choice)?.forwarder()?).await?;
-        Ok(Self { url: Some(format!("hf://{owner}/{named}")), ..self.clone() })
+        let name = full_name(model, &choice, origin(&choice)?.forwarder()?).await?;
+        Ok(Self { url: Some(format!("hf://{name}{}", &named[model.len()..])), ..self.clone() })
     }
 
     /// The peer's configuration, and the options for the source.
