@@ -44,6 +44,7 @@ async fn an_import_outlives_its_node_at_a_seed() {
         for name in large small empty; do
             test $(at one task import www/$name 2> said) = $(sum www/$name); cat said >&2; grep 'copies at seed' said
         done
+        test $(at one task import /proc/version) = $(sum /proc/version)
         refused '1 of the 2 copies' at one task import www/small --replicas 2
         at one task stat small | grep '^until .*unpinned'
         at two task stat $(sum www/large) | grep -v ^id";

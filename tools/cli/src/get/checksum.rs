@@ -62,6 +62,16 @@ pub async fn digest_of(file: &Arc<File>, bytes: u64) -> io::Result<Sha256Digest>
     Ok(Sha256Digest(hasher.finish().expect("a SHA-256 has 32 bytes")))
 }
 
+/// The digest and the length of all that a file gives. Some file systems state another size. Blocks.
+pub fn digest_to_end(mut file: &File) -> io::Result<(Sha256Digest, u64)> {
+    let (mut hasher, mut buffer, mut bytes) = (Hasher::digest(), vec![0; STEP_BYTES as usize], 0);
+    while let read @ 1.. = io::Read::read(&mut file, &mut buffer)? {
+        hasher.update(&buffer[..read]);
+        bytes += read as u64;
+    }
+    Ok((Sha256Digest(hasher.finish().expect("a SHA-256 has 32 bytes")), bytes))
+}
+
 /// Adds the first bytes of a file to `sum`. `advanced` gets the offset after each step.
 pub async fn read<S: Send + 'static>(
     file: &Arc<File>,

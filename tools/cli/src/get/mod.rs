@@ -23,7 +23,7 @@ mod transfer;
 mod unpack;
 
 pub use args::Args;
-pub use checksum::digest_of;
+pub use checksum::digest_to_end;
 pub use progress::print;
 
 use std::path::{Path, PathBuf};

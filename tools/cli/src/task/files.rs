@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -49,7 +48,7 @@ pub struct ExportArgs {
 
 pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<()> {
     let (file, digest, bytes) =
-        hashed(&args.file).await.with_context(|| format!("cannot import {}", args.file.display()))?;
+        hashed(&args.file).with_context(|| format!("cannot import {}", args.file.display()))?;
     ensure!(
         args.digest.is_none_or(|wanted| wanted == digest),
         "digest mismatch: the file has the digest {digest}"
@@ -81,15 +80,14 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<()> {
     Ok(())
 }
 
-async fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
+fn hashed(path: &Path) -> Result<(File, Sha256Digest, u64)> {
     // Before it is opened: that waits for the writer of a pipe.
     ensure!(
         path.metadata()?.is_file(),
         "the path is not a regular file; pack a directory with tar, or use `d7y cache push`"
     );
-    let file = Arc::new(File::open(path)?);
-    let bytes = file.metadata()?.len();
-    Ok((file.try_clone()?, get::digest_of(&file, bytes).await?, bytes))
+    let file = File::open(path)?;
+    get::digest_to_end(&file).map(|(digest, bytes)| (file, digest, bytes)).map_err(Into::into)
 }
 
 /// Those of the seeds that were asked that have all of the file, once all do, none of the others has been at it for a while, or the time is over.
