@@ -56,6 +56,9 @@ class Bucket(BaseHTTPRequestHandler):
         if prefix == "throttled/" and now < first_listed.setdefault(prefix, now) + THROTTLED_SECONDS:
             self.reply(503, b"<Error><Code>SlowDown</Code></Error>", {})
             return
+        if prefix == "overloaded/":
+            self.reply(503, b"<Error><Code>SlowDown</Code></Error>", {"Retry-After": "3600"})
+            return
         keys = sorted(key for key in KEYS if key.startswith(prefix))
         start = int(query.get("continuation-token", 0))
         end = start + PAGE_SIZE

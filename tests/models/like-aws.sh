@@ -18,6 +18,7 @@ diff -r expected mounted
 refused 'below the output directory' at one get s3://bucket/dots/ -o dots
 at one get s3://bucket/dots/ -o dots --exclude '*out'
 at one get s3://bucket/throttled/ -o throttled; is -f throttled/a
+refused SlowDown at one get s3://bucket/overloaded/ -o overloaded
 refused 'region ap-south-1' at one get s3://elsewhere/a
 
 # The gateway gives the same, although its store is configured for another region.

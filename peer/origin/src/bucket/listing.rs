@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::bucket::transport::StoreTransport;
@@ -81,20 +82,24 @@ pub(crate) async fn request_page(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let host = request.uri().host().unwrap_or_default();
+    let throttled = Mutex::new(None);
     let attempt = async |patience: &mut Patience| {
         patience.due().await.begin(host)?;
         match transport.send(request.clone()).await {
             // S3 needs some time to scale a prefix.
-            Ok(response) if matches!(response.status().as_u16(), 429 | 503) => Err(OriginError::of_status(
-                host.to_owned(),
-                response.status(),
-                retry_after(response.headers()),
-            )),
+            Ok(response) if matches!(response.status().as_u16(), 429 | 503) => {
+                let (status, wait) = (response.status(), retry_after(response.headers()));
+                *throttled.lock() = Some(response);
+                Err(OriginError::of_status(host.to_owned(), status, wait))
+            }
             outcome => Ok(outcome),
         }
     };
     let outcome = transport.0.patience().retry(attempt).await;
-    let response = outcome.map_err(|throttled| HttpError::new(HttpErrorKind::Unknown, throttled))??;
+    // The last response has the store's reason.
+    let response = outcome.unwrap_or_else(|error| {
+        throttled.lock().take().ok_or_else(|| HttpError::new(HttpErrorKind::Unknown, error))
+    })?;
     if !response.status().is_success() {
         return Ok(response);
     }
