@@ -101,11 +101,14 @@ fn lacks_ipv6() -> bool {
 
 /// The next connection; want of descriptors or memory is waited out.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    let mut has_warned = false;
     loop {
         match listener.accept().await {
             Ok((stream, from)) => return (stream, canonical(from)),
             Err(error) => {
-                tracing::debug!("accept: {error}");
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "cannot accept a connection");
+                }
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
