@@ -47,7 +47,7 @@ pub struct Choice {
     pub peer: NodePeer,
     #[command(flatten)]
     pub hubs: HubFlags,
-    /// Token for hf://. Default: the one that `hf auth login` saved
+    /// Token for hf://. Default: the one that `hf auth login` saved, except for a hub that only --hf-base-url names
     #[arg(long, env = "HF_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub hf_token: Option<String>,
     /// Branch, tag or commit for an hf:// URL without @REVISION
