@@ -291,21 +291,28 @@ impl TreeFault {
 }
 
 /// The event that was awaited when a time limit passed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
     /// A free connection slot of our own.
+    #[error("a free connection")]
     Queue,
     /// A turn in the cluster's budget at the host.
+    #[error("its turn under the scheduler's originBudgets")]
     Budget,
     /// The head of a response.
+    #[error("a response")]
     Response,
     /// The next bytes of a body.
+    #[error("the next bytes")]
     Body,
     /// A token that another read of the same repository is fetching.
+    #[error("a token")]
     Token,
     /// Bytes that advance the read, over all attempts.
+    #[error("any progress")]
     Progress,
     /// All pages of a list of files.
+    #[error("the list of files")]
     Listing,
 }
 
@@ -322,30 +329,21 @@ impl Wait {
     }
 }
 
-impl fmt::Display for Wait {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Queue => "a free connection",
-            Self::Budget => "its turn under the scheduler's originBudgets",
-            Self::Response => "a response",
-            Self::Body => "the next bytes",
-            Self::Token => "a token",
-            Self::Progress => "any progress",
-            Self::Listing => "the list of files",
-        })
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RedirectFault {
+    #[error("in a loop or too many times")]
     TooMany,
     /// The URL of a file led to more redirects than this.
+    #[error("in a loop or more than {0} times")]
     FileLimit(usize),
     /// From HTTPS to HTTP: the bytes, and with a signed URL the right to them, would be readable on the way.
+    #[error("from https to http")]
     Downgrade,
     /// No Location, or one that is not an http(s) URL.
+    #[error("to a missing or invalid URL")]
     Location,
     /// A Location with a user name or a password.
+    #[error("to a URL that contains a user name or password")]
     Credentials,
 }
 
@@ -359,54 +357,29 @@ impl RedirectFault {
     }
 }
 
-impl fmt::Display for RedirectFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::TooMany => "in a loop or too many times",
-            Self::FileLimit(limit) => return write!(f, "in a loop or more than {limit} times"),
-            Self::Credentials => "to a URL that contains a user name or password",
-            Self::Downgrade => "from https to http",
-            Self::Location => "to a missing or invalid URL",
-        })
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolFault {
     /// The token service named in a challenge is not an https URL (http for a plain registry) without user and password.
+    #[error("its token service is not a safe URL; it must be https for an https registry")]
     Realm,
     /// The token service's answer holds no token that fits in a header.
+    #[error("its token service answered without a usable token")]
     Token,
     /// A part of the blob that was not asked for.
+    #[error("it sent a different range than requested; check the proxies and caches in front of it")]
     ContentRange,
     /// The body is compressed in transit although this was not accepted.
+    #[error("it uses a Content-Encoding that was not requested; disable compression on the server")]
     ContentEncoding,
     /// Ranges are ignored so often that the blob would be read over and over.
+    #[error("it ignores Range requests, and connections break before the download is complete")]
     IgnoresRange,
     /// The pages of a listing form a loop.
+    #[error("its list of files links to a page that it has already sent")]
     RepeatedPage,
     /// A success status that fits no answer to the request.
+    #[error("{0} is not a valid status for this request")]
     Status(StatusCode),
-}
-
-impl fmt::Display for ProtocolFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Realm => "its token service is not a safe URL; it must be https for an https registry",
-            Self::Token => "its token service answered without a usable token",
-            Self::ContentRange => {
-                "it sent a different range than requested; check the proxies and caches in front of it"
-            }
-            Self::ContentEncoding => {
-                "it uses a Content-Encoding that was not requested; disable compression on the server"
-            }
-            Self::IgnoresRange => {
-                "it ignores Range requests, and connections break before the download is complete"
-            }
-            Self::RepeatedPage => "its list of files links to a page that it has already sent",
-            Self::Status(status) => return write!(f, "{status} is not a valid status for this request"),
-        })
-    }
 }
 
 fn after(wait: &Option<Duration>) -> String {
