@@ -35,7 +35,7 @@ pub use bucket::transport::{MAX_VOLUME_PAGE_BYTES, SIGNED_FOR, StoreTransport, o
 pub use config::{
     CaFileError, ConfigError, ConfigFault, OriginConfig, RegistryConfig, RetryConfig, Scheme, Timeouts,
 };
-pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait};
+pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait, root_cause};
 pub use error::{CredentialError, HelperError, Speaker};
 pub use file::{DirectFile, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
 pub use forward::Forwarder;

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d7y_origin::{FileAccess, Forwarder, OriginError, Renewal};
+use d7y_origin::{FileAccess, Forwarder, OriginError, Renewal, root_cause};
 use d7y_peer_core::Shedder;
 use d7y_types::{ByteRange, FileRef, Priority, TaskId};
 use futures_util::StreamExt;
@@ -220,8 +220,7 @@ impl Gateway {
 
     /// The answer where the origin gave none.
     pub fn fail(&self, error: &OriginError) -> WebAnswer {
-        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-        let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+        let cause = root_cause(error);
         let (status, problem) = match error {
             OriginError::Address { host, .. } => {
                 let rule = "is this machine, a link-local address or a cloud's metadata address; add it to no_proxy or to origin.registries";

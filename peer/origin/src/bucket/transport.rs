@@ -12,8 +12,8 @@ use object_store::client::{
 use object_store::{ClientOptions, RetryConfig};
 
 use crate::bucket::listing::{PageRequest, request_page};
-use crate::error::OriginError;
 use crate::error::printable::MAX_WORD_CHARS;
+use crate::error::root_cause;
 use crate::forward::Forwarder;
 use crate::net::{MAX_RECORD_BYTES, read_bounded};
 use crate::tree::client::MAX_LISTING_BYTES;
@@ -71,6 +71,8 @@ impl StoreTransport {
         let is_page = request.extensions().get::<PageRequest>().is_some();
         let exchange = async {
             let answer = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
+            let unanswered =
+                |error| HttpError::new(HttpErrorKind::Connect, io::Error::other(root_cause(&error)));
             let (head, body) = answer.map_err(unanswered)?.into_parts();
             let limit = match self.0.is_for_tenant() {
                 true if is_page && head.status.is_success() => MAX_VOLUME_PAGE_BYTES,
@@ -97,12 +99,4 @@ impl StoreTransport {
 fn error_code(body: &[u8]) -> Option<&str> {
     let (code, _) = str::from_utf8(body).ok()?.split_once("<Code>")?.1.split_once("</Code>")?;
     (code.len() <= MAX_WORD_CHARS && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
-}
-
-fn unanswered(error: OriginError) -> HttpError {
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    HttpError::new(
-        HttpErrorKind::Connect,
-        io::Error::other(causes.last().map(ToString::to_string).unwrap_or_default()),
-    )
 }

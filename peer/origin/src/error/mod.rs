@@ -157,6 +157,11 @@ pub(crate) fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static
     error.downcast_ref().or_else(|| find_cause(wrapped?)).or_else(|| find_cause(error.source()?))
 }
 
+/// The text of the last error in a chain of causes.
+pub fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
+
 fn connect_problem(source: &Cause) -> &'static str {
     if is_invalid_response(source) {
         return "sent an invalid HTTP response, such as one with a folded header or too many headers";
@@ -184,10 +189,8 @@ impl OriginError {
     /// The same error, worded for the origin of a file.
     pub(crate) fn for_file(mut self) -> Self {
         if let Self::Connect { source, .. } | Self::Tls { source, .. } = &mut self {
-            let causes = std::iter::successors(Some(&**source as &dyn Error), |&cause| cause.source());
-            let innermost = causes.last().map(ToString::to_string).unwrap_or_default();
-            let cause = FileCause { text: innermost, is_invalid_response: is_invalid_response(source) };
-            *source = Arc::new(cause);
+            let (text, is_invalid_response) = (root_cause(&**source), is_invalid_response(source));
+            *source = Arc::new(FileCause { text, is_invalid_response });
         }
         match self {
             Self::RateLimited { host, retry_after, .. } => Self::FileRateLimited { host, retry_after },

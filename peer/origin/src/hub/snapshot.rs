@@ -173,7 +173,12 @@ impl Hub {
             with_token,
             only_here: false,
         };
-        let found = |document, permission| self.snapshot_of(name.at(&name.revision), document, permission);
+        let found = |document, permission| Snapshot {
+            endpoint: self.root().clone(),
+            name: name.at(&name.revision),
+            document,
+            permission,
+        };
         let (hour, end) = (now.as_secs() / PUBLIC_FOR.as_secs(), Instant::now() + LOOKUP_TIMEOUT);
         let get = |wanted| parsed(read(wanted), end.min(Instant::now() + READ_TIMEOUT));
         let mut current = pin!(get(wanted(format!("{CURRENT} {hour}"), false)));
@@ -216,7 +221,8 @@ impl Hub {
         // The caller can use its token instead of waiting for the limit on anonymous requests.
         let hub = Self { pause: None, ..self.clone() };
         let built = hub.in_time(Box::pin(hub.build_snapshot(name, None))).await?;
-        Ok(built.map(|(name, document)| self.snapshot_of(name, document, Permission::Public)))
+        let (endpoint, permission) = (self.root().clone(), Permission::Public);
+        Ok(built.map(|(name, document)| Snapshot { endpoint, name, document, permission }))
     }
 
     /// Makes a public repository be read as a gated one is, if the quota for anonymous requests is used up and the caller's is not.
@@ -258,15 +264,6 @@ impl Hub {
             return Some(Permission::Public);
         }
         is_file(self.resolve(url.clone(), Some(token?)).await).then_some(Permission::Confirmed)
-    }
-
-    fn snapshot_of(
-        &self,
-        name: RepositoryName,
-        document: SnapshotDocument,
-        permission: Permission,
-    ) -> Snapshot {
-        Snapshot { endpoint: self.root().clone(), name, document, permission }
     }
 
     async fn build_snapshot(

@@ -219,24 +219,18 @@ impl Origin {
         descriptor: &Descriptor,
         document: &'static str,
     ) -> Result<Vec<u8>, ImageError> {
-        self.until_sound(|| self.verified_once(name, descriptor, document)).await
-    }
-
-    async fn verified_once(
-        &self,
-        name: &ImageName,
-        descriptor: &Descriptor,
-        document: &'static str,
-    ) -> Result<Vec<u8>, ImageError> {
-        let mut stream = self.open_blob(&blob(name, descriptor), 0).await?;
-        let mut bytes = Vec::new();
-        while let Some(part) = stream.next().await {
-            bytes.extend_from_slice(&part?);
-        }
-        if Sha256Digest(Sha256::digest(&bytes).into()) != descriptor.digest {
-            return Err(ImageError::Digest { image: name.to_string(), document });
-        }
-        Ok(bytes)
+        let read = || async {
+            let mut stream = self.open_blob(&blob(name, descriptor), 0).await?;
+            let mut bytes = Vec::new();
+            while let Some(part) = stream.next().await {
+                bytes.extend_from_slice(&part?);
+            }
+            if Sha256Digest(Sha256::digest(&bytes).into()) != descriptor.digest {
+                return Err(ImageError::Digest { image: name.to_string(), document });
+            }
+            Ok(bytes)
+        };
+        self.until_sound(read).await
     }
 }
 

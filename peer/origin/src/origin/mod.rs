@@ -69,13 +69,7 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn in_environment(config: OriginConfig, variable: Environment<'_>) -> Result<Self, ConfigError> {
-        Self::within(
-            Reach::of(config.tenant_hosts()),
-            config,
-            variable,
-            Arc::default(),
-            MemoryBudget::default(),
-        )
+        Self::unshared(Reach::of(config.tenant_hosts()), config, variable)
     }
 
     /// The same for names that strangers choose: loopback, link-local, multicast and clouds' metadata are refused unless
@@ -84,13 +78,11 @@ impl Origin {
     /// # Errors
     /// As [`Self::new`].
     pub fn guarded(config: OriginConfig) -> Result<Self, ConfigError> {
-        Self::within(
-            Reach::guarded(config.hosts()),
-            config,
-            &own_variable,
-            Arc::default(),
-            MemoryBudget::default(),
-        )
+        Self::unshared(Reach::guarded(config.hosts()), config, &own_variable)
+    }
+
+    fn unshared(reach: Reach, config: OriginConfig, env: Environment<'_>) -> Result<Self, ConfigError> {
+        Self::within(reach, config, env, Arc::default(), MemoryBudget::default())
     }
 
     pub(crate) fn within(
@@ -221,14 +213,9 @@ impl Origin {
 
     pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
         let make = || {
-            Self::within(
-                Reach::elsewhere(self.config.hosts()),
-                (*self.config).clone(),
-                &own_variable,
-                self.budgets().clone(),
-                self.memory().clone(),
-            )
-            .ok()
+            let (budgets, memory) = (self.budgets().clone(), self.memory().clone());
+            let reach = Reach::elsewhere(self.config.hosts());
+            Self::within(reach, (*self.config).clone(), &own_variable, budgets, memory).ok()
         };
         self.proxied.get_or_init(make).as_ref().ok_or_else(missing_ca)
     }
