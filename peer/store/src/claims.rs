@@ -1,3 +1,5 @@
+//! Claims: chunks that an earlier boot says are here and this one has not hashed yet.
+
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -8,46 +10,40 @@ use d7y_image::{Chunk, Codec};
 use crate::bitmap::Bitmap;
 use crate::form::bits_of;
 
-/// Chunks that an earlier boot says are here and this one has not hashed yet.
-#[derive(Debug)]
-pub(crate) struct Claims;
-
-impl Claims {
-    /// Takes the bits of a task's directory for claims when another boot wrote them last; empty bits take their place.
-    /// Within a boot, takes those for claims that only one of the two copies has. True when that is damage.
-    pub fn set_aside(directory: &Path, boot: &str, forms: &[&str], chunks: usize) -> io::Result<bool> {
-        let vouched = directory.join("boot");
-        let same_boot = fs::read_to_string(&vouched).is_ok_and(|last| last == boot);
-        let mut damaged = false;
-        for form in forms {
-            let (bits, claims) = (directory.join(bits_of(form)), directory.join(claims_of(form)));
-            match same_boot {
-                true => damaged |= set_doubts_aside(&bits, &claims, chunks.div_ceil(8))?,
-                false => set_all_aside(&bits, &claims)?,
-            }
+/// Takes the bits of a task's directory for claims when another boot wrote them last; empty bits take their place.
+/// Within a boot, takes those for claims that only one of the two copies has. True when that is damage.
+pub(crate) fn set_aside(directory: &Path, boot: &str, forms: &[&str], chunks: usize) -> io::Result<bool> {
+    let vouched = directory.join("boot");
+    let same_boot = fs::read_to_string(&vouched).is_ok_and(|last| last == boot);
+    let mut damaged = false;
+    for form in forms {
+        let (bits, claims) = (directory.join(bits_of(form)), directory.join(claims_of(form)));
+        match same_boot {
+            true => damaged |= set_doubts_aside(&bits, &claims, chunks.div_ceil(8))?,
+            false => set_all_aside(&bits, &claims)?,
         }
-        if !same_boot {
-            fs::write(vouched, boot)?;
-        }
-        Ok(damaged)
     }
+    if !same_boot {
+        fs::write(vouched, boot)?;
+    }
+    Ok(damaged)
+}
 
-    /// The chunks of a form that are claimed and not valid. Zeros need no proof.
-    pub fn load(directory: &Path, form: &str, chunks: &[Chunk], valid: &Bitmap) -> io::Result<Bitmap> {
-        let claimed = read(&directory.join(claims_of(form)))?.unwrap_or_default();
-        let claimed = Bitmap::in_memory(claimed, valid.len());
-        for (n, chunk) in (0u32..).zip(chunks) {
-            if valid.get(n) || chunk.codec == Codec::Zero {
-                claimed.clear(n)?;
-            }
+/// The chunks of a form that are claimed and not valid. Zeros need no proof.
+pub(crate) fn load(directory: &Path, form: &str, chunks: &[Chunk], valid: &Bitmap) -> io::Result<Bitmap> {
+    let claimed = read(&directory.join(claims_of(form)))?.unwrap_or_default();
+    let claimed = Bitmap::in_memory(claimed, valid.len());
+    for (n, chunk) in (0u32..).zip(chunks) {
+        if valid.get(n) || chunk.codec == Codec::Zero {
+            claimed.clear(n)?;
         }
-        Ok(claimed)
     }
+    Ok(claimed)
+}
 
-    /// Forgets on disk what is settled.
-    pub fn end(directory: &Path, form: &str) -> io::Result<()> {
-        crate::disk::remove_if_exists(directory.join(claims_of(form)))
-    }
+/// Forgets on disk what is settled.
+pub(crate) fn end(directory: &Path, form: &str) -> io::Result<()> {
+    crate::disk::remove_if_exists(directory.join(claims_of(form)))
 }
 
 fn claims_of(form: &str) -> String {
@@ -63,37 +59,20 @@ fn set_all_aside(bits: &Path, claims: &Path) -> io::Result<()> {
     fs::write(bits, [])
 }
 
+/// Compares the two copies of the bits in a file. A file of before there were two has one only, and vouches for nothing.
 fn set_doubts_aside(bits: &Path, claims: &Path, bytes: usize) -> io::Result<bool> {
-    let copies = Copies::of(&read(bits)?.unwrap_or_default(), bytes);
-    if copies.doubtful.iter().any(|byte| *byte != 0) {
+    let file = read(bits)?.unwrap_or_default();
+    let (first, second) = file.split_at(bytes.min(file.len()));
+    let each =
+        |of: fn(u8, u8) -> u8| Vec::from_iter((0..bytes).map(|n| of(byte_at(first, n), byte_at(second, n))));
+    let doubtful = each(|first, second| first ^ second);
+    if doubtful.iter().any(|byte| *byte != 0) {
         // In this order: killed in between, nothing is lost and nothing believed.
-        replace(claims, &union(&copies.doubtful, &read(claims)?.unwrap_or_default()))?;
-        replace(bits, &copies.agreed.repeat(2))?;
+        replace(claims, &union(&doubtful, &read(claims)?.unwrap_or_default()))?;
+        replace(bits, &each(|first, second| first & second).repeat(2))?;
     }
-    Ok(copies.damaged)
-}
-
-/// The two copies of the bits in a file.
-struct Copies {
-    agreed: Vec<u8>,
-    doubtful: Vec<u8>,
-    /// The first has a bit that the second lacks: whoever sets or clears a bit leaves the second ahead, never behind.
-    damaged: bool,
-}
-
-impl Copies {
-    /// A file of before there were two has one only, and vouches for nothing.
-    fn of(file: &[u8], bytes: usize) -> Self {
-        let (first, second) = file.split_at(bytes.min(file.len()));
-        let at = |bits: &[u8], n: usize| bits.get(n).copied().unwrap_or_default();
-        let each = |of: fn(u8, u8) -> u8| (0..bytes).map(|n| of(at(first, n), at(second, n))).collect();
-        let ahead: Vec<u8> = each(|first, second| first & !second);
-        Self {
-            agreed: each(|first, second| first & second),
-            doubtful: each(|first, second| first ^ second),
-            damaged: !second.is_empty() && ahead.iter().any(|byte| *byte != 0),
-        }
-    }
+    // Setting or clearing a bit leaves the second copy ahead, never behind. A bit that only the first has is damage.
+    Ok(!second.is_empty() && each(|first, second| first & !second).iter().any(|byte| *byte != 0))
 }
 
 /// A crash leaves the old file or the new one.
@@ -110,6 +89,9 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 fn union(a: &[u8], b: &[u8]) -> Vec<u8> {
-    let at = |bits: &[u8], n: usize| bits.get(n).copied().unwrap_or_default();
-    (0..a.len().max(b.len())).map(|n| at(a, n) | at(b, n)).collect()
+    (0..a.len().max(b.len())).map(|n| byte_at(a, n) | byte_at(b, n)).collect()
+}
+
+fn byte_at(bits: &[u8], n: usize) -> u8 {
+    bits.get(n).copied().unwrap_or_default()
 }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, copy_file_range, memfd_create};
 
 use crate::bitmap::Bitmap;
-use crate::claims::Claims;
+use crate::claims;
 use crate::error::StoreError;
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Form {
         let bits_name = bits_of(name);
         let bits = Bitmap::load(open(&bits_name)?, chunks.len() as u32);
         let bits = bits.map_err(StoreError::io(directory.join(&bits_name)))?;
-        let claims = Claims::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
+        let claims = claims::load(directory, name, chunks, &bits).map_err(StoreError::io(directory))?;
         Ok(Self::new(name, open(name)?, bits, claims))
     }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
 use crate::buffer::{Backlog, Place};
-use crate::claims::Claims;
+use crate::claims;
 use crate::dedup::Duplicates;
 use crate::error::StoreError;
 use crate::form::{DEVICE, Form, PACK, bits_of, needs_no_pack};
@@ -92,7 +92,7 @@ impl Layer {
         let has_pack = !index.is_file()
             && (at(PACK).exists() || at(&bits_of(PACK)).exists() || !needs_no_pack(&index, &sealed));
         let forms: &[&str] = if has_pack { &[DEVICE, PACK] } else { &[DEVICE] };
-        let bits_damaged = Claims::set_aside(directory, boot, forms, index.chunks.len());
+        let bits_damaged = claims::set_aside(directory, boot, forms, index.chunks.len());
         let bits_damaged = bits_damaged.map_err(StoreError::io(directory))?;
         let form = |name| Form::open(directory, name, &index.chunks);
         let (device, pack) = (form(DEVICE)?, has_pack.then(|| form(PACK)).transpose()?);

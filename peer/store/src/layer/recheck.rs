@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Layer;
-use crate::claims::Claims;
+use crate::claims;
 use crate::error::StoreError;
 use crate::form::Form;
 
@@ -61,7 +61,7 @@ impl Recheck<'_> {
         let mut forms = self.layer.forms();
         forms
             .try_for_each(|form| {
-                form.bits.sync().and_then(|()| Claims::end(&self.layer.directory, form.name))
+                form.bits.sync().and_then(|()| claims::end(&self.layer.directory, form.name))
             })
             .map_err(StoreError::io(&self.layer.directory))
     }
