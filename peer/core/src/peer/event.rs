@@ -153,9 +153,10 @@ pub enum Headway {
 }
 
 /// The way in which a task's origin can be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Layout {
     /// From some place on to its end.
+    #[default]
     Stream,
     /// By spans.
     Spans,

@@ -70,7 +70,7 @@ pub struct Core {
     stock_at: Moment,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Task {
     len: u32,
     layout: Layout,
@@ -93,8 +93,9 @@ struct Task {
     owed: Option<owed::OwedLayer>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum SpanTable {
+    #[default]
     Absent,
     /// And once it is here this peer reads alone.
     Awaited,

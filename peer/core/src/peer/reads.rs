@@ -1,36 +1,20 @@
 //! Tasks whose tables are here: the pieces that are wanted, their readers, and the pieces that come.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use d7y_types::{Lane, OpenFailure, Span, TaskId};
 
 use super::{Core, SpanTable, Task};
 use crate::bits::Bits;
 use crate::peer::action::Action;
-use crate::peer::event::{Arrival, Layout, Stock};
+use crate::peer::event::{Arrival, Layout};
 use crate::peer::readers::{ReaderId, Since};
 use crate::plan::ParentId;
 use crate::planner::supplied::SpanRead;
 
 impl Core {
     pub(super) fn stored(&mut self, id: TaskId, frame_bytes: Vec<u32>, present: &Bits, layout: Layout) {
-        let (len, stock, parents, bound) =
-            (frame_bytes.len() as u32, Stock::default(), Vec::new(), BTreeSet::new());
-        let task = Task {
-            len,
-            layout,
-            stock,
-            last_piece: self.now,
-            named: None,
-            zoning: None,
-            parents,
-            bound,
-            audits: BTreeMap::new(),
-            stale: BTreeSet::new(),
-            spans: SpanTable::Absent,
-            downloads: Default::default(),
-            owed: None,
-        };
+        let task = Task { len: frame_bytes.len() as u32, layout, last_piece: self.now, ..Task::default() };
         self.tasks.entry(id).or_insert(task);
         self.planner.add_task(id, frame_bytes, present);
     }
