@@ -52,6 +52,7 @@
 
 pub mod access;
 pub mod background;
+pub mod bounded;
 pub mod cache;
 pub mod cluster;
 mod config;

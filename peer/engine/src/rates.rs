@@ -5,14 +5,15 @@ use std::ops::RangeInclusive;
 use d7y_image::Chunk;
 use d7y_transfer::{Due, Throttle, Throttles};
 use d7y_types::TaskId;
-use lru::LruCache;
 use parking_lot::Mutex;
+
+use crate::bounded::Lru;
 
 /// Tasks with a limit; of more, the one that was slowed down longest ago has none any more.
 const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// The rates of this host, those of applications, and those of single tasks for which somebody has named one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Rates {
     pub upload: Throttle,
     pub download: Throttle,
@@ -21,22 +22,22 @@ pub struct Rates {
     uploads: Mutex<UploadRates>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct UploadRates {
     /// The rate of each of the tasks.
     of_each: Option<NonZeroU64>,
-    tasks: LruCache<TaskId, Throttle>,
+    tasks: Lru<TaskId, Throttle, { MAX_TASKS.get() }>,
     applications: HashMap<String, Rate>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Limited {
-    tasks: LruCache<TaskId, Rate>,
+    tasks: Lru<TaskId, Rate, { MAX_TASKS.get() }>,
     applications: HashMap<String, Rate>,
     /// The application that has asked for a task last, where it has a rate.
-    payers: LruCache<TaskId, String>,
+    payers: Lru<TaskId, String, { MAX_TASKS.get() }>,
     /// The pieces that were paid for last.
-    booked: LruCache<TaskId, (RangeInclusive<u32>, Due)>,
+    booked: Lru<TaskId, (RangeInclusive<u32>, Due), { MAX_TASKS.get() }>,
 }
 
 #[derive(Debug, Clone)]
@@ -85,18 +86,6 @@ impl Limited {
         let due = self.book(task, bytes);
         self.booked.put(task, (first..=wanted[count - 1], due));
         Some((count, due))
-    }
-}
-
-impl Default for Rates {
-    fn default() -> Self {
-        let [upload, download, back_to_source] = Default::default();
-        let (tasks, payers, booked) =
-            (LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS), LruCache::new(MAX_TASKS));
-        let limits = Mutex::new(Limited { tasks, applications: HashMap::new(), payers, booked });
-        let uploads =
-            UploadRates { of_each: None, tasks: LruCache::new(MAX_TASKS), applications: HashMap::new() };
-        Self { upload, download, back_to_source, limits, uploads: Mutex::new(uploads) }
     }
 }
 

@@ -4,20 +4,18 @@ use std::time::{Duration, Instant};
 
 use d7y_peer_core::Parent;
 use d7y_types::Sha256Digest;
-use lru::LruCache;
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelValue;
 
+use crate::bounded::Lru;
 use crate::content::names::MAX_TASKS;
 
 /// The source of received bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+#[expect(non_camel_case_types, reason = "label values are lower case")]
 pub enum Source {
-    #[expect(non_camel_case_types, reason = "label values are lower case")]
     origin,
-    #[expect(non_camel_case_types, reason = "label values are lower case")]
     seed,
-    #[expect(non_camel_case_types, reason = "label values are lower case")]
     node,
 }
 
@@ -30,25 +28,14 @@ pub struct Received {
     last: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Tally {
-    layers: Mutex<LruCache<Sha256Digest, Received>>,
+    layers: Mutex<Lru<Sha256Digest, Received, { MAX_TASKS.get() }>>,
     parents: Mutex<Vec<Parent>>,
     /// By a blob's digest, the task as which it was pulled first.
-    pulls: Mutex<LruCache<Sha256Digest, Sha256Digest>>,
+    pulls: Mutex<Lru<Sha256Digest, Sha256Digest, { MAX_TASKS.get() }>>,
     /// What has stopped a task's download since its last bytes came.
-    obstacles: Mutex<LruCache<Sha256Digest, String>>,
-}
-
-impl Default for Tally {
-    fn default() -> Self {
-        Self {
-            layers: LruCache::new(MAX_TASKS).into(),
-            parents: Mutex::default(),
-            pulls: LruCache::new(MAX_TASKS).into(),
-            obstacles: LruCache::new(MAX_TASKS).into(),
-        }
-    }
+    obstacles: Mutex<Lru<Sha256Digest, String, { MAX_TASKS.get() }>>,
 }
 
 impl Tally {

@@ -80,9 +80,9 @@ impl Mirror {
             origin,
             config,
             admissions: Admissions::new(),
-            manifests: Manifests::new(),
-            silence: SilentRegistries::new(),
-            blob_silence: SilentRegistries::new(),
+            manifests: Manifests::default(),
+            silence: SilentRegistries::default(),
+            blob_silence: SilentRegistries::default(),
         }
     }
 

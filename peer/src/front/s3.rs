@@ -79,7 +79,7 @@ impl S3Gateway {
             gateway,
             services: services.clone(),
             keys: config.keys.clone(),
-            heads: Mutex::new(Heads::new()),
+            heads: Mutex::default(),
             preheats: Semaphore::new(MAX_PREHEATS),
             waiting: Semaphore::new(MAX_WAITING),
         }))

@@ -91,7 +91,7 @@ pub struct BlobCopy {
 impl OriginReads {
     pub fn new(store: &Arc<Store>, parts: &EngineParts) -> Self {
         let EngineParts { config, origin, trust, metrics, rates, .. } = parts.clone();
-        let names = Arc::new(Names::new());
+        let names = Arc::new(Names::default());
         let ranges = Ranges {
             origin: origin.clone(),
             names: names.clone(),

@@ -2,8 +2,9 @@ use std::num::NonZeroUsize;
 
 use d7y_origin::FileAccess;
 use d7y_types::{Content, OpenFailure, TaskId, registry_host};
-use lru::LruCache;
 use parking_lot::Mutex;
+
+use crate::bounded::Lru;
 
 /// The tasks of which names, failures and counts are remembered. Beyond this number the oldest are forgotten.
 pub const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
@@ -36,14 +37,10 @@ pub struct Name {
 
 /// The locations of tasks: the registries and URLs under which they were requested, newest first. One that has gone, or that somebody made
 /// up, does not block the others.
-#[derive(Debug)]
-pub struct Names(Mutex<LruCache<TaskId, Vec<Name>>>);
+#[derive(Debug, Default)]
+pub struct Names(Mutex<Lru<TaskId, Vec<Name>, { MAX_TASKS.get() }>>);
 
 impl Names {
-    pub fn new() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_TASKS)))
-    }
-
     /// Under `access`, or, without one, under what is known of this very name. True for a new name, or a new login.
     pub fn note(&self, content: &Content, access: Option<FileAccess>) -> bool {
         self.put(content, access, false)
@@ -132,7 +129,7 @@ mod tests {
             compression: Compression::Gzip,
             format: d7y_types::Format::Tar,
         };
-        let names = Names::new();
+        let names = Names::default();
         let note = |layer: LayerRef| names.note(&layer.into(), None);
         note(at("gone"));
         note(LayerRef { diff_id: Sha256Digest([9; 32]), ..at("forged") });
@@ -158,7 +155,7 @@ mod tests {
             compression: Compression::Gzip,
             format: d7y_types::Format::Tar,
         };
-        let (names, content) = (Names::new(), Content::from(layer));
+        let (names, content) = (Names::default(), Content::from(layer));
         let access = FileAccess::with_headers([("Authorization", "Bearer x")]).unwrap();
         names.note(&content, Some(access));
         names.note(&content, None);

@@ -3,20 +3,16 @@
 use std::num::NonZeroUsize;
 
 use d7y_types::TaskId;
-use lru::LruCache;
 use parking_lot::Mutex;
+
+use crate::bounded::Lru;
 
 /// Forgetting an older task costs the registry at most one more read of it.
 const MAX_TASKS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// The tasks that were added last.
-pub struct RecentTasks(Mutex<LruCache<TaskId, ()>>);
-
-impl Default for RecentTasks {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_TASKS)))
-    }
-}
+#[derive(Default)]
+pub struct RecentTasks(Mutex<Lru<TaskId, (), { MAX_TASKS.get() }>>);
 
 impl RecentTasks {
     pub fn add(&self, task: TaskId) {

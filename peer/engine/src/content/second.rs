@@ -5,20 +5,14 @@ use std::ops::Range;
 use d7y_peer_core::Bits;
 use d7y_store::Layer;
 use d7y_types::PackId;
-use lru::LruCache;
 use parking_lot::Mutex;
 
+use crate::bounded::Lru;
 use crate::content::names::MAX_TASKS;
 
 /// The pieces that this process has read from their origin after it had the file's index.
-#[derive(Debug)]
-pub struct SecondReads(Mutex<LruCache<PackId, Bits>>);
-
-impl Default for SecondReads {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_TASKS)))
-    }
-}
+#[derive(Debug, Default)]
+pub struct SecondReads(Mutex<Lru<PackId, Bits, { MAX_TASKS.get() }>>);
 
 impl SecondReads {
     pub fn note(&self, file: &Layer, pieces: Range<u32>) {

@@ -8,21 +8,23 @@ use d7y_origin::LoggedIn;
 use d7y_peer_core::policy::supplying::{BRIEFLY_NEEDED_FOR, NEEDED_FOR};
 use d7y_transfer::Supplier;
 use d7y_types::{Content, LayerRef, TaskId};
-use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::answers::{MAX_REMEMBERED, id_of};
 
+use crate::bounded::Lru;
+
+#[derive(Default)]
 pub struct Suppliers {
     offers: Mutex<HashMap<TaskId, Vec<NodeOffer>>>,
     offered: Notify,
     /// Until when nodes are asked first, by registry and repository. An empty repository stands for all.
-    needed: Mutex<LruCache<(String, String), Instant>>,
+    needed: Mutex<Lru<(String, String), Instant, { MAX_REMEMBERED.get() }>>,
     /// The last supply of each blob, by its name. Any member can cause one, so it says nothing about other blobs until it is verified.
-    supplies: Mutex<LruCache<blake3::Hash, SuppliedBlob>>,
+    supplies: Mutex<Lru<blake3::Hash, SuppliedBlob, { MAX_REMEMBERED.get() }>>,
     /// The time at which each node last supplied wrong bytes.
-    faults: Mutex<LruCache<Arc<str>, Instant>>,
+    faults: Mutex<Lru<Arc<str>, Instant, { MAX_REMEMBERED.get() }>>,
     /// Every repository that a node has supplied, possibly with its login.
     supplied: LoggedIn,
 }
@@ -70,20 +72,6 @@ impl Obstacle {
         match self {
             Self::Refused | Self::Missing | Self::Silent => NEEDED_FOR,
             Self::Unreachable | Self::Earlier => BRIEFLY_NEEDED_FOR,
-        }
-    }
-}
-
-impl Default for Suppliers {
-    fn default() -> Self {
-        let (offers, offered, supplied) = Default::default();
-        Self {
-            offers,
-            offered,
-            needed: LruCache::new(MAX_REMEMBERED).into(),
-            supplies: LruCache::new(MAX_REMEMBERED).into(),
-            faults: LruCache::new(MAX_REMEMBERED).into(),
-            supplied,
         }
     }
 }

@@ -14,7 +14,7 @@ fn fetch_loop(store: &TestStore) -> FetchLoop {
     let origin = Arc::new(d7y_origin::Origin::new(d7y_origin::OriginConfig::default()).unwrap());
     let ranges = Ranges {
         origin,
-        names: Arc::new(Names::new()),
+        names: Arc::new(Names::default()),
         metrics: Arc::default(),
         rates: Arc::default(),
         with_metadata: Arc::default(),

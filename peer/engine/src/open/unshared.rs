@@ -5,19 +5,15 @@ use std::time::Instant;
 
 use d7y_peer_core::policy::supplying::UNSHARED_FOR;
 use d7y_types::Content;
-use lru::LruCache;
 use parking_lot::Mutex;
+
+use crate::bounded::Lru;
 
 const MAX_REPOSITORIES: NonZeroUsize = NonZeroUsize::new(16).expect("not zero");
 
 /// The seed's failure and its time, by registry and repository.
-pub struct Unshared(Mutex<LruCache<String, (String, Instant)>>);
-
-impl Default for Unshared {
-    fn default() -> Self {
-        Self(LruCache::new(MAX_REPOSITORIES).into())
-    }
-}
+#[derive(Default)]
+pub struct Unshared(Mutex<Lru<String, (String, Instant), { MAX_REPOSITORIES.get() }>>);
 
 impl Unshared {
     /// Each repository with the seed's failure, the latest first.

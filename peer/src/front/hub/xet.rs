@@ -16,13 +16,13 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use d7y_origin::{HubFile, MAX_HOST_BYTES, OriginError, Permission, RepositoryName, Resolved};
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::{ByteRange, TaskId, is_commit};
 use futures_util::{TryStreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LINK, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
-use lru::LruCache;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
@@ -58,16 +58,11 @@ const NO_RANGE: Refusal =
 
 type PathsByHash = Arc<HashMap<String, String>>;
 
+#[derive(Default)]
 pub struct XetState {
-    tickets: Mutex<LruCache<u128, (Instant, Box<HubFile>)>>,
+    tickets: Mutex<Lru<u128, (Instant, Box<HubFile>), { MAX_TICKETS.get() }>>,
     /// The paths of the files of recent repositories, by their Xet hashes. A path opens nothing: the hub is asked for each file.
-    paths: Mutex<LruCache<RepositoryName, (Instant, PathsByHash)>>,
-}
-
-impl Default for XetState {
-    fn default() -> Self {
-        Self { tickets: LruCache::new(MAX_TICKETS).into(), paths: LruCache::new(MAX_LISTINGS).into() }
-    }
+    paths: Mutex<Lru<RepositoryName, (Instant, PathsByHash), { MAX_LISTINGS.get() }>>,
 }
 
 /// Marks the token's URL in an answer that sends a client to the hub's own Xet server, so that the request for it is passed on too.

@@ -7,9 +7,9 @@ use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use d7y_origin::{Login, MAX_LIFE, Origin};
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::Sha256Digest;
 use http::HeaderValue;
-use lru::LruCache;
 use parking_lot::Mutex;
 use rand::RngExt;
 use serde::Deserialize;
@@ -32,11 +32,11 @@ pub struct Client {
 
 pub struct Admissions {
     /// By repository and what the client has shown, hashed.
-    admitted: Mutex<LruCache<[u8; 32], Instant>>,
+    admitted: Mutex<Lru<[u8; 32], Instant, { MAX_REMEMBERED.get() }>>,
     /// Of blobs, as manifests of their repository say.
-    sizes: Mutex<LruCache<(String, String, Sha256Digest), u64>>,
+    sizes: Mutex<Lru<(String, String, Sha256Digest), u64, { MAX_REMEMBERED.get() }>>,
     /// The way in that the registry last told a client without a login, by that client's key.
-    challenges: Mutex<LruCache<[u8; 32], HeaderValue>>,
+    challenges: Mutex<Lru<[u8; 32], HeaderValue, { MAX_REMEMBERED.get() }>>,
     salt: [u8; 32],
 }
 
@@ -53,14 +53,8 @@ impl Client {
 
 impl Admissions {
     pub fn new() -> Self {
-        let (admitted, sizes) =
-            (Mutex::new(LruCache::new(MAX_REMEMBERED)), Mutex::new(LruCache::new(MAX_REMEMBERED)));
-        Self {
-            admitted,
-            sizes,
-            challenges: Mutex::new(LruCache::new(MAX_REMEMBERED)),
-            salt: rand::rng().random(),
-        }
+        let (admitted, sizes, challenges) = Default::default();
+        Self { admitted, sizes, challenges, salt: rand::rng().random() }
     }
 
     fn key(&self, client: &Client) -> [u8; 32] {

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d7y_origin::PassedOn;
+use d7y_peer_engine::bounded::Lru;
 use d7y_types::Sha256Digest;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Method};
-use lru::LruCache;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
@@ -27,14 +27,16 @@ const MAX_WORD_BYTES: usize = 255;
 /// After this time a registry that did not answer a HEAD is tried with one again. The fault may have been temporary, and GETs count as pulls.
 const LACK_OF_HEAD_STANDS: Duration = Duration::from_secs(3600);
 
+#[derive(Default)]
 pub struct Manifests(Mutex<Kept>);
 
+#[derive(Default)]
 struct Kept {
     /// By registry, repository, and tag or digest. A body lies under its digest alone, so that a tag ends with what it stands for.
-    by_name: LruCache<(String, String, String), Manifest>,
+    by_name: Lru<(String, String, String), Manifest, { MAX_NAMES.get() }>,
     bytes: usize,
     /// The registries that answered a GET but not the HEAD before it, and when.
-    without_head: LruCache<String, Instant>,
+    without_head: Lru<String, Instant, { MAX_NAMES.get() }>,
 }
 
 #[derive(Debug, Clone)]
@@ -49,14 +51,6 @@ pub struct Manifest {
 }
 
 impl Manifests {
-    pub fn new() -> Self {
-        Self(Mutex::new(Kept {
-            by_name: LruCache::new(MAX_NAMES),
-            bytes: 0,
-            without_head: LruCache::new(MAX_NAMES),
-        }))
-    }
-
     /// True when a HEAD at the client's registry would only add to the GET.
     pub fn lacks_head(&self, client: &Client) -> bool {
         self.0.lock().without_head.get(&client.registry).is_some_and(|at| at.elapsed() < LACK_OF_HEAD_STANDS)
@@ -189,7 +183,7 @@ mod tests {
             (Method::GET, old, answer(json, Some(old), b"forged"), (Some("old"), true)),
             (Method::GET, &*"1".repeat(256), answer(json, None, b"new"), (None, false)),
         ] {
-            let manifests = Manifests::new();
+            let manifests = Manifests::default();
             manifests.keep(&client(), "1", &Method::GET, &answer(json, Some(old), b"old"));
             manifests.keep(&client(), name, &method, &answer_then);
             let [get, head] = [Method::GET, Method::HEAD]
@@ -208,7 +202,7 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_there_are_too_many_bytes_or_names() {
-        let mut kept = Manifests::new().0.into_inner();
+        let mut kept = Manifests::default().0.into_inner();
         let small = Manifest::of(&Method::GET, &answer("a/json", None, b"{}")).unwrap();
         let large = Manifest { body: Some(vec![0; MAX_BYTES / 4].into()), ..small.clone() };
         for name in ["1", "2", "3", "4", "5", "5"] {

@@ -5,7 +5,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use lru::LruCache;
+use d7y_peer_engine::bounded::Lru;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -16,13 +16,10 @@ const SILENCE_STANDS: Duration = Duration::from_mins(1);
 const MAX_REGISTRIES: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 /// The registries that did not respond in time, and when.
-pub struct SilentRegistries(Mutex<LruCache<String, Instant>>);
+#[derive(Default)]
+pub struct SilentRegistries(Mutex<Lru<String, Instant, { MAX_REGISTRIES.get() }>>);
 
 impl SilentRegistries {
-    pub fn new() -> Self {
-        Self(Mutex::new(LruCache::new(MAX_REGISTRIES)))
-    }
-
     /// Returns `None` if `request` takes longer than `limit`. The limit starts again if it `is_queued`, as for the cluster's budget.
     pub async fn wait<T>(
         &self,
@@ -56,7 +53,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_first_request_waits_long_for_a_silent_registry() {
-        let silence = SilentRegistries::new();
+        let silence = SilentRegistries::default();
         // The pause before a request, the time that it takes, whether the budget holds it, and whether it gets its response.
         let table = [
             (0, 9, false, true),

@@ -3,8 +3,8 @@
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
+use d7y_peer_engine::bounded::Lru;
 use http::HeaderMap;
-use lru::LruCache;
 
 use super::call::Resource;
 use crate::front::web;
@@ -16,18 +16,15 @@ const MAX_HEAD_BYTES: usize = 4096;
 /// An object, and whether its checksums were asked for.
 pub type HeadKey = (Resource, bool);
 
+#[derive(Default)]
 pub struct Heads {
     /// Each with its key as it was written.
-    known: LruCache<HeadKey, (Instant, String, HeaderMap)>,
+    known: Lru<HeadKey, (Instant, String, HeaderMap), { MAX_HEADS.get() }>,
     /// The last write through this peer.
     written: Option<Instant>,
 }
 
 impl Heads {
-    pub fn new() -> Self {
-        Self { known: LruCache::new(MAX_HEADS), written: None }
-    }
-
     pub fn get(&mut self, asked: &HeadKey, fresh_for: Duration) -> Option<HeaderMap> {
         self.known
             .get(&(folded(&asked.0), asked.1))

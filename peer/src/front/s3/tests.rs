@@ -185,7 +185,7 @@ async fn a_trailing_checksum_goes_on_without_the_clients_signatures() {
 #[test]
 fn a_head_that_a_write_has_overtaken_is_not_kept() {
     let (mut heads, asked, since) =
-        (Heads::new(), (Resource::parse("/mine/a").unwrap(), true), Instant::now());
+        (Heads::default(), (Resource::parse("/mine/a").unwrap(), true), Instant::now());
     heads.put(asked.clone(), since, &HeaderMap::new());
     assert!(heads.get(&asked, Duration::MAX).is_some() && heads.get(&asked, Duration::ZERO).is_none());
     heads.forget(&asked.0);

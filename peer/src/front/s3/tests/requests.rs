@@ -126,7 +126,7 @@ fn a_write_ends_the_heads_of_all_names_that_may_be_its_object() {
     ] {
         for checksums in [false, true] {
             let (mut heads, asked) =
-                (Heads::new(), known.map(|path| (Resource::parse(path).unwrap(), checksums)));
+                (Heads::default(), known.map(|path| (Resource::parse(path).unwrap(), checksums)));
             asked.iter().for_each(|asked| heads.put(asked.clone(), Instant::now(), &HeaderMap::new()));
             heads.forget(&Resource::parse(written).unwrap());
             assert_eq!(asked.map(|asked| heads.get(&asked, Duration::MAX).is_some()), kept, "{written}");
@@ -137,7 +137,7 @@ fn a_write_ends_the_heads_of_all_names_that_may_be_its_object() {
 #[test]
 fn a_head_answers_its_own_question_only_and_a_long_one_is_not_kept() {
     let asked = |path, checksums| (Resource::parse(path).unwrap(), checksums);
-    let mut heads = Heads::new();
+    let mut heads = Heads::default();
     heads.put(asked("/mine/a/b", false), Instant::now(), &HeaderMap::new());
     let long = HeaderMap::from_iter([(ETAG, web::value("a".repeat(4096)))]);
     heads.put(asked("/mine/long", false), Instant::now(), &long);
