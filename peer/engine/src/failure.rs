@@ -59,6 +59,11 @@ pub fn of_origin(error: &OriginError) -> OpenFailure {
     OpenFailure { passing, is_rate_limited, ..OpenFailure::new(code, chain(error)) }
 }
 
+/// A failure that another attempt may not have.
+pub(crate) fn passing(why: &str) -> OpenFailure {
+    OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, why) }
+}
+
 pub(crate) fn no_room() -> OpenFailure {
     let problem =
         "this peer's store has no free space for the file; raise store.limit or the application's quota";

@@ -42,7 +42,7 @@ use crate::config::{EngineConfig, EngineParts, PrivateContent};
 use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::content::key::{self, KeyKind};
 use crate::content::names::Names;
-use crate::content::{OriginReads, blob_of, is_guarded, plain_file};
+use crate::content::{FINGERPRINT, OriginReads, blob_of, is_guarded, plain_file};
 use crate::failure::{OpenFailure, of_origin};
 use crate::progress::Provenance;
 use crate::stored;
@@ -116,9 +116,14 @@ impl Access {
         &self.blocklist
     }
 
-    /// Makes `file` a task that only requests with the same headers on this node find.
+    /// Makes `file` a task that only requests with the same headers on this node find. The fingerprint is keyed with a secret of this
+    /// peer, so that a password cannot be guessed from it.
     pub fn keep_private(&self, file: &mut FileRef, access: &FileAccess) {
-        self.origin_reads.keep_private(file, access);
+        let key =
+            blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.origin_reads.trust.sealing_key);
+        let fingerprint = blake3::keyed_hash(&key, &access.digest().0);
+        file.tag = format!("{}{FINGERPRINT}{}", file.tag, fingerprint.to_hex());
+        file.is_private = true;
     }
 
     /// The key that the registry of this name gives this peer. Many who want it cost one probe.

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::Access;
 use crate::content::names::Asker;
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, passing};
 use crate::progress::reporter::Reporter;
 use crate::progress::{Outcome, Progress};
 use crate::{background, stored};
@@ -55,10 +55,8 @@ impl Access {
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let task = content.task();
-        let gone = || {
-            let problem = "a concurrent download of the same layer from another repository failed; try again";
-            OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) }
-        };
+        let gone =
+            || passing("a concurrent download of the same layer from another repository failed; try again");
         let known = stored::load_intact(&self.store, task).await;
         let known = known.filter(|known| content.is_of_kind(known.reference())).ok_or_else(gone)?;
         let reads = self.origin_reads.named_by(asker);

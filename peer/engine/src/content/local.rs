@@ -3,13 +3,11 @@
 //!
 //! No other peer is asked for such a file, and none is given it. Other files may be guarded: peers share them after a proof of access.
 
-use d7y_origin::{FileAccess, TreeProtocol};
+use d7y_origin::TreeProtocol;
 use d7y_types::{Content, FileRef};
 
-use crate::content::OriginReads;
-
 /// In a file's tag, precedes the fingerprint of the request headers. No HTTP header can hold it, so no client of the proxy can send it.
-const FINGERPRINT: &str = "\nheaders ";
+pub const FINGERPRINT: &str = "\nheaders ";
 
 /// The file that `content` names, unless it is a layer or another blob of a registry.
 pub fn plain_file(content: &Content) -> Option<&FileRef> {
@@ -40,15 +38,4 @@ pub fn is_guarded(content: &Content) -> bool {
     // A hub's endpoint is the tag of its files.
     let may_be_secret = file.url.contains('?') || file.tag.contains("://");
     !file.ignored_parameters.is_empty() || (file.digest.is_some() && may_be_secret)
-}
-
-impl OriginReads {
-    /// Makes `file` a task that only requests with the same headers on this node find. The fingerprint is keyed with a secret of this
-    /// peer, so that a password cannot be guessed from it.
-    pub fn keep_private(&self, file: &mut FileRef, access: &FileAccess) {
-        let key = blake3::derive_key("d7y-peer 2026-12-27 headers of a file", &self.trust.sealing_key);
-        let fingerprint = blake3::keyed_hash(&key, &access.digest().0);
-        file.tag = format!("{}{FINGERPRINT}{}", file.tag, fingerprint.to_hex());
-        file.is_private = true;
-    }
 }

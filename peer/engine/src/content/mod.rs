@@ -26,7 +26,7 @@ mod supplied;
 pub mod suppliers;
 
 pub use body::{IsAlive, Parts};
-pub use local::{is_guarded, is_local, plain_file};
+pub use local::{FINGERPRINT, is_guarded, is_local, plain_file};
 pub use recent::RecentTasks;
 
 use std::ops::Range;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d7y_proto::scheduler::inventory::State;
-use d7y_types::{Content, FailureCode, FileRef};
+use d7y_types::{Content, FileRef};
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
@@ -18,7 +18,7 @@ use crate::background;
 use crate::content::BlobCopy;
 use crate::content::body::Stream;
 use crate::content::names::Asker;
-use crate::failure::OpenFailure;
+use crate::failure::passing;
 use crate::progress::Outcome;
 
 /// Parts of the registry's response that may wait for the copy. With more, the download waits too.
@@ -100,11 +100,7 @@ impl Opener {
                 tracing::debug!(%task, error = failure.message, "failed to keep a copy of a layer's blob");
                 self.cluster.announce(task, State::None);
                 reporter.let_go().await;
-                let problem = "the copy of the blob was interrupted; try again";
-                Outcome::Failed(OpenFailure {
-                    passing: true,
-                    ..OpenFailure::new(FailureCode::Unavailable, problem)
-                })
+                Outcome::Failed(passing("the copy of the blob was interrupted; try again"))
             }
         };
         self.openings.end(task, &reporter, outcome);

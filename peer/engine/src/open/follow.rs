@@ -8,7 +8,7 @@ use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{self, LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
 use d7y_peer_core::{FetchSettings, Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
-use d7y_store::{Layer, Staging, Store};
+use d7y_store::{Layer, Staging};
 use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, ParentWidth, Supply};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
 use tokio::sync::oneshot;
@@ -22,13 +22,10 @@ use crate::content::{OriginReads, RecentTasks, can_be_supplied, is_guarded};
 use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain, unreachable};
 use crate::fetch::Fetcher;
-use crate::metrics::{Metrics, Source};
-use crate::pipeline::Workers;
+use crate::metrics::Source;
 use crate::pipeline::staged::{Destination, Staged, Step};
 use crate::progress::Provenance;
 use crate::progress::reporter::Reporter;
-use crate::rates::Rates;
-use crate::trust::Trust;
 
 /// Of many pieces in a row the core hears this often.
 const SIGN_EVERY: Duration = Duration::from_millis(100);
@@ -48,18 +45,13 @@ struct Following<'a> {
 pub struct Upstream {
     pub identity: Identity,
     pub width: ParentWidth,
-    pub store: Arc<Store>,
-    pub trust: Arc<Trust>,
     pub seeds: Arc<SeedBook>,
-    pub metrics: Arc<Metrics>,
-    pub rates: Arc<Rates>,
     /// True when all of a task is fetched, not only the parts that are read.
     pub background: bool,
     pub decoding: Decoding,
-    pub workers: Workers,
     pub fetcher: Fetcher,
     pub access: Arc<Access>,
-    pub origin_reads: OriginReads,
+    pub reads: OriginReads,
     /// The layers whose blobs will be requested too.
     pub wanted_blobs: Arc<RecentTasks>,
     /// The layers whose blobs a preheat fetches too.
@@ -178,14 +170,14 @@ impl Upstream {
     }
 
     fn early_parent(&self, parent: &Parent, content: &Content, key: Option<AccessKey>) -> EarlyParent {
-        let (reads, identity) = (self.origin_reads.clone(), self.identity.clone());
+        let (reads, identity) = (self.reads.clone(), self.identity.clone());
         EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key }
     }
 
     /// Answers a seed's requests for the layer's blob, for as long as it is polled.
     async fn supply(&self, supply: Option<Supply>, content: &Content) -> std::convert::Infallible {
         if let Some(supply) = supply {
-            self.origin_reads.supply(supply, content).await;
+            self.reads.supply(supply, content).await;
         }
         std::future::pending().await
     }
@@ -209,12 +201,12 @@ impl Upstream {
     /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked.
     fn relay(&self, content: &Content, kind: Kind) -> Option<String> {
         let may_have_most = || {
-            let layers = self.store.layers();
+            let layers = self.reads.store.layers();
             let known = layers.iter().filter(|known| known.is_from_repository_of(content));
             let of_image = known.map(|known| known.reference()).filter(|known| !known.is_verbatim());
             policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
         };
-        let is_rate_limited = self.rates.portion(content.task()).is_some();
+        let is_rate_limited = self.reads.rates.portion(content.task()).is_some();
         let takes_all = kind.takes_pieces_early(
             FetchSettings { fetches_all: self.background, is_rate_limited },
             may_have_most,
@@ -244,8 +236,8 @@ impl Upstream {
                 Opened::Staged { number, record, frame } => {
                     reporter.receives_over(stream.width());
                     let wire_bytes = stream.frame_wire_bytes();
-                    self.rates.download.pay(wire_bytes).await;
-                    self.rates.pay(staged.staging.reference().task(), wire_bytes as u64).await;
+                    self.reads.rates.download.pay(wire_bytes).await;
+                    self.reads.rates.pay(staged.staging.reference().task(), wire_bytes as u64).await;
                     if let Err(refusal) = staged.push(number, &record, frame, wire_bytes) {
                         return Err(staged.flush().await.err().unwrap_or(refusal).into());
                     }
@@ -268,7 +260,7 @@ impl Upstream {
                     .into());
                 }
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
-                Opened::Seal { pieces, seal } => staged.prove(&self.trust, pieces, seal),
+                Opened::Seal { pieces, seal } => staged.prove(&self.reads.trust, pieces, seal),
                 Opened::Index(sealed) => return Ok(sealed),
                 // Another peer's pieces begin with the first.
                 Opened::PiecesAt(_) if !staged.staging.is_empty() => {
@@ -378,7 +370,7 @@ impl Upstream {
                 Opened::Staged { number, record, frame } => {
                     reporter.receives_over(stream.width());
                     let wire_bytes = stream.frame_wire_bytes();
-                    self.rates.download.pay(wire_bytes).await;
+                    self.reads.rates.download.pay(wire_bytes).await;
                     staged.push(number, &record, frame, wire_bytes).ok()?;
                 }
                 Opened::OtherZone => staged.is_from_other_zone = true,
@@ -403,10 +395,10 @@ impl Upstream {
         match &committed {
             // Files are believed whoever has signed them.
             Ok(_) if parent.seed && !content.is_verbatim() => {
-                self.trust.believes_seed(&parent.address);
+                self.reads.trust.believes_seed(&parent.address);
             }
             Err(Refusal::Failed(failure)) if parent.seed && failure.code == FailureCode::Untrusted => {
-                self.trust.doubts_seed(&parent.address, &sealed);
+                self.reads.trust.doubts_seed(&parent.address, &sealed);
             }
             _ => {}
         }
@@ -420,7 +412,8 @@ impl Upstream {
         reporter: &Reporter,
     ) -> Result<Staged, Refusal> {
         let source = if parent.seed { Source::seed } else { Source::node };
-        let to = Destination { store: &self.store, metrics: &self.metrics, workers: &self.workers };
+        let OriginReads { store, metrics, workers, .. } = &self.reads;
+        let to = Destination { store, metrics, workers };
         Staged::begin(to, content, reporter, source).await.map_err(Refusal::Unkept)
     }
 
@@ -448,7 +441,7 @@ impl Upstream {
         let room = self.decoding.room_for(&sealed).await;
         let (this, content) = (self.clone(), content.clone());
         let commit = move || {
-            let index = this.trust.open(&content, &sealed, &room).map_err(|error| match error {
+            let index = this.reads.trust.open(&content, &sealed, &room).map_err(|error| match error {
                 TrustError::UnknownKey => {
                     Refusal::Failed(OpenFailure::new(FailureCode::Untrusted, chain(&error)))
                 }
@@ -463,7 +456,7 @@ impl Upstream {
                 let problem = "another peer sent the metadata of a different layer or file, or the image's config is wrong";
                 return Err(Refusal::Failed(OpenFailure::new(FailureCode::Misnamed, problem)));
             }
-            let committed = this.store.commit(&staging, &index, &sealed);
+            let committed = this.reads.store.commit(&staging, &index, &sealed);
             committed.map_err(|error| Refusal::Unkept(OpenFailure::internal(&error)))
         };
         let done = tokio::task::spawn_blocking(commit).await;

@@ -40,7 +40,7 @@ use crate::config::{EngineConfig, EngineParts};
 use crate::content::names::{Asker, Names};
 use crate::content::suppliers::Suppliers;
 use crate::content::{IsAlive, OriginReads, RecentTasks, blob_of, is_guarded, is_local};
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, passing};
 use crate::fetch::Fetcher;
 use crate::fetch::downloader::Downloader;
 use crate::metrics::{Metrics, opened};
@@ -78,22 +78,16 @@ impl Opener {
         access: &Arc<Access>,
         downloader: &Arc<Downloader>,
     ) -> Arc<Self> {
-        let EngineParts { config, identity, trust, cluster, seeds, metrics, rates, tasks, .. } =
-            parts.clone();
+        let EngineParts { config, identity, cluster, seeds, metrics, rates, tasks, .. } = parts.clone();
         let upstream = Upstream {
             identity,
-            store: reads.store.clone(),
-            trust,
             seeds,
-            metrics: metrics.clone(),
-            rates: rates.clone(),
             background: config.background,
             decoding: downloader.decoding().clone(),
             width: downloader.width().clone(),
-            workers: reads.workers.clone(),
             fetcher: downloader.fetcher().clone(),
             access: access.clone(),
-            origin_reads: reads.clone(),
+            reads: reads.clone(),
             wanted_blobs: Arc::default(),
             built_from_blobs: Arc::default(),
         };
@@ -266,8 +260,7 @@ impl Opener {
             }
             () = reporter.deserted() => {
                 is_cancelled = true;
-                let problem = "the download was cancelled because no client waits for it";
-                Err(OpenFailure { passing: true, ..OpenFailure::new(FailureCode::Unavailable, problem) })
+                Err(passing("the download was cancelled because no client waits for it"))
             }
         };
         let outcome = match obtained {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::content::can_be_supplied;
 use crate::content::names::{self, Asker, MAX_TASKS};
-use crate::failure::OpenFailure;
+use crate::failure::{OpenFailure, passing};
 use crate::open::inherited::Inherited;
 use crate::progress::meter::Meter;
 use crate::progress::reporter::Reporter;
@@ -146,13 +146,9 @@ impl Openings {
         }
         if let Some(opening) = openings.get(&task) {
             if !opening.content.is_at_same_place(content) {
-                return Err(OpenFailure {
-                    passing: true,
-                    ..OpenFailure::new(
-                        FailureCode::Unavailable,
-                        "the same content is being downloaded from another repository or URL; try again",
-                    )
-                });
+                let problem =
+                    "the same content is being downloaded from another repository or URL; try again";
+                return Err(passing(problem));
             }
             opening.wanted_here.fetch_or(asker == Asker::Local, Ordering::Relaxed);
             return Ok(Join::Follow(opening.progress.clone()));

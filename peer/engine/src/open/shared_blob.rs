@@ -21,7 +21,7 @@ impl Opener {
     pub(super) fn inherit(&self, content: &Content, is_trial: bool) -> Option<Inheritance<'_>> {
         let Content::Layer(layer) = content else { return None };
         // Other nodes take the index itself from a node that has the cluster's key. A configured key is probably shared too.
-        let trust = &self.upstream.trust;
+        let trust = &self.origin_reads.trust;
         if trust.signs_for_cluster() || (!is_trial && !trust.has_own_key()) {
             return None;
         }

@@ -13,9 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::line::LinePlace;
 use crate::access::pass::Pass;
-use crate::failure::{OpenFailure, failed, stopping, unavailable};
+use crate::failure::{failed, stopping, unavailable};
 use crate::pipeline::staged::may_be_staged;
 use crate::progress::{Outcome, Progress, Taken, WORKING_EVERY};
+use crate::stored::on_disk;
 use crate::traces::Predictor;
 
 /// A follower that takes none of a file's last pieces for this long gets the index instead. It is shorter than a parent may be silent.
@@ -329,11 +330,8 @@ async fn index_of(layer: Arc<Layer>) -> Opening {
             &self.0
         }
     }
-    match tokio::task::spawn_blocking(move || layer.shared_index()).await {
-        Ok(Ok(sealed)) => Opening::Index(Bytes::from_owner(Shared(sealed))),
-        Ok(Err(error)) => failed(OpenFailure::internal(&error)),
-        Err(panic) => failed(OpenFailure::internal(&panic)),
-    }
+    let sealed = on_disk(move || layer.shared_index()).await;
+    sealed.map_or_else(failed, |sealed| Opening::Index(Bytes::from_owner(Shared(sealed))))
 }
 
 pub fn region(location: FrameLocation) -> Region {

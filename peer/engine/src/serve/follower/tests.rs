@@ -2,6 +2,7 @@ use d7y_transfer::Feed;
 use d7y_types::{FailureCode, Sha256Digest};
 
 use super::*;
+use crate::failure::OpenFailure;
 use crate::testing::{CHUNK_BYTES, TestStore};
 
 fn layer() -> d7y_types::LayerRef {
