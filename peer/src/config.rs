@@ -102,18 +102,12 @@ pub struct Config {
     pub shedding: SheddingConfig,
 }
 
-#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct SheddingConfig {
     /// How late the peer's timers may fire, such as 50ms, before it counts as short of CPU. It then pauses new file downloads of low
     /// priority, and later those of normal priority. 0s disables load shedding.
     pub delay: HumanDuration,
-}
-
-impl Default for SheddingConfig {
-    fn default() -> Self {
-        Self { delay: HumanDuration::from_secs(0) }
-    }
 }
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]

@@ -117,18 +117,14 @@ impl Scrubber {
             };
             let Some((again, looks)) = looks else { return Ok(()) };
             scrub = again;
-            self.found(layer, &looks).await;
+            let mut lost = Lost::default();
+            looks.iter().for_each(|(number, look)| lost.note(*number, look));
+            self.refetch(layer, lost).await;
             self.ask_again().await;
             let bytes = looks.iter().map(|(_, look)| look.read_bytes).sum();
             self.pace(began, bytes).await;
         }
         Ok(())
-    }
-
-    async fn found(&mut self, layer: &Arc<Layer>, looks: &[(u32, Scrubbed)]) {
-        let mut lost = Lost::default();
-        looks.iter().for_each(|(number, look)| lost.note(*number, look));
-        self.refetch(layer, lost).await;
     }
 
     async fn refetch(&mut self, layer: &Arc<Layer>, lost: Lost) {

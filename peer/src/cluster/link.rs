@@ -7,13 +7,13 @@ use d7y_identity::Component;
 use d7y_peer_core::{Event, TaskEvent};
 use d7y_peer_engine::cluster::{KnownScheduler, SessionId};
 use d7y_peer_engine::failure::chain;
+use d7y_proto::digest_from_wire;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::scheduler_message::Message as Heard;
 use d7y_proto::scheduler::{
     INCARNATION_HEADER, Measure, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, SchedulerState,
     Welcome, peer_message,
 };
-use d7y_types::Sha256Digest;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval};
 use tokio_stream::wrappers::ReceiverStream;
@@ -248,7 +248,9 @@ impl OpenSession<'_> {
         let cluster = &context.cluster;
         match message {
             Heard::Assignment(assignment) if !is_oversized(&assignment) => {
-                if let Some(task) = digest(&assignment.task).filter(|task| cluster.is_owner(self.id, task)) {
+                if let Some(task) =
+                    digest_from_wire(&assignment.task).ok().filter(|task| cluster.is_owner(self.id, task))
+                {
                     let zone = assignment.zoning.as_ref().map(|zoning| zoning.zone.clone());
                     context.observed.services.overview.set_assigned_zone(zone);
                     let plan = plan_of(assignment, context.identity.name());
@@ -256,7 +258,7 @@ impl OpenSession<'_> {
                 }
             }
             Heard::Trace(trace) => {
-                if let Some(image) = digest(&trace.image) {
+                if let Ok(image) = digest_from_wire(&trace.image) {
                     cluster.hear_trace(self.id, image, trace.body);
                 }
             }
@@ -298,10 +300,6 @@ impl Drop for OpenSession<'_> {
     fn drop(&mut self) {
         self.link.context.cluster.close_session(self.id);
     }
-}
-
-fn digest(raw: &[u8]) -> Option<Sha256Digest> {
-    raw.try_into().ok().map(Sha256Digest)
 }
 
 #[cfg(test)]

@@ -141,12 +141,13 @@ impl Observed {
         };
         let present = std::cmp::max_by_key(task.readable(), task.shareable(), |bits| bits.count());
         let received = self.services.metrics.tally.of(task.digest());
-        let (kept, room_bytes) = match tenure {
-            Tenure::Mounted => ("mounted", None),
-            Tenure::Pinned | Tenure::PinnedUntil(_) => ("pinned", None),
-            Tenure::KeptUntil(_) => ("preheated", None),
-            Tenure::Image => ("image", None),
-            Tenure::Cached { room_bytes } => ("cached", Some(room_bytes)),
+        let (kept, room_bytes, pinned_until) = match tenure {
+            Tenure::Mounted => ("mounted", None, None),
+            Tenure::Pinned => ("pinned", None, None),
+            Tenure::PinnedUntil(end) => ("pinned", None, Some(end)),
+            Tenure::KeptUntil(end) => ("preheated", None, Some(end)),
+            Tenure::Image => ("image", None, None),
+            Tenure::Cached { room_bytes } => ("cached", Some(room_bytes), None),
         };
         Task {
             id: task.digest().to_string(),
@@ -165,11 +166,7 @@ impl Observed {
             kept: kept.to_owned(),
             idle_seconds: task.summary().idle.unwrap_or_default().as_secs(),
             room_bytes,
-            pinned_until: if let Tenure::PinnedUntil(end) | Tenure::KeptUntil(end) = tenure {
-                Some(end)
-            } else {
-                None
-            },
+            pinned_until,
         }
     }
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// Most bytes per second of this peer, over all layers and files: 0 for no limit, else at least 1MiB. They act as a slower link does, on the reads of
 /// containers too.
-#[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RatesConfig {
     /// Maximum upload rate to other peers, in bytes per second; 0 for no limit.
@@ -15,13 +15,6 @@ pub struct RatesConfig {
     pub download: ByteSize,
     /// Maximum download rate from origins, in bytes per second; 0 for no limit. Requests that the proxy only forwards are not counted.
     pub back_to_source: ByteSize,
-}
-
-impl Default for RatesConfig {
-    fn default() -> Self {
-        let none = ByteSize::bytes(0);
-        Self { upload: none, task_upload: none, download: none, back_to_source: none }
-    }
 }
 
 impl Validate for RatesConfig {

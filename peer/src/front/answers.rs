@@ -12,6 +12,11 @@ pub fn done_or_refused(result: Result<(), OpenFailure>) -> Answer {
     result.map_or_else(|failure| refuse(&failure), |()| done())
 }
 
+/// The answer to a request that is malformed, or that this peer does not support.
+pub fn invalid(problem: impl Into<String>) -> Answer {
+    Answer::failure(Reason::Invalid, problem)
+}
+
 pub fn refuse(failure: &OpenFailure) -> Answer {
     let reason = match failure.code {
         FailureCode::Internal | FailureCode::Untrusted | FailureCode::Changed => Reason::Internal,

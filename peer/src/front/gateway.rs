@@ -11,8 +11,8 @@ use d7y_peer_core::Shedder;
 use d7y_types::{ByteRange, FileRef, Priority, TaskId};
 use futures_util::StreamExt;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
-    RETRY_AFTER, TE, TRANSFER_ENCODING, UPGRADE, VIA,
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, RETRY_AFTER, TE,
+    TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
@@ -208,9 +208,7 @@ impl Gateway {
 
     pub fn refuse(&self, status: StatusCode, problem: &str) -> WebAnswer {
         self.count(if status.is_server_error() { Way::failed } else { Way::refused });
-        let headers =
-            HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"))]);
-        let mut answer = web::whole(status, headers, format!("d7y: {problem}\n"));
+        let mut answer = web::typed(status, "text/plain; charset=utf-8", format!("d7y: {problem}\n"));
         // Clients show no body of a refused CONNECT or HEAD; those of the hub show this header.
         if let Ok(message) = HeaderValue::from_str(&format!("d7y: {problem}")) {
             answer.headers_mut().insert("x-error-message", message);

@@ -27,7 +27,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use self::resolve::Resolved;
-use crate::front::answers::refuse;
+use crate::front::answers::{invalid, refuse};
 use crate::front::tasks;
 use crate::services::Services;
 
@@ -171,10 +171,7 @@ async fn export(services: &Services, wanted: &GetFile) -> Answer {
         Err(refusal) => return refusal,
     };
     let Content::File(file) = task.reference() else {
-        return Answer::failure(
-            Reason::Invalid,
-            "this ID names an unpacked layer, not a file; pull its image",
-        );
+        return invalid("this ID names an unpacked layer, not a file; pull its image");
     };
     if let Err(failure) = services.engine.files.check_export(file, &task).await {
         return refuse(&failure);
@@ -228,7 +225,7 @@ pub async fn read(
     requester: Requester,
 ) -> Answer {
     if length > SENT_BYTES {
-        return Answer::failure(Reason::Invalid, "the requested byte range is too long");
+        return invalid("the requested byte range is too long");
     }
     let wanted = wanted.unwrap_or_default();
     let deadline = Duration::from_millis(wanted.deadline_ms.into());
@@ -243,14 +240,13 @@ pub async fn read(
         );
     }
     if !file.has_origin() {
-        return Answer::failure(
-            Reason::Invalid,
+        return invalid(
             "an imported file cannot be read in ranges, because its digest covers only the whole file",
         );
     }
     if length == 0 || offset.checked_add(length).zip(file.version.bytes).is_none_or(|(end, size)| end > size)
     {
-        return Answer::failure(Reason::Invalid, "the range lies outside the file");
+        return invalid("the range lies outside the file");
     }
     let far = if waits_far_ahead { Far::Wait } else { Far::Say };
     let wanted = WantedRange { range: ByteRange::new(offset, length), far, within: deadline, is_saved };

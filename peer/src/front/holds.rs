@@ -14,7 +14,7 @@ use d7y_store::{Room, Shortage};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-use crate::front::answers::{done, refuse};
+use crate::front::answers::{done, invalid, refuse};
 use crate::front::get;
 use crate::services::Services;
 
@@ -31,7 +31,7 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
     let socket = socket
         .and_then(|socket| socket.set_nonblocking(true).and_then(|()| UnixStream::from_std(socket)).ok());
     let Some(mut socket) = socket else {
-        return Answer::failure(Reason::Invalid, "the request to hold files has no socket attached");
+        return invalid("the request to hold files has no socket attached");
     };
     let mut files = HashMap::new();
     for file in wanted.files {

@@ -21,14 +21,14 @@ use futures_util::stream::BoxStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::front::answers::{done, done_or_refused, refuse};
+use crate::front::answers::{done, done_or_refused, invalid, refuse};
 use crate::services::Services;
 
 const MALFORMED: &str = "a digest or a layer reference is malformed";
 
 pub async fn set_layers(services: &Services, wanted: SetImageLayers) -> Answer {
     let (Some(tasks), Some(layers)) = (tasks_of(&wanted.digests), contents_of(wanted.layers)) else {
-        return Answer::failure(Reason::Invalid, MALFORMED);
+        return invalid(MALFORMED);
     };
     services.engine.completer.set_layers(tasks, layers).await;
     done()
@@ -38,7 +38,7 @@ pub async fn change_layers(services: &Services, change: ChangeLayers) -> Answer 
     let (Some(added), Some(removed), Some(layers)) =
         (tasks_of(&change.added), tasks_of(&change.removed), contents_of(change.layers))
     else {
-        return Answer::failure(Reason::Invalid, MALFORMED);
+        return invalid(MALFORMED);
     };
     let engine = &services.engine;
     let mut tasks = if change.of_images { engine.completer.layers() } else { engine.cache.mounted() };
@@ -65,7 +65,7 @@ fn contents_of(layers: Vec<Layer>) -> Option<Vec<Content>> {
 pub async fn fetch(services: &Services, traces: &Traces, wanted: FetchImage) -> Answer {
     let tasks = wanted.layers.iter().map(|raw| digest_from_wire(raw)).collect::<Result<Vec<_>, _>>();
     let (Ok(manifest), Ok(tasks)) = (digest_from_wire(&wanted.manifest_digest), tasks) else {
-        return Answer::failure(Reason::Invalid, "a digest is malformed");
+        return invalid("a digest is malformed");
     };
     let (engine, answer) = (&services.engine, |missing| Answer::of(response::Kind::MissingBytes(missing)));
     let incomplete = engine.completer.incomplete();
@@ -98,7 +98,7 @@ pub async fn fetch(services: &Services, traces: &Traces, wanted: FetchImage) -> 
 
 pub async fn take_blob(services: &Services, offer: OfferBlob, file: Option<OwnedFd>) -> Answer {
     let (Some(Ok(layer)), Some(file)) = (offer.layer.map(layer_from_wire), file) else {
-        return Answer::failure(Reason::Invalid, "the offer of a blob lacks a layer or a file descriptor");
+        return invalid("the offer of a blob lacks a layer or a file descriptor");
     };
     let completed = Box::pin(services.engine.opener.complete_from(&layer, file.into())).await;
     services.engine.completer.adopt(layer.task()).await;
@@ -108,7 +108,7 @@ pub async fn take_blob(services: &Services, offer: OfferBlob, file: Option<Owned
 /// Answers with a socket through which the blob comes. The socket ends early when the download fails.
 pub async fn read_blob(services: &Services, read: ReadBlob) -> Answer {
     let Some(Ok(layer)) = read.layer.map(layer_from_wire) else {
-        return Answer::failure(Reason::Invalid, "the layer reference is malformed");
+        return invalid("the layer reference is malformed");
     };
     let destination = read.destination.map(|BlobDestination { device, free_bytes, keep_free_bytes }| {
         Destination { device, free_bytes, keep_free_bytes }

@@ -15,7 +15,7 @@ use d7y_store::Layer;
 use d7y_types::{ByteRange, Caller, Content, FailureCode, LayerRef, Sha256Digest};
 use tokio_util::sync::CancellationToken;
 
-use crate::front::answers::{done, done_or_refused, refuse};
+use crate::front::answers::{done, done_or_refused, invalid, refuse};
 use crate::front::fd_store::FdStore;
 use crate::front::{get, holds, images, tasks};
 use crate::services::Services;
@@ -74,10 +74,9 @@ impl Handler for LocalService {
             Some(request::Kind::OfferStarts(_)) => {
                 match descriptor.map(|socket| self.services.cluster.starts.offered(socket)) {
                     Some(Ok(())) => done(),
-                    _ => Answer::failure(
-                        Reason::Invalid,
-                        "the snapshotter's request to report container starts has no socket attached",
-                    ),
+                    _ => {
+                        invalid("the snapshotter's request to report container starts has no socket attached")
+                    }
                 }
             }
             Some(request::Kind::SetColdStarts(cold)) => {
@@ -92,9 +91,7 @@ impl Handler for LocalService {
                 tasks::import(&self.services, import, descriptor).await
             }
             Some(request::Kind::LocateTask(locate)) => tasks::locate(&self.services, locate).await,
-            None => {
-                Answer::failure(Reason::Invalid, "this peer does not support the request; upgrade d7y-peer")
-            }
+            None => invalid("this peer does not support the request; upgrade d7y-peer"),
         }
     }
 }
@@ -105,7 +102,7 @@ impl LocalService {
         let parsed: Result<Vec<LayerRef>, _> =
             image.layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire).collect();
         let (Ok(layers), Ok(manifest)) = (parsed, digest_from_wire(&image.manifest_digest)) else {
-            return Answer::failure(Reason::Invalid, "the image has a layer or digest that is malformed");
+            return invalid("the image has a layer or digest that is malformed");
         };
         let mut opens = Vec::new();
         for layer in layers.iter().map(Content::from) {
@@ -123,7 +120,7 @@ impl LocalService {
 
     async fn open_layer(&self, open: OpenLayer) -> Answer {
         let Some(Ok(layer)) = open.layer.map(layer_from_wire) else {
-            return Answer::failure(Reason::Invalid, "the layer reference is malformed");
+            return invalid("the layer reference is malformed");
         };
         let (layer, began) = (Content::Layer(layer), tokio::time::Instant::now());
         let deadline = Duration::from_millis(u64::from(open.deadline_ms));
@@ -160,7 +157,7 @@ impl LocalService {
         let [Ok(layers), Ok(unchecked)] = [check.layers, check.unchecked].map(|layers| {
             layers.into_iter().take(MAX_IMAGE_LAYERS).map(layer_from_wire).collect::<Result<Vec<_>, _>>()
         }) else {
-            return Answer::failure(Reason::Invalid, "a layer reference is malformed");
+            return invalid("a layer reference is malformed");
         };
         let names = layers.iter().map(|layer| names_of(layer, &check.repositories));
         let unchecked = unchecked.into_iter().map(Content::Layer).collect();
@@ -202,10 +199,7 @@ impl LocalService {
             );
         };
         if range.length > get::SENT_BYTES || range.end() > layer.device_bytes() {
-            return Answer::failure(
-                Reason::Invalid,
-                "the requested byte range lies outside the layer's data or is too long",
-            );
+            return invalid("the requested byte range lies outside the layer's data or is too long");
         }
         let caller = Caller::from_raw(wanted.request_id, wanted.span_id);
         let (deadline, began) = (Duration::from_millis(u64::from(wanted.deadline_ms)), Instant::now());
@@ -257,22 +251,17 @@ impl LocalService {
         let put = tokio::task::spawn_blocking(move || logins.put(login)).await;
         match put {
             Ok(true) => done(),
-            _ => {
-                Answer::failure(Reason::Invalid, "the login is malformed, or is not for the image's registry")
-            }
+            _ => invalid("the login is malformed, or is not for the image's registry"),
         }
     }
 
     fn park(&self, name: String, descriptor: Option<OwnedFd>) -> Answer {
         let Some(descriptor) = descriptor else {
-            return Answer::failure(
-                Reason::Invalid,
-                "the request to hold a file descriptor has no descriptor attached",
-            );
+            return invalid("the request to hold a file descriptor has no descriptor attached");
         };
         match self.fd_store.put(name, descriptor) {
             Ok(()) => Answer { guard: Some(self.fd_store.server_guard()), ..done() },
-            Err(error) => Answer::failure(Reason::Invalid, error.to_string()),
+            Err(error) => invalid(error.to_string()),
         }
     }
 
@@ -288,7 +277,7 @@ impl LocalService {
 
     async fn record(&self, trace: RecordTrace) -> Answer {
         let Ok(image) = digest_from_wire(&trace.manifest_digest) else {
-            return Answer::failure(Reason::Invalid, "the manifest digest is malformed");
+            return invalid("the manifest digest is malformed");
         };
         match self.traces.record(image, &trace).await {
             Ok(()) => done(),
@@ -299,7 +288,7 @@ impl LocalService {
     async fn trace(&self, manifest: &[u8]) -> Answer {
         match digest_from_wire(manifest) {
             Ok(image) => Answer::of(response::Kind::Trace(self.traces.of_image(image).await)),
-            Err(_) => Answer::failure(Reason::Invalid, "the manifest digest is malformed"),
+            Err(_) => invalid("the manifest digest is malformed"),
         }
     }
 

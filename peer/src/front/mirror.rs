@@ -8,7 +8,7 @@
 use std::io;
 use std::sync::Arc;
 
-use d7y_origin::{Origin, OriginError, PassedOn, PassthroughRequest};
+use d7y_origin::{OriginError, PassedOn, PassthroughRequest};
 use d7y_types::{FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
@@ -47,7 +47,6 @@ const PASSED: [HeaderName; 7] = [
 
 pub struct Mirror {
     services: Arc<Services>,
-    origin: Arc<Origin>,
     config: MirrorConfig,
     admissions: Admissions,
     manifests: Manifests,
@@ -74,10 +73,8 @@ enum Revalidation {
 
 impl Mirror {
     pub fn new(services: Arc<Services>, config: MirrorConfig) -> Self {
-        let origin = services.origin.clone();
         Self {
             services,
-            origin,
             config,
             admissions: Admissions::new(),
             manifests: Manifests::default(),
@@ -130,7 +127,7 @@ impl Mirror {
 
     async fn list(&self, asked: &MirrorRequest<'_>, request: &Parts) -> Result<WebAnswer, WebAnswer> {
         let MirrorRequest { client, .. } = asked;
-        let (origin, question) = (client.origin(&self.origin), question(asked, request));
+        let (origin, question) = (client.origin(&self.services.origin), question(asked, request));
         let passed = origin.pass_on(&client.registry, &client.repository, &question).await;
         Ok(pass_back(passed.map_err(|error| refuse_for(&error))?, asked, request))
     }
@@ -153,10 +150,7 @@ impl Mirror {
         let lacks_head = matches!(revalidation, Revalidation::HeadUnusable);
         let passed = match self.ask(client, request, &question(asked, request), kept).await? {
             Heard::Answer(passed) => passed,
-            Heard::Kept(manifest) => {
-                manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
-                return Ok(stale(manifest));
-            }
+            Heard::Kept(manifest) => return Ok(self.stale(client, manifest)),
         };
         // Such as a proxy's login page, which the client may not get on its own route. It tries that only after an error.
         let is_page =
@@ -196,10 +190,7 @@ impl Mirror {
         let head = PassthroughRequest { head: true, ..question(asked, request) };
         let passed = match self.ask(client, request, &head, kept).await? {
             Heard::Answer(passed) => passed,
-            Heard::Kept(manifest) => {
-                manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
-                return Ok(Revalidation::Confirmed(stale(manifest)));
-            }
+            Heard::Kept(manifest) => return Ok(Revalidation::Confirmed(self.stale(client, manifest))),
         };
         if matches!(passed.status.as_u16(), 401 | 429 | 502..=504) {
             return Err(refuse_as(client, "manifest", passed.status, &passed.headers));
@@ -220,12 +211,26 @@ impl Mirror {
         Ok(Revalidation::Confirmed(pass_back(PassedOn { body: body.into(), ..passed }, asked, request)))
     }
 
+    /// Marked for programs (RFC 9211) and for people (distribution specification, "Warnings").
+    fn stale(&self, client: &Client, manifest: Manifest) -> WebAnswer {
+        manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
+        let headers = [
+            (CONTENT_TYPE, value(manifest.media_type)),
+            (CONTENT_DIGEST, value(manifest.digest)),
+            (CONTENT_LENGTH, manifest.length.into()),
+            (AGE, manifest.given.elapsed().as_secs().into()),
+            (HeaderName::from_static("cache-status"), value("d7y; hit; detail=offline")),
+            (WARNING, value("299 - \"d7y: the registry is unreachable; this is a cached response\"")),
+        ];
+        whole(StatusCode::OK, HeaderMap::from_iter(headers), manifest.body.unwrap_or_default())
+    }
+
     /// The login of an admitted client opens the blobs that he is about to ask for. A token that may write is not kept.
     fn admit(&self, client: &Client) {
         self.admissions.admit(client);
         let may_write = |login: &&String| self.takes_pushes(client) && !login.starts_with("Basic ");
         if let Some(login) = client.authorization.as_ref().filter(|login| !may_write(login)) {
-            self.origin.lend(&client.registry, &client.repository, login);
+            self.services.origin.lend(&client.registry, &client.repository, login);
         }
     }
 
@@ -247,7 +252,7 @@ impl Mirror {
             kept if self.admissions.holds_offline(client, offline) => Some(Ok(kept)),
             _ => self.admissions.challenge(client).map(Err),
         };
-        let origin = client.origin(&self.origin);
+        let origin = client.origin(&self.services.origin);
         let mut heard = None;
         if stand_in().is_some() {
             let origin = origin.clone().hurried();
@@ -374,7 +379,7 @@ impl Mirror {
             [Source::origin, Source::seed, Source::node]
                 .map(|source| counters.get_or_create(&BySource { source }).get())
         };
-        let (mut before, budgets) = (received(), self.origin.budgets());
+        let (mut before, budgets) = (received(), self.services.origin.budgets());
         let is_queued = || {
             let now = received();
             std::mem::replace(&mut before, now) != now || budgets.covers(FileRef::of_blob(blob).host())
@@ -416,19 +421,6 @@ fn only(headers: &HeaderMap, names: impl IntoIterator<Item = HeaderName>) -> Hea
     names.into_iter().flat_map(named).collect()
 }
 
-/// Marked for programs (RFC 9211) and for people (distribution specification, "Warnings").
-fn stale(manifest: Manifest) -> WebAnswer {
-    let headers = [
-        (CONTENT_TYPE, value(manifest.media_type)),
-        (CONTENT_DIGEST, value(manifest.digest)),
-        (CONTENT_LENGTH, manifest.length.into()),
-        (AGE, manifest.given.elapsed().as_secs().into()),
-        (HeaderName::from_static("cache-status"), value("d7y; hit; detail=offline")),
-        (WARNING, value("299 - \"d7y: the registry is unreachable; this is a cached response\"")),
-    ];
-    whole(StatusCode::OK, HeaderMap::from_iter(headers), manifest.body.unwrap_or_default())
-}
-
 fn ask_for_login(challenge: HeaderValue) -> WebAnswer {
     let problem = "the registry is unreachable, and the cached copy is not served because the registry required a login for it";
     let mut refusal = refuse(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", problem);
@@ -438,9 +430,7 @@ fn ask_for_login(challenge: HeaderValue) -> WebAnswer {
 
 /// As the distribution specification has errors ("Error codes").
 fn refuse(status: StatusCode, code: &str, message: &str) -> WebAnswer {
-    let text = serde_json::json!({ "errors": [{ "code": code, "message": message }] }).to_string();
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-    whole(status, headers, text)
+    web::json(status, &serde_json::json!({ "errors": [{ "code": code, "message": message }] }))
 }
 
 /// Passes on the refusal of a HEAD, which has no body of its own.

@@ -13,7 +13,7 @@ use d7y_proto::local::{
 use d7y_store::{Layer, Summary};
 use d7y_types::{Content, FileRef, TaskId};
 
-use crate::front::answers::{done_or_refused, refuse};
+use crate::front::answers::{done_or_refused, invalid, refuse};
 use crate::front::get::resolve;
 use crate::services::Services;
 use d7y_peer_engine::access::user::Requester;
@@ -66,10 +66,7 @@ fn download_of(services: &Services, task: &Summary) -> Option<Download> {
 
 pub async fn import(services: &Arc<Services>, wanted: ImportFile, descriptor: Option<OwnedFd>) -> Answer {
     let (Ok(digest), Some(from)) = (digest_from_wire(&wanted.digest), descriptor) else {
-        return Answer::failure(
-            Reason::Invalid,
-            "the request to import a file lacks a digest or a file descriptor",
-        );
+        return invalid("the request to import a file lacks a digest or a file descriptor");
     };
     let mut file = FileRef::imported(digest);
     (file.title, file.version.bytes) = (clip(&wanted.title, MAX_NAME_BYTES), Some(wanted.bytes));
@@ -95,7 +92,7 @@ pub async fn locate(services: &Services, wanted: LocateTask) -> Answer {
         }
         None => None,
     };
-    let Some(task) = task else { return Answer::failure(Reason::Invalid, "the task's id is malformed") };
+    let Some(task) = task else { return invalid("the task's id is malformed") };
     match services.cluster.holders(task).await.and_then(|told| told.whereabouts) {
         Some(whereabouts) => Answer::of(response::Kind::Whereabouts(whereabouts)),
         None => {
@@ -119,17 +116,14 @@ pub async fn change(services: &Services, wanted: ChangeTask) -> Answer {
         Err(refusal) => return refusal,
     };
     if matches!(task.reference(), Content::Layer(_)) {
-        return Answer::failure(
-            Reason::Invalid,
-            "a layer cannot be pinned or removed on its own; pull or remove its images",
-        );
+        return invalid("a layer cannot be pinned or removed on its own; pull or remove its images");
     }
     let change = match wanted.change() {
         Change::Remove => FileChange::Remove,
         Change::Pin => FileChange::Pin,
         Change::Unpin => FileChange::Unpin,
         Change::Unspecified => {
-            return Answer::failure(Reason::Invalid, "this peer does not support the requested change");
+            return invalid("this peer does not support the requested change");
         }
     };
     done_or_refused(services.engine.cache.change(task, change).await)

@@ -12,7 +12,9 @@ use d7y_peer_engine::background;
 use d7y_types::ByteRange;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, ETAG, IF_RANGE, LAST_MODIFIED, RANGE};
+use http::header::{
+    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, IF_RANGE, LAST_MODIFIED, RANGE,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -85,6 +87,14 @@ pub fn whole(status: StatusCode, headers: HeaderMap, body: impl Into<Bytes>) -> 
     let mut answer = Response::new(body.boxed_unsync());
     (*answer.status_mut(), *answer.headers_mut()) = (status, headers);
     answer
+}
+
+pub fn typed(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> WebAnswer {
+    whole(status, HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]), body)
+}
+
+pub fn json(status: StatusCode, body: &serde_json::Value) -> WebAnswer {
+    typed(status, "application/json", body.to_string())
 }
 
 /// A body whose first bytes are here. Until then the client can still be told something else.

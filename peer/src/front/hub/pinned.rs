@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use d7y_origin::{FileAccess, Hub, Permission, RepositoryName, Snapshot, SnapshotRead};
 use d7y_types::is_commit;
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -77,11 +76,7 @@ impl Snapshots {
                 entries => Value::Array(entries).to_string(),
             },
         };
-        Some(web::whole(
-            StatusCode::OK,
-            HeaderMap::from_iter([(CONTENT_TYPE, web::value("application/json"))]),
-            body,
-        ))
+        Some(web::typed(StatusCode::OK, "application/json", body))
     }
 
     async fn read(&self, wanted: SnapshotRead, token: Option<&HeaderValue>) -> Option<Vec<u8>> {

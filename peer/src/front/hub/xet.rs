@@ -19,7 +19,7 @@ use d7y_origin::{HubFile, MAX_HOST_BYTES, OriginError, Permission, RepositoryNam
 use d7y_peer_engine::bounded::Lru;
 use d7y_types::{ByteRange, TaskId, is_commit};
 use futures_util::{TryStreamExt, stream};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LINK, RANGE};
+use http::header::{AUTHORIZATION, HOST, LINK, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -200,7 +200,7 @@ impl HubEndpoint {
             self.gateway.expect_all(task);
         }
         self.xet.tickets.lock().put(ticket, (Instant::now(), found));
-        Ok(document(&reconstruction(task, range, &format!("{base}xorbs/{ticket}"))))
+        Ok(web::json(StatusCode::OK, &reconstruction(task, range, &format!("{base}xorbs/{ticket}"))))
     }
 
     async fn xorb(&self, ticket: &str, range: &str, asked: &HeaderMap) -> Result<WebAnswer, Refusal> {
@@ -279,7 +279,8 @@ fn reconstruction(task: TaskId, range: ByteRange, xorbs: &str) -> Value {
 fn token(server: &str, asked: &HeaderMap) -> WebAnswer {
     let (token, end) =
         (bearer(asked), (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() + TOKEN_STANDS).as_secs());
-    let mut answer = document(&json!({ "casUrl": server, "accessToken": token, "exp": end }));
+    let mut answer =
+        web::json(StatusCode::OK, &json!({ "casUrl": server, "accessToken": token, "exp": end }));
     let headers = [
         ("x-xet-cas-url", server),
         ("x-xet-access-token", token),
@@ -301,14 +302,6 @@ fn base(asked: &HeaderMap) -> Option<String> {
     web::text(asked, HOST)
         .filter(|host| host.len() <= MAX_HOST_BYTES)
         .map(|host| format!("http://{host}{PREFIX}"))
-}
-
-fn document(body: &Value) -> WebAnswer {
-    web::whole(
-        StatusCode::OK,
-        HeaderMap::from_iter([(CONTENT_TYPE, web::value("application/json"))]),
-        body.to_string(),
-    )
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The gateway's own refusals, with S3's codes (S3 API reference, "Error responses").
 
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::StatusCode;
 
 use crate::front::web::{self, WebAnswer};
 
@@ -52,6 +51,5 @@ impl S3Error {
 }
 
 pub fn xml(status: StatusCode, root: &str) -> WebAnswer {
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/xml"))]);
-    web::whole(status, headers, format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{root}"))
+    web::typed(status, "application/xml", format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{root}"))
 }
