@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -43,15 +42,12 @@ pub struct OriginConfig {
     pub max_connections_per_host: NonZeroU32,
     /// The address of this process's own mirror, if it has one: never asked, whatever `certs_directory` says.
     #[serde(skip)]
-    #[schemars(skip)]
     pub own_mirror: Option<SocketAddr>,
     /// The same as a proxy, whatever the environment says.
     #[serde(skip)]
-    #[schemars(skip)]
     pub own_proxy: Option<SocketAddr>,
     /// See [`Self::for_tenant`].
     #[serde(skip)]
-    #[schemars(skip)]
     pub is_for_tenant: bool,
 }
 
@@ -205,7 +201,8 @@ impl RetryConfig {
 }
 
 /// Everything that is wrong with an [`OriginConfig`].
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(ConfigFault::line).collect::<Vec<_>>().join("; "))]
 pub struct ConfigError(pub Vec<ConfigFault>);
 
 #[derive(Debug, thiserror::Error)]
@@ -254,19 +251,11 @@ impl ConfigFault {
     pub fn problem(&self) -> String {
         d7y_types::chain(self)
     }
-}
 
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, fault) in self.0.iter().enumerate() {
-            let separator = if at == 0 { "" } else { "; " };
-            write!(f, "{separator}{}: {}", fault.key(), fault.problem())?;
-        }
-        Ok(())
+    fn line(&self) -> String {
+        format!("{}: {}", self.key(), self.problem())
     }
 }
-
-impl std::error::Error for ConfigError {}
 
 impl OriginConfig {
     /// The same for URLs that a pod's author chooses: without the node's logins, client certificates and files, and with no way to
