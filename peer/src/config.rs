@@ -1,4 +1,5 @@
 mod erofs_cache;
+mod fault;
 mod gossip;
 mod labels;
 mod local;
@@ -10,6 +11,7 @@ mod s3;
 mod topology;
 
 pub use erofs_cache::ErofsCacheConfig;
+use fault::fault_if;
 pub use gossip::{GossipConfig, LayerTrust};
 pub use local::LocalConfig;
 pub use mirror::{MirrorConfig, OfflineConfig};
@@ -255,12 +257,12 @@ pub struct FetchConfig {
 
 impl StoreConfig {
     fn faults(&self) -> impl Iterator<Item = Fault> {
-        let limit = (1..1 << 20).contains(&self.limit.as_u64());
+        let is_small = (1..1 << 20).contains(&self.limit.as_u64());
         let limit =
-            limit.then_some(("store.limit", "must be at least 1MiB, or 0 for a share of the file system"));
+            fault_if(is_small, "store.limit", "must be at least 1MiB, or 0 for a share of the file system");
         let floor =
-            (self.keep_free_percent > Some(90)).then_some(("store.keepFreePercent", "must be at most 90"));
-        limit.into_iter().chain(floor).map(|(key, problem)| Fault::new(key, problem))
+            fault_if(self.keep_free_percent > Some(90), "store.keepFreePercent", "must be at most 90");
+        limit.into_iter().chain(floor)
     }
 
     /// Whether nodes keep the layers of their images whatever the limit comes to.
@@ -349,13 +351,10 @@ impl From<&Config> for OriginConfig {
 impl Validate for Config {
     fn validate(&self) -> Vec<Fault> {
         let mut faults = Vec::new();
-        if self.standalone && !self.scheduler.address.is_empty() {
-            let problem = "a standalone peer has no scheduler; remove scheduler.address";
-            faults.push(Fault::new("standalone", problem));
-        }
-        if self.standalone && self.manager.is_set() {
-            faults.push(Fault::new("standalone", "a standalone peer has no manager; remove manager.address"));
-        }
+        let problem = "a standalone peer has no scheduler; remove scheduler.address";
+        faults.extend(fault_if(self.standalone && !self.scheduler.address.is_empty(), "standalone", problem));
+        let problem = "a standalone peer has no manager; remove manager.address";
+        faults.extend(fault_if(self.standalone && self.manager.is_set(), "standalone", problem));
         faults.extend(self.gossip_faults());
         faults.extend(self.log.validate().into_iter().map(|fault| fault.within("log")));
         faults.extend(self.tracing.validate().into_iter().map(|fault| fault.within("tracing")));
@@ -372,34 +371,25 @@ impl Validate for Config {
             Some(("transfer.advertise", &*self.transfer.advertise)).filter(|(_, a)| !a.is_empty());
         let seeds = self.seeds.iter().map(|seed| ("seeds", seed.as_str()));
         for (key, address) in schedulers.chain(advertised).chain(seeds) {
-            if !is_address(address) {
-                faults.push(Fault::new(key, format!("{address:?} is not of the form host:port")));
-            }
+            let problem = format!("{address:?} is not of the form host:port");
+            faults.extend(fault_if(!is_address(address), key, &problem));
         }
-        if is_wildcard(&self.transfer.advertise) {
-            let problem = format!(
-                "other peers cannot connect to {:?}; write this host's own address or name, or leave it empty",
-                self.transfer.advertise
-            );
-            faults.push(Fault::new("transfer.advertise", problem));
-        }
+        let problem = format!(
+            "other peers cannot connect to {:?}; write this host's own address or name, or leave it empty",
+            self.transfer.advertise
+        );
+        faults.extend(fault_if(is_wildcard(&self.transfer.advertise), "transfer.advertise", &problem));
         faults.extend(self.mirror.validate());
         let key = self.index_trust.signing_key.expose();
-        if !key.is_empty() && IndexSigner::from_hex(key).is_err() {
-            faults.push(Fault::new(
-                "indexTrust.signingKey",
-                "must be 64 hex digits; `openssl rand -hex 32` makes one",
-            ));
-        }
-        if TrustedKeys::from_hex(self.index_trust.public_keys.iter().map(String::as_str)).is_err() {
-            faults.push(Fault::new("indexTrust.publicKeys", "each must be 64 hex digits"));
-        }
-        if !(1..=19).contains(&self.fetch.zstd_level) {
-            faults.push(Fault::new("fetch.zstdLevel", "must be between 1 and 19"));
-        }
-        if self.fetch.layer_connections.is_some_and(|connections| !(1..=16).contains(&connections)) {
-            faults.push(Fault::new("fetch.layerConnections", "must be between 1 and 16"));
-        }
+        let is_bad = !key.is_empty() && IndexSigner::from_hex(key).is_err();
+        let problem = "must be 64 hex digits; `openssl rand -hex 32` makes one";
+        faults.extend(fault_if(is_bad, "indexTrust.signingKey", problem));
+        let trusted = TrustedKeys::from_hex(self.index_trust.public_keys.iter().map(String::as_str));
+        faults.extend(fault_if(trusted.is_err(), "indexTrust.publicKeys", "each must be 64 hex digits"));
+        let is_bad = !(1..=19).contains(&self.fetch.zstd_level);
+        faults.extend(fault_if(is_bad, "fetch.zstdLevel", "must be between 1 and 19"));
+        let is_bad = self.fetch.layer_connections.is_some_and(|connections| !(1..=16).contains(&connections));
+        faults.extend(fault_if(is_bad, "fetch.layerConnections", "must be between 1 and 16"));
         if self.fetch.origin_fallback_after.get() < SCHEDULERS_WORD {
             let problem = format!(
                 "must be at least {SCHEDULERS_WORD:?}, to leave time to ask other peers; without \
@@ -408,12 +398,9 @@ impl Validate for Config {
             faults.push(Fault::new("fetch.originFallbackAfter", problem));
         }
         faults.extend(self.store.faults().chain(self.topology.faults()).chain(labels::faults(&self.labels)));
-        if self.store.scrub.interval.get() < Duration::from_secs(1) {
-            faults.push(Fault::new(
-                "store.scrub.interval",
-                "must be at least 1s; to disable the scrub, set store.scrub.rate to 0",
-            ));
-        }
+        let is_short = self.store.scrub.interval.get() < Duration::from_secs(1);
+        let problem = "must be at least 1s; to disable the scrub, set store.scrub.rate to 0";
+        faults.extend(fault_if(is_short, "store.scrub.interval", problem));
         faults
     }
 }
@@ -421,7 +408,7 @@ impl Validate for Config {
 impl Validate for AccessConfig {
     fn validate(&self) -> Vec<Fault> {
         let fits = (1..=100 * 366 * 24 * 3600).contains(&self.proof_lifetime.get().as_secs());
-        Vec::from_iter((!fits).then(|| Fault::new("proofLifetime", "must be between 1s and 100years")))
+        Vec::from_iter(fault_if(!fits, "proofLifetime", "must be between 1s and 100years"))
     }
 }
 

@@ -7,6 +7,7 @@ use d7y_types::is_address;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::fault::fault_if;
 use super::{Config, Role};
 
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
@@ -101,11 +102,9 @@ impl Config {
                 format!("other members cannot reach {address}; write this host's own address and port");
             faults.push(Fault::new("gossip.advertise", problem));
         }
-        if gossip.layer_trust.is_none() {
-            let problem = "is required with gossip.join; set `members` to let every node sign layers for the others, or \
-                           `listed` to trust only seeds (see docs/explanation/modes.md)";
-            faults.push(Fault::new("gossip.layerTrust", problem));
-        }
+        let problem = "is required with gossip.join; set `members` to let every node sign layers for the others, or \
+                       `listed` to trust only seeds (see docs/explanation/modes.md)";
+        faults.extend(fault_if(gossip.layer_trust.is_none(), "gossip.layerTrust", problem));
         faults
     }
 }

@@ -7,6 +7,8 @@ use d7y_origin::is_registry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::fault::fault_if;
+
 /// A mirror of all registries for programs of this node that pull whole images.
 #[derive(Debug, Clone, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -54,19 +56,11 @@ impl Default for OfflineConfig {
 impl Validate for MirrorConfig {
     fn validate(&self) -> Vec<Fault> {
         let host = "must be host or host:port, without scheme, login or path";
-        let checks = [
-            (is_registry(&self.default_registry), "mirror.defaultRegistry", host),
-            (self.push_to.iter().all(|name| is_registry(name)), "mirror.pushTo", host),
-            (
-                self.offline.after != HumanDuration::from_secs(0),
-                "mirror.offline.after",
-                "must be longer than 0s",
-            ),
+        let faults = [
+            fault_if(!is_registry(&self.default_registry), "mirror.defaultRegistry", host),
+            fault_if(!self.push_to.iter().all(|name| is_registry(name)), "mirror.pushTo", host),
+            fault_if(self.offline.after.get().is_zero(), "mirror.offline.after", "must be longer than 0s"),
         ];
-        checks
-            .into_iter()
-            .filter(|(holds, ..)| !holds)
-            .map(|(_, key, problem)| Fault::new(key, problem))
-            .collect()
+        faults.into_iter().flatten().collect()
     }
 }

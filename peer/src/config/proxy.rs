@@ -14,6 +14,8 @@ use rustls::server::ParsedCertificate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::fault::fault_if;
+
 /// Packages, archives, disk images, weights, and what is named by its digest. Not everything: the origin is sent a HEAD first, and
 /// that uses up a link which works once.
 const DOWNLOADS: &str = r"\.(7z|apk|bin|bz2|ckpt|conda|crate|deb|gem|gguf|gz|img|iso|jar|mar|onnx|parquet|pt|pth|qcow2|rpm|safetensors|tar|tgz|whl|xz|zip|zst)$|[0-9a-f]{64}";
@@ -132,37 +134,26 @@ impl Validate for ProxyConfig {
             // An authority may have any text for a port.
             let is_host = redirect.parse::<Authority>().is_ok()
                 && url::Url::parse(&format!("http://{redirect}")).is_ok();
-            if redirect.contains('@') || !is_host {
-                faults.push(Fault::new(
-                    "rules",
-                    "a redirect must be host or host:port, without scheme, login or path",
-                ));
-            }
+            let problem = "a redirect must be host or host:port, without scheme, login or path";
+            faults.extend(fault_if(redirect.contains('@') || !is_host, "rules", problem));
         }
         for host in &self.decrypt {
             let name = host.strip_prefix("*.").unwrap_or(host);
-            if name.contains('*') || url::Host::parse(name).is_err() {
-                faults.push(Fault::new(
-                    "decrypt",
-                    format!("{host:?} is not a valid host; write files.example or *.cdn.example"),
-                ));
-            }
+            let problem = format!("{host:?} is not a valid host; write files.example or *.cdn.example");
+            let is_malformed = name.contains('*') || url::Host::parse(name).is_err();
+            faults.extend(fault_if(is_malformed, "decrypt", &problem));
         }
-        if self.tunnel_idle.get().is_zero() {
-            faults.push(Fault::new("tunnelIdle", "must be longer than 0s"));
-        }
+        faults.extend(fault_if(self.tunnel_idle.get().is_zero(), "tunnelIdle", "must be longer than 0s"));
         if self.ca_file.is_some() != self.ca_key_file.is_some() {
             faults.push(Fault::new("caFile", "set both proxy.caFile and proxy.caKeyFile, or neither"));
         } else if let Some(problem) = self.ca_file.as_deref().and_then(certificate_fault) {
             faults.push(Fault::new("caFile", problem));
         }
-        if !self.login.is_empty() && !self.login.expose().contains(':') {
-            faults.push(Fault::new("login", "must be user:password"));
-        }
-        if self.listen.is_some_and(|at| !at.ip().is_loopback()) && self.login.is_empty() && !self.open {
-            let problem = "any client that reaches this address could reach this node's networks; set proxy.login, or proxy.open: true";
-            faults.push(Fault::new("listen", problem));
-        }
+        let is_malformed = !self.login.is_empty() && !self.login.expose().contains(':');
+        faults.extend(fault_if(is_malformed, "login", "must be user:password"));
+        let is_public = self.listen.is_some_and(|at| !at.ip().is_loopback());
+        let problem = "any client that reaches this address could reach this node's networks; set proxy.login, or proxy.open: true";
+        faults.extend(fault_if(is_public && self.login.is_empty() && !self.open, "listen", problem));
         faults
     }
 }
@@ -181,12 +172,9 @@ fn certificate_fault(path: &Path) -> Option<String> {
 
 impl Validate for HubConfig {
     fn validate(&self) -> Vec<Fault> {
-        let faulty = [("endpoint", &self.endpoint), ("modelscopeEndpoint", &self.modelscope_endpoint)]
-            .into_iter()
-            .filter(|(_, url)| Hub::parse(url).is_err());
-        faulty
-            .map(|(key, _)| Fault::new(key, "must be an http or https URL, without login or query"))
-            .collect()
+        let problem = "must be an http or https URL, without login or query";
+        let urls = [("endpoint", &self.endpoint), ("modelscopeEndpoint", &self.modelscope_endpoint)];
+        urls.into_iter().filter_map(|(key, url)| fault_if(Hub::parse(url).is_err(), key, problem)).collect()
     }
 }
 

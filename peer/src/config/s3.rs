@@ -8,6 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::fault::fault_if;
+
 /// Among buckets: all that are not named.
 pub const ANY_BUCKET: &str = "*";
 /// One signed URL is enough to try secrets against at leisure.
@@ -101,8 +103,7 @@ fn is_endpoint(text: &str) -> bool {
 impl Validate for S3Config {
     fn validate(&self) -> Vec<Fault> {
         let (mut faults, mut ids, mut buckets) = (Vec::new(), HashSet::new(), HashSet::new());
-        let mut need =
-            |holds: bool, key, problem: &str| faults.extend((!holds).then(|| Fault::new(key, problem)));
+        let mut need = |holds: bool, key, problem: &str| faults.extend(fault_if(!holds, key, problem));
         let are_buckets = |names: &[String]| {
             !names.is_empty() && names.iter().all(|name| name == ANY_BUCKET || is_bucket(name))
         };
