@@ -133,14 +133,15 @@ impl LocalService {
             Err(_) => self.not_yet(&layer, supply).await,
             Ok(Err(failure)) => refuse(&failure),
             Ok(Ok(ready)) => {
-                if !pull.is_zero()
-                    && let Err(refusal) =
-                        admitted(self.services.engine.access.admit_layer(&ready, &layer), began + pull).await
-                {
-                    return refusal;
-                }
                 if !pull.is_zero() {
-                    self.services.engine.cache.note_start();
+                    // A pull whose time runs out is refused: once containerd is told that a layer is here, it never downloads it.
+                    let late = "the registry did not confirm in time that this node may read the layer";
+                    let admitting = self.services.engine.access.admit_layer(&ready, &layer);
+                    match tokio::time::timeout_at(began + pull, admitting).await {
+                        Ok(Ok(())) => self.services.engine.cache.note_start(),
+                        Ok(Err(failure)) => return refuse(&failure),
+                        Err(_) => return Answer::failure(Reason::Unsupplied, late),
+                    }
                 }
                 let paths = ready.paths();
                 let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
@@ -379,20 +380,6 @@ fn names_of(layer: &LayerRef, repositories: &[String]) -> Vec<Content> {
         repositories.iter().take(MAX_REPOSITORIES).filter_map(|name| name.split_once('/')).map(there);
     let others = others.filter(|other| other != layer && other.task() == layer.task());
     others.chain([layer.clone()]).map(Content::Layer).collect()
-}
-
-/// A pull whose time runs out is refused: once containerd is told that a layer is here, it never downloads it.
-async fn admitted(
-    admitting: impl Future<Output = Result<(), OpenFailure>>,
-    deadline: tokio::time::Instant,
-) -> Result<(), Answer> {
-    match tokio::time::timeout_at(deadline, admitting).await {
-        Ok(admitted) => admitted.map_err(|failure| refuse(&failure)),
-        Err(_) => Err(Answer::failure(
-            Reason::Unsupplied,
-            "the registry did not confirm in time that this node may read the layer",
-        )),
-    }
 }
 
 fn given_by(last_from: Option<&Giver>) -> (Source, String) {

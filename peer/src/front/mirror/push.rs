@@ -47,13 +47,9 @@ impl Mirror {
         let (query, mounts_from) = mounting(query.as_deref(), naming, &client.registry);
         let body = body.map_err(io::Error::other).boxed_unsync();
         let push = Push { method: head.method, path: what.path(), query, mounts_from, headers, body };
-        let Pushed { answer, location_below } = match self
-            .services
-            .origin
-            .publisher()
-            .pass_push_on(&client.registry, &client.repository, push)
-            .await
-        {
+        let publisher = self.services.origin.publisher();
+        let pushed = publisher.pass_push_on(&client.registry, &client.repository, push).await;
+        let Pushed { answer, location_below } = match pushed {
             Ok(pushed) => pushed,
             Err(error) => return refuse_for(&error),
         };
