@@ -42,7 +42,7 @@ impl Context {
     }
 
     pub async fn tell(&self, event: Event) {
-        self.observed.services.engine.downloader.feed(event).await;
+        self.observed.services.engine.downloader.fetcher().feed(event).await;
     }
 
     pub async fn order(&self, order: Order) {

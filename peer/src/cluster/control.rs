@@ -61,7 +61,7 @@ impl Control {
         // A manager that has yet to name a scheduler is not waited for.
         let is_awaited = is_gossip || !schedulers.address.is_empty();
         if is_awaited {
-            services.engine.downloader.feed(Event::Session(SessionState::Begun)).await;
+            services.engine.downloader.fetcher().feed(Event::Session(SessionState::Begun)).await;
         }
         if let Some((gossip, metrics)) = gossip {
             gossip.start(tasks, identity, self.known, metrics);

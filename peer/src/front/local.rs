@@ -228,7 +228,8 @@ impl LocalService {
             Err(FetchError::Deadline) => {
                 // An answer of before still holds: the origin is asked further and further apart.
                 let since = clock::now() - deadline * 2;
-                let cause = self.services.engine.downloader.origin_failure(layer.digest(), since).await;
+                let cause =
+                    self.services.engine.downloader.fetcher().origin_failure(layer.digest(), since).await;
                 Answer::failure(Reason::Deadline, in_time(range, layer.digest(), cause))
             }
             Err(FetchError::Refused(failure)) => {

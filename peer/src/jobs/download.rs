@@ -58,7 +58,7 @@ impl TaskDownload<'_> {
         }
         let task = self.content.task();
         let mut attempts = Attempts::new(if self.job.order.granted { Login::Renewed } else { Login::Own });
-        self.services.engine.downloader.tell(task, TaskEvent::Renewed).await;
+        self.services.engine.downloader.fetcher().tell(task, TaskEvent::Renewed).await;
         let mut may_get_room = !self.services.engine.cache.mounted().is_empty();
         loop {
             self.hold.forget_refusal(task);
@@ -176,7 +176,7 @@ impl TaskDownload<'_> {
             if done == total && !(is_lasting && layer.borrowed_chunks() > 0) {
                 return Ok(());
             }
-            let failure = downloader.origin_failure(task, asked).await;
+            let failure = downloader.fetcher().origin_failure(task, asked).await;
             if let Some(failure) = failure.clone().filter(|failure| failure.code != FailureCode::Changed) {
                 return Err(failure.into());
             }
@@ -193,7 +193,7 @@ impl TaskDownload<'_> {
                 // What a reader wanted besides and gave up waiting for stands behind all else by now.
                 _ => downloader.complete(layer.clone(), holdings.missing(layer)).await,
             }
-            downloader.tell(task, TaskEvent::Awaited(asked)).await;
+            downloader.fetcher().tell(task, TaskEvent::Awaited(asked)).await;
             // Whatever arrives, a look now and then is enough.
             let _ = tokio::time::timeout(patience.min(POLL_EVERY), arrivals.next(usize::MAX)).await;
             tokio::time::sleep(REPORT_EVERY).await;

@@ -245,8 +245,8 @@ impl Completer {
         if shortage.is_some() || state.completion.is_paused(now) {
             return;
         }
-        downloader.tell(task, TaskEvent::Owed).await;
-        if let Some(failure) = downloader.origin_failure(task, state.checked).await {
+        downloader.fetcher().tell(task, TaskEvent::Owed).await;
+        if let Some(failure) = downloader.fetcher().origin_failure(task, state.checked).await {
             // The chunks that did arrive are kept.
             state.completion.note_failure(failure.code, false, now);
             state.failure = Some(failure);

@@ -59,10 +59,6 @@ impl FetchContext {
             Role::Seed => layer.may_be_here(number),
         }
     }
-
-    pub fn stock(&self, layer: &Layer) -> Stock {
-        stock(layer, self.role)
-    }
 }
 
 /// The store's account of a task, for a peer of this role.

@@ -7,6 +7,7 @@ use d7y_types::{Lane, PackId, TaskId};
 
 use super::FetchLoop;
 use super::context::inventory_state;
+use super::context::stock;
 use super::handle::{FetchError, Job, ReadKind, Work};
 use crate::clock;
 
@@ -137,7 +138,7 @@ impl FetchLoop {
         let evicted = self.entries.iter().filter(|(_, entry)| !self.context.store.holds(&entry.layer));
         let evicted: Vec<_> = evicted.map(|(task, _)| *task).collect();
         evicted.into_iter().for_each(|task| self.tell(task, TaskEvent::Evicted));
-        let stocks = self.entries.iter().map(|(task, entry)| (*task, self.context.stock(&entry.layer)));
+        let stocks = self.entries.iter().map(|(task, entry)| (*task, stock(&entry.layer, self.context.role)));
         self.feed(Event::Stock(stocks.collect()));
     }
 

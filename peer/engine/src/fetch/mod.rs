@@ -195,7 +195,7 @@ impl FetchLoop {
         asker: Arc<str>,
         first: Option<u32>,
     ) -> Result<(), OpenFailure> {
-        let (stock, mut answer) = (self.context.stock(&layer), Ok(()));
+        let (stock, mut answer) = (context::stock(&layer, self.context.role), Ok(()));
         if !stock.is_whole {
             // Without its table the core declines.
             let _ = self.know(&layer);
@@ -217,7 +217,7 @@ impl FetchLoop {
 
     /// The slot is given back unless the core has the origin read.
     fn has_slot(&mut self, layer: Arc<Layer>, slot: Slot, has_waited: bool) {
-        let (stock, mut wanted) = (self.context.stock(&layer), None);
+        let (stock, mut wanted) = (context::stock(&layer, self.context.role), None);
         for action in
             self.core.apply(Event::Task(layer.digest(), TaskEvent::Slot { has_waited, stock }), clock::now())
         {

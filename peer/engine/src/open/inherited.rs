@@ -20,7 +20,7 @@ struct InheritedRead {
 /// Keeps a layer in [`Inherited`] until it is dropped.
 pub struct Inheritance<'a> {
     all: &'a Inherited,
-    blob: TaskId,
+    pub blob: TaskId,
 }
 
 impl Inherited {
@@ -41,12 +41,6 @@ impl Inherited {
     /// The layer whose lease covers the read of this blob.
     pub fn layer_of(&self, blob: TaskId) -> Option<TaskId> {
         self.0.lock().get(&blob).map(|read| read.layer)
-    }
-}
-
-impl Inheritance<'_> {
-    pub fn blob(&self) -> TaskId {
-        self.blob
     }
 }
 

@@ -13,7 +13,6 @@ use tokio::time::MissedTickBehavior;
 
 use super::Opener;
 use super::follow::{NotReceived, Terms, gives_up};
-use super::inherited::Inheritance;
 use crate::background;
 use crate::content::key::KeyKind;
 use crate::content::names::{self, Name};
@@ -44,7 +43,7 @@ impl Opener {
                 _ => None,
             };
             if matches!(order, Order::Read(_)) {
-                inherited_blob = inheritance.as_ref().map(Inheritance::blob);
+                inherited_blob = inheritance.as_ref().map(|read| read.blob);
                 reporter.reads_in(self.fetcher.zone(content.task()).await);
             }
             let headway = match order {
@@ -101,7 +100,7 @@ impl Opener {
 
     /// The content as the core's rules tell it apart. That of a blob depends on the clients that wait for it at present.
     pub(super) fn kind_of(&self, content: &Content) -> Kind {
-        let (task, inherited) = (content.task(), self.openings.inherited());
+        let (task, inherited) = (content.task(), &self.openings.inherited);
         match content {
             _ if containerd_can_pull(content) => Kind::Layer,
             _ if !content.is_verbatim() => Kind::OtherLayer,
@@ -214,7 +213,7 @@ impl Opener {
         }
         let mut refused = None;
         let from_blob = is_shared
-            || self.openings.inherited().has_layer(content.task())
+            || self.openings.inherited.has_layer(content.task())
             || self.upstream.built_from_blobs.has(content.task());
         // What somebody else's image is called is no way to it, though this peer may be logged in there.
         for name in self.names.of(content).into_iter().filter(|name| names::is_same(&name.content, content)) {
@@ -283,7 +282,7 @@ impl Opener {
                 }
                 () = reporter.meter.next_bad_reply() => Headway::BadReply,
             };
-            let leased = self.openings.inherited().layer_of(content.task()).unwrap_or(content.task());
+            let leased = self.openings.inherited.layer_of(content.task()).unwrap_or(content.task());
             self.upstream.tell(leased, headway).await;
         }
     }

@@ -75,7 +75,7 @@ fn source(content: &Content) -> (&str, &str) {
 pub struct Openings {
     table: Mutex<Table>,
     shares: Quotas,
-    inherited: Inherited,
+    pub(super) inherited: Inherited,
 }
 
 impl Default for Openings {
@@ -184,10 +184,6 @@ impl Openings {
         {
             opening.share.get_or_insert(share);
         }
-    }
-
-    pub(crate) fn inherited(&self) -> &Inherited {
-        &self.inherited
     }
 
     /// The failure of the task's last opening, while it stands.

@@ -25,7 +25,7 @@ impl Opener {
         if trust.signs_for_cluster() || (!is_trial && !trust.has_own_key()) {
             return None;
         }
-        Some(self.openings.inherited().add(layer.task(), FileRef::of_blob(layer).task(), is_trial))
+        Some(self.openings.inherited.add(layer.task(), FileRef::of_blob(layer).task(), is_trial))
     }
 
     /// The registry's failure for the blob of an inherited layer. Reading the same bytes as a layer would only repeat it.
@@ -39,7 +39,7 @@ impl Opener {
         let is_of_registry = failure.passing
             || is_unreachable
             || matches!(failure.code, FailureCode::BadReply | FailureCode::NotFound);
-        (is_of_registry && self.openings.inherited().has_layer(content.task())).then_some(failure)
+        (is_of_registry && self.openings.inherited.has_layer(content.task())).then_some(failure)
     }
 
     /// Has a layer's blob as a file of the cluster, which one peer reads from the registry for all, and makes the layer's table of it: for those

@@ -229,7 +229,7 @@ impl Traces {
         if files.is_empty() {
             new.clear();
         }
-        files.sort_by_key(FilePart::place);
+        files.sort_by_key(|file| file.place);
         let files = Arc::new(files);
         new.filter_map(move |opened| self.find_files(opened.ok(), files.clone()))
     }

@@ -12,16 +12,10 @@ const MAX_PATH_BYTES: usize = 16 << 20;
 
 pub struct FilePart {
     /// The place of its chunk in the trace.
-    place: usize,
+    pub place: usize,
     path: Vec<u8>,
     /// Counted from the beginning of the file.
     range: ByteRange,
-}
-
-impl FilePart {
-    pub fn place(&self) -> usize {
-        self.place
-    }
 }
 
 /// The parts of files in the chunks that `places` has.

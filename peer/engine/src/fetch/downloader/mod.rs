@@ -15,17 +15,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
-use d7y_peer_core::{Event, TaskEvent};
 use d7y_store::{Layer, Store};
 use d7y_transfer::{HaveReader, ParentWidth};
-use d7y_types::{Lane, Moment, PackId, TaskId};
+use d7y_types::{Lane, PackId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Access;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::OriginReads;
 use crate::decoding::Decoding;
-use crate::failure::OpenFailure;
 use crate::fetch::FetchLoop;
 use crate::fetch::context::{Engaged, FetchContext, inventory_state};
 use crate::fetch::dedup::{Dedup, Urgency};
@@ -130,19 +128,6 @@ impl Downloader {
         self.fetcher.complete_in(Lane::Preheat, layer, missing).await;
     }
 
-    pub async fn feed(&self, event: Event) {
-        self.fetcher.feed(event).await;
-    }
-
-    pub async fn tell(&self, task: TaskId, event: TaskEvent) {
-        self.fetcher.tell(task, event).await;
-    }
-
-    /// The task's last failure at its origin, if there was one after `since`.
-    pub async fn origin_failure(&self, task: TaskId, since: Moment) -> Option<OpenFailure> {
-        self.fetcher.origin_failure(task, since).await
-    }
-
     /// The numbers of the pieces that arrive from now on.
     pub fn arrivals(&self, pack: PackId) -> HaveReader {
         self.context.haves.follow(pack)
@@ -180,7 +165,7 @@ impl Downloader {
     }
 
     /// The queue of the fetch loop, for the groups that send it commands of their own.
-    pub(crate) fn fetcher(&self) -> &Fetcher {
+    pub fn fetcher(&self) -> &Fetcher {
         &self.fetcher
     }
 
