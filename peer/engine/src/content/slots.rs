@@ -21,15 +21,9 @@ pub struct ReadSlots {
 
 impl Default for ReadSlots {
     fn default() -> Self {
-        let [openings, back_to_source, shared] =
-            [FIRST_READ_SLOTS, BACK_TO_SOURCE_SLOTS, SHARED_SLOTS].map(Slots::new);
-        Self {
-            openings,
-            files: Slots::new(FIRST_READ_SLOTS),
-            small_files: Slots::new(FIRST_READ_SLOTS),
-            back_to_source,
-            shared,
-        }
+        let [openings, files, small_files] = [FIRST_READ_SLOTS; 3].map(Slots::new);
+        let [back_to_source, shared] = [BACK_TO_SOURCE_SLOTS, SHARED_SLOTS].map(Slots::new);
+        Self { openings, files, small_files, back_to_source, shared }
     }
 }
 

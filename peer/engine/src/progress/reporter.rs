@@ -174,11 +174,8 @@ impl Reporter {
     /// Says of whom the layer is received from now on, and of whom that peer receives it.
     pub fn follows(&self, chain: impl IntoIterator<Item = String>) {
         let chain: Arc<[String]> = chain.into_iter().collect();
-        self.progress.send_if_modified(|progress| {
-            let new = progress.chain != chain;
-            progress.chain = chain;
-            new
-        });
+        self.progress
+            .send_if_modified(|progress| std::mem::replace(&mut progress.chain, chain) != progress.chain);
     }
 
     /// Notes that a parent has sent this peer on to the relay at `address`.
