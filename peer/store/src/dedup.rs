@@ -290,10 +290,7 @@ struct Transfer<'a> {
 }
 
 /// A frame and what it decodes to.
-struct Frame {
-    encoded: Vec<u8>,
-    data: Vec<u8>,
-}
+type Frame = (Vec<u8>, Vec<u8>);
 
 impl Transfer<'_> {
     fn run(&self) -> Result<bool, StoreError> {
@@ -302,15 +299,13 @@ impl Transfer<'_> {
         let chunk = &layer.chunk(number)?;
         // Counts as a use, so that the room for the copy is not taken from its source.
         store.layer(source.digest());
-        let frame = self.frame(chunk)?;
-        let frame_bytes = frame.as_ref().map_or(0, |frame| frame.encoded.len());
-        let bytes = chunk.bytes() + frame_bytes as u64;
+        let (encoded, decoded) = self.frame(chunk)?.unzip();
+        let bytes = chunk.bytes() + encoded.as_ref().map_or(0, Vec::len) as u64;
         match layer.borrowed_chunks() {
             0 => store.budget.make_room_for(bytes, layer.reference(), layer.digest())?,
             _ => store.budget.make_needed_room(bytes, layer.digest())?,
         }
 
-        let (encoded, decoded) = frame.map(|frame| (frame.encoded, frame.data)).unzip();
         let is_cloned = self.fills_device()
             && source.readable().get(of)
             && store.clones()
@@ -349,7 +344,7 @@ impl Transfer<'_> {
         }
         let encoded = self.source.read_frame(self.of)?;
         if let Ok(data) = crate::decode_chunk(chunk, &encoded) {
-            return Ok(Some(Frame { encoded, data }));
+            return Ok(Some((encoded, data)));
         }
         self.source.writer().withdraw_frame(self.of)?;
         self.store.found_damage(self.source, self.of);

@@ -98,11 +98,8 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        self.budget.make_room_for(
-            staging.cost_of(&chunk),
-            staging.reference(),
-            staging.reference().task(),
-        )?;
+        let reference = staging.reference();
+        self.budget.make_room_for(staging.cost_of(&chunk), reference, reference.task())?;
         self.contents.noted(staging.push(chunk, frame, data))
     }
 
