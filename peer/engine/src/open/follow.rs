@@ -134,7 +134,10 @@ impl Upstream {
         };
         let (from_relay, staging) = (staged.of_relay(), staged.staging.clone());
         if stream.sends_early_pieces() {
-            reporter.fetches_early(self.early_parent(parent, content, key).into_pieces(&staging));
+            let (reads, identity) = (self.reads.clone(), self.identity.clone());
+            let early =
+                EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key };
+            reporter.fetches_early(early.into_pieces(&staging));
         }
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
         let is_free = key.is_none() && stream.asks_for_tickets();
@@ -167,11 +170,6 @@ impl Upstream {
             self.note_free(&ready, sealed).await;
         }
         Ok(ready)
-    }
-
-    fn early_parent(&self, parent: &Parent, content: &Content, key: Option<AccessKey>) -> EarlyParent {
-        let (reads, identity) = (self.reads.clone(), self.identity.clone());
-        EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key }
     }
 
     /// Answers a seed's requests for the layer's blob, for as long as it is polled.

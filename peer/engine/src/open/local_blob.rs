@@ -35,7 +35,7 @@ impl Opener {
         let blob = Stream::local(parts.boxed(), layer.size);
         if let Some(known) = self.store.layer(task) {
             self.downloader.engage(&known).await;
-            return self.origin_reads.fill_from_copy(&known, layer, &self.fetcher, blob).await;
+            return self.origin_reads.fill_from_copy(&known, layer, &self.upstream.fetcher, blob).await;
         }
         let (_, reporter) = Reporter::new(true);
         let local = LayerRef { registry: NO_REGISTRY.to_owned(), ..layer.clone() };

@@ -41,7 +41,6 @@ use crate::content::names::{Asker, Names};
 use crate::content::suppliers::Suppliers;
 use crate::content::{IsAlive, OriginReads, RecentTasks, blob_of, is_guarded, is_local};
 use crate::failure::{OpenFailure, passing};
-use crate::fetch::Fetcher;
 use crate::fetch::downloader::Downloader;
 use crate::metrics::{Metrics, opened};
 use crate::progress::reporter::Reporter;
@@ -58,7 +57,6 @@ pub struct Opener {
     tasks: Tasks,
     access: Arc<Access>,
     downloader: Arc<Downloader>,
-    fetcher: Fetcher,
     origin_reads: OriginReads,
     names: Arc<Names>,
     upstream: Upstream,
@@ -100,7 +98,6 @@ impl Opener {
             tasks,
             access: access.clone(),
             downloader: downloader.clone(),
-            fetcher: downloader.fetcher().clone(),
             origin_reads: reads.clone(),
             names: reads.names.clone(),
             upstream,
@@ -168,7 +165,7 @@ impl Opener {
             self.forget_expiry(file);
             // A refusal of an earlier URL or login says nothing about this one.
             if self.store.peek(file.task()).is_some_and(|known| !known.readable().is_full()) {
-                self.fetcher.tell(file.task(), TaskEvent::Renewed).await;
+                self.upstream.fetcher.tell(file.task(), TaskEvent::Renewed).await;
             }
         }
         self.rates.charge(file.task(), file.application());
@@ -206,7 +203,7 @@ impl Opener {
             if asker != Asker::Peer {
                 if is_new_name {
                     self.access.classify_cached(&known, content);
-                    self.fetcher.tell(task, TaskEvent::Renewed).await;
+                    self.upstream.fetcher.tell(task, TaskEvent::Renewed).await;
                 }
                 self.downloader.engage(&known).await;
             }

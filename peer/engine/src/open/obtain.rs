@@ -34,7 +34,8 @@ impl Opener {
             // Boxed, so that this future does not hold a second one of that size.
             return Box::pin(self.read_origin(content, reporter, kind.read(self.config.role()))).await;
         }
-        let mut orders = self.fetcher.open(content.task(), kind, self.has_room_for(content).await).await;
+        let mut orders =
+            self.upstream.fetcher.open(content.task(), kind, self.has_room_for(content).await).await;
         let mut order = next_order(&mut orders, reporter).await;
         let (mut asked, mut seed_failure, mut inherited_blob) = (content.clone(), None, None);
         loop {
@@ -44,7 +45,7 @@ impl Opener {
             };
             if matches!(order, Order::Read(_)) {
                 inherited_blob = inheritance.as_ref().map(|read| read.blob);
-                reporter.reads_in(self.fetcher.zone(content.task()).await);
+                reporter.reads_in(self.upstream.fetcher.zone(content.task()).await);
             }
             let headway = match order {
                 Order::Ask(ref parent) => match self.ask(parent, &asked, reporter, &mut orders).await {
@@ -255,7 +256,7 @@ impl Opener {
                     // Whoever was to read its metadata may not be able to read its data either.
                     if ready.has_spans() && !is_shared {
                         self.downloader.dedup().look(&ready).await;
-                        self.fetcher.read_alone(ready.clone()).await;
+                        self.upstream.fetcher.read_alone(ready.clone()).await;
                     }
                     return Ok(ready);
                 }
