@@ -41,7 +41,6 @@ use crate::clock;
 use crate::config::{EngineConfig, EngineParts, PrivateContent};
 use crate::content::answers::{Answers, MAX_REMEMBERED, id_of};
 use crate::content::key::{self, KeyKind};
-use crate::content::names::Names;
 use crate::content::{FINGERPRINT, OriginReads, blob_of, is_guarded, plain_file};
 use crate::failure::{OpenFailure, of_origin};
 use crate::progress::Provenance;
@@ -56,7 +55,6 @@ pub struct Access {
     config: EngineConfig,
     origin: Arc<Origin>,
     store: Arc<Store>,
-    names: Arc<Names>,
     origin_reads: OriginReads,
     identity: Identity,
     tasks: Tasks,
@@ -89,7 +87,6 @@ impl Access {
             config: parts.config,
             origin: reads.origin.clone(),
             store: reads.store.clone(),
-            names: reads.names.clone(),
             origin_reads: reads.clone(),
             identity: parts.identity.clone(),
             tasks: parts.tasks.clone(),
@@ -232,13 +229,13 @@ impl Access {
     }
 
     fn access_for(&self, name: &Content) -> FileAccess {
-        let own = self.names.of(name).into_iter().find(|known| known.content == *name);
+        let own = self.origin_reads.names.of(name).into_iter().find(|known| known.content == *name);
         own.map(|own| own.access).unwrap_or_default()
     }
 
     /// Notes the URLs under which this peer has read the file to its end. The URL in `name` may have been refused on the way.
     fn note_used_urls(&self, name: &Content) {
-        for used in self.names.of(name).iter().filter(|known| known.was_read) {
+        for used in self.origin_reads.names.of(name).iter().filter(|known| known.was_read) {
             self.note_opening_url(&used.content);
         }
     }

@@ -154,7 +154,8 @@ impl Access {
             every.tick().await;
             let mut mounted = Vec::new();
             for layer in self.store.pinned() {
-                let names = self.names.of(layer.reference()).into_iter().filter(|name| !name.is_hearsay);
+                let names =
+                    self.origin_reads.names.of(layer.reference()).into_iter().filter(|name| !name.is_hearsay);
                 mounted.extend(names.map(|name| (layer.clone(), vec![name.content])));
             }
             let mut layers = self.private(mounted, Vec::new()).await;

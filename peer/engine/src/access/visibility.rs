@@ -54,7 +54,7 @@ impl Access {
     pub(crate) async fn classify_read(self: &Arc<Self>, ready: &Arc<Layer>, name: &Content) {
         self.note_used_urls(name);
         let is_from_hub = |used: &Name| used.was_read && used.content.is_anonymous_at_hub();
-        if self.was_anonymous(name) || self.names.of(name).iter().any(is_from_hub) {
+        if self.was_anonymous(name) || self.origin_reads.names.of(name).iter().any(is_from_hub) {
             self.mark_public(ready).await;
         } else if self.config.seed && self.asks_for_tickets() {
             let (this, ready) = (self.clone(), ready.clone());
