@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_origin::{FileAccess, Forwarder, OriginError, Renewal, root_cause};
 use d7y_peer_core::Shedder;
-use d7y_types::{ByteRange, FileRef, Priority, TaskId};
+use d7y_types::{ByteRange, FileRef, Priority};
 use futures_util::StreamExt;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, RETRY_AFTER, TE,
@@ -75,7 +75,7 @@ impl Offer {
 
 pub struct Gateway {
     pub forwarder: Arc<Forwarder>,
-    deliveries: Arc<Deliveries>,
+    pub deliveries: Arc<Deliveries>,
     downloads: Arc<Semaphore>,
     pub services: Arc<Services>,
     /// This process in `Via`, by which a request is known that comes back.
@@ -136,11 +136,6 @@ impl Gateway {
 
     pub fn has_room_for(&self, file: &FileRef) -> bool {
         self.deliveries.unshared(file, ByteRange::new(0, 0)) != Some(Unshared::TooLarge)
-    }
-
-    /// As [`Deliveries::expect_all`].
-    pub fn expect_all(&self, task: TaskId) {
-        self.deliveries.expect_all(task);
     }
 
     /// Sends a request with an absolute URI on, and its answer back.

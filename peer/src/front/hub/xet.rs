@@ -197,7 +197,7 @@ impl HubEndpoint {
         .ok_or(NO_RANGE)?;
         let (task, ticket) = (found.file.task(), rand::random());
         if range.offset == 0 {
-            self.gateway.expect_all(task);
+            self.gateway.deliveries.expect_all(task);
         }
         self.xet.tickets.lock().put(ticket, (Instant::now(), found));
         Ok(web::json(StatusCode::OK, &reconstruction(task, range, &format!("{base}xorbs/{ticket}"))))
