@@ -18,7 +18,7 @@ use d7y_chassis::obstacle::Obstacle;
 use futures_util::future::BoxFuture;
 use http::header::{AUTHORIZATION, COOKIE, HOST, PROXY_AUTHENTICATE, RETRY_AFTER};
 use http::{HeaderValue, Method, Request, StatusCode};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::upgrade::{self, OnUpgrade};
@@ -27,7 +27,7 @@ use tokio_rustls::TlsAcceptor;
 
 use self::authority::Authority;
 use self::gate::Gate;
-use self::lingering::LingeringBody;
+use self::lingering::{LingeringBody, gather_refusal};
 use self::rules::{Rules, Target};
 use self::sharing::Sharing;
 use crate::config::Config;
@@ -188,10 +188,16 @@ impl Proxy {
             self.distrusted.call_once(|| tracing::warn!(host = tunnel.host(), %error, "the TLS handshake with a proxy client failed; {remedy}"));
         })?;
         let is_http2 = client.get_ref().1.alpn_protocol() == Some(b"h2");
-        let service = service_fn(move |request| -> BoxFuture<'static, Result<WebAnswer, Infallible>> {
-            let (this, tunnel, visit) = (self.clone(), tunnel.clone(), visit.clone());
-            Box::pin(async move { Ok(this.decrypted(request, &tunnel, &visit).await) })
-        });
+        let service = service_fn(
+            move |request: Request<Incoming>| -> BoxFuture<'static, Result<WebAnswer, Infallible>> {
+                let (this, tunnel, visit) = (self.clone(), tunnel.clone(), visit.clone());
+                let is_http2_upload = is_http2 && !request.body().is_end_stream();
+                Box::pin(async move {
+                    let answer = this.decrypted(request, &tunnel, &visit).await;
+                    Ok(if is_http2_upload { gather_refusal(answer).await } else { answer })
+                })
+            },
+        );
         let serving = async {
             if is_http2 {
                 let mut server = http2::Builder::new(TokioExecutor::new());

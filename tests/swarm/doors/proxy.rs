@@ -150,6 +150,9 @@ async fn curl_gets_a_response_that_comes_before_the_end_of_its_upload() {
             status.repeat(5)
         );
     }
+    let slow = "--cacert ca --limit-rate 100K --data-binary @large $HTTPS/refuses-slowly";
+    let curl = format!("curl -sSo got -w '%{{http_code}} %{{size_download}}' {slow}");
+    assert_eq!(site.sh(Some(&node), &curl).await, "413 384");
 }
 
 #[tokio::test(flavor = "multi_thread")]

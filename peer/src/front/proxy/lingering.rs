@@ -1,4 +1,4 @@
-//! The body of a proxied request.
+//! Delivers a response that comes before the end of a proxied upload.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -6,11 +6,35 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use d7y_chassis::tasks::Tasks;
 use d7y_peer_engine::background;
+use futures_util::{StreamExt, stream};
 use http::{Request, Version};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-use crate::front::web::LINGER_TIMEOUT;
+use crate::front::web::{BUFFER_BYTES, LINGER_TIMEOUT, WebAnswer};
+
+/// Waits for the body of a short refusal, so that it is sent together with the head.
+///
+/// curl ends an upload over HTTP/2 when it sees the head of a refusal. hyper then resets the stream, because the upload is shorter than
+/// its Content-Length, and the unsent part of the response is lost.
+pub async fn gather_refusal(answer: WebAnswer) -> WebAnswer {
+    if answer.status().is_success() {
+        return answer;
+    }
+    let (head, body) = answer.into_parts();
+    let (mut rest, mut frames, mut bytes) = (BodyStream::new(body.fuse()), Vec::new(), 0);
+    let gather = async {
+        while bytes < BUFFER_BYTES
+            && frames.last().is_none_or(Result::is_ok)
+            && let Some(frame) = rest.next().await
+        {
+            bytes += frame.as_ref().ok().and_then(Frame::data_ref).map_or(0, Bytes::len);
+            frames.push(frame);
+        }
+    };
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, gather).await;
+    WebAnswer::from_parts(head, StreamBody::new(stream::iter(frames).chain(rest)).boxed_unsync())
+}
 
 /// Over HTTP/2, the unread rest is received and discarded when this is dropped.
 ///
