@@ -14,6 +14,8 @@ use super::copy;
 
 /// The bytes of a local file that are hashed in one step.
 const STEP_BYTES: u64 = 4 << 20;
+/// Files in /proc/sys refuse a read of a whole step.
+const READ_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Checksum {
@@ -64,7 +66,7 @@ pub async fn digest_of(file: &Arc<File>, bytes: u64) -> io::Result<Sha256Digest>
 
 /// The digest and the length of all that a file gives. Some file systems state another size. Blocks.
 pub fn digest_to_end(mut file: &File) -> io::Result<(Sha256Digest, u64)> {
-    let (mut hasher, mut buffer, mut bytes) = (Hasher::digest(), vec![0; STEP_BYTES as usize], 0);
+    let (mut hasher, mut buffer, mut bytes) = (Hasher::digest(), vec![0; READ_BYTES], 0);
     while let read @ 1.. = io::Read::read(&mut file, &mut buffer)? {
         hasher.update(&buffer[..read]);
         bytes += read as u64;
