@@ -248,7 +248,7 @@ pub(crate) const UNHELD: Duration = Duration::from_millis(500);
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// The longest that a task waits for its next read of the origin after reads that did not fill it. An origin whose pieces differ from
-/// the table gets this pause at once: somebody may push the image again.
+/// the table gets this pause at once, and is retried because the image may be pushed again.
 pub(crate) const MOST_PAUSE: Duration = Duration::from_secs(600);
 /// Readers that come back after this long count as new ones.
 pub(crate) const FORGET: Duration = Duration::from_secs(300);
