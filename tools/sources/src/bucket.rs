@@ -235,10 +235,20 @@ fn without_folders(mut files: Vec<Found>) -> Vec<Found> {
     files
 }
 
+const UNKNOWN_CA: &str = "to trust the store's CA, set caFile for its host in the peers' origin.registries; with Helm, use node.peer.origin.registries and registryCA";
+
 /// The crate's errors repeat their causes in their own text.
 fn advised(error: &impl std::fmt::Display, advice: &str) -> anyhow::Error {
     let text = error.to_string();
     let (reason, cause) = failed_request(&text).unwrap_or_else(|| (Reason::Store, text.clone()));
+    if text.contains("UnknownIssuer") {
+        return Problem::with_message(
+            Reason::Other,
+            format!("{cause}; {UNKNOWN_CA}"),
+            format!("{text}\n{UNKNOWN_CA}"),
+        )
+        .into();
+    }
     Problem::with_message(reason, cause, format!("{text}\n{}", remedy(&text, advice))).into()
 }
 
@@ -291,6 +301,12 @@ mod tests {
             assert_eq!(failed_request(&format!("{request}{rest}")), Some(expected));
         }
         assert_eq!(failed_request("Generic S3 error: Missing bucket name"), None);
+    }
+
+    #[test]
+    fn unknown_ca_names_its_setting() {
+        let advice = advised(&"invalid peer certificate: UnknownIssuer", "check the keys").to_string();
+        assert!(advice.contains("caFile") && !advice.contains("check the keys"), "{advice}");
     }
 
     #[test]
