@@ -1,18 +1,23 @@
-//! Asks Kubernetes which Node a service account token belongs to, and which Nodes exist (`docs/adr/0042`).
+//! Asks Kubernetes whom a service account token belongs to, and which Nodes exist (`docs/adr/0042`).
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use d7y_kubernetes::{Client, SERVICE_ACCOUNT, is_node_name};
-use d7y_manager_core::Labels;
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use d7y_kubernetes::{Client, PREHEAT_ACCOUNT, SERVICE_ACCOUNT, is_node_name};
 use serde_json::{Value, json};
+
+use crate::config::Config;
 
 /// The audience of a node's token. The API server does not accept such a token as a login.
 const AUDIENCE: &str = "d7y";
 /// Shorter than the 10 s that an applicant waits. A review also occupies one of the turns that renewals need.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
+/// A caller chooses a token's lifetime. A long one would outlast the caller's RoleBinding.
+const MAX_PREHEAT_TOKEN_SECONDS: u64 = 3600;
 
 /// The Kubernetes cluster in which this manager runs.
 #[derive(Debug)]
@@ -20,6 +25,8 @@ pub(crate) struct Kubernetes {
     client: Client,
     /// The user name of the service account whose pods may join.
     user: String,
+    /// The key of the taint that holds a new Node until d7y is ready.
+    startup_taint: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -39,13 +46,14 @@ pub(crate) enum ReviewError {
 }
 
 impl Kubernetes {
-    /// `account` is `NAMESPACE/NAME`. Returns `None` if it is empty.
-    pub fn open(account: &str) -> Result<Option<Self>, d7y_kubernetes::Error> {
+    /// Returns `None` without `hosts.kubernetesServiceAccount`.
+    pub fn open(config: &Config) -> Result<Option<Self>, d7y_kubernetes::Error> {
+        let account = &config.hosts.kubernetes_service_account;
         if account.is_empty() {
             return Ok(None);
         }
-        let client = client()?;
-        Ok(Some(Self { client, user: format!("system:serviceaccount:{}", account.replace('/', ":")) }))
+        let user = format!("system:serviceaccount:{}", account.replace('/', ":"));
+        Ok(Some(Self { client: client()?, user, startup_taint: config.new_nodes.taint.clone() }))
     }
 
     /// Checks that the token was issued to a pod of the service account on the Node `name`, and that this Node still exists.
@@ -59,23 +67,40 @@ impl Kubernetes {
         Ok(nodes.iter().filter_map(|node| node["metadata"]["name"].as_str()).map(str::to_owned).collect())
     }
 
-    /// By the Node's name.
-    pub async fn node_labels(&self) -> Result<HashMap<String, Labels>, d7y_kubernetes::Error> {
-        let labelled = |mut node: Value| {
-            let labels = serde_json::from_value(node["metadata"]["labels"].take()).unwrap_or_default();
-            Some((node["metadata"]["name"].as_str()?.to_owned(), labels))
-        };
-        Ok(self.client.list_metadata("/api/v1/nodes", "").await?.into_iter().filter_map(labelled).collect())
+    /// The part of each Node that `read` keeps.
+    pub async fn nodes<T>(&self, read: impl Fn(Value) -> T) -> Result<Vec<T>, d7y_kubernetes::Error> {
+        self.client.list_with("/api/v1/nodes", read).await
+    }
+
+    pub fn startup_taint(&self) -> &str {
+        &self.startup_taint
+    }
+
+    /// True for a short-lived token of the service account for preheats. Kubernetes' RBAC decides who can get one.
+    pub async fn may_preheat(&self, token: &str) -> Result<bool, ReviewError> {
+        if lifetime(token).is_none_or(|seconds| seconds > MAX_PREHEAT_TOKEN_SECONDS) {
+            return Ok(false);
+        }
+        let status = tokio::time::timeout(REVIEW_TIMEOUT, self.status_of(token, PREHEAT_ACCOUNT)).await;
+        let (namespace, _) = self.user.rsplit_once(':').unwrap_or_default();
+        match status.unwrap_or(Err(ReviewError::Timeout)) {
+            Err(ReviewError::Rejected) => Ok(false),
+            status => Ok(status?["user"]["username"] == format!("{namespace}:{PREHEAT_ACCOUNT}")),
+        }
+    }
+
+    async fn status_of(&self, token: &str, audience: &str) -> Result<Value, ReviewError> {
+        let review = json!({ "spec": { "token": token, "audiences": [audience] } });
+        let review = self.client.create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?;
+        let status = review.unwrap_or_default()["status"].take();
+        if status["authenticated"] != true || status["audiences"] != json!([audience]) {
+            return Err(ReviewError::Rejected);
+        }
+        Ok(status)
     }
 
     async fn ask(&self, token: &str, name: &str) -> Result<(), ReviewError> {
-        let review = json!({ "spec": { "token": token, "audiences": [AUDIENCE] } });
-        let review = self.client.create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?;
-        let review = review.unwrap_or_default();
-        let status = &review["status"];
-        if status["authenticated"] != true || status["audiences"] != json!([AUDIENCE]) {
-            return Err(ReviewError::Rejected);
-        }
+        let status = &self.status_of(token, AUDIENCE).await?;
         if status["user"]["username"] != self.user.as_str() {
             return Err(ReviewError::Account);
         }
@@ -98,6 +123,13 @@ pub(crate) fn client_for(key: &str, is_on: bool) -> anyhow::Result<Option<Client
 /// The API server of the pod in which this manager runs.
 fn client() -> Result<Client, d7y_kubernetes::Error> {
     Client::from_environment(Path::new(SERVICE_ACCOUNT))
+}
+
+/// The seconds for which a token says that it is valid. Only a review shows that the token is genuine.
+fn lifetime(token: &str) -> Option<u64> {
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Value = serde_json::from_slice(&claims).ok()?;
+    claims["exp"].as_u64()?.checked_sub(claims["iat"].as_u64()?)
 }
 
 fn claim<'a>(status: &'a Value, name: &str) -> &'a Value {

@@ -124,7 +124,7 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     let (metrics_listener, metrics_address) = open(config.metrics.listen, "metrics.listen").await?;
     let identity = secrets::open_identity(&config)?;
     let (origin, location) = (secrets::open_origin(&config)?, secrets::database(&config)?);
-    let kubernetes = kubernetes::Kubernetes::open(&config.hosts.kubernetes_service_account)?;
+    let kubernetes = kubernetes::Kubernetes::open(&config)?;
     let pods = kubernetes::client_for("pendingPods.enabled", config.pending_pods.enabled)?;
     let nodes = kubernetes::client_for("newNodes.taint", !config.new_nodes.taint.is_empty())?;
     let (web, vault) = (secrets::web(&config, &identity)?, secrets::vault(&config)?);

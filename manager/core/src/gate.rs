@@ -167,7 +167,7 @@ impl Gate {
     /// The reason why a job makes no progress, if a whole cluster or a failed check is the cause.
     pub fn delay(&self, job: usize, now: Now<'_>) -> Option<String> {
         let tallies = self.own(job, Evidence { now, answers: None });
-        tallies.iter().find_map(Tally::obstacle).or_else(|| {
+        tallies.iter().find_map(|tally| tally.obstacle().or_else(|| tally.awaited())).or_else(|| {
             let problem =
                 |peer: &PeerKey| self.peers.get(peer)?.problem.as_ref()?.reason().map(str::to_owned);
             self.chosen(job).find_map(|peer| Some(format!("peer {}: {}", peer.1, problem(peer)?)))
@@ -238,7 +238,8 @@ impl Gate {
     fn tallies<'a>(&'a self, job: usize, now: Now<'a>, state: impl Fn(&PeerKey) -> State) -> Vec<Tally<'a>> {
         let Job { target, chosen } = &self.jobs[job];
         let tally = |cluster: &'a Cluster| {
-            let here = chosen.keys().filter(|(of, _)| *of == cluster.id);
+            let here =
+                chosen.keys().filter(|(of, name)| *of == cluster.id && target.still_needs(cluster, name));
             Tally::new(target, cluster, here.map(|peer| (peer.1.as_str(), state(peer))).collect())
         };
         now.clusters.iter().filter(|cluster| target.clusters.contains(&cluster.id)).map(tally).collect()

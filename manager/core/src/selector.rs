@@ -1,5 +1,6 @@
 //! Label selectors, in the syntax of `kubectl get -l`, with `||` between alternatives.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -22,6 +23,8 @@ struct Requirement {
     /// None accepts any value.
     values: Option<Vec<String>>,
     is_negated: bool,
+    /// The value must be an integer that compares so with this one.
+    bound: Option<(Ordering, i64)>,
 }
 
 impl Selector {
@@ -34,9 +37,11 @@ impl Selector {
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
-        let is_met = |Requirement { key, values, is_negated }: &Requirement| {
-            let has =
-                labels.get(key).is_some_and(|value| values.as_ref().is_none_or(|all| all.contains(value)));
+        let is_met = |Requirement { key, values, is_negated, bound }: &Requirement| {
+            let has = labels.get(key).is_some_and(|value| {
+                let compares = |(order, bound)| value.parse().is_ok_and(|it: i64| it.cmp(&bound) == order);
+                values.as_ref().is_none_or(|all| all.contains(value)) && bound.is_none_or(compares)
+            });
             has != *is_negated
         };
         self.is_empty() || self.alternatives.iter().any(|all| all.iter().all(is_met))
@@ -68,7 +73,12 @@ impl FromStr for Selector {
 
 impl Requirement {
     fn parse(term: &str) -> Option<Self> {
-        let (key, values, is_negated) = if let Some((head, list)) = term.split_once('(') {
+        let mut bound = None;
+        let (key, values, is_negated) = if let Some((key, number)) = term.split_once(['<', '>']) {
+            let order = if term.contains('<') { Ordering::Less } else { Ordering::Greater };
+            bound = Some((order, number.trim().parse().ok()?));
+            (key, None, false)
+        } else if let Some((head, list)) = term.split_once('(') {
             let (key, operator) = head.trim_end().rsplit_once(char::is_whitespace)?;
             let is_negated = ["in", "notin"].iter().position(|known| *known == operator)? == 1;
             (key, Some(list.strip_suffix(')')?.split(',').collect()), is_negated)
@@ -87,7 +97,7 @@ impl Requirement {
             Some(values) => Some(values.into_iter().map(|value| word(value, "-_.")).collect::<Option<_>>()?),
             None => None,
         };
-        Some(Self { key: word(key, "-_./").filter(|key| !key.is_empty())?, values, is_negated })
+        Some(Self { key: word(key, "-_./").filter(|key| !key.is_empty())?, values, is_negated, bound })
     }
 }
 
@@ -106,7 +116,7 @@ mod tests {
 
     #[test]
     fn selectors_match_as_in_kubernetes() {
-        let labels = [("gpu", "a100"), ("example.com/pool", "ml"), ("spot", "")];
+        let labels = [("gpu", "a100"), ("example.com/pool", "ml"), ("spot", ""), ("cores", "8")];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         for (text, expected) in [
             ("", Some(true)),
@@ -128,7 +138,10 @@ mod tests {
             ("=a100", None),
             ("gpu: a100", None),
             ("gpu=a=b", None),
-            ("gpu>1", None),
+            ("gpu>1", Some(false)),
+            ("cores>7, cores < 9", Some(true)),
+            ("cores>8 || cores<8 || tpu<1", Some(false)),
+            ("cores>=8", None),
             ("gpu in (t4", None),
             ("gpu among (t4)", None),
             (&"a".repeat(MAX_BYTES + 1), None),

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::node::Agent;
+use crate::scope::Scope;
 use crate::target::{Cluster, PeerKey, Target};
 
 /// Peers that one sentence names.
@@ -120,9 +122,23 @@ impl<'a> Tally<'a> {
         }
     }
 
+    /// Names the Nodes whose peers will connect soon.
+    pub fn awaited(&self) -> Option<String> {
+        name_some(self.starting()).map(|names| format!("d7y is still starting on {names}"))
+    }
+
+    fn starting(&self) -> impl Iterator<Item = &str> {
+        self.missed.iter().copied().filter(|name| self.cluster.peers[*name].has_agent(Agent::Starting))
+    }
+
     fn would_meet(&self, holds: impl Fn(&State) -> bool) -> bool {
-        let (reached, expected) = self.count(&holds);
+        let (mut reached, expected) = self.count(&holds);
+        reached += if holds(&State::Pending(String::new())) { self.starting().count() } else { 0 };
         match self.target.min_share {
+            // The pool may be scaled to zero. Its first node then gets the content from a seed.
+            _ if expected == 0 && self.target.pod.is_some() && self.target.scope == Scope::AllPeers => {
+                self.chosen.values().all(holds)
+            }
             Some(percent) => reached > 0 && reached * 100 >= expected * percent as usize,
             // A cluster may have only seeds, but a selector asks for nodes.
             None => {
@@ -143,7 +159,7 @@ impl<'a> Tally<'a> {
     fn unmatched(&self) -> Option<String> {
         let Target { selector, scope, .. } = self.target;
         let is_unmatched = !selector.is_empty() && !scope.is_of_seeds() && self.count(|_| true).1 == 0;
-        is_unmatched.then(|| format!("no node matches the selector {}", selector.as_str()))
+        is_unmatched.then(|| self.target.why_no_node(self.cluster))
     }
 
     /// Why the requirement is not met, unless the failures of single peers say it all.
@@ -170,19 +186,22 @@ impl Outcome {
                 .flat_map(|tally| tally.chosen.iter().map(|(name, state)| (tally.cluster, *name, state)))
         };
         let missed =
-            || tallies.iter().flat_map(|tally| tally.missed.iter().map(|name| (tally.cluster.id, *name)));
+            || tallies.iter().flat_map(|tally| tally.missed.iter().map(|name| (tally.cluster, *name)));
         let holders = || chosen().filter(|(.., state)| state.has_content());
         let seeds = holders().filter(|(cluster, name, _)| cluster.is_seed(name)).count();
         let states: Vec<_> = chosen().map(|(_, name, state)| (name, state)).collect();
-        let only_seeds = verdict == Verdict::Success && tallies.iter().all(|it| it.count(|_| true).1 == 0);
+        let has_no_node = |it: &Tally<'_>| it.count(|_| true).1 == 0 && it.target.pod.is_none();
+        let only_seeds = verdict == Verdict::Success && tallies.iter().all(has_no_node);
         let unchecked = states.iter().filter(|(_, state)| **state == State::Unchecked).map(|(name, _)| *name);
         let mut parts: Vec<_> = failures(&states).into_iter().collect();
         parts.extend(tallies.iter().filter_map(Tally::shortfall));
         parts.extend(pending(&states));
-        parts.extend(
-            name_some(missed().map(|(_, name)| format!("{name} (offline)")))
-                .map(|it| format!("not reached: {it}")),
-        );
+        let absent = |(cluster, name): (&Cluster, &str)| {
+            format!("{name} ({})", cluster.peers[name].absence().unwrap_or_default())
+        };
+        parts.extend(name_some(missed().map(absent)).map(|it| format!("not reached: {it}")));
+        let left_out = tallies.iter().flat_map(|tally| tally.target.left_out(tally.cluster));
+        parts.extend(name_some(left_out).map(|it| format!("left out, because they do not run d7y: {it}")));
         parts.extend(name_some(unchecked).map(|names| {
             format!("not checked again, because the peer or its scheduler is of an older release, so the finished download counts: {names}")
         }));
@@ -198,7 +217,7 @@ impl Outcome {
             nodes: holders().count() - seeds,
             unchecked: holders().filter(|(.., state)| **state == State::Unchecked).count(),
             lacking: lacking.collect(),
-            missed: missed().map(|(cluster, name)| (cluster, name.to_owned())).collect(),
+            missed: missed().map(|(cluster, name)| (cluster.id, name.to_owned())).collect(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use d7y_types::rendezvous::{self, NameHash};
 use d7y_types::{Role, Sha256Digest};
 
+use crate::node::{Agent, Node, Pod};
 use crate::scope::Scope;
 use crate::selector::{Labels, Selector};
 
@@ -21,7 +22,9 @@ pub struct Cluster {
     pub outage: Option<String>,
     /// A scheduler has just started, so more peers may still connect.
     pub is_settling: bool,
-    /// The connected and the offline peers, by name.
+    /// Its nodes are Kubernetes Nodes, so a peer without a Node runs no pod.
+    pub is_kubernetes: bool,
+    /// The connected and the offline peers, by name. A Node without a peer is an offline one.
     pub peers: Arc<BTreeMap<String, Peer>>,
 }
 
@@ -33,6 +36,7 @@ pub struct Peer {
     pub platform: String,
     /// None for an offline peer whose labels are unknown. Every selector matches such a peer, so that it counts as missing.
     pub labels: Option<Labels>,
+    pub node: Option<Node>,
 }
 
 /// The peers that one job is for, and how many of them must have its content.
@@ -42,6 +46,10 @@ pub struct Target {
     pub scope: Scope,
     /// Applies to nodes only.
     pub selector: Selector,
+    /// Set for a workload. Only nodes that could run it are chosen, and the seeds are enough if there is none.
+    pub pod: Option<Pod>,
+    /// Leaves out the Nodes that are not meant to run d7y. Otherwise they count as missing.
+    pub allows_absent: bool,
     /// In a cluster that has named peers, the scope and the selector do not apply.
     pub named: Vec<PeerKey>,
     /// A percentage. Without it, every chosen peer must have the content.
@@ -49,6 +57,16 @@ pub struct Target {
 }
 
 impl Target {
+    pub fn new(clusters: Vec<i64>, scope: Scope) -> Self {
+        let (selector, pod, allows_absent, named, min_share) = Default::default();
+        Self { clusters, scope, selector, pod, allows_absent, named, min_share }
+    }
+
+    /// The nodes among which the scope chooses, whether or not they are connected.
+    pub fn nodes<'a>(&self, cluster: &'a Cluster) -> impl Iterator<Item = (&'a str, &'a Peer)> {
+        self.candidates(cluster, Role::Node)
+    }
+
     /// The platforms of the connected nodes that the job could choose in this cluster. A seed needs all of them.
     pub fn platforms<'a>(&self, cluster: &'a Cluster) -> BTreeSet<&'a str> {
         let mut named = self.named_in(cluster).filter_map(|name| cluster.peers.get(name)).peekable();
@@ -103,6 +121,33 @@ impl Target {
         self.scope != Scope::AllPeers || self.has_named_in(cluster) || !cluster.is_seed(name)
     }
 
+    /// False for a chosen node that the pod can no longer run on, such as one that was cordoned or deleted meanwhile.
+    pub(crate) fn still_needs(&self, cluster: &Cluster, name: &str) -> bool {
+        let peer = cluster.peers.get(name).filter(|_| self.pod.is_some() && !self.has_named_in(cluster));
+        peer.is_none_or(|peer| self.selects(cluster, peer))
+    }
+
+    /// The Nodes that only `allows_absent` leaves out.
+    pub(crate) fn left_out<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a str> {
+        let peers =
+            cluster.peers.iter().filter(|(_, peer)| self.excuses(peer) && self.selects(cluster, peer));
+        peers.map(|(name, _)| name.as_str())
+    }
+
+    /// The reason why no node is a candidate.
+    pub(crate) fn why_no_node(&self, cluster: &Cluster) -> String {
+        let refusal = |(name, peer): (&String, &Peer)| {
+            let node = peer.node.as_ref().filter(|_| self.matches(peer))?;
+            Some(format!(
+                "no node can run the pod; for example, {name} {}",
+                self.pod.as_ref()?.refusal(node)?
+            ))
+        };
+        let absent = self.left_out(cluster).next().map(|_| "no selected node runs d7y".to_owned());
+        let why = absent.or_else(|| cluster.peers.iter().find_map(refusal));
+        why.unwrap_or_else(|| format!("no node matches the selector {}", self.selector.as_str()))
+    }
+
     pub(crate) fn has_named_in(&self, cluster: &Cluster) -> bool {
         self.named_in(cluster).next().is_some()
     }
@@ -119,11 +164,42 @@ impl Target {
     }
 
     fn candidates<'a>(&self, cluster: &'a Cluster, role: Role) -> impl Iterator<Item = (&'a str, &'a Peer)> {
-        let is_selected = move |peer: &Peer| {
-            role == Role::Seed || peer.labels.as_ref().is_none_or(|labels| self.selector.matches(labels))
-        };
         let peers = cluster.peers.iter().map(|(name, peer)| (name.as_str(), peer));
-        peers.filter(move |(_, peer)| peer.role == role && is_selected(peer))
+        peers.filter(move |(_, peer)| peer.role == role && self.selects(cluster, peer) && !self.excuses(peer))
+    }
+
+    fn selects(&self, cluster: &Cluster, peer: &Peer) -> bool {
+        let runs_pods = || match (&self.pod, &peer.node) {
+            (Some(pod), Some(node)) => pod.refusal(node).is_none(),
+            (Some(_), None) => !cluster.is_kubernetes,
+            (None, Some(node)) => peer.is_connected || node.is_expected(),
+            (None, None) => true,
+        };
+        peer.role == Role::Seed || (self.matches(peer) && runs_pods())
+    }
+
+    fn matches(&self, peer: &Peer) -> bool {
+        peer.labels.as_ref().is_none_or(|labels| self.selector.matches(labels))
+    }
+
+    fn excuses(&self, peer: &Peer) -> bool {
+        self.allows_absent && peer.has_agent(Agent::Absent)
+    }
+}
+
+impl Peer {
+    pub fn offline(role: Role, labels: Option<Labels>) -> Self {
+        Self { role, is_connected: false, platform: String::new(), labels, node: None }
+    }
+
+    /// The reason why it is not connected. None if it is.
+    pub fn absence(&self) -> Option<&str> {
+        let problem = self.node.as_ref().and_then(|node| node.problem.as_deref());
+        (!self.is_connected).then(|| problem.unwrap_or("offline"))
+    }
+
+    pub(crate) fn has_agent(&self, agent: Agent) -> bool {
+        self.node.as_ref().is_some_and(|node| node.agent == agent)
     }
 }
 

@@ -2,12 +2,12 @@
 //!
 //! It remembers nothing that is not in the database or at the schedulers, apart from timers. A new driver can take over at any step.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use d7y_manager_core::policy::START_WAIT;
-use d7y_manager_core::{Answer, Check, Cluster, Failure, Gate, Labels, Now, PeerKey, Progress, Verdict};
+use d7y_manager_core::{Answer, Check, Cluster, Failure, Gate, Now, PeerKey, Progress, Target, Verdict};
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{DbError, JobState};
 use d7y_proto::scheduler as wire;
@@ -17,15 +17,16 @@ use futures_util::future::join_all;
 
 use super::ending::Ending;
 use super::fleet::{Fleet, View};
-use super::order::OUT_OF_TIME;
+use super::nodes::Nodes;
+use super::order::{OUT_OF_TIME, is_removal};
 use super::place::{NO_ANSWER, Schedulers, clipped};
 use super::run::{Prepared, Run};
 use crate::manager::Manager;
 
 /// The time that a step has for the registry when the job's time is over.
 const LAST_STEP: Duration = Duration::from_secs(2);
-/// The interval at which the labels of Kubernetes Nodes are listed for a selector.
-const LABELS_EVERY: Duration = Duration::from_secs(15);
+/// The interval at which the Kubernetes Nodes are listed. They are also listed before each check.
+const NODES_EVERY: Duration = Duration::from_secs(15);
 
 /// The parts that all drivers of a manager share.
 #[derive(Debug)]
@@ -46,8 +47,11 @@ pub(super) struct Driver<'a> {
     deadline: Instant,
     /// The last time at which a peer made progress.
     moved: Instant,
-    /// By a Node's name, with the time of the listing.
-    node_labels: Option<(Instant, HashMap<String, Labels>)>,
+    nodes: Nodes,
+    /// False if the Nodes were listed before this step.
+    has_current_nodes: bool,
+    /// None makes the next step list them.
+    listed_at: Option<Instant>,
     /// The peers that were connected at that time.
     listed_for: HashSet<String>,
 }
@@ -81,7 +85,9 @@ impl<'a> Driver<'a> {
             began: now,
             deadline,
             moved: now,
-            node_labels: None,
+            nodes: Nodes::default(),
+            has_current_nodes: false,
+            listed_at: None,
             listed_for: HashSet::new(),
         })
     }
@@ -106,11 +112,11 @@ impl<'a> Driver<'a> {
 
     pub async fn step(&mut self) -> Result<(), DbError> {
         let Some(views) = self.views().await?.filter(|_| !self.runs.is_empty()) else { return Ok(()) };
-        let labels = self.list_node_labels(&views).await;
-        let none = HashMap::new();
-        let known = self.node_labels.as_ref().map_or(&none, |(_, labels)| labels);
-        let mut clusters: Vec<_> = views.values().map(|view| view.cluster(known)).collect();
-        if let Err(why) = labels {
+        let listed = self.list_nodes(&views).await;
+        self.has_current_nodes = listed != Ok(false);
+        let is_preheat = !self.runs.iter().any(|run| is_removal(run.row()));
+        let mut clusters: Vec<_> = views.values().map(|view| self.nodes.cluster(view, is_preheat)).collect();
+        if let Err(why) = listed {
             clusters.iter_mut().for_each(|cluster| cluster.outage = Some(why.clone()));
         }
         if !self.prepare(&clusters).await? {
@@ -146,27 +152,26 @@ impl<'a> Driver<'a> {
         Ok(Some(views))
     }
 
-    /// Fails only while there has been no listing, because a selector would then choose the wrong nodes.
-    async fn list_node_labels(&mut self, views: &BTreeMap<i64, Arc<View>>) -> Result<(), String> {
-        let has_selector = self.runs.iter().any(|run| !run.target().selector.is_empty());
-        let mut connected = views.values().flat_map(|view| view.connected());
+    /// Returns false if the Nodes matter and are from an earlier step. Fails only without any listing, because the jobs would then choose
+    /// the wrong nodes.
+    async fn list_nodes(&mut self, views: &BTreeMap<i64, Arc<View>>) -> Result<bool, String> {
+        let needs_nodes = |it: &Target| !it.selector.is_empty() || it.pod.is_some() || it.min_share.is_some();
+        if self.site.manager.kubernetes.is_none() || !self.runs.iter().map(Run::target).any(needs_nodes) {
+            return Ok(true);
+        }
+        let connected = || views.values().flat_map(|view| view.connected());
         // A node that has just joined may be one that the selector means.
-        let mut is_outdated = |(at, _): &(Instant, HashMap<String, Labels>)| {
-            at.elapsed() > LABELS_EVERY || connected.any(|name| !self.listed_for.contains(name))
-        };
-        let is_due = has_selector && self.node_labels.as_ref().is_none_or(&mut is_outdated);
-        let Some(kubernetes) = self.site.manager.kubernetes.as_ref().filter(|_| is_due) else {
-            return Ok(());
-        };
-        let labels = match (kubernetes.node_labels().await, self.node_labels.take()) {
-            (Ok(labels), _) | (Err(_), Some((_, labels))) => labels,
-            (Err(error), None) => {
-                return Err(format!("failed to list the labels of the Kubernetes Nodes: {error}"));
-            }
-        };
-        self.node_labels = Some((Instant::now(), labels));
-        self.listed_for = views.values().flat_map(|view| view.connected()).map(str::to_owned).collect();
-        Ok(())
+        let is_current =
+            |at: Instant| at.elapsed() < NODES_EVERY && connected().all(|it| self.listed_for.contains(it));
+        if self.listed_at.is_some_and(is_current) {
+            return Ok(false);
+        }
+        let listed = Nodes::list(&self.site.manager).await.map(|nodes| self.nodes = nodes);
+        if self.listed_at.is_none() {
+            listed.clone()?;
+        }
+        (self.listed_at, self.listed_for) = (Some(Instant::now()), connected().map(str::to_owned).collect());
+        Ok(listed.is_ok())
     }
 
     /// Returns true if all jobs are ready. One that fails ends at once, even while the registry of another is silent.
@@ -239,6 +244,11 @@ impl<'a> Driver<'a> {
     ) -> Result<(), DbError> {
         let manager = &self.site.manager;
         let outcomes = match gate.check(now) {
+            // A Node may have been added since the listing.
+            Some(_) if !self.has_current_nodes => {
+                self.listed_at = None;
+                return Ok(());
+            }
             Some(check) => {
                 let skips_keep = self.has_failed_member || !gate.expects_success();
                 gate.conclude(now, &self.ask(views, check, skips_keep).await)
@@ -257,7 +267,7 @@ impl<'a> Driver<'a> {
             if self.has_failed_member || outcome.verdict != Verdict::Success {
                 self.runs[job].drop_keep_time();
             }
-            let (state, note) = self.runs[job].record(manager, outcome, offline_since).await?;
+            let (state, note) = self.runs[job].record(manager, outcome, now.clusters, offline_since).await?;
             endings.push(Ending { job: self.runs[job].row().id, state, note });
         }
         self.site.end(&endings).await

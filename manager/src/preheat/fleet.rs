@@ -38,6 +38,8 @@ pub(super) struct View {
     sessions: HashMap<String, Session>,
     /// In Unix milliseconds, by name.
     offline_since: HashMap<String, i64>,
+    /// The names of the peers of other clusters.
+    elsewhere: HashSet<String>,
     wants_blobs: bool,
 }
 
@@ -98,7 +100,9 @@ impl Fleet {
                 let role = if row.role == PeerRole::Seed { Role::Seed } else { Role::Node };
                 let labels = self.labels.lock().get(&(id, row.name.clone())).cloned();
                 view.offline_since.insert(row.name.clone(), since);
-                peers.insert(row.name, Peer { role, is_connected: false, platform: String::new(), labels });
+                peers.insert(row.name, Peer::offline(role, labels));
+            } else {
+                view.elsewhere.insert(row.name);
             }
         }
         let mut newcomers = Vec::new();
@@ -112,22 +116,20 @@ impl Fleet {
         }
         // A peer's first heartbeat follows its connection at once.
         let is_settling = newcomers.iter().any(|name| !view.sessions.contains_key(name));
-        view.cluster = Cluster { id, name, outage, is_settling, peers: Arc::new(peers) };
+        view.cluster =
+            Cluster { id, name, outage, is_settling, is_kubernetes: false, peers: Arc::new(peers) };
         Ok(Some(Arc::new(view)))
     }
 }
 
 impl View {
-    /// The labels of a Kubernetes Node in `node_labels` are added to those of the peer with its name.
-    pub fn cluster(&self, node_labels: &HashMap<String, Labels>) -> Cluster {
-        let mut cluster = self.cluster.clone();
-        for (name, labels) in node_labels.iter().filter(|(name, _)| self.cluster.peers.contains_key(*name)) {
-            if let Some(peer) = Arc::make_mut(&mut cluster.peers).get_mut(name) {
-                let own = peer.labels.get_or_insert_with(|| [(PEER_LABEL.to_owned(), name.clone())].into());
-                own.extend(labels.clone());
-            }
-        }
-        cluster
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// True for a peer of another cluster.
+    pub fn is_elsewhere(&self, peer: &str) -> bool {
+        self.elsewhere.contains(peer)
     }
 
     /// The address of the scheduler through which a connected peer gets its orders.
@@ -161,12 +163,12 @@ impl View {
         self.offline_since.remove(&peer.name);
         self.sessions.insert(peer.name.clone(), Session { scheduler, unhealthy: vitals.unhealthy });
         let role = if peer.is_seed { Role::Seed } else { Role::Node };
-        Some((peer.name, Peer { role, is_connected: true, platform, labels }))
+        Some((peer.name, Peer { role, is_connected: true, platform, labels, node: None }))
     }
 }
 
 /// Every peer has this label, with its name.
-const PEER_LABEL: &str = "d7y.io/peer";
+pub(super) const PEER_LABEL: &str = "d7y.io/peer";
 
 pub(super) fn silent(cluster: &str, why: &str) -> String {
     format!("the scheduler of cluster {cluster} does not answer: {why}")

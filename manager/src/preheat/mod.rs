@@ -2,7 +2,7 @@
 //!
 //! A job is a row. `request` has its arguments, and `order` makes the row, also for `schedules`, which may follow `tags`, for nodes that
 //! `warm_up`, and for `pending_pods`. `carry_on` takes the lease on pending jobs, and gives the jobs of each request one `driver`.
-//! The driver shows the `fleet` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
+//! The driver shows the `fleet` and its `nodes` to the gate of `d7y-manager-core`, which makes the decisions, and has a `run` for each job. A run finds
 //! its `content` with `resolve`, gets `access` for the peers, and calls the schedulers through `place`. `ending` ends jobs.
 //! Every step can be repeated by any manager, because all state is in the database or at the schedulers.
 
@@ -12,11 +12,13 @@ mod content;
 mod driver;
 mod ending;
 mod fleet;
+mod nodes;
 mod order;
 pub(crate) mod pending_pods;
 mod place;
 mod placed;
 mod pod_models;
+mod preview;
 mod request;
 mod resolve;
 mod run;

@@ -62,7 +62,7 @@ pub(crate) struct Missed {
     pub name: String,
     /// Unix milliseconds. None for a connected peer.
     pub offline_since: Option<i64>,
-    /// Why a chosen peer got nothing.
+    /// Why a chosen peer got nothing, or why a Node has no peer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -158,6 +158,8 @@ impl Terms {
             clusters: Some(job.cluster_ids()).filter(|ids| has_content && !ids.is_empty())?,
             scope: self.args.scope()?,
             selector: self.args.selector.parse().ok()?,
+            pod: self.args.pod.clone(),
+            allows_absent: self.args.allow_nodes_without_d7y,
             named: self.chosen.clone(),
             min_share: self.args.min_share,
         })
@@ -317,7 +319,7 @@ impl Manager {
     }
 
     /// Those that are named; else, of those that take preheats, all that have a scheduler or offline peers; else the first, which may still get one.
-    async fn open_clusters(&self, reach: &Reach, named: &[i64]) -> Result<Vec<i64>, Unwished> {
+    pub(super) async fn open_clusters(&self, reach: &Reach, named: &[i64]) -> Result<Vec<i64>, Unwished> {
         let known = self.clusters_in(reach).await?;
         let open =
             |id: &i64| switched_off(find(&known, *id)?).map_or(Ok(*id), |why| Err(Unwished::Conflict(why)));

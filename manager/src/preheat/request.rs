@@ -1,7 +1,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::DateTime;
-use d7y_manager_core::{Scope, Selector};
+use d7y_manager_core::{Pod, Scope, Selector};
 use d7y_manager_db::Timestamp;
 use d7y_origin::image::{ImageName, Platform};
 use schemars::JsonSchema;
@@ -17,6 +17,8 @@ const MAX_PLATFORMS: usize = 8;
 /// A user can have no more pending jobs.
 const MAX_JOBS_OF_A_REQUEST: u32 = 1000;
 const MAX_REQUEST_ID_BYTES: usize = 64;
+/// The size of a pod in JSON. With the other arguments, it fits into a `TEXT` column of MySQL.
+const MAX_POD_BYTES: usize = 16 << 10;
 /// A forgotten pin must not take cache space for ever.
 const MAX_PIN: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -35,6 +37,13 @@ pub(crate) struct PreheatArgs {
     /// A label selector that restricts the nodes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub selector: String,
+    /// Set for a Kubernetes workload. The job is only for Nodes that the scheduler could choose for this pod. If there is none, it
+    /// succeeds once the seeds have the content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<Pod>,
+    /// Leave out Kubernetes Nodes that are not meant to run d7y. Otherwise they count as offline nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_nodes_without_d7y: bool,
     /// single_seed_peer, all_seed_peers or all_peers.
     pub scope: String,
     /// The percentage of the nodes to preheat.
@@ -118,6 +127,9 @@ impl PreheatArgs {
         };
         if !self.selector.parse::<Selector>()?.is_empty() && !self.ips.is_empty() {
             return Err("give either a selector or the peers' names, not both".to_owned());
+        }
+        if serde_json::to_vec(&self.pod).is_ok_and(|pod| pod.len() > MAX_POD_BYTES) {
+            return Err(format!("a pod's tolerations and requests can have at most {MAX_POD_BYTES} bytes"));
         }
         // Both are about nodes, and the default scope has none.
         if self.scope.is_empty() && (self.min_share.is_some() || !self.selector.is_empty()) {

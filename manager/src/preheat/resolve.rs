@@ -50,7 +50,7 @@ impl ResolveError {
             })) => {
                 let advice = advice.unwrap_or(
                     "give the preheat a user and a password, or, unless you are a tenant, store a credential for it with \
-                     `d7y registry-credential create`",
+                     `d7y registry-credential create`, which also replaces a wrong one",
                 );
                 format!("{registry} refused access to {repository} ({status}); {advice}")
             }

@@ -213,10 +213,14 @@ impl Run {
         &mut self,
         manager: &Manager,
         outcome: Outcome,
+        clusters: &[Cluster],
         offline_since: impl Fn(&PeerKey) -> Option<i64>,
     ) -> Result<(JobState, String), DbError> {
-        let (mut rows, mut missed) =
-            (Vec::new(), Vec::from_iter(outcome.missed.into_iter().map(|peer| (peer, None))));
+        let problem = |(id, name): &PeerKey| {
+            clusters.iter().find(|it| it.id == *id)?.peers.get(name)?.node.as_ref()?.problem.clone()
+        };
+        let missed = outcome.missed.iter().map(|peer| (peer.clone(), problem(peer)));
+        let (mut rows, mut missed) = (Vec::new(), Vec::from_iter(missed));
         for (peer, why) in outcome.lacking {
             if self.placed.of(&peer).next().is_none() {
                 missed.push((peer, Some(why)));

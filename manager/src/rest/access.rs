@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use d7y_chassis::Secret;
+use d7y_kubernetes::{PREHEAT_ACCOUNT, PREHEAT_HEADER};
 use d7y_manager_db::Timestamp;
 use d7y_manager_db::entity::{token, user};
 use http::request::Parts;
@@ -21,7 +22,7 @@ use super::audit::Record;
 use super::error::ApiError;
 use super::login;
 use crate::auth::pace::{Cost, Payer};
-use crate::auth::permission::Permission;
+use crate::auth::permission::{Permission, Resource};
 use crate::auth::reach::Reach;
 use crate::auth::rights::{Right, Rights, may_act_unattended};
 use crate::identity;
@@ -29,6 +30,10 @@ use crate::manager::App;
 use crate::metrics::ByStatus;
 
 pub(super) const COOKIE: &str = "d7y_session";
+pub(super) const ONLY_PREHEATS: &str =
+    "Kubernetes' role d7y-preheat allows only preheats; use `d7y login` for this";
+/// The owner of the jobs that Kubernetes has authorized. No user has this id.
+const PIPELINE_USER: i64 = -1;
 const CSRF_TOKEN: &str = "x-csrf-token";
 /// A token's last use is known to within this: a write for each request would be the load.
 const NOTE_USE_EVERY: Duration = Duration::from_secs(60);
@@ -45,6 +50,8 @@ pub(super) enum Credential {
     Password,
     Token(i64),
     Session(i64),
+    /// A token of the service account for preheats.
+    Kubernetes,
 }
 
 impl fmt::Display for Credential {
@@ -53,6 +60,7 @@ impl fmt::Display for Credential {
             Self::Password => f.write_str("password"),
             Self::Token(id) => write!(f, "token {id}"),
             Self::Session(id) => write!(f, "session {id}"),
+            Self::Kubernetes => f.write_str("service account token"),
         }
     }
 }
@@ -123,7 +131,7 @@ impl Caller {
 
     pub fn payer(&self) -> Payer {
         match self.credential {
-            Credential::Token(_) => Payer::TokensOf(self.user_id),
+            Credential::Token(_) | Credential::Kubernetes => Payer::TokensOf(self.user_id),
             Credential::Password | Credential::Session(_) => Payer::User(self.user_id),
         }
     }
@@ -148,6 +156,10 @@ impl Caller {
     pub fn needs_all_clusters(&self, to: &str) -> Result<(), ApiError> {
         let problem = || format!("a tenant may not {to}; ask a user with access to all clusters");
         if self.reach == Reach::Whole { Ok(()) } else { Err(ApiError::forbidden(problem())) }
+    }
+
+    pub fn is_pipeline(&self) -> bool {
+        matches!(self.credential, Credential::Kubernetes)
     }
 
     /// A token may revoke itself whatever its scopes are, so that `d7y logout` works.
@@ -222,7 +234,9 @@ impl Guard {
         let caller = Caller::of(&self.app, request.headers(), address).await?;
         let record =
             Record::of(request.method(), request.uri().path(), address).by(&caller.name, caller.credential);
-        let may = caller.rights.have(self.permission) || caller.revokes_own_token(&request);
+        let is_beyond_role = caller.is_pipeline() && !is_of_preheat(&request);
+        let may =
+            !is_beyond_role && (caller.rights.have(self.permission) || caller.revokes_own_token(&request));
         let (payer, is_out_of_scope) =
             (caller.payer(), !Rights::of_scopes(&caller.scopes).have(self.permission));
         request.extensions_mut().insert(caller);
@@ -240,6 +254,7 @@ impl Guard {
         self.app.logins.pace.admit(payer, Cost::Record)?;
         record.refused(&self.app, StatusCode::FORBIDDEN).await;
         let cause = match is_out_of_scope {
+            _ if is_beyond_role => return Err(ApiError::forbidden(ONLY_PREHEATS)),
             true => {
                 "which is outside this token's scopes; `d7y login --scope all` creates a token with all your permissions"
             }
@@ -249,11 +264,22 @@ impl Guard {
     }
 }
 
+/// True for the requests that `d7y preheat` needs to start, follow and list preheats.
+fn is_of_preheat(request: &Request) -> bool {
+    let path = request.uri().path();
+    path.starts_with("/api/v1/preheat")
+        || path.starts_with("/api/v1/jobs/")
+        || (path == "/api/v1/jobs" && request.method() == http::Method::POST)
+}
+
 impl Caller {
     /// By the credential in these headers.
     pub async fn of(app: &App, headers: &HeaderMap, address: IpAddr) -> Result<Self, ApiError> {
         if let Some(csrf_token) = headers.get(CSRF_TOKEN) {
             return Self::by_session(app, headers, csrf_token, address).await;
+        }
+        if let Some(token) = headers.get(PREHEAT_HEADER) {
+            return Self::by_kubernetes(app, token.to_str().unwrap_or_default(), address).await;
         }
         let missing = || {
             ApiError::unauthorized(
@@ -266,6 +292,29 @@ impl Caller {
             "bearer" => Self::by_token(app, rest.trim(), address).await,
             "basic" => Self::by_password(app, rest.trim(), address).await,
             _ => Err(missing()),
+        }
+    }
+
+    async fn by_kubernetes(app: &App, token: &str, address: IpAddr) -> Result<Self, ApiError> {
+        let outside = || ApiError::unauthorized("this manager does not run in Kubernetes; use `d7y login`");
+        let unavailable = |why: String| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why);
+        let _place =
+            app.logins.place_to_ask().ok_or_else(|| unavailable("too many logins wait; try again".into()))?;
+        match app.kubernetes.as_ref().ok_or_else(outside)?.may_preheat(token).await {
+            Ok(true) => Ok(Self {
+                user_id: PIPELINE_USER,
+                name: PREHEAT_ACCOUNT.to_owned(),
+                rights: Rights::of_scopes(&[Right::All(Resource::Jobs)]),
+                reach: Reach::Whole,
+                scopes: Vec::new(),
+                until: None,
+                credential: Credential::Kubernetes,
+                address,
+            }),
+            Ok(false) => Err(ApiError::unauthorized(format!(
+                "the token must be an unexpired one of the service account {PREHEAT_ACCOUNT}, with that audience, for at most an hour"
+            ))),
+            Err(error) => Err(unavailable(error.to_string())),
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) struct JobView {
     /// A copy of `args.url`.
     url: String,
     args: PreheatArgs,
-    /// Id of the user who started the job. 0 for a warm-up, or for a pod that waits for a node.
+    /// Id of the user who started the job. 0 for a warm-up, or for a pod that waits for a node. -1 for a caller that Kubernetes has authorized.
     user_id: i64,
     scheduler_clusters: Vec<JobCluster>,
     /// A copy of `scheduler_clusters`, for Dragonfly's clients.
@@ -76,7 +76,7 @@ struct MissedPeer {
     peer: String,
     /// Null for a connected peer.
     offline_since: Option<String>,
-    /// Why the job had nothing for a peer that it chose, such as an image that lacks the peer's platform.
+    /// Why the job had nothing for a peer that it chose, such as an image that lacks the peer's platform. Or why a Node has no peer.
     reason: Option<String>,
 }
 

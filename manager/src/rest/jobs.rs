@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::Path;
 use axum::{Extension, Json};
 use d7y_chassis::Secret;
-use d7y_manager_core::Scope;
+use d7y_manager_core::{Pod, Scope};
 use d7y_manager_db::entity::job;
 use d7y_manager_db::{JobState, RegistryLogin, Timestamp};
 use d7y_types::FileRef;
@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::access::{Call, Caller};
+use super::access::{Call, Caller, ONLY_PREHEATS};
 use super::audit::{self, Change, Changed};
 use super::body::Sent;
 use super::error::ApiError;
@@ -77,6 +77,13 @@ struct ArgsRequest {
     /// Restricts the job to nodes with these labels, in the syntax of `kubectl get -l`. `||` separates alternatives.
     #[serde(default)]
     selector: Option<String>,
+    /// Set for a Kubernetes workload. The job is only for Nodes that the scheduler could choose for this pod. If there is none, it
+    /// succeeds once the seeds have the content.
+    #[serde(default)]
+    pod: Option<Pod>,
+    /// Leave out Kubernetes Nodes that are not meant to run d7y. Otherwise they count as offline nodes.
+    #[serde(default)]
+    allow_nodes_without_d7y: Option<bool>,
     /// single_seed_peer, all_seed_peers, all_peers, or a share of the nodes such as 25%. Default: all_peers with `min_share` or
     /// `selector`, and otherwise single_seed_peer.
     #[serde(default)]
@@ -159,6 +166,8 @@ impl JobRequest {
             platform: asked.platform.clone().unwrap_or_default(),
             own_platforms: false,
             selector: asked.selector.clone().unwrap_or_default(),
+            pod: asked.pod.clone(),
+            allow_nodes_without_d7y: asked.allow_nodes_without_d7y == Some(true),
             scope: match (asked.scope.as_str(), asked.selector.as_deref().unwrap_or_default()) {
                 ("", "") if is_removal => "all_peers".to_owned(),
                 // The other nodes still need the seeds' copies.
@@ -240,6 +249,9 @@ pub(super) async fn create(
 
 /// Makes a job that begins at once.
 pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> Result<job::Model, ApiError> {
+    if request.kind == REMOVAL && caller.is_pipeline() {
+        return Err(ApiError::forbidden(ONLY_PREHEATS));
+    }
     if request.kind == "preheat" && request.args.kind == "file" && request.args.files.is_empty() {
         request.args.files = file_lookup::find(app, &request.args.url).await?;
     }
@@ -300,6 +312,7 @@ pub(super) async fn end(Call { app, caller }: Call, Path(id): Path<i64>) -> Resu
 /// For a tenant a job is there when all its clusters are his.
 pub(super) async fn find(app: &App, caller: &Caller, id: i64) -> Result<job::Model, ApiError> {
     let job = app.db.job(id).await?.filter(|job| job.cluster_ids().iter().all(|id| caller.reach.has(*id)));
+    let job = job.filter(|job| !caller.is_pipeline() || job.user_id == caller.user_id);
     job.ok_or_else(|| ApiError::not_found(format!("there is no job {id}")))
 }
 

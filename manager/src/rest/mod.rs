@@ -28,6 +28,7 @@ mod openapi;
 mod pages;
 mod preheated;
 mod preheats;
+mod preview;
 mod providers;
 mod pushes;
 mod roles;
@@ -140,6 +141,10 @@ fn of_jobs(routes: Routes) -> Routes {
         .named("job.retry", "Start a job for the peers that this failed job did not finish or reach")
         .get("/api/v1/preheated", Read(Jobs), preheated::list)
         .named("job.stat", "List what was preheated, and which peers have it now")
+        .get("/api/v1/preheat-settings", Read(Jobs), preview::settings)
+        .named("preheat.settings", "Show the settings that a client needs to preheat files")
+        .post("/api/v1/preheat-nodes", Read(Jobs), preview::nodes)
+        .named("preheat.nodes", "List the nodes that preheats for these workloads would be for")
         .get("/api/v1/schedules", Read(Jobs), schedules::list)
         .named("schedule.ls", "List schedules")
         .post("/api/v1/schedules", Write(Jobs), schedules::create)

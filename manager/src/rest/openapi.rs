@@ -45,14 +45,16 @@ pub(super) struct Answered<T>(Response, PhantomData<fn() -> T>);
 pub(super) fn taken<T: JsonSchema>() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|it| it.inline_subschemas = true);
     let mut schema = settings.into_generator().subschema_for::<T>();
-    RecursiveTransform(bound_u32).transform(&mut schema);
+    RecursiveTransform(bound_integer).transform(&mut schema);
     schema.to_value()
 }
 
-/// Validators do not know the format uint32, and would accept numbers that the API refuses.
-fn bound_u32(schema: &mut Schema) {
-    if schema.get("format").is_some_and(|format| format == "uint32") && schema.get("maximum").is_none() {
-        schema.insert("maximum".to_owned(), u32::MAX.into());
+/// Validators do not know the formats uint32 and uint64, and would accept numbers that the API refuses.
+fn bound_integer(schema: &mut Schema) {
+    for (name, maximum) in [("uint32", u32::MAX.into()), ("uint64", u64::MAX)] {
+        if schema.get("format").is_some_and(|format| format == name) && schema.get("maximum").is_none() {
+            schema.insert("maximum".to_owned(), maximum.into());
+        }
     }
 }
 

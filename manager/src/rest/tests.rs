@@ -383,6 +383,7 @@ async fn pages_that_cannot_be_are_refused_with_a_sentence() {
         "/holders",
         "/events",
         "/settings",
+        "/preheat-settings",
         "/bundle",
         "/export",
     ];

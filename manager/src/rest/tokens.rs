@@ -108,7 +108,7 @@ pub(super) async fn create(
         expires_at,
         made_with: match caller.credential {
             Credential::Token(id) => Some(id),
-            Credential::Password | Credential::Session(_) => None,
+            Credential::Password | Credential::Session(_) | Credential::Kubernetes => None,
         },
     };
     let kept = app.db.add_token(new, app.clock.wall()).await?;

@@ -4,6 +4,7 @@
 
 mod error;
 pub mod marks;
+mod quantity;
 mod response;
 mod watch;
 
@@ -20,11 +21,17 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub use error::Error;
+pub use quantity::thousandths;
 use response::Response;
 pub use watch::Watch;
 
 /// The directory in which the kubelet puts a pod's `token` and `ca.crt`.
 pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The service account whose tokens may preheat, in the manager's namespace. It is also their audience.
+pub const PREHEAT_ACCOUNT: &str = "d7y-preheat";
+/// The header for such a token. The API server's proxy removes `Authorization`.
+pub const PREHEAT_HEADER: &str = "x-d7y-kubernetes-token";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// With the pauses between them, these attempts cover about a minute: a restart of the API server.
@@ -93,12 +100,17 @@ impl Client {
 
     /// Returns every object of a collection that matches the label selector, which may be empty.
     pub async fn list(&self, collection: &str, labels: &str) -> Result<Vec<Value>, Error> {
-        self.list_as(JSON, collection, labels).await
+        self.list_as(JSON, collection, labels, |object| object).await
+    }
+
+    /// Returns what `read` keeps of each object, so that only one page of whole objects is in memory.
+    pub async fn list_with<T>(&self, collection: &str, read: impl Fn(Value) -> T) -> Result<Vec<T>, Error> {
+        self.list_as(JSON, collection, "", read).await
     }
 
     /// Like [`Self::list`], but the objects have only their metadata.
     pub async fn list_metadata(&self, collection: &str, labels: &str) -> Result<Vec<Value>, Error> {
-        self.list_as(METADATA_ONLY, collection, labels).await
+        self.list_as(METADATA_ONLY, collection, labels, |object| object).await
     }
 
     /// Returns `None` if an object with this name exists already.
@@ -150,14 +162,20 @@ impl Client {
         in_time(self.open(Request::get(path))).await.map(Watch::new)
     }
 
-    async fn list_as(&self, accept: &str, collection: &str, labels: &str) -> Result<Vec<Value>, Error> {
+    async fn list_as<T>(
+        &self,
+        accept: &str,
+        collection: &str,
+        labels: &str,
+        read: impl Fn(Value) -> T,
+    ) -> Result<Vec<T>, Error> {
         let labels = utf8_percent_encode(labels, NON_ALPHANUMERIC).to_string();
         let (mut all, mut next) = (Vec::new(), String::new());
         loop {
             let path = format!("{collection}?limit={PAGE}&labelSelector={labels}&continue={next}");
             let mut page = self.send(Request { accept, ..Request::get(&path) }).await?;
             if let Some(items) = page["items"].as_array_mut() {
-                all.append(items);
+                all.extend(items.drain(..).map(&read));
             }
             match page["metadata"]["continue"].as_str() {
                 None | Some("") => return Ok(all),

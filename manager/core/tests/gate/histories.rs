@@ -1,11 +1,11 @@
-//! Seeded histories of requests, evictions, removals, deaths and losses of state. After each success, the peers' stores are checked.
+//! Seeded histories of requests, evictions, removals, deaths, taints, Nodes without peers and losses of state. After each success, the peers' stores are checked.
 //!
 //! `D7Y_SEED=N` runs one history, and `D7Y_HISTORY_MINUTES=20` runs new ones for that long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use d7y_manager_core::{Scope, Target};
+use d7y_manager_core::{Pod, Scope, Target};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -42,6 +42,8 @@ impl History {
         let mut random = StdRng::seed_from_u64(seed);
         let hosts = (0..random.random_range(3..9)).map(|number| Host {
             is_seed: number == 0,
+            has_peer: number < 3 || random.random_ratio(5, 6),
+            tainted_until: 0,
             capacity: if number > 0 && random.random_ratio(1, 8) { 3 } else { 8 },
             seconds_per_layer: if random.random_ratio(1, 4) { 9 } else { 1 },
             store: Vec::new(),
@@ -79,7 +81,9 @@ impl History {
         let min_share =
             [None, Some(50), Some(100)][self.random.random_range(0..3)].filter(|_| scope == Scope::AllPeers);
         let selector = if self.random.random_ratio(1, 4) { "pool=1" } else { "" }.parse().unwrap();
-        let target = Target { clusters: vec![1], scope, selector, named: Vec::new(), min_share };
+        let pod = (scope == Scope::AllPeers && self.random.random()).then(Pod::default);
+        let allows_absent = self.random.random();
+        let target = Target { selector, min_share, pod, allows_absent, ..Target::new(vec![1], scope) };
         self.site.begin(images.into_iter().collect(), target);
     }
 
@@ -89,7 +93,7 @@ impl History {
         let (now, rules) = (self.site.now, self.site.rules);
         let (end, host) = (now + [2, 20, 70][self.random.random_range(0..3)], &mut self.site.hosts[number]);
         let mut loses_content = false;
-        match self.random.random_range(0..11) {
+        match self.random.random_range(0..12) {
             // containerd removes an image, or a user removes it from the cache.
             kind @ 0..=2 => {
                 if kind == 2 {
@@ -114,6 +118,7 @@ impl History {
             7 => host.frozen_until = end,
             8 => self.site.scheduler_from = end,
             9 => self.site.manager_from = end,
+            10 => host.tainted_until = end,
             // The manager loses its database, and the waiting command fails.
             _ => {
                 (self.site.manager_from, self.site.request, self.site.known) = (end, None, BTreeSet::new());
@@ -137,11 +142,16 @@ impl History {
                 && request.images.iter().all(|it| host.has(*it))
         };
         let (selected, required) = self.requirement(&request);
+        let has_peers = selected.iter().all(|host| site.hosts[*host].has_peer);
         let warm: Vec<_> = selected.into_iter().filter(is_warm).collect();
         match is_success {
             true if warm.len() < required && was_calm => return Err(Finding::EvictedEachOther),
             true if warm.len() < required => return Err(Finding::CountedLostPeer),
-            false if was_calm && site.hosts.iter().all(|host| host.capacity == 8) => {
+            false
+                if was_calm
+                    && (has_peers || request.target.min_share.is_none())
+                    && site.hosts.iter().all(|host| host.capacity == 8) =>
+            {
                 return Err(Finding::FailedWithoutFault);
             }
             false if site.rules == Rules::New && site.now >= request.began + TIMEOUT => {
@@ -159,11 +169,18 @@ impl History {
 
     /// The hosts that the request selects, and how many of them must be warm. This does not use the gate's rules.
     fn requirement(&self, Request { target, .. }: &Request) -> (Vec<usize>, usize) {
-        let is_selected = |host: &usize| *host > 0 && (target.selector.is_empty() || host % 2 == 1);
+        let is_selected = |number: &usize| {
+            let host = &self.site.hosts[*number];
+            *number > 0
+                && (target.selector.is_empty() || number % 2 == 1)
+                && (target.pod.is_none() || self.site.now >= host.tainted_until)
+                && (host.has_peer || !target.allows_absent)
+        };
         let nodes: Vec<_> = self.site.known.iter().copied().filter(is_selected).collect();
         let connected = nodes.iter().filter(|host| self.site.is_connected(**host)).count();
         let required = match (target.scope, target.min_share) {
             (Scope::SingleSeed, _) => return (vec![0], 1),
+            _ if nodes.is_empty() && target.pod.is_some() => return (vec![0], 1),
             (_, Some(percent)) => (nodes.len() * percent as usize).div_ceil(100).max(1),
             (Scope::Share(percent), _) => (connected * percent as usize).div_ceil(100),
             (Scope::Nodes(count), _) => connected.min(count as usize),

@@ -2,7 +2,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_manager_core::{Answer, Cluster, Failure, Gate, Now, Peer, Progress, Scope, Target};
+use d7y_manager_core::{
+    Agent, Answer, CORDON, Cluster, Failure, Gate, Node, Now, Peer, Pod, Progress, Scope, Taint, Target,
+};
 use d7y_types::{Role, Sha256Digest};
 
 /// A request of `jobs` jobs in one cluster. Each letter is a peer, and capitals are seeds. `g` and `h` have a GPU and are arm64.
@@ -13,7 +15,7 @@ struct Script {
 }
 
 fn target(scope: Scope, min_share: Option<u32>, selector: &str) -> Target {
-    Target { clusters: vec![1], scope, selector: selector.parse().unwrap(), named: Vec::new(), min_share }
+    Target { selector: selector.parse().unwrap(), min_share, ..Target::new(vec![1], scope) }
 }
 
 fn cluster(connected: &str, offline: &str) -> Cluster {
@@ -25,6 +27,7 @@ fn cluster(connected: &str, offline: &str) -> Cluster {
             platform: if has_gpu { "arm64" } else { "amd64" }.into(),
             labels: (name != 'u')
                 .then(|| has_gpu.then(|| ("gpu".into(), "yes".into())).into_iter().collect()),
+            node: None,
         };
         (name.to_string(), peer)
     };
@@ -247,4 +250,36 @@ fn a_cluster_without_peers_fails_soon() {
     let mut script = Script::new(vec![target(Scope::SingleSeed, None, "")], "a", "");
     script.waits(&[0, 19]);
     assert!(script.at(20)[0].contains("in cluster one no seed peer is connected"));
+}
+
+#[test]
+fn nodes_count_by_their_taints_and_agents() {
+    let with_pod = Target { pod: Some(Pod::default()), ..target(Scope::AllPeers, Some(100), "") };
+    let by_name = target(Scope::AllPeers, Some(100), "");
+    let lenient = Target { allows_absent: true, ..with_pod.clone() };
+    let (passes, fails) = ("0 Success 1+1", "0 Failure 1+1");
+    // Each row describes the offline Node b.
+    for (target, agent, taint, expected) in [
+        (&with_pod, Agent::Absent, "", fails),
+        (&with_pod, Agent::Present, "gpu", passes),
+        (&with_pod, Agent::Starting, "", ""),
+        (&lenient, Agent::Absent, "", "0 Success 1+1: left out, because they do not run d7y: b"),
+        (&lenient, Agent::Present, "", fails),
+        (&by_name, Agent::Absent, "gpu", fails),
+        (&by_name, Agent::Absent, "node-role.kubernetes.io/control-plane", passes),
+        (&by_name, Agent::Present, "node.kubernetes.io/unreachable", fails),
+        (&by_name, Agent::Present, CORDON, passes),
+    ] {
+        let mut script = Script::new(vec![target.clone()], "Sa", "b");
+        let taints =
+            Vec::from_iter((!taint.is_empty()).then(|| Taint { key: taint.into(), ..Taint::default() }));
+        Arc::make_mut(&mut script.cluster.peers).get_mut("b").unwrap().node =
+            Some(Node { agent, taints, ..Node::default() });
+        script.report(0, "Sa", &Progress::Done);
+        let ended = script.at(0).concat();
+        assert!(
+            ended.starts_with(expected) && ended.is_empty() == expected.is_empty(),
+            "{agent:?} {taint}: {ended}"
+        );
+    }
 }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d7y_manager_core::{Answer, Cluster, Failure, Gate, Now, Peer, Progress, Target, Verdict};
+use d7y_manager_core::{
+    Agent, Answer, Cluster, Failure, Gate, Node, Now, Peer, Progress, Taint, Target, Verdict,
+};
 use d7y_types::{Role, Sha256Digest};
 
 pub const KEEP: u64 = 3600;
@@ -29,6 +31,9 @@ pub enum Rules {
 
 pub struct Host {
     pub is_seed: bool,
+    /// False for a Node on which d7y is not installed.
+    pub has_peer: bool,
+    pub tainted_until: u64,
     pub capacity: usize,
     pub seconds_per_layer: u64,
     /// The least recently used first.
@@ -107,7 +112,9 @@ impl Host {
 
 impl Site {
     pub fn is_connected(&self, host: usize) -> bool {
-        self.now >= self.hosts[host].up_from && self.now >= self.scheduler_from + host as u64 % SETTLE
+        self.hosts[host].has_peer
+            && self.now >= self.hosts[host].up_from
+            && self.now >= self.scheduler_from + host as u64 % SETTLE
     }
 
     pub fn begin(&mut self, images: Vec<Image>, target: Target) {
@@ -206,15 +213,23 @@ impl Site {
     fn view(&mut self) -> Cluster {
         let connected = Vec::from_iter((0..self.hosts.len()).filter(|host| self.is_connected(*host)));
         self.known.extend(&connected);
+        self.known.extend((0..self.hosts.len()).filter(|host| !self.hosts[*host].has_peer));
+        let node = |host: &Host| Node {
+            taints: Vec::from_iter((self.now < host.tainted_until).then(Taint::default)),
+            agent: if host.has_peer { Agent::Present } else { Agent::Absent },
+            ..Node::default()
+        };
         let peer = |host: &usize| Peer {
             role: if self.hosts[*host].is_seed { Role::Seed } else { Role::Node },
             is_connected: connected.contains(host),
             platform: String::new(),
             labels: Some([("pool".into(), (host % 2).to_string())].into()),
+            node: (*host > 0).then(|| node(&self.hosts[*host])),
         };
         Cluster {
             id: 1,
             name: "one".into(),
+            is_kubernetes: true,
             outage: (self.now < self.scheduler_from).then(|| "no scheduler".into()),
             is_settling: self.now < self.scheduler_from + SETTLE,
             peers: Arc::new(self.known.iter().map(|host| (host.to_string(), peer(host))).collect()),

@@ -120,7 +120,7 @@ impl Run {
         let mut removed = Vec::from_iter(self.terms.args.url.split('#').next().map(str::to_owned));
         for job in jobs.iter().filter(|job| job.cluster_ids().contains(&cluster)) {
             let Some(Terms { args, resolution, keep_seconds, .. }) = Terms::of(job) else { continue };
-            let is_kept = !is_by_digest(&args) && job.updated_at + i64::from(keep_seconds) * 1000 > now;
+            let is_kept = job.updated_at + i64::from(keep_seconds) * 1000 > now;
             let is_pinned = args.pin_seconds() * 1000 > now.unsigned_abs();
             if is_removal(job) {
                 removed.extend(args.url.split('#').next().map(str::to_owned));

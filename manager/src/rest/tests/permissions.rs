@@ -30,6 +30,8 @@ const ROUTES: &[&str] = &[
     "DELETE /api/v1/jobs/{id}: write jobs",
     "POST /api/v1/jobs/{id}/retry: write jobs",
     "GET /api/v1/preheated: read jobs",
+    "GET /api/v1/preheat-settings: read jobs",
+    "POST /api/v1/preheat-nodes: read jobs",
     "GET /api/v1/schedules: read jobs",
     "POST /api/v1/schedules: write jobs",
     "GET /api/v1/schedules/{id}: read jobs",

@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn every_operation_is_a_command_or_is_for_another_program() {
-        let for_programs = ["console", "harbor", "manager", "oapi"];
+        let for_programs = ["console", "harbor", "manager", "oapi", "preheat"];
         for Call { noun, verb, .. } in Call::all() {
             let is_command = NOUNS.iter().any(|(known, _)| *known == noun);
             assert_ne!(is_command, for_programs.contains(&noun), "{noun}.{verb}");
