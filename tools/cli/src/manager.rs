@@ -1,5 +1,7 @@
 //! The manager's REST API.
 
+pub mod kubernetes;
+
 use std::fmt;
 use std::io::{self, IsTerminal};
 use std::net::IpAddr;
@@ -52,11 +54,14 @@ pub struct At {
 }
 
 /// The manager's REST API, as one user.
-pub struct Api {
-    manager: Place,
-    authorization: String,
-    /// A PEM file with the CA certificates to trust instead of the system's.
-    authority: Option<PathBuf>,
+pub enum Api {
+    /// `authority` is a PEM file with the CA certificates to trust instead of the system's.
+    Direct {
+        manager: Place,
+        authorization: String,
+        authority: Option<PathBuf>,
+    },
+    Kubernetes(Box<kubernetes::Proxy>),
 }
 
 /// The manager's no, with its sentence.
@@ -68,6 +73,13 @@ pub struct Refused {
 }
 
 impl At {
+    /// As [`Self::api`], but goes through Kubernetes if `flags` ask for that, or if the user has named no manager and has no login.
+    pub fn api_or(&self, flags: &kubernetes::Flags) -> Result<Api> {
+        let is_named = self.manager.is_some() || self.token_file.is_some() || self.as_user.is_some();
+        let has_login = is_named || login::path_in(TOKEN).is_some() || !matches!(Login::load(), Ok(None));
+        flags.proxy(has_login).map_or_else(|| self.api(), |proxy| Ok(Api::Kubernetes(Box::new(proxy))))
+    }
+
     /// What is said here comes before what `d7y login` kept, whose token goes to its own manager only.
     pub fn api(&self) -> Result<Api> {
         let said = match &self.token_file {
@@ -218,16 +230,19 @@ fn member() -> Option<Identity> {
 
 impl Api {
     pub fn with_token(manager: &Place, token: &str) -> Self {
-        Self { manager: manager.clone(), authorization: format!("Bearer {token}"), authority: None }
+        Self::Direct { manager: manager.clone(), authorization: format!("Bearer {token}"), authority: None }
     }
 
     pub fn with_password(manager: &Place, user: &str, password: &str) -> Self {
         let login = BASE64_STANDARD.encode(format!("{user}:{password}"));
-        Self { manager: manager.clone(), authorization: format!("Basic {login}"), authority: None }
+        Self::Direct { manager: manager.clone(), authorization: format!("Basic {login}"), authority: None }
     }
 
-    pub fn trusting(self, authority: Option<PathBuf>) -> Self {
-        Self { authority, ..self }
+    pub fn trusting(mut self, file: Option<PathBuf>) -> Self {
+        if let Self::Direct { authority, .. } = &mut self {
+            *authority = file;
+        }
+        self
     }
 
     pub async fn get(&self, path: &str) -> Result<Value> {
@@ -239,17 +254,30 @@ impl Api {
     }
 
     pub async fn ask(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
-        let authorization = Some(self.authorization.as_str());
-        let request = http::Request { method, path, authorization, json: body.as_deref() };
-        let answer =
-            http::send_over(self.manager.connect(self.authority.as_deref()), &self.manager.address, &request)
-                .await
-                .with_context(|| self.manager.unreachable())?;
+        let answer = match self {
+            Self::Kubernetes(proxy) => proxy.send(method, path, body.as_deref()).await?,
+            Self::Direct { manager, authorization, authority } => {
+                let request = http::Request {
+                    method,
+                    path,
+                    headers: &[("Authorization", authorization)],
+                    json: body.as_deref(),
+                };
+                let sent = http::send_over(manager.connect(authority.as_deref()), &manager.address, &request);
+                sent.await.with_context(|| manager.unreachable())?
+            }
+        };
         let body: Value = serde_json::from_str(&answer.body).unwrap_or_default();
-        match (answer.status, body["message"].as_str()) {
-            (200, _) => Ok(body),
-            (status, Some(message)) => Err(Refused { status, message: message.to_owned() }.into()),
-            (status, None) => bail!("the manager at {} answered with status {status}", self.manager),
+        match (answer.status, body["message"].as_str(), self) {
+            (200, ..) if body.is_null() && (method == "GET" || !answer.body.is_empty()) => {
+                bail!("the manager's response is incomplete")
+            }
+            (200, ..) => Ok(body),
+            (status, Some(message), _) => Err(Refused { status, message: message.to_owned() }.into()),
+            (status, None, Self::Direct { manager, .. }) => {
+                bail!("the manager at {manager} answered with status {status}")
+            }
+            (status, None, _) => bail!("the Kubernetes API answered with status {status}"),
         }
     }
 }

@@ -23,14 +23,14 @@ pub struct Answer {
 pub struct Request<'a> {
     pub method: &'a str,
     pub path: &'a str,
-    /// Value of the Authorization header.
-    pub authorization: Option<&'a str>,
+    /// Names and values.
+    pub headers: &'a [(&'a str, &'a str)],
     /// A body in JSON.
     pub json: Option<&'a str>,
 }
 
 pub async fn get(address: SocketAddr, path: &str) -> Result<Answer> {
-    send(address, &Request { method: "GET", path, authorization: None, json: None }).await
+    send(address, &Request { method: "GET", path, headers: &[], json: None }).await
 }
 
 pub async fn send(address: SocketAddr, request: &Request<'_>) -> Result<Answer> {
@@ -59,14 +59,14 @@ pub async fn send_over<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// HTTP/1.0: the answer's body ends with the connection, no chunks.
 fn text(host: &str, request: &Request<'_>) -> String {
-    let Request { method, path, authorization, json } = request;
-    let authorization = authorization.map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default();
+    let Request { method, path, headers, json } = request;
+    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let body = json.unwrap_or_default();
     let content = match json {
         Some(body) => format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len()),
         None => String::new(),
     };
-    format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\n{authorization}{content}\r\n{body}")
+    format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\n{headers}{content}\r\n{body}")
 }
 
 fn parse(answer: &str) -> Option<Answer> {

@@ -3,17 +3,20 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use d7y_command::files::Choice;
 use d7y_command::output::Form;
+use globset::{Glob, GlobBuilder};
 
-use crate::manager::At;
+use crate::manager::{At, kubernetes};
 
 /// The manager gives a job no more.
 const MAX_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Arguments that a job which is there already has.
-const OF_NEW_JOBS: [&str; 11] = [
-    "filename",
+const OF_NEW_JOBS: [&str; 13] = [
+    "manifests",
+    "dry_run",
+    "allow_nodes_without_d7y",
     "selector",
     "min_share",
     "pin_until",
@@ -27,15 +30,34 @@ const OF_NEW_JOBS: [&str; 11] = [
 ];
 
 #[derive(clap::Args, Debug)]
+#[command(group(clap::ArgGroup::new("manifests").conflicts_with_all(["schedule", "ips"])))]
 pub struct Args {
     /// Images, with a tag or digest, or files as `d7y get` names them: hf://, ms://, oci://, s3://, http(s)://. `stat [NAME]` shows what
     /// was preheated, and which peers have it now. `rm NAME...` removes content from all peers, unless it is in use
-    #[arg(value_name = "IMAGE", required_unless_present_any = ["cancel", "retry", "filename"])]
+    #[arg(value_name = "IMAGE", required_unless_present_any = ["cancel", "retry", "manifests"])]
     pub images: Vec<String>,
     /// Kubernetes manifests whose images and model volumes are preheated, each on the nodes that its pod may run on. A file, a directory,
-    /// or - for standard input. Can be repeated
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["schedule", "ips"])]
+    /// a URL, or - for standard input. Can be repeated
+    #[arg(short, long, value_name = "FILE", group = "manifests")]
     pub filename: Vec<PathBuf>,
+    /// Also read the subdirectories of a directory in -f. --recursive does the same
+    #[arg(short = 'R', requires = "filename", conflicts_with = "kustomize")]
+    pub subdirectories: bool,
+    /// Directory whose kustomization kubectl builds, in place of -f
+    #[arg(short, long, value_name = "DIRECTORY", group = "manifests")]
+    pub kustomize: Option<PathBuf>,
+    /// Workload, image or model of the manifests to leave out, such as Job/migrate or 'registry.example/debug*'. Can be repeated
+    #[arg(long, value_name = "GLOB", requires = "manifests", value_parser = |text: &str| GlobBuilder::new(text).case_insensitive(true).build())]
+    pub skip: Vec<Glob>,
+    /// Print each image and model with its workloads and nodes, and download nothing
+    #[arg(long, conflicts_with_all = ["schedule", "ips"])]
+    pub dry_run: bool,
+    /// Leave out Kubernetes Nodes that are not meant to run d7y. Otherwise they count as missing
+    #[arg(long, conflicts_with_all = ["schedule", "ips"])]
+    pub allow_nodes_without_d7y: bool,
+    /// Succeed with only the seeds even if no workload of the manifests has a node, as when their pool is scaled to zero
+    #[arg(long, requires = "manifests")]
+    pub allow_no_nodes: bool,
     /// Cancel this job. Peers keep what they have downloaded
     #[arg(long, value_name = "JOB", conflicts_with_all = OF_NEW_JOBS, conflicts_with = "retry")]
     pub cancel: Option<i64>,
@@ -53,7 +75,7 @@ pub struct Args {
     /// or --min-share, and otherwise single-seed
     #[arg(long)]
     pub scope: Option<String>,
-    /// Labels that the nodes must have, as for kubectl, such as 'gpu=true,zone in (a,b)'
+    /// Labels that the nodes must have, as for kubectl, such as 'gpu=true,zone in (a,b)'. It does not select objects of the manifests
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "ips", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub selector: Option<String>,
     /// Number of nodes to preheat, or of seeds with --scope all-seeds
@@ -62,7 +84,7 @@ pub struct Args {
     /// Addresses or names of the peers to preheat, separated by commas
     #[arg(long, value_name = "IP", visible_alias = "peers", value_delimiter = ',', conflicts_with_all = ["scope", "count"])]
     pub ips: Vec<String>,
-    /// Share of the selected nodes that must have all of the content, such as 90%; offline nodes count as not reached. Default: every
+    /// Share of the selected nodes that must have all of the content, such as 90%; offline nodes and Nodes without d7y count as missing. Default: every
     /// connected node, and at least one
     #[arg(long, value_name = "PERCENT", value_parser = percent, conflicts_with = "schedule")]
     pub min_share: Option<u32>,
@@ -84,6 +106,8 @@ pub struct Args {
     pub cluster: Vec<String>,
     #[command(flatten)]
     pub manager: At,
+    #[command(flatten)]
+    pub kubernetes: kubernetes::Flags,
     /// Registry user for private images. Needs --password-stdin
     #[arg(long, value_name = "NAME", requires = "password_stdin")]
     pub username: Option<String>,
@@ -97,8 +121,36 @@ pub struct Args {
 impl Args {
     /// Manifests, labels and shares are about nodes, and a single seed is none.
     pub fn scope(&self) -> &str {
-        let is_for_nodes = !self.filename.is_empty() || self.selector.is_some() || self.min_share.is_some();
+        let is_for_nodes = self.has_manifests() || self.selector.is_some() || self.min_share.is_some();
         self.scope.as_deref().unwrap_or(if is_for_nodes { "all-peers" } else { "single-seed" })
+    }
+
+    pub fn has_manifests(&self) -> bool {
+        !self.filename.is_empty() || self.kustomize.is_some()
+    }
+
+    /// For a command with manifests and no named files. The volumes of the manifests choose their files themselves.
+    pub fn refuse_flags_for_files(&self) -> Result<()> {
+        let choice = &self.choice;
+        let flags = [
+            ("--include", !choice.include.is_empty()),
+            ("--exclude", !choice.exclude.is_empty()),
+            ("--digest", choice.digest.is_some()),
+            ("--checksums", choice.checksums.is_some()),
+            ("--header", !choice.header.is_empty()),
+            ("--filter-query", !choice.filter_query.is_empty()),
+            ("--tag", !choice.tag.is_empty()),
+            ("--application", !choice.application.is_empty()),
+            ("--hf-revision", choice.hf_revision != "main"),
+            ("--ms-revision", choice.hubs.ms_revision != "master"),
+            ("--recursive", choice.recursive && self.filename.is_empty()),
+        ];
+        if let Some((flag, _)) = flags.iter().find(|(_, is_given)| *is_given) {
+            bail!(
+                "{flag} has no effect on manifests; --skip leaves out an image or a workload, and a volume's attributes choose its files"
+            );
+        }
+        Ok(())
     }
 
     pub fn platforms(&self) -> Option<String> {

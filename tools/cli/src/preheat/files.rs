@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use d7y_command::files::Choice;
-use d7y_origin::Origin;
+use d7y_origin::{Origin, TreeProtocol, origin_url};
 use d7y_proto::file_from_wire;
 use d7y_types::{FileRef, is_commit};
 
@@ -90,4 +90,20 @@ pub async fn of(url: &str, choice: &Choice) -> Result<Listing> {
         version = format!("{version}, without {} skipped file(s)", listed.len() - files.len());
     }
     Ok(Listing { files, origin: Rc::new(origin), version: version.trim_start_matches(", ").to_owned() })
+}
+
+/// Without a login and a query, which may open the file.
+pub fn shown(name: &str) -> String {
+    // Behind a slash `@` begins a revision or a digest, but for a password that has one.
+    let has_login = |rest: &str| {
+        TreeProtocol::of(name).is_some() || rest.split('/').next().is_some_and(|host| host.contains('@'))
+    };
+    let name = match (origin_url(name), name.split_once("://")) {
+        (Ok((url, _)), _) => url,
+        (_, Some((scheme, rest))) if has_login(rest) => {
+            format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
+        }
+        _ => name.to_owned(),
+    };
+    name.split('?').next().unwrap_or_default().to_owned()
 }

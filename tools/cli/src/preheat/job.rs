@@ -14,6 +14,8 @@ pub struct Label {
     /// Of files: their commit or digest. The manager knows those of images.
     pub version: String,
     pub selector: String,
+    /// Such as `Deployment/web`. Empty for content that the user has named.
+    pub workloads: Vec<String>,
 }
 
 pub struct Job {
@@ -76,6 +78,12 @@ impl Job {
 
     pub fn is_removal(&self) -> bool {
         self.answer["type"] == "delete_task"
+    }
+
+    /// True for a workload's job that has succeeded on the seeds, because no node can run the workload.
+    pub fn has_no_node(&self) -> bool {
+        let is_for_nodes = !self.label.workloads.is_empty() && self.answer["args"]["scope"] == "all_peers";
+        is_for_nodes && self.state() == State::Done && self.answer["holders"]["nodes"] == 0
     }
 
     pub fn placements(&self) -> &[Value] {

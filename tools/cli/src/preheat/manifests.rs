@@ -1,24 +1,28 @@
 //! Finds the images and models that Kubernetes manifests deploy, for `d7y preheat -f`.
 //!
-//! `documents` parses the input, and `pods` finds the pod specs in it. `selectors` says on which nodes a pod may run, and `models`
-//! reads its model volumes. [`read`] collects the results in a [`Found`].
+//! `inputs` reads the text, `documents` and `yaml` parse it, and `pods` finds the pod specs in it, after `kserve` has added its own.
+//! `selectors` and `needs` say on which nodes a pod may run, and `models` reads its model volumes. [`find`] collects the results.
 
 mod documents;
+pub mod inputs;
+mod kserve;
 mod models;
+mod needs;
 mod pods;
 mod selectors;
 #[cfg(test)]
 mod tests;
-
-use std::path::PathBuf;
+mod yaml;
 
 use anyhow::{Result, bail, ensure};
 use d7y_command::files::Choice;
 use d7y_origin::image::ImageName;
 use d7y_types::volume::DRIVER;
+use globset::{Glob, GlobMatcher};
 use serde_json::Value;
 
-use self::pods::{Pod, Use, items, text};
+use self::documents::Document;
+use self::pods::{Pod, items, text};
 
 /// Each item needs at least one job, and a peer is checked for at most this many jobs at once.
 const MAX_ITEMS: usize = 1024;
@@ -27,9 +31,11 @@ const MAX_LISTED_REASONS: usize = 10;
 
 #[derive(Default)]
 pub struct Found {
-    /// In the order of the input. No two have the same name, choice and selector.
+    /// In the order of the input. No two have the same name, choice and nodes.
     pub items: Vec<Item>,
     pub unusable: Vec<Unusable>,
+    /// The patterns of `--skip`, and whether each has matched.
+    skips: Vec<(GlobMatcher, bool)>,
 }
 
 /// An image or a model, and the nodes that need it.
@@ -39,8 +45,10 @@ pub struct Item {
     pub is_model: bool,
     /// The command's flags, changed so that they select the files and tasks that the volume will read.
     pub choice: Choice,
-    /// A label selector as `kubectl -l` takes it, with sorted terms. Empty for all nodes.
+    /// A label selector as `kubectl -l` takes it, with sorted terms and `||` between alternatives. Empty for all nodes.
     pub selector: String,
+    /// The tolerations and requests of the pod.
+    pub pod: Value,
     /// Such as `Deployment/web`.
     pub used_by: Vec<String>,
 }
@@ -53,11 +61,23 @@ pub struct Unusable {
     pub leaves_cold: bool,
 }
 
-/// Reads files, the `.yaml`, `.yml` and `.json` files of directories, and standard input for `-`. The result has at least one item.
-pub fn read(paths: &[PathBuf], choice: &Choice) -> Result<Found> {
-    let mut found = Found::default();
-    for path in paths {
-        documents::read(path, &mut |place, document| found.add_document(place, document, choice))?;
+/// An image or a model in a container or a volume.
+struct Content {
+    part: String,
+    is_model: bool,
+    named: Result<(String, Choice), String>,
+}
+
+/// The result has at least one item.
+pub fn find(mut documents: Vec<Document>, choice: &Choice, skips: &[Glob]) -> Result<Found> {
+    let skips = skips.iter().map(|glob| (glob.compile_matcher(), false)).collect();
+    let mut found = Found { skips, ..Found::default() };
+    kserve::expand(&mut documents);
+    for document in &documents {
+        found.add_document(document, choice)?;
+    }
+    if let Some((pattern, _)) = found.skips.iter().find(|(_, has_matched)| !has_matched) {
+        bail!("--skip {} matches no workload, image or model; --dry-run lists them", pattern.glob());
     }
     if found.items.is_empty() {
         let reasons = found.unusable.iter().take(MAX_LISTED_REASONS);
@@ -68,59 +88,116 @@ pub fn read(paths: &[PathBuf], choice: &Choice) -> Result<Found> {
 }
 
 impl Found {
-    fn add_document(&mut self, place: &str, document: &Value, choice: &Choice) -> Result<()> {
-        for Use { used_by, pod } in pods::find(document, place) {
+    fn add_document(&mut self, document: &Document, choice: &Choice) -> Result<()> {
+        let (used_by, pods) = (&pods::name_of(document), pods::find(&document.object));
+        if !pods.is_empty() && self.is_skipped(&[used_by]) {
+            self.skip(used_by, "--skip leaves it out".to_owned(), false);
+            return Ok(());
+        }
+        for pod in pods {
             match pod {
-                Pod::Spec { spec, is_built_in } => self.add_pod(&used_by, spec, is_built_in, choice)?,
-                Pod::Skipped(why) => self.skip(&used_by, why, false),
-                Pod::Invalid(why) => self.skip(&used_by, why, true),
+                Pod::Spec { spec, is_built_in } => {
+                    let wanted = self.contents(used_by, spec, is_built_in, choice);
+                    self.add_pod(used_by, spec, document.object["kind"] == "DaemonSet", wanted)?;
+                }
+                Pod::Skipped(why) => self.skip(used_by, why, false),
+                Pod::Invalid(why) => self.skip(used_by, why, true),
             }
         }
         Ok(())
     }
 
-    fn add_pod(&mut self, used_by: &str, spec: &Value, is_built_in: bool, choice: &Choice) -> Result<()> {
-        let selectors = selectors::of(spec);
-        if selectors.is_empty() {
-            self.skip(used_by, "its pods run on Windows".to_owned(), false);
-            return Ok(());
+    fn add_pod(&mut self, used_by: &str, spec: &Value, is_daemon: bool, wanted: Vec<Content>) -> Result<()> {
+        match (selectors::of(spec), needs::of(spec, is_daemon)) {
+            (Some(selectors), _) if selectors.is_empty() => {
+                self.skip(used_by, "its pods run on Windows".to_owned(), false)
+            }
+            (None, _) => {
+                self.skip(used_by, "its nodeSelector or node affinity is not valid".to_owned(), true)
+            }
+            (_, Err(why)) => self.skip(used_by, why, true),
+            (Some(selectors), Ok(pod)) => {
+                let selector = Vec::from_iter(selectors).join(" || ");
+                for Content { part, is_model, named } in wanted {
+                    let (selector, pod) = (selector.clone(), pod.clone());
+                    match named {
+                        Ok((name, choice)) => self.add(Item {
+                            name,
+                            is_model,
+                            choice,
+                            selector,
+                            pod,
+                            used_by: vec![used_by.to_owned()],
+                        })?,
+                        Err(why) => self.skip(used_by, format!("{part}: {why}"), true),
+                    }
+                }
+            }
         }
+        Ok(())
+    }
+
+    /// The images and models that the pod gets from d7y.
+    fn contents(&mut self, used_by: &str, spec: &Value, is_built_in: bool, choice: &Choice) -> Vec<Content> {
         let containers = pods::CONTAINER_LISTS.iter().flat_map(|list| items(&spec[list]));
         let containers = containers.map(|it| ("container", it, &it["image"], &it["imagePullPolicy"]));
         let volumes = items(&spec["volumes"]).filter(|it| it["image"].is_object());
         let volumes = volumes.map(|it| ("volume", it, &it["image"]["reference"], &it["image"]["pullPolicy"]));
         let mut wanted = Vec::new();
-        for (kind, part, image, policy) in containers.chain(volumes) {
-            let part = format!("{kind} {}", pods::shown(&part["name"]));
+        for (kind, object, image, policy) in containers.chain(volumes) {
+            let (part, named) = (format!("{kind} {}", pods::shown(&object["name"])), image_name(image));
+            let settings = items(&object["env"]).map(|it| (&it["value"], it["name"] == "STORAGE_URI"));
+            for (value, is_model) in settings.chain(items(&object["args"]).map(|it| (it, false))) {
+                let model = value.as_str().filter(|it| is_model || it.starts_with("hf://"));
+                model.into_iter().for_each(|model| self.skip(used_by, pods::outside_d7y(model), false));
+            }
             if *policy == "Never" {
                 self.skip(used_by, format!("{part} has the pull policy Never"), false);
+            } else if *image == "auto" {
+                self.skip(used_by, format!("{part} has the image auto, which Istio replaces"), false);
             } else if image.is_null() || *image == "" {
                 // An operator fills in the image of a custom resource's container.
                 self.skip(used_by, format!("{part} has no image"), is_built_in);
+            } else if self.is_skipped(&[&pods::shown(image), named.as_deref().unwrap_or_default()]) {
+                self.skip(used_by, format!("--skip leaves out {}", pods::shown(image)), false);
             } else {
-                let named = image_name(image).map(|name| (name, models::unfiltered(choice)));
-                wanted.push((part, false, named));
+                wanted.push(Content {
+                    part,
+                    is_model: false,
+                    named: named.map(|name| (name, models::unfiltered(choice))),
+                });
             }
         }
         for volume in items(&spec["volumes"]).filter(|it| it["csi"]["driver"] == DRIVER) {
-            let part = format!("volume {}", pods::shown(&volume["name"]));
-            wanted.push((part, true, models::of(&volume["csi"]["volumeAttributes"], choice)));
-        }
-        for (part, is_model, named) in wanted {
-            match named {
-                Err(why) => self.skip(used_by, format!("{part}: {why}"), true),
-                Ok((name, choice)) => selectors.iter().cloned().try_for_each(|selector| {
-                    let (name, choice, used_by) = (name.clone(), choice.clone(), vec![used_by.to_owned()]);
-                    self.add(Item { name, is_model, choice, selector, used_by })
-                })?,
+            let (part, attributes) =
+                (format!("volume {}", pods::shown(&volume["name"])), &volume["csi"]["volumeAttributes"]);
+            if self.is_skipped(&[attributes["source"].as_str().unwrap_or_default()]) {
+                self.skip(used_by, format!("--skip leaves out {part}"), false);
+                continue;
             }
+            if models::may_hide_endpoint(&volume["csi"]) {
+                eprintln!(
+                    "d7y: {used_by}, {part}: if its Secret sets the store's endpoint, this command must use the same address, or the pod downloads the model again"
+                );
+            }
+            wanted.push(Content { part, is_model: true, named: models::of(attributes, choice) });
         }
-        Ok(())
+        wanted
+    }
+
+    /// A pattern matches a name with or without its tag, digest or revision.
+    fn is_skipped(&mut self, names: &[&str]) -> bool {
+        let forms = names
+            .iter()
+            .flat_map(|name| name.match_indices([':', '@']).map(|(at, _)| &name[..at]).chain([*name]));
+        let matching =
+            self.skips.iter_mut().filter(|(pattern, _)| forms.clone().any(|form| pattern.is_match(form)));
+        matching.map(|(_, has_matched)| *has_matched = true).count() > 0
     }
 
     fn add(&mut self, new: Item) -> Result<()> {
         let is_same = |item: &&mut Item| {
-            (&item.name, &item.selector) == (&new.name, &new.selector)
+            (&item.name, &item.selector, &item.pod) == (&new.name, &new.selector, &new.pod)
                 && models::select_the_same(&item.choice, &new.choice)
         };
         match self.items.iter_mut().find(is_same) {

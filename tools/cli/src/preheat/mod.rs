@@ -3,6 +3,7 @@
 //! The manager does the work; this asks for it, follows it, and says how it ended. Killing this command ends nothing.
 
 mod args;
+mod dry_run;
 mod files;
 mod follow;
 mod job;
@@ -20,9 +21,10 @@ use d7y_command::output::Form;
 use serde_json::json;
 
 pub use self::args::Args;
+use self::files::shown;
 use self::job::{Job, Label, text};
 use self::request::Request;
-use self::wanted::{Wishlist, shown};
+use self::wanted::Wishlist;
 use crate::manager::Api;
 
 /// Taken as images, these would preheat the names after them.
@@ -34,8 +36,8 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
         _ => ("", args.images.as_slice()),
     };
     ensure!(
-        verb.is_empty() || args.filename.is_empty(),
-        "`d7y preheat {verb}` takes names, and no manifests"
+        verb.is_empty() || !(args.has_manifests() || args.dry_run),
+        "`d7y preheat {verb}` takes names, and no manifests or --dry-run"
     );
     if let Some(word) =
         names.first().filter(|word| verb.is_empty() && MISTAKEN_VERBS.contains(&word.as_str()))
@@ -43,8 +45,12 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
         bail!("`d7y preheat` has no command {word}; use `stat` to list preheats, or `rm` to remove content");
     }
     let password = args.password()?;
-    let list = Wishlist::read(args, names)?;
-    let (api, password) = (args.manager.api()?, password.as_deref());
+    let mut list = Wishlist::read(args, names).await?;
+    let (api, password) = (args.manager.api_or(&args.kubernetes)?, password.as_deref());
+    list.adapt(&api, &args.choice).await?;
+    if args.dry_run {
+        return dry_run::run(&api, args, &list).await;
+    }
     let (request, jobs) = match (verb, args.cancel, args.retry, &args.schedule) {
         ("stat", ..) => {
             ensure!(
@@ -69,7 +75,7 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
     };
     if args.wait {
         let jobs = follow::until_certain(&api, &request, jobs, args.timeout).await?;
-        return report::print(&jobs, request.cold(), args.output);
+        return report::print(&jobs, request.cold(), list.skipped, args);
     }
     let lines: Vec<_> = jobs.iter().map(|job| format!("{}\t{}\n", job.id, job.label.name)).collect();
     let values = jobs.iter().map(|job| json!({ "id": job.id, "image": job.label.name }));

@@ -1,5 +1,6 @@
 //! The result of a command: a row and a note for each job, a last line that says what is where, and the exit code.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,10 +10,15 @@ use d7y_command::output::Form;
 use d7y_command::table::{self, amount};
 use serde_json::{Value, json};
 
+use super::args::Args;
 use super::job::{Job, State, items, text};
 
-/// `cold` counts the parts of the manifests that have no job.
-pub fn print(jobs: &[Job], cold: usize, form: Form) -> Result<ExitCode> {
+const VOID: &str =
+    "Not preheated on any node; check the selectors, or pass --allow-no-nodes if the pool is scaled to zero.";
+
+/// `cold` counts the parts of the manifests that need a job and have none, and `skipped` the others without one.
+pub fn print(jobs: &[Job], cold: usize, skipped: usize, args: &Args) -> Result<ExitCode> {
+    let form = args.output;
     let mut table = format!("{:<8} {:>7} {:>10}  IMAGE\n", "STATE", "PEERS", "BYTES");
     for job in jobs {
         let (totals, state) = (job.totals(), job.state().word());
@@ -23,11 +29,27 @@ pub fn print(jobs: &[Job], cold: usize, form: Form) -> Result<ExitCode> {
     for job in jobs {
         note(job).iter().for_each(|note| eprintln!("d7y: {}: {note}", job.label.name));
     }
+    // A gate that has reached no node at all more likely has a mistyped selector than an empty pool.
+    let of_workloads = || jobs.iter().filter(|job| !job.label.workloads.is_empty());
+    let is_void =
+        !args.allow_no_nodes && of_workloads().next().is_some() && of_workloads().all(Job::has_no_node);
+    let nodeless = BTreeSet::from_iter(
+        jobs.iter().filter(|job| job.has_no_node()).flat_map(|job| job.label.workloads.clone()),
+    );
+    let node = if args.allow_nodes_without_d7y { "node with d7y" } else { "node" };
+    let sentences = [
+        is_void.then(|| VOID.to_owned()),
+        Some(last_line(jobs, cold)),
+        (!nodeless.is_empty()).then(|| format!("No {node} can run {}.", Vec::from_iter(nodeless).join(", "))),
+        (skipped > 0).then(|| format!("Skipped {} of the manifests.", counted(skipped as u64, "part"))),
+    ];
+    let line = Vec::from_iter(sentences.into_iter().flatten()).join(" ");
     match form {
-        Form::Text => println!("{}", last_line(jobs, cold)),
-        Form::Json | Form::Yaml => eprintln!("{}", last_line(jobs, cold)),
+        Form::Text => println!("{line}"),
+        Form::Json | Form::Yaml => eprintln!("{line}"),
     }
-    let all = |states: &[State]| cold == 0 && jobs.iter().all(|job| states.contains(&job.state()));
+    let all =
+        |states: &[State]| cold == 0 && !is_void && jobs.iter().all(|job| states.contains(&job.state()));
     Ok(match (all(&[State::Done]), all(&[State::Done, State::Overdue])) {
         (true, _) => ExitCode::SUCCESS,
         (false, true) => ExitCode::from(OVERDUE),
@@ -47,6 +69,7 @@ fn value(job: &Job) -> Value {
         "bytes_done": totals.bytes_done,
         "note": job.note(),
         "selector": job.label.selector,
+        "workloads": job.label.workloads,
         "version": version(job),
         "index": job.answer["index"],
         "platforms": job.answer["platforms"],
@@ -78,7 +101,8 @@ fn last_line(jobs: &[Job], cold: usize) -> String {
     for job in jobs {
         let rank = |job: &Job| (job.state() == State::Done, job.totals().peers_done);
         let is_same = |known: &&mut &Job| {
-            (&known.label.source, &known.label.selector) == (&job.label.source, &job.label.selector)
+            let [known, job] = [&known.label, &job.label].map(|it| (&it.source, &it.selector, &it.workloads));
+            known == job
         };
         match sources.iter_mut().find(is_same) {
             Some(known) if rank(job) < rank(known) => *known = job,

@@ -8,10 +8,10 @@ use d7y_command::files::Choice;
 use serde_json::{Value, json};
 
 use super::args::Args;
-use super::files::{self, Listing};
+use super::files::{self, Listing, shown};
 use super::job::{Job, Label, State};
 use super::renewal::Renewal;
-use super::wanted::{Wanted, Wishlist, shown};
+use super::wanted::{Wanted, Wishlist};
 use crate::manager::{Api, Refused};
 use crate::source::args::Purpose;
 
@@ -82,7 +82,7 @@ impl Request {
             let jobs = jobs_for(args, wanted, password, purpose).await;
             match jobs.with_context(|| format!("{} cannot be preheated", shown(&wanted.name))) {
                 Ok(jobs) => planned.extend(jobs),
-                Err(error) if wanted.is_from_manifest => {
+                Err(error) if wanted.pod.is_some() => {
                     eprintln!("d7y: {error:#}");
                     cold += 1;
                 }
@@ -177,11 +177,15 @@ async fn jobs_for(
     purpose: Purpose,
 ) -> Result<Vec<Planned>> {
     let (name, choice) = (&wanted.name, &wanted.choice);
-    let label = |name: &str| Label { selector: wanted.shown_selector().to_owned(), ..Label::of(name) };
+    let label = |name: &str| Label {
+        selector: wanted.shown_selector().to_owned(),
+        workloads: wanted.used_by.clone(),
+        ..Label::of(name)
+    };
     if !wanted.is_files() {
         ensure!(!name.contains('*'), "a * in the tag needs --schedule, such as --schedule '* * * * *'");
         ensure!(
-            wanted.is_from_manifest || (choice.include.is_empty() && choice.exclude.is_empty()),
+            wanted.pod.is_some() || (choice.include.is_empty() && choice.exclude.is_empty()),
             "images and artifacts are preheated whole, without --include and --exclude"
         );
         let body = body(args, wanted, name, password);
@@ -209,6 +213,8 @@ fn body(args: &Args, wanted: &Wanted, name: &str, password: Option<&str>) -> Val
             "platform": args.platforms(),
             "scope": args.scope(),
             "selector": Some(&wanted.selector).filter(|selector| !selector.is_empty()),
+            "pod": wanted.pod,
+            "allow_nodes_without_d7y": args.allow_nodes_without_d7y,
             "count": args.count,
             "ips": args.ips,
             "min_share": args.min_share,

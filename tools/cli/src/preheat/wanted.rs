@@ -1,16 +1,20 @@
 //! The images and models that a command is about: its arguments, and what its manifests deploy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use d7y_command::files::Choice;
 use d7y_origin::image::ImageName;
-use d7y_origin::{TreeProtocol, origin_url};
+use d7y_origin::{HUGGING_FACE, TreeProtocol};
+use serde_json::Value;
 
 use super::args::Args;
-use super::{files, manifests};
+use super::files::{self, shown};
+use super::job::text;
+use super::manifests;
+use crate::manager::{Api, Refused};
 
-/// Matches every node. With it, a job for manifests fails in a cluster that has no node.
+/// Matches every node that can run d7y.
 const ANY_NODE: &str = "kubernetes.io/os=linux";
 
 /// One image or source, and the nodes that need it.
@@ -19,7 +23,9 @@ pub struct Wanted {
     pub name: String,
     pub choice: Choice,
     pub selector: String,
-    pub is_from_manifest: bool,
+    /// Set for a part of the manifests.
+    pub pod: Option<Value>,
+    pub used_by: Vec<String>,
 }
 
 #[derive(Default)]
@@ -27,11 +33,13 @@ pub struct Wishlist {
     pub wanted: Vec<Wanted>,
     /// The number of things that the manifests need and that cannot be preheated.
     pub cold: usize,
+    /// The number of other things in them that are not preheated.
+    pub skipped: usize,
 }
 
 impl Wishlist {
     /// Prints what the manifests have.
-    pub fn read(args: &Args, names: &[String]) -> Result<Self> {
+    pub async fn read(args: &Args, names: &[String]) -> Result<Self> {
         let (selector, mut list) = (args.selector.clone().unwrap_or_default(), Self::default());
         for name in names {
             ensure!(
@@ -39,11 +47,21 @@ impl Wishlist {
                 "{} cannot be preheated: run `d7y get` on a node for file://, hdfs:// and ftp://",
                 shown(name)
             );
+            ensure!(
+                !args.has_manifests() || !manifests::inputs::is_manifest(name.as_ref()),
+                "{name} is a file, and not an image; give each file its own -f, or name their directory"
+            );
             let (name, choice, selector) = (name.clone(), args.choice.clone(), selector.clone());
-            list.wanted.push(Wanted { name, choice, selector, is_from_manifest: false });
+            list.wanted.push(Wanted { name, choice, selector, pod: None, used_by: Vec::new() });
         }
-        if !args.filename.is_empty() {
-            list.add(manifests::read(&args.filename, &args.choice)?, &selector);
+        if args.has_manifests() {
+            if !list.wanted.iter().any(Wanted::is_files) {
+                args.refuse_flags_for_files()?;
+            }
+            list.add(
+                manifests::find(manifests::inputs::read(args).await?, &args.choice, &args.skip)?,
+                &selector,
+            );
             let images = list.wanted.iter().filter_map(|wanted| wanted.name.parse::<ImageName>().ok());
             let registries = Vec::from_iter(images.map(|image| image.registry).collect::<BTreeSet<_>>());
             ensure!(
@@ -55,42 +73,62 @@ impl Wishlist {
         Ok(list)
     }
 
-    fn add(&mut self, found: manifests::Found, only: &str) {
-        // The selectors of one workload are the terms of its node affinity, so a node needs to match only one.
-        let mut of_workloads: BTreeMap<_, (usize, Vec<String>)> = BTreeMap::new();
-        for (place, item) in found.items.iter().enumerate() {
-            let terms: Vec<_> = only.split("||").map(|only| both(&item.selector, only.trim())).collect();
-            for workload in &item.used_by {
-                let key = (&item.name, format!("{:?}", item.choice), workload);
-                of_workloads.entry(key).or_insert((place, Vec::new())).1.extend(terms.clone());
+    /// Names `hf://` files by the cluster's hub, as its nodes do, unless the user has named a hub. Adapts the list to an older manager.
+    pub async fn adapt(&mut self, api: &Api, command: &Choice) -> Result<()> {
+        if !self.wanted.iter().any(|it| it.pod.is_some() || it.name.starts_with("hf://")) {
+            return Ok(());
+        }
+        match api.get("/api/v1/preheat-settings").await {
+            Ok(settings) => self.use_hub(text(&settings["hub_endpoint"]).trim_end_matches('/'), command),
+            Err(error)
+                if matches!(
+                    (api, error.downcast_ref()),
+                    (Api::Direct { .. }, Some(Refused { status: 404, .. }))
+                ) =>
+            {
+                eprintln!(
+                    "d7y: this older manager counts only nodes that have a peer, and ignores taints and resources; upgrade it"
+                );
+                for wanted in self.wanted.iter_mut().filter(|it| it.pod.is_some()) {
+                    // It refuses comparisons. Without them a selector matches more nodes, and never fewer.
+                    let known = |term| if str::contains(term, ['<', '>']) { ANY_NODE } else { term };
+                    let known = |terms| Vec::from_iter(str::split(terms, ',').map(known)).join(",");
+                    wanted.selector = Vec::from_iter(wanted.selector.split(" || ").map(known)).join(" || ");
+                }
             }
+            Err(error) => return Err(error),
         }
-        let mut jobs: BTreeMap<_, (usize, Vec<&str>)> = BTreeMap::new();
-        for ((name, choice, workload), (place, terms)) in of_workloads {
-            let selector =
-                if terms.iter().any(String::is_empty) { String::new() } else { terms.join(" || ") };
-            jobs.entry((name, choice, selector)).or_insert((place, Vec::new())).1.push(workload);
+        Ok(())
+    }
+
+    fn use_hub(&mut self, hub: &str, command: &Choice) {
+        let configured = command.peer.config_for_downloads().unwrap_or_default().hub.endpoint;
+        if command.hubs.hf_base_url.is_some() || configured != HUGGING_FACE || hub == HUGGING_FACE {
+            return;
         }
-        let mut jobs = Vec::from_iter(jobs);
-        jobs.sort_by_key(|(_, (place, _))| *place);
-        for ((name, _, selector), (place, workloads)) in jobs {
-            let item = &found.items[place];
+        for wanted in self.wanted.iter_mut().filter(|it| it.name.starts_with("hf://")) {
+            let hubs = &mut wanted.choice.hubs;
+            hubs.is_anonymous &=
+                hubs.hf_base_url.get_or_insert_with(|| hub.to_owned()).trim_end_matches('/') != hub;
+        }
+    }
+
+    fn add(&mut self, found: manifests::Found, only: &str) {
+        for manifests::Item { name, is_model, choice, selector, pod, used_by } in found.items {
+            let terms =
+                selector.split(" || ").flat_map(|own| only.split("||").map(|only| both(own, only.trim())));
+            let selector = Vec::from_iter(terms).join(" || ");
             let nodes =
-                if selector.is_empty() { "all nodes".to_owned() } else { format!("nodes with {selector}") };
-            let kind = if item.is_model { "model" } else { "image" };
-            eprintln!("d7y: found the {kind} {} in {}, for {nodes}", shown(name), workloads.join(", "));
+                if selector.is_empty() { String::new() } else { format!(", for nodes with {selector}") };
+            let kind = if is_model { "model" } else { "image" };
+            eprintln!("d7y: found the {kind} {} in {}{nodes}", shown(&name), used_by.join(", "));
             let selector = if selector.is_empty() { ANY_NODE.to_owned() } else { selector };
-            self.wanted.push(Wanted {
-                name: name.clone(),
-                choice: item.choice.clone(),
-                selector,
-                is_from_manifest: true,
-            });
+            self.wanted.push(Wanted { name, choice, selector, pod: Some(pod), used_by });
         }
         for part in found.unusable {
             let verb = if part.leaves_cold { "cannot preheat" } else { "skipping" };
             eprintln!("d7y: {verb} a part of {}: {}", part.used_by, part.why);
-            self.cold += usize::from(part.leaves_cold);
+            *(if part.leaves_cold { &mut self.cold } else { &mut self.skipped }) += 1;
         }
     }
 }
@@ -108,20 +146,4 @@ impl Wanted {
 
 fn both(one: &str, other: &str) -> String {
     [one, other].into_iter().filter(|terms| !terms.is_empty()).collect::<Vec<_>>().join(",")
-}
-
-/// Without a login and a query, which may open the file.
-pub fn shown(name: &str) -> String {
-    // Behind a slash `@` begins a revision or a digest, but for a password that has one.
-    let has_login = |rest: &str| {
-        TreeProtocol::of(name).is_some() || rest.split('/').next().is_some_and(|host| host.contains('@'))
-    };
-    let name = match (origin_url(name), name.split_once("://")) {
-        (Ok((url, _)), _) => url,
-        (_, Some((scheme, rest))) if has_login(rest) => {
-            format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
-        }
-        _ => name.to_owned(),
-    };
-    name.split('?').next().unwrap_or_default().to_owned()
 }

@@ -1,51 +1,19 @@
-//! Splits files of YAML or JSON into documents, as kubectl does, and parses each within limits.
-
-use std::path::{Path, PathBuf};
+//! Splits YAML or JSON into Kubernetes objects, as kubectl does.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
-use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
-use crate::source::typed::{self, name_of};
+use super::yaml;
 
-/// The schemas of large CustomResourceDefinitions are about 40 levels deep. The JSON parser has its own limit of 128.
-const MAX_DEPTH: usize = 100;
-/// The keys and values of one YAML document. A `List` of 1,000 running pods has about half as many.
-const MAX_NODES: usize = 2_000_000;
-/// The keys and values that aliases repeat in one document. A few nested aliases could otherwise fill the memory.
-const MAX_REPEATED: usize = 50_000;
-const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
-
-/// Takes a document, and its place in the input, such as `document 2 of app.yaml`.
-type Visit<'a> = dyn FnMut(&str, &Value) -> Result<()> + 'a;
-
-/// Visits each document of a file, of a directory's files, or of standard input for `-`. Fails if there is none.
-pub fn read(path: &Path, visit: &mut Visit<'_>) -> Result<()> {
-    let mut count = 0_usize;
-    for file in files(path).with_context(|| format!("cannot read {}", path.display()))? {
-        parse(&typed::text(&file)?, &name_of(&file), &mut |place, document| {
-            count += 1;
-            visit(place, document)
-        })?;
-    }
-    // A command that fails in a pipeline leaves an empty pipe or file, and other input must not hide that.
-    ensure!(count > 0, "{} has no manifests; check the command that produces them", name_of(path));
-    Ok(())
+pub struct Document {
+    /// Such as `document 2 of app.yaml`.
+    pub place: String,
+    pub object: Value,
 }
 
-fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
-    if path == Path::new("-") || !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
-    }
-    let mut files: Vec<_> =
-        path.read_dir()?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
-    files.retain(|file| !file.is_dir() && EXTENSIONS.iter().any(|it| file.extension() == Some(it.as_ref())));
-    files.sort();
-    Ok(files)
-}
-
-fn parse(text: &str, file: &str, visit: &mut Visit<'_>) -> Result<()> {
-    let mut number = 0_usize;
+/// Each item of a list becomes a document.
+pub fn parse(text: &str, file: &str) -> Result<Vec<Document>> {
+    let (mut number, mut all) = (0_usize, Vec::new());
     for (lines_before, text) in split(text) {
         let place = |number| format!("document {number} of {file}");
         let documents = parse_part(&text, lines_before);
@@ -57,10 +25,29 @@ fn parse(text: &str, file: &str, visit: &mut Visit<'_>) -> Result<()> {
                 place(number),
                 lines_before + 1
             );
-            visit(&place(number), &document)?;
+            flatten(document, &place(number), &mut all);
         }
     }
-    Ok(())
+    Ok(all)
+}
+
+fn flatten(mut object: Value, place: &str, all: &mut Vec<Document>) {
+    let kind = object["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(Value::from);
+    match (kind, object.get_mut("items")) {
+        (Some(kind), Some(Value::Array(items))) => {
+            for mut item in std::mem::take(items) {
+                // The items of a typed list, such as a DeploymentList, need no kind of their own.
+                if item.is_object() && item["kind"].is_null() {
+                    (item["kind"], item["apiVersion"]) = (kind.clone(), object["apiVersion"].clone());
+                }
+                flatten(item, place, all);
+            }
+        }
+        _ => match object {
+            Value::Array(items) => items.into_iter().for_each(|item| flatten(item, place, all)),
+            object => all.push(Document { place: place.to_owned(), object }),
+        },
+    }
 }
 
 /// The parts between the lines `---`, each with the number of lines before it. The limits apply to each part.
@@ -87,34 +74,8 @@ fn parse_part(text: &str, lines_before: usize) -> Result<Vec<Value>> {
     {
         return Ok(documents);
     }
-    // The second attempt fails too, and its message counts lines from the beginning of the file.
-    let parsed = parse_yaml(text).or_else(|_| parse_yaml(&("\n".repeat(lines_before) + text)));
-    parsed.map_err(|error| match text.contains("{{") {
+    yaml::documents(text, lines_before).map_err(|error| match text.contains("{{") {
         true => anyhow!("{error}; if this is a template, render it first, for example with `helm template`"),
-        false => anyhow!("{error}"),
+        false => error,
     })
-}
-
-fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_depth: MAX_DEPTH,
-            max_nodes: MAX_NODES,
-            max_events: 2 * MAX_NODES,
-            enforce_alias_anchor_ratio: false,
-        },
-        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: MAX_REPEATED },
-        // Charts often repeat a label, and Helm accepts that.
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
-        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
-        // A label's value keeps its spelling.
-        strict_booleans: true,
-        leading_zero_numbers_as_strings: true,
-        underscored_numbers_as_strings: true,
-        ignore_binary_tag_for_string: true,
-        emit_comments: false,
-        // The lines around an error may be those of a Secret.
-        with_snippet: false,
-    };
-    serde_saphyr::from_multiple_with_options(text, options).map_err(|error| error.to_string())
 }

@@ -74,6 +74,14 @@ pub fn select_the_same(one: &Choice, other: &Choice) -> bool {
     one == other
 }
 
+/// True for a volume in an object store whose endpoint may be in its Secret. Peers know a file by its URL, and so by that endpoint.
+pub fn may_hide_endpoint(csi: &Value) -> bool {
+    let scheme = csi["volumeAttributes"]["source"].as_str().and_then(|source| source.split(':').next());
+    scheme.is_some_and(|scheme| !["hf", "ms", "modelscope", "oci", "http", "https"].contains(&scheme))
+        && csi["volumeAttributes"]["endpoint"].is_null()
+        && csi["nodePublishSecretRef"].is_object()
+}
+
 /// True for a placeholder of Helm or `envsubst`.
 pub fn is_unrendered(text: &str) -> bool {
     text.contains("{{") || text.contains("${")

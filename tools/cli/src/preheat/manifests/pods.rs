@@ -3,6 +3,9 @@
 use d7y_types::volume::DRIVER;
 use serde_json::Value;
 
+use super::documents::Document;
+use super::kserve::RUNTIMES;
+
 pub const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 /// The API groups and kinds of the built-in objects that run pods.
 const BUILT_IN_GROUPS: [&str; 3] = ["", "apps", "batch"];
@@ -23,12 +26,6 @@ const FIELDS_WITHOUT_PODS: [&str; 5] = ["metadata", "status", "selector", "nodeS
 /// Enough for the name of an object.
 const MAX_SHOWN_CHARS: usize = 253;
 
-pub struct Use<'a> {
-    /// Such as `Deployment/web`.
-    pub used_by: String,
-    pub pod: Pod<'a>,
-}
-
 pub enum Pod<'a> {
     Spec {
         spec: &'a Value,
@@ -40,43 +37,59 @@ pub enum Pod<'a> {
     Invalid(String),
 }
 
-/// `place` names an object that has no kind.
-pub fn find<'a>(document: &'a Value, place: &str) -> Vec<Use<'a>> {
-    let mut uses = Vec::new();
-    add_object(document, ("", ""), place, &mut uses);
-    uses
+/// Such as `Deployment/web`.
+pub fn name_of(Document { place, object }: &Document) -> String {
+    let metadata = &object["metadata"];
+    let name = if metadata["name"].is_null() { &metadata["generateName"] } else { &metadata["name"] };
+    if object["kind"].is_null() {
+        place.clone()
+    } else {
+        format!("{}/{}", shown(&object["kind"]), shown(name))
+    }
 }
 
-/// The items of a typed list, such as a `DeploymentList`, have the API version and the kind in `implied`.
-fn add_object<'a>(object: &'a Value, implied: (&str, &str), place: &str, uses: &mut Vec<Use<'a>>) {
-    let version = object["apiVersion"].as_str().unwrap_or(implied.0);
-    let kind = object["kind"].as_str().unwrap_or(implied.1);
-    let list = if kind.ends_with("List") { &object["items"] } else { object };
-    if list.is_array() {
-        let implied = (version, kind.trim_end_matches("List"));
-        return items(list).for_each(|item| add_object(item, implied, place, uses));
-    }
-    let (group, metadata) = (group_of(version), &object["metadata"]);
-    let name = if metadata["name"].is_null() { &metadata["generateName"] } else { &metadata["name"] };
-    let used_by = match kind {
-        "" => place.to_owned(),
-        _ => format!("{}/{}", shown(&kind.into()), shown(name)),
-    };
+pub fn find(object: &Value) -> Vec<Pod<'_>> {
+    let (kind, mut pods) = (object["kind"].as_str().unwrap_or_default(), Vec::new());
+    let group = group_of(object["apiVersion"].as_str().unwrap_or_default());
     let is_built_in = BUILT_IN_GROUPS.contains(&group) && WORKLOADS.contains(&kind);
-    let mut pods = Vec::new();
-    if is_test_hook(metadata) && is_built_in {
-        pods.push(Pod::Skipped("it is a Helm test, which a rollout does not run".to_owned()));
-    } else if kind == "PersistentVolume" && object["spec"]["csi"]["driver"] == DRIVER {
-        pods.push(Pod::Invalid(format!(
+    if kind == "PersistentVolume" && object["spec"]["csi"]["driver"] == DRIVER {
+        return vec![Pod::Invalid(format!(
             "the driver {DRIVER} has only inline volumes; put it in the pod's spec"
-        )));
-    } else if !is_test_hook(metadata) {
-        search(object, is_built_in, &mut pods);
-        if is_built_in && pods.is_empty() {
-            pods.push(Pod::Invalid("it has no containers".to_owned()));
-        }
+        ))];
     }
-    uses.extend(pods.into_iter().map(|pod| Use { used_by: used_by.clone(), pod }));
+    search(object, is_built_in, &mut pods);
+    if is_built_in && pods.is_empty() {
+        pods.push(Pod::Invalid("it has no containers".to_owned()));
+    }
+    match why_idle(object).filter(|_| !pods.is_empty()) {
+        Some(why) => vec![Pod::Skipped(why.to_owned())],
+        None => pods,
+    }
+}
+
+/// The reason why a rollout starts no pod of this object.
+fn why_idle(object: &Value) -> Option<&'static str> {
+    let only = |annotation: &str, is_idle: fn(&str) -> bool| {
+        let hooks = object["metadata"]["annotations"][annotation].as_str();
+        hooks.is_some_and(|hooks| hooks.split(',').all(|hook| is_idle(hook.trim())))
+    };
+    let has = |field: &str, value: &str| text(&object["spec"][field]).is_some_and(|it| it == value);
+    if only("helm.sh/hook", |hook| hook.starts_with("test")) {
+        Some("it is a Helm test, which a rollout does not run")
+    } else if only("helm.sh/hook", |hook| !hook.ends_with("-install") && !hook.ends_with("-upgrade"))
+        || only("argocd.argoproj.io/hook", |hook| hook.ends_with("Delete") || hook == "SyncFail")
+    {
+        Some("it is a hook that a rollout does not run")
+    } else if has("replicas", "0") {
+        Some("it has 0 replicas")
+    } else if object["kind"] == "CronJob" && has("suspend", "true") {
+        Some("it is suspended")
+    } else {
+        RUNTIMES
+            .iter()
+            .any(|kind| object["kind"] == *kind)
+            .then_some("it runs only as a part of the services that use it")
+    }
 }
 
 /// The parser has limited the depth.
@@ -93,15 +106,40 @@ fn search<'a>(value: &'a Value, is_built_in: bool, pods: &mut Vec<Pod<'a>>) {
     }
     for (key, field) in fields {
         let is_read = is_pod && (key == "volumes" || CONTAINER_LISTS.contains(&key.as_str()));
-        if key == "image" && field.is_string() && !is_built_in {
-            pods.push(Pod::Skipped(format!(
-                "the image {} is outside a pod spec; if pods run it, preheat it by name",
-                shown(field)
-            )));
+        if let Some(why) = reference(key, field).filter(|_| !is_built_in) {
+            pods.push(Pod::Skipped(why));
         } else if !is_read && !FIELDS_WITHOUT_PODS.contains(&key.as_str()) {
             search(field, is_built_in, pods);
         }
     }
+}
+
+/// Describes a field outside a pod spec that names an image or a model. Only its operator knows which pods use it.
+fn reference(key: &str, field: &Value) -> Option<String> {
+    let parts = ["registry", "repository", "repo", "name", "reference"]
+        .iter()
+        .filter_map(|part| field[part].as_str());
+    let name = field.as_str().map_or_else(|| Vec::from_iter(parts).join("/"), str::to_owned);
+    if name.is_empty() {
+        None
+    } else if key == "image" || key == "imageName" || key.ends_with("Image") {
+        let tag = text(&field["tag"]).map(|tag| format!(":{tag}")).unwrap_or_default();
+        Some(format!(
+            "the image {} is outside a pod spec; if pods run it, preheat it by name",
+            shown(&(name + &tag).into())
+        ))
+    } else {
+        let is_model =
+            key == "storageUri" || (key == "uri" && !name.starts_with("http") && name.contains("://"));
+        (is_model || name.starts_with("hf://")).then(|| outside_d7y(&name))
+    }
+}
+
+pub fn outside_d7y(model: &str) -> String {
+    let model = shown(&crate::preheat::files::shown(model).into());
+    format!(
+        "the pod would not get the model {model} from d7y; use a model volume, or set HF_ENDPOINT to d7y's hub endpoint"
+    )
 }
 
 fn is_without_pods(object: &Value) -> bool {
@@ -112,12 +150,6 @@ fn is_without_pods(object: &Value) -> bool {
 
 fn group_of(api_version: &str) -> &str {
     api_version.split_once('/').unwrap_or_default().0
-}
-
-/// False for a hook that also runs at another time, such as `post-install,test`.
-fn is_test_hook(metadata: &Value) -> bool {
-    let hooks = metadata["annotations"]["helm.sh/hook"].as_str();
-    hooks.is_some_and(|hooks| hooks.split(',').all(|hook| hook.trim().starts_with("test")))
 }
 
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {

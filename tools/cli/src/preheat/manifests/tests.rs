@@ -6,7 +6,18 @@ use super::*;
 #[derive(Parser)]
 struct Flags {
     #[command(flatten)]
-    choice: Choice,
+    args: crate::preheat::Args,
+}
+
+fn read(flags: &[&str]) -> Result<Found> {
+    let Flags { args } = Flags::parse_from([&["d7y"], flags].concat());
+    let read = move || {
+        let documents =
+            tokio::runtime::Builder::new_current_thread().build()?.block_on(inputs::read(&args))?;
+        find(documents, &args.choice, &args.skip)
+    };
+    // The command has the main thread's stack.
+    std::thread::Builder::new().stack_size(8 << 20).spawn(read)?.join().unwrap()
 }
 
 fn read_with(input: impl AsRef<[u8]>, flags: &[&str]) -> Result<Found> {
@@ -14,10 +25,7 @@ fn read_with(input: impl AsRef<[u8]>, flags: &[&str]) -> Result<Found> {
     let (file, peer) = (directory.path().join("app.yaml"), directory.path().join("peer.yaml"));
     std::fs::write(&file, input)?;
     std::fs::write(&peer, "")?;
-    let choice = Flags::parse_from([&["d7y", "--peer", peer.to_str().unwrap()], flags].concat()).choice;
-    // The command has the main thread's stack.
-    let thread = std::thread::Builder::new().stack_size(8 << 20);
-    thread.spawn(move || read(&[file], &choice))?.join().unwrap()
+    read(&[&["-f", file.to_str().unwrap(), "--peer", peer.to_str().unwrap()], flags].concat())
 }
 
 /// One line for each item, then one for each unusable part.
@@ -87,6 +95,8 @@ fn accepts_what_kubectl_accepts() {
         format!("kind: ConfigMap\ndata: {{9000: a, true: b, c: .inf, d: =, e: !!binary /w==}}\n---\n\u{feff}{plain}"),
         "kind: Pod\nx: &c {image: r.io/a:1, name: a}\nmetadata: {name: y, name: x}\nspec: {containers: [{<<: *c, name: b}]}"
             .to_owned(),
+        format!("{plain}    args:\n    - \"mkdir /work;\n    exec server\"\n    command: [cat, -]\n    workingDir: \"/w\"# no\n"),
+        format!("kind: Note\nspec:\n  text: '{{\n    \"port\": 80\n  }}'\n  big: 123456789012345678901234567890\n---\n{plain}"),
         format!("{value:#}").replace("  ", "\t"),
         format!("{value}{value:#}\n"),
         json!({"kind": "List", "items": [value]}).to_string(),
@@ -121,14 +131,14 @@ fn selectors_cover_the_nodes_that_a_pod_allows() {
             &["e=,n=8,o=007,v=12.4,y=yes,z=true"][..],
         ),
         ("nodeName: n1, nodeSelector: {a.io/b: c}".to_owned(), &["a.io/b=c,d7y.io/peer=n1"]),
-        ("nodeName: '', nodeSelector: {pool: '${POOL}', 'a,b': c}".to_owned(), &[""]),
+        ("nodeName: '', nodeSelector: {}".to_owned(), &[""]),
         (
             format!("nodeSelector: {{z: z}}, {}", affinity(&format!("{sets}, {keys}, {{}}"))),
-            &["!d,c,z=z", "a notin (p,q),b in (2,y),z=z"],
+            &["!d,c,z=z || a notin (p,q),b in (2,y),z=z"],
         ),
         (
             affinity(&term("{key: n, operator: Gt, values: [1]}, {key: a, operator: NotIn, values: [b]}")),
-            &["a!=b"],
+            &["a!=b,n>1"],
         ),
         (affinity("{matchFields: [{key: metadata.name, operator: In, values: [n1]}]}"), &["d7y.io/peer=n1"]),
         (affinity(&format!("{windows}, {keys}")), &["!d,c"]),
@@ -163,6 +173,28 @@ fn lists_what_it_cannot_use() {
         (model_pod("source: 'hf://a/b', inclde: c"), "cold Pod/x: volume m: \"inclde\" is no attribute"),
         (model_pod("source: 'hf://a/b', include: '[a'"), "cold Pod/x: volume m: error parsing glob"),
         (hook("post-install,test"), "cold Pod/x: container c"),
+        (
+            pod("nodeSelector: {pool: '${POOL}'}"),
+            "cold Pod/x: its nodeSelector or node affinity is not valid",
+        ),
+        (container("image: a, resources: {limits: {cpu: many}}"), "cold Pod/x: its amount of cpu"),
+        (container("image: auto"), "skip Pod/x: container c has the image auto"),
+        (hook("pre-delete, post-rollback"), "skip Pod/x: it is a hook"),
+        (hook("pre-delete,pre-upgrade"), "cold Pod/x: container c"),
+        (
+            object("apps/v1", "ReplicaSet", &format!("{{replicas: 0, template: {{spec: {pattern}}}}}")),
+            "skip ReplicaSet/x: it has 0",
+        ),
+        (object("a.io/v1", "A", "{imageName: 'r.io/b:1'}"), "skip A/x: the image r.io/b:1 is outside"),
+        (
+            object("a.io/v1", "A", "{image: {repository: r.io/b, tag: 1}}"),
+            "skip A/x: the image r.io/b:1 is outside",
+        ),
+        (object("a.io/v1", "A", "{steps: [{container: {image: b}}]}"), "skip A/x: the image b is outside"),
+        (
+            container("image: r.io/a:1, args: ['hf://a/b']"),
+            "skip Pod/x: the pod would not get the model hf://a/b",
+        ),
         (hook("test"), "skip Pod/x: it is a Helm test"),
         (container("image: a, imagePullPolicy: Never"), "skip Pod/x: container c has the pull policy Never"),
         (pod("os: {name: windows}"), "skip Pod/x: its pods run on Windows"),
@@ -256,8 +288,95 @@ fn a_directory_means_its_manifest_files() {
         std::fs::write(path(name), pod("").replace("name: x", &format!("name: {name}"))).unwrap();
     }
     std::fs::write(path("empty.yaml"), "").unwrap();
-    let choice = Flags::parse_from(["d7y"]).choice;
-    let found = read(&[path(""), path("d.txt")], &choice).unwrap();
-    assert_eq!(lines(&found), ["r.io/a:1 [] Pod/a.yaml Pod/b.yml Pod/c.json Pod/d.txt"]);
-    assert!(read(&[path("a.yaml"), path("empty.yaml")], &choice).is_err());
+    std::os::unix::fs::symlink("..", path("below.yaml/circle")).unwrap();
+    let root = directory.path().to_str().unwrap();
+    for (flags, expected) in [
+        ("-f @ -f @/d.txt", Some("a.yaml b.yml c.json d.txt")),
+        ("-f @/c.json,@/a.yaml", Some("c.json a.yaml")),
+        ("-f @ -R", Some("a.yaml b.yml below.yaml/e.yaml c.json")),
+        ("-f @ --recursive", Some("a.yaml b.yml below.yaml/e.yaml c.json")),
+        ("-f @/[ab].y*", Some("a.yaml b.yml")),
+        ("-f @/b*/e.*", Some("below.yaml/e.yaml")),
+        ("-f @/*.none", None),
+        ("-f @/a.yaml -f @/empty.yaml", None),
+    ] {
+        let found = read(&Vec::from_iter(flags.replace('@', root).split(' ')));
+        let names = found.ok().map(|found| found.items[0].used_by.join(" ").replace("Pod/", ""));
+        assert_eq!(names.as_deref(), expected, "{flags}");
+    }
+}
+
+#[test]
+fn skip_leaves_out_a_workload_an_image_or_a_model() {
+    let input = model_pod("source: 'hf://a/b@v1'")
+        + &object("batch/v1", "Job", "{template: {spec: {containers: [{image: 'nginx:1'}]}}}");
+    let [image, model, job] = ["r.io/a:1", "hf://a/b@v1", "docker.io/library/nginx:1"];
+    for (pattern, kept) in [
+        ("job/x", vec![image, model]),
+        ("Pod/*", vec![job]),
+        ("nginx", vec![image, model]),
+        ("docker.io/*", vec![image, model]),
+        ("r.io/a:1", vec![model, job]),
+        ("hf://a/b", vec![image, job]),
+    ] {
+        let found = read_with(&input, &["--skip", pattern]).unwrap();
+        assert_eq!(Vec::from_iter(found.items.iter().map(|it| &it.name)), kept, "{pattern}");
+        assert!(matches!(&found.unusable[..], [only] if !only.leaves_cold), "{pattern}");
+    }
+    let error = read_with(&input, &["--skip", "r.io/a:2"]).err().unwrap();
+    assert!(error.to_string().contains("matches no workload"), "{error}");
+}
+
+#[test]
+fn kserve_models_are_preheated_where_the_pod_gets_them_from_d7y() {
+    let of_kserve = |kind: &str, spec: &str| object("serving.kserve.io/v1beta1", kind, spec);
+    let service = |model: &str| {
+        of_kserve(
+            "InferenceService",
+            &format!("{{predictor: {{nodeSelector: {{a: b}}, model: {{{model}}}}}}}"),
+        )
+    };
+    let hub = "env: [{name: HF_ENDPOINT, value: 'http://d7y-peer.d7y:4006'}]";
+    let runtime = of_kserve(
+        "ServingRuntime",
+        "{supportedModelFormats: [{name: f}], containers: [{image: r.io/run:1}]}",
+    );
+    let llm = "{model: {uri: 'hf://a/b'}, template: {containers: [{image: r.io/s:1}]}}";
+    for (input, names, skipped) in [
+        (service("storageUri: 'oci://r.io/m:1', image: r.io/s:1"), "r.io/m:1 r.io/s:1", ""),
+        (service(&format!("storageUri: 'hf://a/b:v1', image: r.io/s:1, {hub}")), "r.io/s:1 hf://a/b@v1", ""),
+        (service("storageUri: 'hf://a/b', image: r.io/s:1"), "r.io/s:1", "model hf://a/b from d7y"),
+        (
+            service("storageUri: 's3://a/b', modelFormat: {name: f}") + &runtime,
+            "r.io/run:1",
+            "model s3://a/b",
+        ),
+        (
+            service("storageUri: 'oci://r.io/m:1', runtime: other") + &runtime,
+            "r.io/m:1",
+            "container model has no image",
+        ),
+        (of_kserve("LLMInferenceService", llm), "r.io/s:1", "model hf://a/b from d7y"),
+        (
+            of_kserve("LLMInferenceService", llm)
+                + &of_kserve("ClusterStorageContainer", &format!("{{container: {{{hub}}}}}")),
+            "r.io/s:1 hf://a/b",
+            "",
+        ),
+    ] {
+        let found = read_with(&input, &[]).unwrap();
+        assert_eq!(Vec::from_iter(found.items.iter().map(|it| &*it.name)).join(" "), names, "{input}");
+        assert!(input.contains("LLM") || found.items.iter().all(|it| it.selector == "a=b"), "{input}");
+        let first = found.unusable.first().map_or("", |it| &it.why);
+        assert!(first.contains(skipped) && first.is_empty() == skipped.is_empty(), "{input}: {first}");
+    }
+}
+
+#[test]
+fn each_pod_of_an_object_has_its_own_nodes() {
+    let part = |fields: &str| format!("{{containers: [{{image: r.io/a:1, {fields}}}]}}");
+    let spec = format!("{{head: {}, workers: [{}]}}", part(""), part("resources: {limits: {a.io/gpu: 2}}"));
+    let found = read_with(object("ray.io/v1", "RayCluster", &spec), &[]).unwrap();
+    let requests = Vec::from_iter(found.items.iter().map(|it| it.pod["requests"].clone()));
+    assert_eq!(requests, [json!({}), json!({ "a.io/gpu": 2000 })]);
 }

@@ -91,4 +91,9 @@ async fn a_removal_spares_another_tag_of_the_same_image_and_the_seed_of_a_select
     assert_eq!(held(), [true; 3]);
     site.check(&["rm", &release, "-l", "gpu"], 0, &["from no seed and 1 node with gpu"]);
     assert_eq!(held(), [true, true, false]);
+
+    let digest = registry.add_image("app", "candidate", &layers[..2]);
+    site.check(&[&format!("{release}@{digest}"), "--scope", "all-peers"], 0, &[]);
+    site.check(&["rm", &candidate], 0, &["keeps or pins it under another name"]);
+    assert_eq!(held(), [true; 3]);
 }

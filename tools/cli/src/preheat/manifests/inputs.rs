@@ -1,0 +1,112 @@
+//! Reads the text that `-f` and `-k` name, as kubectl does: files, directories, patterns, URLs, standard input and kustomizations.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use d7y_origin::FileAccess;
+use futures_util::StreamExt;
+use globset::Glob;
+
+use super::documents::{self, Document};
+use crate::preheat::args::Args;
+use crate::preheat::files::shown;
+use crate::source::{self, typed};
+
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+/// As for a file.
+const MAX_URL_BYTES: usize = 64 << 20;
+
+/// Fails if an input has no document. A command that fails in a pipeline leaves an empty pipe or file, which other input must not hide.
+pub async fn read(args: &Args) -> Result<Vec<Document>> {
+    let mut all = Vec::new();
+    let mut add = |name: String, found: Vec<Document>| {
+        ensure!(
+            !found.is_empty(),
+            "{name} has no manifests; check the command that produces them, or add -R for subdirectories"
+        );
+        all.extend(found);
+        Ok(())
+    };
+    for input in args.filename.iter().flat_map(|list| split(list)) {
+        if let Some(url) = input.to_str().filter(|it| it.starts_with("http://") || it.starts_with("https://"))
+        {
+            let text = download(url, args).await.with_context(|| format!("cannot read {}", shown(url)))?;
+            add(shown(url), documents::parse(&text, &shown(url))?)?;
+            continue;
+        }
+        let (is_recursive, mut found) = (args.subdirectories || args.choice.recursive, Vec::new());
+        for path in expand(&input) {
+            for file in
+                files(&path, is_recursive).with_context(|| format!("cannot read {}", path.display()))?
+            {
+                found.extend(documents::parse(&typed::text(&file)?, &typed::name_of(&file))?);
+            }
+        }
+        add(typed::name_of(&input), found)?;
+    }
+    if let Some(directory) = &args.kustomize {
+        let built = Command::new("kubectl")
+            .args(["kustomize", "--"])
+            .arg(directory)
+            .stderr(Stdio::inherit())
+            .output();
+        let (built, name) = (built.context("-k needs kubectl")?, directory.display().to_string());
+        ensure!(built.status.success(), "`kubectl kustomize {name}` failed");
+        add(name.clone(), documents::parse(&String::from_utf8_lossy(&built.stdout), &name)?)?;
+    }
+    Ok(all)
+}
+
+pub fn is_manifest(file: &Path) -> bool {
+    file.is_file() && EXTENSIONS.iter().any(|it| file.extension() == Some(it.as_ref()))
+}
+
+fn split(list: &Path) -> Vec<PathBuf> {
+    match list.to_str().filter(|_| !list.exists()) {
+        Some(text) => text.split(',').map(PathBuf::from).collect(),
+        None => vec![list.to_owned()],
+    }
+}
+
+/// The paths that match a pattern such as `base/*.yaml`, or else the path itself.
+fn expand(pattern: &Path) -> Vec<PathBuf> {
+    let (Some(parent), Some(name), false) =
+        (pattern.parent(), pattern.file_name(), pattern.exists() || pattern == "-")
+    else {
+        return vec![pattern.to_owned()];
+    };
+    let matcher = Glob::new(&name.to_string_lossy()).map(|glob| glob.compile_matcher());
+    let parents = expand(if parent == "" { Path::new(".") } else { parent });
+    let entries = parents.iter().flat_map(|parent| parent.read_dir()).flatten().flatten();
+    let entries = entries.filter(|entry| matcher.as_ref().is_ok_and(|it| it.is_match(entry.file_name())));
+    let mut found: Vec<_> = entries.map(|entry| entry.path()).collect();
+    found.sort();
+    if found.is_empty() { vec![pattern.to_owned()] } else { found }
+}
+
+/// Does not follow links to directories, which may form a circle.
+fn files(path: &Path, is_recursive: bool) -> std::io::Result<Vec<PathBuf>> {
+    if path == "-" || !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut found = Vec::new();
+    for entry in path.read_dir()? {
+        let entry = entry?;
+        if is_manifest(&entry.path()) || (is_recursive && entry.file_type()?.is_dir()) {
+            found.extend(files(&entry.path(), is_recursive)?);
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+async fn download(url: &str, args: &Args) -> Result<String> {
+    let origin = source::origin(&args.choice.peer.config_for_downloads()?)?;
+    let (mut stream, mut text) = (origin.open_url(url, &FileAccess::default())?, Vec::new());
+    while let Some(bytes) = stream.next().await {
+        text.extend(bytes?);
+        ensure!(text.len() <= MAX_URL_BYTES, "it is larger than {} MiB", MAX_URL_BYTES >> 20);
+    }
+    String::from_utf8(text).context("it is not UTF-8")
+}
