@@ -4,10 +4,12 @@
 image:
   # No public image exists. Push your own, or load it into each node under this name.
   repository: localhost/d7y
-  # The smaller image for the nodes' pods, with the same tag. It opens a new node sooner. Default: `repository`.
+  # The smaller image for the nodes' pods. It opens a new node sooner. Default: `repository`.
   nodeRepository: ""
-  # Default: the chart's appVersion.
+  # Default: the chart's appVersion. `TAG@sha256:DIGEST` pins the image.
   tag: ""
+  # The tag of `nodeRepository`, for its own digest. Default: `tag`.
+  nodeTag: ""
   pullPolicy: IfNotPresent
   # Names of image pull secrets in the release's namespace.
   pullSecrets: []
@@ -71,6 +73,7 @@ manager:
   extraVolumes: []
   extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
   priorityClassName: ""
   nodeSelector: {}
   tolerations: []
@@ -88,6 +91,7 @@ scheduler:
   extraVolumes: []
   extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
   priorityClassName: ""
   nodeSelector: {}
   tolerations: []
@@ -112,6 +116,7 @@ seed:
   extraVolumes: []
   extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
   priorityClassName: ""
   nodeSelector: {}
   tolerations: []
@@ -146,6 +151,7 @@ node:
   resources:
     requests: {cpu: 10m, memory: 64Mi}
   podAnnotations: {}
+  podLabels: {}
   priorityClassName: system-node-critical
   # In host mode, a node that stops matching keeps d7y until you uninstall it there (docs/how-to/production.md).
   nodeSelector: {}
@@ -181,6 +187,7 @@ networkPolicy:
   # With Cilium, all nodes are admitted by a CiliumNetworkPolicy. Leave it empty on GKE's Dataplane V2, which has none.
   nodeCIDRs: []
   # NetworkPolicy peers that may reach the console and the REST API, and the metrics. The release's own pods always may.
+  # For `d7y preheat` with a kubeconfig, add the addresses from which the API server reaches pods to consoleFrom.
   consoleFrom: []
   metricsFrom: []
 

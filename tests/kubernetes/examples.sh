@@ -64,16 +64,14 @@ step "A pre-upgrade hook preheats the new image, and a missing image stops the u
 make_image first
 make_image second
 kubectl create namespace app >/dev/null
-kubectl -n d7y get secret d7y -o 'jsonpath={.data.root-password}' | base64 -d | in_manager d7y login --password-stdin --scope all 2>/dev/null
-token=$(in_manager d7y token create preheat --scopes jobs --expired-at "$(date -u -d '+30 days' +%FT%TZ)" -o json | grep -oP '"token": *"\K[^"]+')
-kubectl -n app create secret generic d7y-preheat --from-literal "token=$token" --from-literal "ca.crt=$(in_manager d7y cluster authority)" >/dev/null
+kubectl -n d7y create rolebinding app --role d7y-preheat --serviceaccount app:app-preheat >/dev/null
 app() { helm upgrade --install app "$EXAMPLES/preheat-hook" -n app --timeout "${TIMEOUT}s" --set "d7yImage=registry.test/d7y:$IMAGE_TAG,image=registry.test/$1:1" >/dev/null; }
 app first
 fails app-preheat app missing
 has missing kubectl -n app logs job/app-preheat
 has 'first:1$' kubectl -n app get deployment app -o 'jsonpath={.spec.template.spec.containers[0].image}'
 app second
-has 'registry.test/second' in_manager d7y preheat stat
+has 'registry.test/second' "$BIN/d7y" preheat stat
 kubectl -n app rollout status deployment/app --timeout "${TIMEOUT}s" >/dev/null
 served_once second
 step "Done"

@@ -53,7 +53,14 @@ fn values_select_what_is_rendered() {
     let Some(program) = crate::tool("helm") else { return };
     let optional =
         ["kind: NetworkPolicy", "kind: ServiceMonitor", "kind: PrometheusRule", "grafana_dashboard"];
-    let table: [(&str, &[&str], &[&str]); 17] = [
+    let table: [(&str, &[&str], &[&str]); 19] = [
+        (
+            "node.podLabels.a=b,seed.podLabels.c=d,image.nodeTag=1@sha256:2",
+            &["        a: b", "        c: d", "d7y:1@sha256:2"],
+            &[],
+        ),
+        // A parent chart sets `enabled` for its condition.
+        ("enabled=true", &["resourceNames: [d7y-preheat]"], &[]),
         ("origin.parallelRanges.cache=false,node.peer.labels.gpu=a100", &["parallelRanges", "a100"], &[]),
         ("node.peer.hub.endpoint=https://hub", &["requiresRepublish: true", "https://hub"], &["hubEndpoint"]),
         (GOSSIP, &["--gossip-secrets=", "key: index.key"], &["StatefulSet", "Deployment", "d7y-manager"]),

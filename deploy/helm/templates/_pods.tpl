@@ -6,6 +6,14 @@ app.kubernetes.io/name: d7y
 app.kubernetes.io/component: {{ . }}
 {{- end }}
 
+{{/* Takes a list of the component's name and its values. `podLabels` cannot replace the labels that select the pod. */}}
+{{- define "d7y.podLabels" -}}
+{{ include "d7y.selector" (first .) }}
+{{- with omit ((last .).podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/component" }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
 {{/* Takes a list of the root context, the object's name and the component's name. Ends within `labels`. */}}
 {{- define "d7y.metadata" -}}
 namespace: {{ (first .).Release.Namespace }}
@@ -55,6 +63,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- define "d7y.nodeImage" -}}
 {{- $image := deepCopy .Values.image }}
 {{- $_ := set $image "repository" ($image.nodeRepository | default $image.repository) }}
+{{- $_ = set $image "tag" ($image.nodeTag | default $image.tag) }}
 {{- include "d7y.image" (dict "Values" (dict "image" $image) "Chart" .Chart) }}
 {{- end }}
 
@@ -190,7 +199,7 @@ and annotations. `kubectl drain` and the cluster autoscaler keep pods that have 
 {{- end -}}
 metadata:
   labels:
-    {{- include "d7y.selector" .name | nindent 4 }}
+    {{- include "d7y.podLabels" (list .name $values) | nindent 4 }}
   {{ include "d7y.podAnnotations" (list (dict "d7y.io/config" (print (include (print "d7y.config." .name) .root) $ca | sha256sum)) $values.podAnnotations .annotations) }}
 spec:
   serviceAccountName: d7y-{{ .name }}

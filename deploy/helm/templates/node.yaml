@@ -46,7 +46,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "d7y.selector" "node" | nindent 8 }}
+        {{- include "d7y.podLabels" (list "node" $node) | nindent 8 }}
       {{ include "d7y.podAnnotations" (list (dict "d7y.io/config" (include "d7y.config.peer" . | sha256sum)) $node.podAnnotations) }}
     spec:
       serviceAccountName: d7y-node

@@ -31,6 +31,22 @@ metadata:
   {{- include "d7y.clusterMetadata" (list . "d7y-manager" "manager") | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: d7y-manager}
 subjects: [{kind: ServiceAccount, name: d7y-manager, namespace: {{ .Release.Namespace }}}]
+---
+# This account has no rights in Kubernetes. The manager lets the bearer of one of its tokens preheat.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-preheat" "preheat") | nindent 2 }}
+automountServiceAccountToken: false
+---
+# Bind this role to the users and service accounts that run `d7y preheat`.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "d7y.metadata" (list . "d7y-preheat" "preheat") | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [serviceaccounts/token], resourceNames: [d7y-preheat], verbs: [create]}
+  - {apiGroups: [""], resources: [services/proxy], resourceNames: ["https:d7y-manager:https"], verbs: [get, create, delete]}
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

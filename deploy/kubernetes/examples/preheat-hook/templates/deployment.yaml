@@ -10,5 +10,6 @@ spec:
     spec:
       terminationGracePeriodSeconds: 1
       nodeSelector: {{ toJson .Values.nodeSelector }}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       containers:
         - {name: app, image: {{ quote .Values.image }}, command: [sleep, inf]}

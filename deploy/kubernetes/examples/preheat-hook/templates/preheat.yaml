@@ -1,5 +1,20 @@
-# If the preheat fails, `helm upgrade` fails before it changes the Deployment.
-# The Secret d7y-preheat holds `token` and `ca.crt`: docs/how-to/kubernetes.md.
+# If the preheat fails, `helm upgrade` fails before it changes the Deployment. Allow it once:
+#   kubectl -n d7y create rolebinding RELEASE --role d7y-preheat --serviceaccount NAMESPACE:RELEASE-preheat
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .Release.Name }}-preheat
+  annotations: {helm.sh/hook: pre-upgrade, helm.sh/hook-weight: "-1"}
+---
+# The gate reads the Deployment that the upgrade will apply, so it warms exactly that pod's nodes.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-preheat
+  annotations: {helm.sh/hook: pre-upgrade, helm.sh/hook-weight: "-1"}
+data:
+  deployment.yaml: {{ include (print .Template.BasePath "/deployment.yaml") . | toJson }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -12,6 +27,8 @@ spec:
   template:
     spec:
       restartPolicy: Never
+      serviceAccountName: {{ .Release.Name }}-preheat
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -19,17 +36,11 @@ spec:
       containers:
         - name: preheat
           image: {{ quote .Values.d7yImage }}
-          command: [d7y, preheat, {{ quote .Values.image }}, --scope, all-peers, --timeout, 4m, --token-file, /login/token]
-          {{- with .Values.nodeSelector }}
-          args: [--selector, "{{ range $at, $key := keys . | sortAlpha }}{{ if $at }},{{ end }}{{ $key }}={{ get $.Values.nodeSelector $key }}{{ end }}"]
-          {{- end }}
-          env:
-            - {name: D7Y_MANAGER, value: "d7y-manager.d7y:8080"}
-            - {name: D7Y_MANAGER_CA, value: /login/ca.crt}
+          command: [d7y, preheat, -f, /manifests, --min-share, 100%, --timeout, 4m]
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: login, mountPath: /login, readOnly: true}
+            - {name: manifests, mountPath: /manifests, readOnly: true}
       volumes:
-        - {name: login, secret: {secretName: d7y-preheat}}
+        - {name: manifests, configMap: {name: {{ .Release.Name }}-preheat}}
