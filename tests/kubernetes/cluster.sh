@@ -20,6 +20,7 @@
 #
 # NODES lists the nodes (n1 n2; n1 to n9 exist). n1=eks makes n1 an imitation of a provider's node (families.sh).
 # IP_FAMILIES is 4 (the default), 6, or "6 4" for dual stack with IPv6 first. KUBERNETES=no leaves out the control plane and the kubelets.
+# API_FLAGS has more flags for the API server, and CONTROLLERS lists the controllers that run (all).
 # BIN has d7y's programs (target/debug), and KUBERNETES_TOOLS what `cargo xtask setup` installs (target/kubernetes).
 # The script needs root. It changes nothing outside its directory and its own cgroups, except that it enables cgroup v2's controllers at the root.
 set -euo pipefail
@@ -268,18 +269,21 @@ END
 }
 
 start_api_server() {
+    local flags
+    read -ra flags <<<"${API_FLAGS:-}"
     daemon etcd etcd --data-dir etcd --unsafe-no-fsync --logger zap
     daemon apiserver kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address "$(host_ip 1)" --advertise-address "$(host_ip 1)" \
         --tls-cert-file server.crt --tls-private-key-file server.key --token-auth-file tokens --authorization-mode Node,RBAC \
         --enable-admission-plugins NodeRestriction --service-cluster-ip-range "$(per_family 10.96.0.0/24 fd00:96::/112)" \
         --service-account-issuer https://kubernetes.default.svc --service-account-key-file server.key --service-account-signing-key-file server.key \
-        --allow-privileged --kubelet-preferred-address-types InternalIP --feature-gates ImageVolume=true
+        --allow-privileged --kubelet-preferred-address-types InternalIP --feature-gates ImageVolume=true "${flags[@]}"
 }
 
 start_controllers() {
     local single=(--kubeconfig admin.conf --leader-elect=false --secure-port 0)
     await lab kubectl get --raw /readyz
-    daemon controllers kube-controller-manager "${single[@]}" --root-ca-file ca.crt --service-account-private-key-file server.key
+    daemon controllers kube-controller-manager "${single[@]}" --root-ca-file ca.crt --service-account-private-key-file server.key \
+        --controllers "${CONTROLLERS:-*}"
     daemon scheduler kube-scheduler "${single[@]}"
     daemon dns coredns -conf Corefile
 }

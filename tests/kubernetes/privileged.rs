@@ -24,6 +24,11 @@ fn chart_installs_starts_lazily_upgrades_and_uninstalls() {
     run("scenario.sh", &[("NODES", "n1 n2")]);
 }
 
+#[test]
+fn gate_counts_the_nodes_that_the_scheduler_could_choose() {
+    run("gate.sh", &[]);
+}
+
 /// These scenarios take minutes each. `cargo xtask test` runs them only with `--full`.
 mod nightly {
     use super::run;

@@ -1,0 +1,93 @@
+"""The checks of gate.sh. The argument `scheduling` runs only the comparison with the scheduler."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from random import Random
+
+import history
+import scheduling
+from lab import Object, Site, add_node, api, push, run, until, workload
+
+
+def deployment(name: str, image: str, resources: Object | None = None, **pod: object) -> Object:
+    return workload(name, {"containers": [{"name": name, "image": image, "resources": {"limits": resources or {}}}], **pod})
+
+
+def share_holds_for_each_workload(site: Site) -> None:
+    (web, web_layer), (llm, llm_layer) = push("web"), push("llm")
+    taint = {"taints": [{"key": "nvidia.com/gpu", "effect": "NoSchedule"}]}
+    add_node("gpu", {}, taint, {"nvidia.com/gpu": "1"})
+    objects = [deployment("web", web), deployment("llm", llm, {"nvidia.com/gpu": 1})]
+    site.preheat(objects, "--dry-run", 0, "Deployment/llm", "gpu (d7y is not installed)", "a, b, c")
+    assert not site.has("seed", web_layer)
+    site.preheat(objects, "--min-share 50%", 1, "reached 0 of 1", "gpu (d7y is not installed)")
+    failed = {"conditions": [{"type": "D7yReady", "status": "False", "reason": "Failed", "message": "no space"}]}
+    api("PATCH", "/api/v1/nodes/gpu/status", {"status": failed})
+    site.preheat([], f"{web} --min-share 100% --allow-nodes-without-d7y", 1, "gpu (d7y is Failed: no space)")
+    api("DELETE", "/api/v1/nodes/gpu")
+    add_node("virtual", {}, {"taints": [{"key": "virtual-kubelet.io/provider", "effect": "NoSchedule"}]})
+    last = site.preheat(objects, "--min-share 100%", 0, "has too little nvidia.com/gpu").splitlines()[-1]
+    assert last.startswith("Preheated: ") and last.endswith("No node can run Deployment/llm."), last
+    assert [site.has(peer, layer) for peer in ("seed", "a") for layer in (web_layer, llm_layer)] == [True, True, True, False]
+    mistyped = [deployment("web", web, nodeSelector={"pool": "wbe"})]
+    site.preheat(mistyped, "", 1, "no node matches the selector pool=wbe", "Not preheated on any node")
+    site.preheat(mistyped, "--allow-no-nodes", 0, "on 1 seed and no node")
+
+
+def role_allows_only_preheats(site: Site) -> None:
+    image = "registry.test/web:1"
+    run("kubectl", "create", "serviceaccount", "other")
+    site.write_kubeconfig("other")
+    site.preheat([], image, 1, "is forbidden", "create rolebinding", account="other")
+    site.preheat([], f"{image} --context missing", 1, '"missing"', "did not start")
+    site.preheat([], f"rm {image}", 1, "allows only preheats")
+    site.preheat([], f"{image} --schedule @daily", 1, "allows only preheats")
+    site.preheat([], "hf://org/model", 1, "127.0.0.1:1")
+
+    def status(path: str, account: str, *flags: str) -> str:
+        token = run("kubectl", "-n", "d7y", "create", "token", account, *flags).strip()
+        url = f"http://127.0.0.1:8080/api/v1/{path}"
+        return run("curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "-H", f"x-d7y-kubernetes-token: {token}", url)
+
+    audience = "--audience=d7y-preheat"
+    assert [status(path, "d7y-preheat", audience) for path in ("jobs/1", "jobs", "users", "peers")] == ["200", "403", "403", "403"]
+    for wrong in [("d7y-preheat",), ("d7y-node", audience), ("d7y-preheat", audience, "--duration=2h")]:
+        assert status("jobs/1", *wrong) == "401", wrong
+    ci, other = (set(run("kubectl", "--kubeconfig", f"{it}.conf", "-n", "d7y", "auth", "can-i", "--list").split()) for it in ("ci", "other"))
+    assert ci - other == {"serviceaccounts/token", "[d7y-preheat]", "services/proxy", "[https:d7y-manager:https]", "[get", "create", "delete]"}, ci - other
+
+
+def pod_needs_no_kubectl(site: Site) -> None:
+    """As in the example hook."""
+    Path("account").mkdir()
+    Path("account/token").write_text(run("kubectl", "create", "token", "ci"))
+    Path("account/ca.crt").write_text(Path("ca.crt").read_text())
+    pod = "mount --bind account /run/secrets/kubernetes.io/serviceaccount && exec env -i KUBERNETES_SERVICE_HOST=192.0.2.1 KUBERNETES_SERVICE_PORT=6443"
+    out = subprocess.check_output(["unshare", "--mount", "sh", "-c", f"{pod} $BIN/d7y preheat registry.test/web:1 --min-share 100% -o json"])
+    assert json.loads(out)[0]["holders"]["nodes"] == 3, out
+
+
+def main() -> None:
+    seed = int(os.environ.get("D7Y_SEED", "1"))
+    print(f"D7Y_SEED={seed}")
+    site, nodes = Site(), ["a", "b", "c"]
+    if sys.argv[1:] != ["scheduling"]:
+        for name in nodes:
+            add_node(name, {"pool": "web"})
+            site.start_peer(name)
+        site.await_peers("seed", *nodes)
+        share_holds_for_each_workload(site)
+        role_allows_only_preheats(site)
+        pod_needs_no_kubectl(site)
+        history.play(site, Random(seed), nodes)
+        for node in api("GET", "/api/v1/nodes")["items"]:
+            if node["metadata"]["name"] not in ("control", "a"):
+                api("DELETE", f"/api/v1/nodes/{node['metadata']['name']}")
+    until("the manager", lambda: site.as_root("schedulers"))
+    scheduling.compare(site, Random(seed))
+
+
+main()
