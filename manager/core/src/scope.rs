@@ -35,7 +35,7 @@ impl Scope {
         }
     }
 
-    pub(crate) fn is_of_seeds(self) -> bool {
+    pub fn is_of_seeds(self) -> bool {
         matches!(self, Self::SingleSeed | Self::AllSeeds | Self::Seeds(_))
     }
 

@@ -155,7 +155,10 @@ impl<'a> Driver<'a> {
     /// Returns false if the Nodes matter and are from an earlier step. Fails only without any listing, because the jobs would then choose
     /// the wrong nodes.
     async fn list_nodes(&mut self, views: &BTreeMap<i64, Arc<View>>) -> Result<bool, String> {
-        let needs_nodes = |it: &Target| !it.selector.is_empty() || it.pod.is_some() || it.min_share.is_some();
+        let needs_nodes = |it: &Target| {
+            let is_gate = self.failure == Failure::AtOnce && !it.scope.is_of_seeds() && it.named.is_empty();
+            is_gate || !it.selector.is_empty() || it.pod.is_some() || it.min_share.is_some()
+        };
         if self.site.manager.kubernetes.is_none() || !self.runs.iter().map(Run::target).any(needs_nodes) {
             return Ok(true);
         }

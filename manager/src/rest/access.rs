@@ -31,7 +31,7 @@ use crate::metrics::ByStatus;
 
 pub(super) const COOKIE: &str = "d7y_session";
 pub(super) const ONLY_PREHEATS: &str =
-    "Kubernetes' role d7y-preheat allows only preheats; use `d7y login` for this";
+    "Kubernetes' role d7y-preheat allows only preheats without pins; use `d7y login` for this";
 /// The owner of the jobs that Kubernetes has authorized. No user has this id.
 const PIPELINE_USER: i64 = -1;
 const CSRF_TOKEN: &str = "x-csrf-token";

@@ -249,7 +249,8 @@ pub(super) async fn create(
 
 /// Makes a job that begins at once.
 pub(super) async fn add(app: &App, caller: &Caller, mut request: JobRequest) -> Result<job::Model, ApiError> {
-    if request.kind == REMOVAL && caller.is_pipeline() {
+    // A pin replaces an earlier one, so it could end that of another user.
+    if caller.is_pipeline() && (request.kind == REMOVAL || request.args.pin_until.is_some()) {
         return Err(ApiError::forbidden(ONLY_PREHEATS));
     }
     if request.kind == "preheat" && request.args.kind == "file" && request.args.files.is_empty() {
