@@ -27,6 +27,10 @@ def share_holds_for_each_workload(site: Site) -> None:
     failed = {"conditions": [{"type": "D7yReady", "status": "False", "reason": "Failed", "message": "no space"}]}
     api("PATCH", "/api/v1/nodes/gpu/status", {"status": failed})
     site.preheat([], f"{web} --min-share 100% --allow-nodes-without-d7y", 1, "gpu (d7y is Failed: no space)")
+    site.preheat([], f"{web} --scope all-peers", 0, "not reached: gpu")
+    site.preheat([deployment("web", web, runtimeClassName="sandbox")], "--min-share 100%", 1, "not reached: gpu")
+    api("PATCH", "/api/v1/nodes/gpu", {"spec": {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}})
+    site.preheat(objects, "--min-share 100%", 1, "gpu has the taint node.kubernetes.io/not-ready")
     api("DELETE", "/api/v1/nodes/gpu")
     add_node("virtual", {}, {"taints": [{"key": "virtual-kubelet.io/provider", "effect": "NoSchedule"}]})
     last = site.preheat(objects, "--min-share 100%", 0, "has too little nvidia.com/gpu").splitlines()[-1]
@@ -42,8 +46,10 @@ def role_allows_only_preheats(site: Site) -> None:
     run("kubectl", "create", "serviceaccount", "other")
     site.write_kubeconfig("other")
     site.preheat([], image, 1, "is forbidden", "create rolebinding", account="other")
-    site.preheat([], f"{image} --context missing", 1, '"missing"', "did not start")
+    site.preheat([], f"{image} --context missing", 1, "cannot use the kubeconfig ci.conf", "missing")
+    site.preheat([], image, 1, "cannot use the kubeconfig nobody.conf", account="nobody")
     site.preheat([], f"rm {image}", 1, "allows only preheats")
+    site.preheat([], f"{image} --pin-until 0s", 1, "without pins")
     site.preheat([], f"{image} --schedule @daily", 1, "allows only preheats")
     site.preheat([], "hf://org/model", 1, "127.0.0.1:1")
 

@@ -77,7 +77,15 @@ impl At {
     pub fn api_or(&self, flags: &kubernetes::Flags) -> Result<Api> {
         let is_named = self.manager.is_some() || self.token_file.is_some() || self.as_user.is_some();
         let has_login = is_named || login::path_in(TOKEN).is_some() || !matches!(Login::load(), Ok(None));
-        flags.proxy(has_login).map_or_else(|| self.api(), |proxy| Ok(Api::Kubernetes(Box::new(proxy))))
+        match flags.proxy(has_login) {
+            Some(proxy) => Ok(Api::Kubernetes(Box::new(proxy))),
+            None if has_login => self.api().inspect(|api| {
+                if let (Api::Direct { manager, .. }, false, Some(_)) = (api, is_named, flags.proxy(false)) {
+                    eprintln!("d7y: using the manager at {manager}; pass --d7y-namespace or --context to use Kubernetes instead");
+                }
+            }),
+            None => self.api().context("found no kubeconfig in KUBECONFIG or ~/.kube/config, and no login"),
+        }
     }
 
     /// What is said here comes before what `d7y login` kept, whose token goes to its own manager only.

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use d7y_command::http::{self, Answer, Request};
 use d7y_identity::{Component, connect_to_web};
 use d7y_kubernetes::{PREHEAT_ACCOUNT, PREHEAT_HEADER, SERVICE_ACCOUNT};
@@ -148,6 +148,13 @@ impl Proxy {
 
 impl Kubectl {
     async fn start(flags: &[OsString]) -> Result<Self> {
+        // Without a context, kubectl would send the requests to localhost:8080.
+        let config = Command::new("kubectl").args(flags).args(["config", "view", "--minify"]).output().await;
+        let config = config.context("cannot run kubectl; install it, or use `d7y login`")?;
+        let why = String::from_utf8_lossy(&config.stderr);
+        let file = flags.iter().skip_while(|it| *it != "--kubeconfig").nth(1).map(PathBuf::from);
+        let file = file.or_else(|| path_in("KUBECONFIG")).unwrap_or_else(|| "~/.kube/config".into());
+        ensure!(config.status.success(), "cannot use the kubeconfig {}: {}", file.display(), why.trim());
         let parent = Some(std::env::temp_dir()).filter(|it| it.as_os_str().len() < MAX_DIRECTORY_BYTES);
         // Only this user can enter it, and so use the socket.
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);

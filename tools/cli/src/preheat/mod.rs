@@ -44,6 +44,10 @@ pub async fn run(args: &Args) -> Result<ExitCode> {
     {
         bail!("`d7y preheat` has no command {word}; use `stat` to list preheats, or `rm` to remove content");
     }
+    ensure!(
+        !(args.allow_nodes_without_d7y || args.allow_no_nodes) || !args.scope().contains("seed"),
+        "--allow-nodes-without-d7y and --allow-no-nodes have no effect on seeds; add --scope all-peers"
+    );
     let password = args.password()?;
     let mut list = Wishlist::read(args, names).await?;
     let (api, password) = (args.manager.api_or(&args.kubernetes)?, password.as_deref());

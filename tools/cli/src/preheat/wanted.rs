@@ -62,6 +62,10 @@ impl Wishlist {
                 manifests::find(manifests::inputs::read(args).await?, &args.choice, &args.skip)?,
                 &selector,
             );
+            list.wanted
+                .iter_mut()
+                .flat_map(|it| &mut it.pod)
+                .for_each(|pod| pod["allow_no_nodes"] = args.allow_no_nodes.into());
             let images = list.wanted.iter().filter_map(|wanted| wanted.name.parse::<ImageName>().ok());
             let registries = Vec::from_iter(images.map(|image| image.registry).collect::<BTreeSet<_>>());
             ensure!(

@@ -37,7 +37,15 @@ fn expand_predictor(pod: &mut Value, runtimes: &[Value], has_hub: bool) {
         Some(name) => runtime["metadata"]["name"] == name,
         None => items(&runtime["spec"]["supportedModelFormats"]).any(|it| it["name"] == *format),
     };
-    let runtime = runtimes.iter().find(is_chosen).map_or(&Value::Null, |runtime| &runtime["spec"]);
+    // KServe chooses one of these by rules of its own, so the images of all are preheated.
+    let chosen = Vec::from_iter(runtimes.iter().filter(is_chosen).map(|runtime| &runtime["spec"]));
+    for part in chosen
+        .iter()
+        .flat_map(|it| items(&it["containers"]).skip(usize::from(container["image"].is_string())))
+    {
+        push(&mut pod["containers"], json!({ "name": part["name"], "image": part["image"] }));
+    }
+    let runtime = if let [only] = chosen[..] { only } else { &Value::Null };
     let inherit = |own: &mut Value, from: &Value, fields: &[&str]| {
         fields.iter().for_each(|field| {
             own[field] = if own[field].is_null() { from[field].clone() } else { own[field].take() }

@@ -34,7 +34,9 @@ pub fn of(spec: &Value, is_daemon: bool) -> Result<Value, String> {
         add("", "NoSchedule");
     }
     let object = |[key, operator, value, effect]: [String; 4]| json!({ "key": key, "operator": operator, "value": value, "effect": effect });
-    Ok(json!({ "tolerations": Value::from_iter(tolerations.into_iter().map(object)), "requests": requests }))
+    let tolerations = Value::from_iter(tolerations.into_iter().map(object));
+    let has_runtime_class = text(&spec["runtimeClassName"]).is_some_and(|name| !name.is_empty());
+    Ok(json!({ "tolerations": tolerations, "requests": requests, "has_runtime_class": has_runtime_class }))
 }
 
 /// Init containers run one at a time, beside the sidecars that have started before them.

@@ -80,7 +80,8 @@ fn why_idle(object: &Value) -> Option<&'static str> {
         || only("argocd.argoproj.io/hook", |hook| hook.ends_with("Delete") || hook == "SyncFail")
     {
         Some("it is a hook that a rollout does not run")
-    } else if has("replicas", "0") {
+    } else if has("replicas", "0") && object["kind"] == "ReplicaSet" {
+        // An autoscaler or an Argo Rollout may run the pods of other kinds with 0 replicas.
         Some("it has 0 replicas")
     } else if object["kind"] == "CronJob" && has("suspend", "true") {
         Some("it is suspended")

@@ -97,6 +97,8 @@ fn accepts_what_kubectl_accepts() {
             .to_owned(),
         format!("{plain}    args:\n    - \"mkdir /work;\n    exec server\"\n    command: [cat, -]\n    workingDir: \"/w\"# no\n"),
         format!("kind: Note\nspec:\n  text: '{{\n    \"port\": 80\n  }}'\n  big: 123456789012345678901234567890\n---\n{plain}"),
+        "kind: Pod\nx: &c {image: r.io/a:1}\nmetadata: {name: x}\nspec: {containers: [{image: b, <<: [*c, {image: c}]}]}".to_owned(),
+        plain.replace("spec:\n", "spec:\n  replicas: 0\n"),
         format!("{value:#}").replace("  ", "\t"),
         format!("{value}{value:#}\n"),
         json!({"kind": "List", "items": [value]}).to_string(),
@@ -341,8 +343,14 @@ fn kserve_models_are_preheated_where_the_pod_gets_them_from_d7y() {
         "ServingRuntime",
         "{supportedModelFormats: [{name: f}], containers: [{image: r.io/run:1}]}",
     );
+    let both = runtime.clone() + &runtime.replace("run:1", "run:2");
     let llm = "{model: {uri: 'hf://a/b'}, template: {containers: [{image: r.io/s:1}]}}";
     for (input, names, skipped) in [
+        (
+            service("storageUri: 'pvc://a', modelFormat: {name: f}") + &both,
+            "r.io/run:1 r.io/run:2",
+            "container model has no image",
+        ),
         (service("storageUri: 'oci://r.io/m:1', image: r.io/s:1"), "r.io/m:1 r.io/s:1", ""),
         (service(&format!("storageUri: 'hf://a/b:v1', image: r.io/s:1, {hub}")), "r.io/s:1 hf://a/b@v1", ""),
         (service("storageUri: 'hf://a/b', image: r.io/s:1"), "r.io/s:1", "model hf://a/b from d7y"),

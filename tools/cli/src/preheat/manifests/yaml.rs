@@ -73,16 +73,14 @@ impl Loader<'_> {
         Ok(Some(value))
     }
 
-    /// Charts often repeat a key, and the last one counts. Merged keys give way to the mapping's own.
+    /// Charts often repeat a key, and the last one counts. In kubectl, a merge also replaces the keys before it.
     fn fields(&mut self, depth: usize) -> Result<Map<String, Value>> {
         let mut fields = Map::new();
         while let Some(key) = self.value(depth)? {
             match (key, self.value(depth)?.unwrap_or_default()) {
                 (key, merged) if key == "<<" => {
                     let all = merged.as_array().map_or(std::slice::from_ref(&merged), Vec::as_slice);
-                    for (key, value) in all.iter().filter_map(Value::as_object).flatten() {
-                        fields.entry(key).or_insert_with(|| value.clone());
-                    }
+                    fields.extend(all.iter().rev().filter_map(Value::as_object).flat_map(Map::clone));
                 }
                 (Value::Array(_) | Value::Object(_), _) => {
                     bail!("a key in line {} is not a string", self.line)

@@ -30,6 +30,13 @@ async fn manifests_warm_the_nodes_of_their_pods_and_fail_if_a_part_stays_cold() 
     assert_eq!([site.has("other", &layer), site.has("", &layer)], [true, false]);
     preheat(&site, &(web + &deployment("api", "api:${TAG}", "")))
         .check(1, &["Deployment/api", "not rendered"]);
+    // Outside Kubernetes, the manager cannot tell an empty pool from peers that lack their Nodes' labels.
+    let gpu = deployment("gpu", &format!("{}/app:1", registry.host()), "nodeSelector: {pool: gpu}");
+    let seed = d7y_peer::Config { role: d7y_peer::Role::Seed, ..site.node_config("", "seed") };
+    d7y_peer::start(seed, tasks()).await.unwrap();
+    let both = gpu + &deployment("all", &format!("{}/app:1", registry.host()), "");
+    preheat(&site, &both).check(1, &["no node matches the selector pool=gpu"]);
+    preheat_with(&site, &both, &["--allow-no-nodes"]).check(0, &["No node can run Deployment/gpu."]);
     preheat(&site, "").check(1, &["standard input has no manifests"]);
 }
 
@@ -47,6 +54,7 @@ async fn a_dry_run_downloads_nothing_and_flags_without_an_effect_are_refused() {
         (&["-f", "x", "--exclude", "api"][..], 1, "--exclude has no effect on manifests; --skip"),
         (&["-f", "x", "-k", "y"], 2, "cannot be used with"),
         (&["-f", "x", "--context", "y"], 2, "cannot be used with"),
+        (&["app", "--allow-nodes-without-d7y"], 1, "no effect on seeds"),
         (&["app", "-R"], 2, "--filename"),
         (&["app", "--skip", "x"], 2, "--filename"),
         (&["rm", "app", "--dry-run"], 1, "no manifests or --dry-run"),
