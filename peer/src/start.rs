@@ -14,7 +14,7 @@ use d7y_identity::Identity;
 use d7y_manager_client::Discovered;
 use d7y_origin::Origin;
 use d7y_peer_engine::cache::CHECK_STORE_EVERY;
-use d7y_store::{RESERVE_BYTES, Shortage, Store, StoreError, StoreOptions, WriteBuffer};
+use d7y_store::{Store, StoreError, StoreOptions, WriteBuffer};
 use d7y_transfer::ServerLimits;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
@@ -421,7 +421,7 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
         // A disk that takes nothing is another matter than one without room.
         let full = !store.budget().only_preheats_lacked_room() && refused > refused_before && !lost;
         if full && alarm.is_none() {
-            let remedy = remedy(&store);
+            let remedy = store.budget().last_shortage().remedy();
             tracing::error!("the store is full, so reads continue uncached; {remedy}");
             health.fail("store", format!("full, so reads continue uncached; {remedy}"));
         }
@@ -436,19 +436,6 @@ async fn watch(store: Arc<Store>, origin: Arc<Origin>, metrics: Arc<Metrics>, he
     }
 }
 
-/// The advice for an operator whose store is full.
-fn remedy(store: &Store) -> String {
-    match store.budget().last_shortage() {
-        Shortage::Limit => "raise store.limit".to_owned(),
-        Shortage::Floor => "free some disk space, or lower store.keepFreePercent".to_owned(),
-        Shortage::Disk => format!(
-            "the disk under {} has less than {} MiB free; free some space, or move store.directory to another disk",
-            store.directory().display(),
-            RESERVE_BYTES >> 20
-        ),
-    }
-}
-
 /// Raises an alarm when nothing can be kept at all, and takes it back. `lost` is whether it was raised before.
 async fn look_at_directories(store: &Arc<Store>, health: &Health, lost: bool) -> bool {
     let looked = store.clone();
@@ -456,24 +443,16 @@ async fn look_at_directories(store: &Arc<Store>, health: &Health, lost: bool) ->
         looked.budget().relieve_disk();
         looked.check_directories()
     });
-    let found = found.await;
-    match found {
-        Ok(Err(error)) => {
-            if !lost {
-                let error = chain(&error);
-                tracing::error!("the store cannot be written, so no new data is cached: {error}");
-                health.fail(STORE, error);
-            }
-            true
+    // The task fails only while the process ends.
+    let Ok(found) = found.await else { return lost };
+    let cause = found.err().map(|error| chain(&error));
+    match (&cause, lost) {
+        (Some(cause), false) => {
+            tracing::error!("the store cannot be written, so no new data is cached: {cause}")
         }
-        Ok(Ok(())) => {
-            if lost {
-                tracing::info!("the peer's cache can be written again");
-                health.recover(STORE);
-            }
-            false
-        }
-        // The process is ending.
-        Err(_) => lost,
+        (None, true) => tracing::info!("the peer's cache can be written again"),
+        _ => {}
     }
+    cause.as_ref().map_or_else(|| health.recover(STORE), |cause| health.fail(STORE, cause));
+    cause.is_some()
 }

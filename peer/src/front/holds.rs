@@ -10,7 +10,7 @@ use d7y_peer_engine::access::user::Requester;
 use d7y_peer_engine::background;
 use d7y_proto::file_from_wire;
 use d7y_proto::local::{CacheRoom, HoldFiles, Reason, response};
-use d7y_store::{Room, Shortage};
+use d7y_store::Room;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
@@ -65,11 +65,7 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
 }
 
 fn lack_of_room(bytes: u64, room: Room) -> String {
-    let remedy = match room.bound {
-        Shortage::Limit => "raise store.limit",
-        Shortage::Floor => "free disk space or lower store.keepFreePercent",
-        Shortage::Disk => "free disk space",
-    };
+    let remedy = room.bound.remedy();
     let [needed, free] = [bytes, room.bytes].map(|bytes| ByteSize(bytes).display().si());
     format!(
         "the model does not fit: it has {needed}, and this node's cache has room for {free} beside its images and other \

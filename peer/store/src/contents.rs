@@ -11,7 +11,7 @@ use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use crate::buffer::WriteBuffer;
-use crate::disk::{self, Lock, Refused};
+use crate::disk::{self, Lock};
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::format;
@@ -53,8 +53,6 @@ pub(crate) struct Contents {
     /// Files of which a part is here.
     pub unfinished: Unfinished,
     pub last_shortage: Mutex<Shortage>,
-    /// The last write that was refused, for want of anything but room.
-    pub refused: Mutex<Option<Refused>>,
     pub lock: Mutex<Lock>,
 }
 
@@ -85,7 +83,6 @@ impl Contents {
             buffer: area.buffer,
             unfinished,
             last_shortage: Mutex::new(Shortage::Limit),
-            refused: Mutex::default(),
             lock: Mutex::new(lock),
         })
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -29,13 +30,23 @@ pub(crate) fn make_private_directories(directory: &Path) -> Result<(), StoreErro
     Ok(())
 }
 
-/// A write that the disk refused.
+/// The last write that the disk refused, for any reason but a lack of space.
+#[derive(Debug, Default)]
+pub(crate) struct FailedWrite(pub Mutex<Option<Refused>>);
+
 #[derive(Debug)]
 pub(crate) struct Refused {
-    pub path: PathBuf,
     pub errno: Errno,
-    /// Nobody has been told.
-    pub news: bool,
+    pub is_reported: bool,
+}
+
+impl FailedWrite {
+    /// A deleted store is no fault of the disk.
+    pub fn note(&self, error: &io::Error) {
+        if let Some(errno) = Errno::from_io_error(error).filter(|errno| *errno != Errno::NOENT) {
+            *self.0.lock() = Some(Refused { errno, is_reported: false });
+        }
+    }
 }
 
 /// One process per store. Unlocked by its drop: closing is not enough while a child that was just forked

@@ -4,15 +4,11 @@ use std::path::PathBuf;
 use d7y_image::TrustError;
 use rustix::io::Errno;
 
-use crate::room::Shortage;
+use crate::room::{Shortage, lacks_inodes};
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("the store is full: nothing can be evicted; {}", match .0 {
-        Shortage::Limit => "raise store.limit",
-        Shortage::Disk => "its disk is short of space (256 MiB must stay free); free some space",
-        Shortage::Floor => "its disk is short of space; free some space, or lower store.keepFreePercent",
-    })]
+    #[error("the store is full; {}", .0.remedy())]
     Full(Shortage),
     #[error("cannot use {path}")]
     Io {
@@ -20,6 +16,8 @@ pub enum StoreError {
         #[source]
         source: io::Error,
     },
+    #[error("writes to the disk under {path} fail (see dmesg)")]
+    Unwritable { path: PathBuf, source: io::Error },
     #[error("{path} holds a store of version {found:?}, this d7y writes version {expected}; move it away")]
     Version { path: PathBuf, found: String, expected: u32 },
     #[error("another process uses the store {0}; give each peer its own store.directory")]
@@ -58,6 +56,7 @@ impl StoreError {
     pub(crate) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| match source.kind() {
+            io::ErrorKind::StorageFull if lacks_inodes(&path) => Self::Full(Shortage::Inodes),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
                 Self::Full(Shortage::Disk)
             }

@@ -12,20 +12,15 @@ use crate::contents::Contents;
 use crate::disk::{self, Lock, Refused};
 use crate::error::StoreError;
 use crate::format;
+use crate::room::{Shortage, lacks_inodes};
 use crate::store::Store;
 
 impl Store {
-    /// Ok when the store's directories can be written.
-    pub fn check_directories(&self) -> Result<(), StoreError> {
-        self.contents.check_directories()
-    }
-}
-
-impl Contents {
     /// Ok when layers can be made and chunks be kept: a disk may become read-only or fail, and somebody may delete the
     /// directory where it cannot be made again, or start another peer there. Says nothing about room.
-    fn check_directories(&self) -> Result<(), StoreError> {
-        for path in ["layers", "staging"].map(|name| self.options.directory.join(name)) {
+    pub fn check_directories(&self) -> Result<(), StoreError> {
+        let directory = &self.contents.options.directory;
+        for path in ["layers", "staging"].map(|name| directory.join(name)) {
             // What is missing is made with the next layer, and not while somebody is still deleting.
             let may_write = |ancestor: &Path| access(ancestor, Access::WRITE_OK | Access::EXEC_OK);
             let first = path.ancestors().map(may_write).find(|found| *found != Err(Errno::NOENT));
@@ -33,50 +28,43 @@ impl Contents {
                 return Err(StoreError::io(path)(refused.into()));
             }
         }
-        if disk::lock_path(&self.options.directory).exists() {
-            self.claim()?;
+        if disk::lock_path(directory).exists() {
+            self.contents.claim()?;
         }
-        self.check_writes()
+        if lacks_inodes(directory) {
+            return Err(StoreError::Full(Shortage::Inodes));
+        }
+        self.contents.check_writes()
     }
+}
 
-    /// A file system that has shut itself down after an error lets itself be asked (access(2)) as ever, and refuses what is
-    /// written. So a refusal is told at least once, and until something is taken again.
+impl Contents {
+    /// A file system that has shut itself down after an error still passes access(2). So a refused write is reported at least once,
+    /// and then until a probe reaches the disk.
     fn check_writes(&self) -> Result<(), StoreError> {
-        let Some(last) = self.refused.lock().take() else { return Ok(()) };
-        // Not under the lock: a disk may take its time to refuse, and others note what it refused them.
+        let refused = &self.buffer.failed_write.0;
+        let Some(Refused { errno, is_reported }) = refused.lock().take() else { return Ok(()) };
+        // Not under the lock, because a failing disk can be slow.
         let probe = self.options.directory.join("staging").join("probe");
-        let written = File::create(&probe).and_then(|file| {
-            file.write_all_at(&[0; 4096], 0)?;
-            file.sync_data()
-        });
+        let cached = File::create(&probe).and_then(|file| file.write_all_at(&[0; 4096], 0).map(|()| file));
+        // A lack of space has its own alarm, and a missing directory is made with the next layer.
+        let is_over = cached.map_or_else(
+            |error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StorageFull),
+            |file| file.sync_data().is_ok(),
+        );
         let _ = fs::remove_file(&probe);
-        if written.is_ok() && !last.news {
+        if is_over && is_reported {
             return Ok(());
         }
-        let told = StoreError::io(&last.path)(last.errno.into());
-        let news = last.news;
-        self.refused.lock().get_or_insert(Refused { news: false, ..last });
-        match written {
-            _ if news => Err(told),
-            // Room is another matter, and what is missing is made with the next layer.
-            Err(error) if error.kind() != io::ErrorKind::NotFound => match StoreError::io(&probe)(error) {
-                StoreError::Full(_) => Ok(()),
-                other => Err(other),
-            },
-            _ => Ok(()),
-        }
+        refused.lock().get_or_insert(Refused { errno, is_reported: true });
+        Err(StoreError::Unwritable { path: self.options.directory.clone(), source: errno.into() })
     }
 
     pub(crate) fn noted<T>(&self, written: Result<T, StoreError>) -> Result<T, StoreError> {
-        if let Err(StoreError::Full(shortage)) = &written {
-            *self.last_shortage.lock() = *shortage;
-        }
-        if let Err(StoreError::Io { path, source }) = &written
-            && let Some(errno) = Errno::from_io_error(source)
-            // Whoever deletes the store is no fault of the disk's.
-            && errno != Errno::NOENT
-        {
-            *self.refused.lock() = Some(Refused { path: path.clone(), errno, news: true });
+        match &written {
+            Err(StoreError::Full(shortage)) => *self.last_shortage.lock() = *shortage,
+            Err(StoreError::Io { source, .. }) => self.buffer.failed_write.note(source),
+            _ => {}
         }
         written
     }

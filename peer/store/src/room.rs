@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 
 /// Free space that is left to others on the file system, so that d7y is never what fills a disk.
 pub const RESERVE_BYTES: u64 = 256 << 20;
+/// A new layer needs up to this many files and directories.
+const LAYER_INODES: u64 = 8;
 /// The file system is asked again after so much was written here, or when its answer is so old: others write too.
 const LOOK_BYTES: u64 = 16 << 20;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -22,6 +24,20 @@ pub enum Shortage {
     Disk,
     /// The data would take the free space too near to the kubelet's eviction threshold.
     Floor,
+    /// The file system has free bytes, but no inodes for new files.
+    Inodes,
+}
+
+impl Shortage {
+    /// The advice for an operator.
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Limit => "raise store.limit",
+            Self::Disk => "its disk is short of space (256 MiB must stay free); free some space",
+            Self::Floor => "its disk is short of space; free some space, or lower store.keepFreePercent",
+            Self::Inodes => "its disk has no free inodes; delete files that are not needed (see df -i)",
+        }
+    }
 }
 
 /// When a layer was used last: its place among the uses of all, and the time.
@@ -140,6 +156,13 @@ pub fn file_system_bytes(directory: &Path) -> Option<u64> {
 /// The bytes that can still be written to the file system of a path.
 pub fn free_bytes(path: &Path) -> Option<u64> {
     Some(Space::of(path)?.free_bytes)
+}
+
+/// True if the file system of a path has space, but too few inodes for a layer. XFS also runs out of inodes when it is full.
+pub(crate) fn lacks_inodes(path: &Path) -> bool {
+    path.ancestors().find_map(|ancestor| rustix::fs::statvfs(ancestor).ok()).is_some_and(|stat| {
+        stat.f_files > 0 && stat.f_favail < LAYER_INODES && stat.f_bavail * stat.f_frsize >= RESERVE_BYTES
+    })
 }
 
 /// The bytes that one layer, staging area or scratch file keeps, as a part of a running total.

@@ -244,6 +244,23 @@ fn what_the_disk_refuses_later_is_found_and_not_believed() {
         assert!(!layer.readable().get(number), "{number}");
     }
     assert!(layer.readable().get(0), "what was there before is not touched");
+    let found = store.check_directories();
+    assert!(matches!(found, Err(StoreError::Unwritable { .. })), "{found:?}");
+}
+
+#[test]
+fn a_lack_of_inodes_is_named_until_files_are_deleted() {
+    let Some(scratch) = Scratch::new(&["mkfs.ext4", "-q", "-N", "64"], 400 << 20) else { return };
+    let (store, others) = (open(&scratch.mounted.join("store"), 1 << 30), scratch.mounted.join("others"));
+    fs::create_dir(&others).unwrap();
+    (0..).find(|number| fs::File::create(others.join(format!("{number}"))).is_err());
+    for refused in [store.stage(&fixture(1).reference).map(drop), store.check_directories()] {
+        let message = refused.unwrap_err().to_string();
+        assert!(message.contains("no free inodes") && !message.contains("space"), "{message}");
+    }
+    fs::remove_dir_all(&others).unwrap();
+    store.check_directories().unwrap();
+    commit(&store, &fixture(1), 4);
 }
 
 /// As under a backup of the machine: what changes names waits for the disk, and what only looks does not.
@@ -298,7 +315,10 @@ mod privileged {
         assert!(matches!(refused, Err(StoreError::Io { .. })), "{refused:?}");
         for look in 0..3 {
             let found = store.check_directories();
-            assert!(matches!(found, Err(StoreError::Io { .. })), "look {look}, access granted: {granted}");
+            assert!(
+                matches!(found, Err(StoreError::Unwritable { .. })),
+                "look {look}, access granted: {granted}"
+            );
         }
     }
 }

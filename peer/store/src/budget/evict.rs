@@ -126,7 +126,7 @@ impl Budget {
         // Only a configured limit evicts the layers of images.
         let (unused_for, most_rank) = match shortage {
             Shortage::Limit => (Duration::ZERO, Rank::Image),
-            Shortage::Disk | Shortage::Floor => (*self.spared_for.lock(), Rank::Pinned),
+            _ => (*self.spared_for.lock(), Rank::Pinned),
         };
         Idle { unused_for, most_rank, most_bytes: u64::MAX }
     }

@@ -122,7 +122,7 @@ impl Budget {
             (Shortage::Limit, _) => self.limit_bytes.load(Ordering::Relaxed).saturating_sub(staying.of_limit),
             (Shortage::Disk, Some(space)) => on_disk(space).saturating_sub(RESERVE_BYTES),
             (Shortage::Floor, Some(space)) => self.room_above_floor(space, on_disk(space), staying.reserved),
-            (_, None) => u64::MAX,
+            _ => u64::MAX,
         };
         let rooms = bounds.iter().map(|bound| Room { bytes: bytes(*bound), bound: *bound });
         rooms.min_by_key(|room| room.bytes).expect("each caller names a bound")

@@ -23,7 +23,7 @@ const POOLED_FROM_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub struct Backlog {
-    buffer: Arc<WriteBuffer>,
+    pub(crate) buffer: Arc<WriteBuffer>,
     key: Key,
     target: Arc<WriteTarget>,
     /// The number of pieces that were ever offered while the disk was behind. Without any, reads do not take the buffer's lock.

@@ -10,6 +10,8 @@ use std::sync::{Arc, Weak};
 use nix::libc;
 use rustix::fs::{Advice, fadvise};
 
+use crate::disk::FailedWrite;
+
 #[derive(Debug, Clone)]
 pub(super) struct DirtyRange {
     /// Weak, because an open file keeps its space after an eviction.
@@ -25,8 +27,8 @@ impl DirtyRange {
     }
 }
 
-/// Blocks until the disk has taken the ranges. Errors need no handling here: `Layer::write_out` reports a failed write.
-pub(super) fn flush(mut ranges: Vec<DirtyRange>) {
+/// Blocks until the disk has taken the ranges. `Layer::write_out` finds the chunks of a failed write.
+pub(super) fn flush(mut ranges: Vec<DirtyRange>, failed: &FailedWrite) {
     ranges.sort_unstable_by_key(|dirty| (dirty.file.as_ptr(), dirty.range.start));
     ranges.dedup_by(|next, last| {
         let joins = last.file.ptr_eq(&next.file) && next.range.start <= last.range.end;
@@ -41,7 +43,7 @@ pub(super) fn flush(mut ranges: Vec<DirtyRange>) {
     for (file, ranges) in open() {
         let Ok(file) = reopen(file) else { continue };
         for dirty in ranges {
-            let _ = sync_range(&file, dirty, libc::SYNC_FILE_RANGE_WAIT_AFTER);
+            let _ = sync_range(&file, dirty, libc::SYNC_FILE_RANGE_WAIT_AFTER).map_err(|it| failed.note(&it));
             if dirty.uncaches {
                 let _ = fadvise(&file, dirty.range.start, NonZeroU64::new(dirty.bytes()), Advice::DontNeed);
             }

@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex, ReentrantMutex};
 use tokio::sync::{Notify, watch};
 
 use super::flush::{DirtyRange, flush};
+use crate::disk::FailedWrite;
 use crate::error::StoreError;
 
 pub(super) type Rules = BufferRules<DirtyRange>;
@@ -27,6 +28,7 @@ pub struct WriteBuffer {
     /// Notified after every change of the pieces.
     changed: Notify,
     lag: watch::Sender<DiskLag>,
+    pub(crate) failed_write: FailedWrite,
 }
 
 /// The files of a layer, or of its staging area.
@@ -144,7 +146,7 @@ impl WriteBuffer {
 
     fn flush_step(&self) -> bool {
         let Some(step) = self.rules.lock().begin_flush(now()) else { return false };
-        flush(step.ranges.iter().map(|dirty| dirty.place.clone()).collect());
+        flush(step.ranges.iter().map(|dirty| dirty.place.clone()).collect(), &self.failed_write);
         self.rules.lock().end_flush(&step, now());
         self.changed.notify_waiters();
         true

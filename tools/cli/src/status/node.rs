@@ -1,6 +1,8 @@
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d7y_chassis::recent::RecentEvent;
+use d7y_command::http;
 use d7y_command::table::{Table, amount, counted, percent, short};
 use d7y_installer::doctor::{WriteProbe, slow_disk};
 use d7y_installer::installed::{self, UNINSTALLING};
@@ -32,7 +34,7 @@ pub struct Node {
     pub events: Vec<DaemonEvent>,
     /// Why something is missing.
     pub faults: Vec<String>,
-    /// Present if the store's disk is frozen or slow.
+    /// Present if the store's disk is frozen, failing, full or slow.
     pub disk_problem: Option<String>,
     /// An uninstall waits for the last container, so the manager, the schedulers and the seeds may be gone.
     pub uninstall_pending: bool,
@@ -76,8 +78,9 @@ impl Node {
             Some(snapshotter) => volumes::at(snapshotter).await,
             None => Vec::new(),
         };
-        let disk_problem =
-            probe.problem(&places.store).await.or_else(|| speed_problem(&peer.as_ref()?.store.disk?));
+        let alarm = if peer.is_some() { store_alarm(places.peer).await } else { None };
+        let disk_problem = probe.problem(&places.store).await.or(alarm);
+        let disk_problem = disk_problem.or_else(|| speed_problem(&peer.as_ref()?.store.disk?));
         Self { peer, images, volumes, events, faults, disk_problem, uninstall_pending }
     }
 
@@ -152,6 +155,13 @@ fn head(peer: &StatusView, place: &str) -> String {
         counted(peer.layers.len(), "layer"),
         store.evicted_layers
     )
+}
+
+/// The peer's health check names each failing part, and those of its store begin with `store`.
+async fn store_alarm(peer: SocketAddr) -> Option<String> {
+    let answer = http::get(peer, "/healthy").await.ok()?;
+    let alarms: Vec<_> = answer.body.lines().filter(|line| line.starts_with("store")).collect();
+    (!alarms.is_empty()).then(|| alarms.join("; "))
 }
 
 fn speed_problem(disk: &DiskView) -> Option<String> {
