@@ -124,8 +124,9 @@ fn nydus_v3_is_held_to_its_diff_id_and_its_blake3() {
     assert_eq!(of_nydus(&forged, &tar).err().unwrap().fault(), Fault::Content);
     assert!(unpacked(&of_nydus(&forged, &forged).unwrap(), &[&first, &second]).is_none());
     assert!(unpacked(&of_nydus(&tar, &tar).unwrap(), &[&patched(&first, 0, b"?"), &second]).is_none());
-    let faults: [(usize, &[u8], &str); 6] = [
+    let faults: [(usize, &[u8], &str); 7] = [
         (0, b"?", "lacks the chunk digests of a blob"),
+        (8, &[2], "another revision of Nydus v3 than revision 1"),
         (12, &[1], "no BLAKE3"),
         (12, &[7], "features that d7y does not know"),
         (40, &[1], "a chunk without a digest"),

@@ -19,6 +19,8 @@ pub(super) const TABLE_MAGIC: &[u8] = b"LPBLMETA";
 /// Of the root: the order in which Nydus fetches whole blobs. The image's source has no such attribute.
 pub(super) const PREFETCH_XATTR: &[u8] = b"trusted.nydus.prefetch.blobs";
 
+/// The revision of the tables that was current at commit 3f9e12ed. The format has no release, so a later one may mean anything.
+const REVISION: u32 = 1;
 const SLOT_BYTES: u64 = 128;
 const HEADER_BYTES: u64 = 56;
 const CHUNK_RECORD_BYTES: usize = 48;
@@ -71,6 +73,11 @@ struct BlobTable<'a> {
 impl<'a> BlobTable<'a> {
     fn parse(blob: u8, table: &'a [u8]) -> Result<Self, BuildError> {
         let head = Fields::within(table, 0, HEADER_BYTES).ok_or(MALFORMED)?;
+        if head.u32(8) != REVISION {
+            return Err(BuildError::Metadata(
+                "it has another revision of Nydus v3 than revision 1, which d7y reads; run the image that it was converted from",
+            ));
+        }
         if head.u32(12) & INCOMPAT & !ZSTD != BLAKE3 {
             return Err(BuildError::Metadata(
                 "its Nydus v3 blobs have no BLAKE3 digests, or features that d7y does not know; run the image that it was converted from",

@@ -118,7 +118,7 @@ fn extended_superblock(image: &[u8]) -> Result<Fields<'_>, BuildError> {
     let head = Fields::within(image, RAFS_SUPER_OFFSET as u64, 256).ok_or(MALFORMED)?;
     if Fields(image).u32(1024 + 8) & COMPAT_RAFS_V6 == 0 {
         return refuse(
-            "its bootstrap is neither RAFS version 6 nor Nydus v3 with the tables of its blobs; run the image that it was converted from",
+            "its bootstrap is neither RAFS version 6 nor revision 1 of Nydus v3 with the tables of its blobs; run the image that it was converted from",
         );
     }
     if head.u64(0) & TARFS != 0 {
