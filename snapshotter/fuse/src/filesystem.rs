@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use d7y_types::ByteRange;
 
+use crate::background::BackgroundReads;
 use crate::protocol::{DirectoryRecord, Listing, Plus};
 use crate::reply::{OpenReply, ReadReply};
 
@@ -51,10 +52,8 @@ pub trait Filesystem: Send + Sync + 'static {
     /// Adds entries, `.` and `..` included, until the directory ends or the sink breaks.
     fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno>;
 
-    /// The reads through the page cache that the kernel sends at once. Further ones wait in the kernel, whichever file they are for.
-    /// The kernel's own default of 12 would let a dozen reads that wait for the network stop all others.
-    fn max_background_reads(&self) -> u16 {
-        256
+    fn background_reads(&self) -> BackgroundReads {
+        BackgroundReads::default()
     }
 
     /// True if containers with a user namespace may get idmapped mounts of it (Linux 6.12). Requests then name no user.

@@ -43,7 +43,7 @@ mod reply;
 mod session;
 mod unserved;
 
-pub use background::set_max_background_reads;
+pub use background::{BackgroundReads, set_background_reads};
 pub use cached::cached_bytes;
 pub use device::{DeviceError, FuseDevice, Privileges};
 pub use filesystem::{

@@ -23,6 +23,7 @@ pub const READ_AHEAD_KB: u32 = 1024;
 
 /// Read-ahead of mounts whose data may have to be fetched, in KiB; the kernel's own default. A page fault reads as much
 /// around it as read-ahead allows, and what is read is fetched, here and on every node that follows the access trace.
+/// Each waiting reader also locks up to twice this much of its container's memory.
 pub const LAZY_READ_AHEAD_KB: u32 = 128;
 
 /// The largest page size of the supported processors, which arm64 has.

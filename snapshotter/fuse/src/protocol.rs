@@ -6,7 +6,7 @@
 mod encoder;
 
 use self::encoder::Encoder;
-use crate::background::congestion_threshold;
+use crate::background::BackgroundReads;
 use crate::filesystem::{Attributes, Entry, FileKind, NodeId, Statistics};
 
 /// The largest READ (and READDIR) that the kernel is told to send, in bytes: 256 pages, what
@@ -304,7 +304,7 @@ pub(crate) fn init_reply(
     request: &InitRequest,
     page_bytes: u32,
     also: u64,
-    background: u16,
+    background: BackgroundReads,
 ) -> ([u8; INIT_REPLY_BYTES], Capabilities) {
     let flags = request.flags & (Capabilities::WANTED | also);
     let mut out = [0; INIT_REPLY_BYTES];
@@ -313,8 +313,8 @@ pub(crate) fn init_reply(
         .u32(ABI_MINOR)
         .u32(request.max_readahead)
         .u32(flags as u32)
-        .u16(background)
-        .u16(congestion_threshold(background))
+        .u16(background.most)
+        .u16(background.congested_from)
         .u32(MAX_WRITE_BYTES)
         .u32(1) // time granularity, ns
         .u16((MAX_READ_BYTES / page_bytes) as u16)

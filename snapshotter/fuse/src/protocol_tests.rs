@@ -111,12 +111,13 @@ fn lengths_that_lie() {
 fn init_agrees_to_what_both_know() {
     let offered = 1 << 39 | 1 << 30 | 1 << 41 | 1 << 12 | 1;
     let request = InitRequest { major: 7, minor: 45, max_readahead: 4096, flags: offered };
-    let (reply, agreed) = init_reply(&request, 4096, 0, 12);
+    let background = crate::BackgroundReads { most: 12, congested_from: 9 };
+    let (reply, agreed) = init_reply(&request, 4096, 0, background);
     assert!(agreed.resend());
     assert_eq!(agreed.0, 1 << 39 | 1 << 30 | 1);
     assert_eq!(reply[12..16], (1u32 << 30 | 1).to_ne_bytes());
     assert_eq!(reply[28..30], 256u16.to_ne_bytes());
-    assert_eq!(init_reply(&request, 64 << 10, 0, 12).0[28..30], 16u16.to_ne_bytes(), "1 MiB, too");
+    assert_eq!(init_reply(&request, 64 << 10, 0, background).0[28..30], 16u16.to_ne_bytes(), "1 MiB, too");
     assert_eq!(reply[32..36], (1u32 << 7).to_ne_bytes());
 }
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use d7y_fuse::{
-    Attributes, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId, ReadReply,
-    Timestamp, XattrNames,
+    Attributes, BackgroundReads, DirectoryEntry, DirectorySink, Entry, Errno, FileKind, Filesystem, NodeId,
+    ReadReply, Timestamp, XattrNames,
 };
 use d7y_types::ByteRange;
 use parking_lot::RwLock;
@@ -30,6 +30,10 @@ pub const DISK_FILE: &str = "layer.erofs";
 
 /// The extended attributes that a disk's file system supports.
 const XATTR_PREFIXES: [&str; 4] = ["user.", "trusted.", "security.", "system.posix_acl_"];
+
+/// The pages of a pending read count towards its container's memory limit, and cannot be reclaimed. With this many pending reads, either
+/// the network or the serving threads are the limit, so read-ahead would only lock more pages.
+const CONGESTED_FROM_READS: u16 = 16;
 
 const DEVICES_NODE: NodeId = NodeId(2);
 const TREES_NODE: NodeId = NodeId(3);
@@ -239,8 +243,8 @@ impl Filesystem for LayerFilesystem {
     }
 
     /// All images share the connection, so reads that wait for one image must not use up the limit.
-    fn max_background_reads(&self) -> u16 {
-        u16::MAX
+    fn background_reads(&self) -> BackgroundReads {
+        BackgroundReads { most: u16::MAX, congested_from: CONGESTED_FROM_READS }
     }
 
     fn read_directory(&self, node: NodeId, offset: u64, sink: &mut DirectorySink<'_>) -> Result<(), Errno> {

@@ -88,13 +88,8 @@ impl Connection {
         self.live.is_some()
     }
 
-    /// Serves the connection, mounting it first when there is none. `has_disks` says that it may serve merged disks.
-    pub fn serve(
-        self,
-        place: &Place,
-        filesystem: Arc<dyn Filesystem>,
-        has_disks: bool,
-    ) -> Result<Session, SessionError> {
+    /// Serves the connection, mounting it first when there is none.
+    pub fn serve(self, place: &Place, filesystem: Arc<dyn Filesystem>) -> Result<Session, SessionError> {
         let (device, start) = match self.live {
             Some(device) => (device, Start::Attached),
             None => (FuseDevice::mount(&place.fuse(), self.privileges)?, Start::Fresh),
@@ -102,18 +97,12 @@ impl Connection {
         let threads = std::thread::available_parallelism().map_or(2, NonZeroUsize::get).clamp(2, MAX_THREADS);
         let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
         if start == Start::Attached
-            && let Err(error) =
-                d7y_fuse::set_max_background_reads(&place.fuse(), filesystem.max_background_reads())
+            && let Err(error) = d7y_fuse::set_background_reads(&place.fuse(), filesystem.background_reads())
         {
             tracing::warn!(%error, "failed to raise the FUSE mount's limit on pending reads; many reads that wait for one image may delay other containers");
         }
         let session = Session::start(device.with_ledger(place.requests()), filesystem, start, threads)?;
-        // Read-ahead in a merged disk crosses the borders of files. A restart may add the first disk runtime to a live mount.
-        // What the kernel reads ahead in a device file, beyond EROFS's own read-ahead, is fetched too. The FUSE driver keeps the large
-        // read-ahead, because it also serves complete layers. Open files keep theirs.
-        let reads_devices = has_disks || self.driver == Driver::Erofs;
-        let read_ahead_kb = if reads_devices { mounts::LAZY_READ_AHEAD_KB } else { mounts::READ_AHEAD_KB };
-        if let Err(error) = mounts::set_read_ahead_kb(&place.fuse(), read_ahead_kb) {
+        if let Err(error) = mounts::set_read_ahead_kb(&place.fuse(), mounts::LAZY_READ_AHEAD_KB) {
             tracing::warn!(%error, "failed to set the read-ahead; containers may fetch more data than they need");
         }
         Ok(session)

@@ -156,7 +156,7 @@ async fn take_over<'a>(
     };
     let (layers, disks, guests) = adopt(config, tasks, parts, !is_new)?;
     let snapshots = Snapshots::new(Arc::clone(&store), place.clone(), id_mapped, connection.privileges());
-    let session = Arc::new(connection.serve(&place, filesystem, config.vm.has_disks())?);
+    let session = Arc::new(connection.serve(&place, filesystem)?);
     session::keep_at_service_manager(&session, is_new);
     let parts = Parts {
         config,

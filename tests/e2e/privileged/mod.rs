@@ -30,6 +30,7 @@ mod limits;
 mod manifests;
 mod manual;
 mod matrix;
+mod memory;
 mod mirror;
 mod models;
 mod monitoring;
