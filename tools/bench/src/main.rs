@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use d7y_bench::bench::{
     boot, cloud, compare, disks, fast, flood, idle, image, indexing, manager, miss, models, report, rollout,
-    scheduler, sick, spread, stages, volume,
+    running, scheduler, sick, spread, stages, volume,
 };
 use d7y_bench::demo;
 use d7y_rig::lab::Lab;
@@ -46,6 +46,7 @@ enum Command {
     Preheats(preheats::Options),
     Report(report::Options),
     Rollout(rollout::Options),
+    Running(running::Options),
     Scheduler(scheduler::Options),
     Sick(sick::Options),
     Soak(chaos::soak::Options),
@@ -93,6 +94,7 @@ fn main() -> ExitCode {
         Command::Preheats(options) => preheats::run(&options),
         Command::Report(options) => report::run(&options),
         Command::Rollout(options) => rollout::run(&options).map(drop),
+        Command::Running(options) => running::run(&options),
         Command::Scheduler(options) => scheduler::run(&options),
         Command::Sick(options) => sick::run(&options),
         Command::Soak(options) => chaos::soak::run(&options),

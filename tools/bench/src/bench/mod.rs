@@ -18,6 +18,7 @@ pub mod models;
 mod nydus;
 pub mod report;
 pub mod rollout;
+pub mod running;
 mod scenario;
 pub mod scheduler;
 pub mod sick;
