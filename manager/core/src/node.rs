@@ -57,7 +57,7 @@ pub struct Pod {
     pub requests: BTreeMap<String, u64>,
     /// A RuntimeClass may add tolerations, so the taints of node pools keep such a pod off no Node.
     pub has_runtime_class: bool,
-    /// The seeds are enough if no node can run the pod, even if the manager cannot tell that its pool is empty.
+    /// The seeds are enough if no node can run the pod. An empty pool looks the same as a mistyped selector.
     pub allow_no_nodes: bool,
 }
 
@@ -79,24 +79,12 @@ impl Node {
     }
 }
 
-impl Taint {
-    /// True for a taint that Kubernetes sets while a Node is cordoned, not ready or under pressure.
-    fn is_condition(&self) -> bool {
-        self.key.starts_with("node.kubernetes.io/")
-    }
-}
-
 impl Pod {
-    /// True if only the Node's passing conditions keep the pod off it.
-    pub(crate) fn awaits(&self, node: &Node) -> bool {
-        let taints = node.taints.iter().filter(|taint| !taint.is_condition()).cloned().collect();
-        self.refusal(node).is_some() && self.refusal(&Node { taints, ..node.clone() }).is_none()
-    }
-
     /// The reason why the scheduler would never put this pod on the Node, such as `has the taint gpu`.
     pub fn refusal(&self, node: &Node) -> Option<String> {
         let tolerates = |taint: &&Taint| {
-            let is_of_pool = !taint.is_condition() && !NO_WORKER.contains(&taint.key.as_str());
+            let is_of_pool =
+                !taint.key.starts_with("node.kubernetes.io/") && !NO_WORKER.contains(&taint.key.as_str());
             (self.has_runtime_class && is_of_pool)
                 || self.tolerations.iter().any(|it| {
                     (it.key.is_empty() || it.key == taint.key)

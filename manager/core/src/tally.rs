@@ -135,7 +135,7 @@ impl<'a> Tally<'a> {
         reached += if holds(&State::Pending(String::new())) { self.starting().count() } else { 0 };
         match self.target.min_share {
             // The pool may be scaled to zero. Its first node then gets the content from a seed.
-            _ if expected == 0 && self.target.needs_only_seeds(self.cluster) => {
+            _ if expected == 0 && self.target.pod.as_ref().is_some_and(|pod| pod.allow_no_nodes) => {
                 self.chosen.values().all(holds)
             }
             Some(percent) => reached > 0 && reached * 100 >= expected * percent as usize,

@@ -46,7 +46,7 @@ pub struct Target {
     pub scope: Scope,
     /// Applies to nodes only.
     pub selector: Selector,
-    /// Set for a workload. Only nodes that could run it are chosen, and the seeds are enough if there is none.
+    /// Set for a workload. Only nodes that could run it are chosen.
     pub pod: Option<Pod>,
     /// Leaves out the Nodes that are not meant to run d7y. Otherwise they count as missing.
     pub allows_absent: bool,
@@ -127,14 +127,6 @@ impl Target {
         peer.is_none_or(|peer| self.selects(cluster, peer))
     }
 
-    /// For a job without a candidate. True if its pool is known to be empty, and does not just have Nodes that are unwell.
-    pub(crate) fn needs_only_seeds(&self, cluster: &Cluster) -> bool {
-        self.pod.as_ref().filter(|_| self.scope == Scope::AllPeers).is_some_and(|pod| {
-            pod.allow_no_nodes
-                || (cluster.is_kubernetes && !cluster.peers.values().any(|peer| self.awaits(peer)))
-        })
-    }
-
     /// The Nodes that only `allows_absent` leaves out.
     pub(crate) fn left_out<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a str> {
         let peers =
@@ -152,8 +144,7 @@ impl Target {
             ))
         };
         let absent = self.left_out(cluster).next().map(|_| "no selected node runs d7y".to_owned());
-        let awaited = cluster.peers.iter().filter(|(_, peer)| self.awaits(peer));
-        let why = absent.or_else(|| awaited.chain(cluster.peers.iter()).find_map(refusal));
+        let why = absent.or_else(|| cluster.peers.iter().find_map(refusal));
         why.unwrap_or_else(|| format!("no node matches the selector {}", self.selector.as_str()))
     }
 
@@ -189,11 +180,6 @@ impl Target {
 
     fn matches(&self, peer: &Peer) -> bool {
         peer.labels.as_ref().is_none_or(|labels| self.selector.matches(labels))
-    }
-
-    fn awaits(&self, peer: &Peer) -> bool {
-        self.matches(peer)
-            && self.pod.as_ref().zip(peer.node.as_ref()).is_some_and(|(pod, node)| pod.awaits(node))
     }
 
     fn excuses(&self, peer: &Peer) -> bool {

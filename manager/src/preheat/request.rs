@@ -37,8 +37,7 @@ pub(crate) struct PreheatArgs {
     /// A label selector that restricts the nodes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub selector: String,
-    /// Set for a Kubernetes workload. The job is only for Nodes that the scheduler could choose for this pod. If there is none, it
-    /// succeeds once the seeds have the content.
+    /// Set for a Kubernetes workload. The job is only for Nodes that the scheduler could choose for this pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Pod>,
     /// Leave out Kubernetes Nodes that are not meant to run d7y. Otherwise they count as offline nodes.

@@ -77,8 +77,7 @@ struct ArgsRequest {
     /// Restricts the job to nodes with these labels, in the syntax of `kubectl get -l`. `||` separates alternatives.
     #[serde(default)]
     selector: Option<String>,
-    /// Set for a Kubernetes workload. The job is only for Nodes that the scheduler could choose for this pod. If there is none, it
-    /// succeeds once the seeds have the content.
+    /// Set for a Kubernetes workload. The job is only for Nodes that the scheduler could choose for this pod.
     #[serde(default)]
     pod: Option<Pod>,
     /// Leave out Kubernetes Nodes that are not meant to run d7y. Otherwise they count as offline nodes.

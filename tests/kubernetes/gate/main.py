@@ -29,15 +29,13 @@ def share_holds_for_each_workload(site: Site) -> None:
     site.preheat([], f"{web} --min-share 100% --allow-nodes-without-d7y", 1, "gpu (d7y is Failed: no space)")
     site.preheat([], f"{web} --scope all-peers", 0, "not reached: gpu")
     site.preheat([deployment("web", web, runtimeClassName="sandbox")], "--min-share 100%", 1, "not reached: gpu")
-    api("PATCH", "/api/v1/nodes/gpu", {"spec": {"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]}})
-    site.preheat(objects, "--min-share 100%", 1, "gpu has the taint node.kubernetes.io/not-ready")
     api("DELETE", "/api/v1/nodes/gpu")
     add_node("virtual", {}, {"taints": [{"key": "virtual-kubelet.io/provider", "effect": "NoSchedule"}]})
-    last = site.preheat(objects, "--min-share 100%", 0, "has too little nvidia.com/gpu").splitlines()[-1]
+    last = site.preheat(objects, "--min-share 100% --allow-no-nodes", 0, "has too little nvidia.com/gpu").splitlines()[-1]
     assert last.startswith("Preheated: ") and last.endswith("No node can run Deployment/llm."), last
     assert [site.has(peer, layer) for peer in ("seed", "a") for layer in (web_layer, llm_layer)] == [True, True, True, False]
     mistyped = [deployment("web", web, nodeSelector={"pool": "wbe"})]
-    site.preheat(mistyped, "", 1, "no node matches the selector pool=wbe", "Not preheated on any node")
+    site.preheat([*mistyped, deployment("other", llm)], "", 1, "no node matches the selector pool=wbe", "--allow-no-nodes", "No node can run Deployment/web")
     site.preheat(mistyped, "--allow-no-nodes", 0, "on 1 seed and no node")
 
 

@@ -81,7 +81,8 @@ impl History {
         let min_share =
             [None, Some(50), Some(100)][self.random.random_range(0..3)].filter(|_| scope == Scope::AllPeers);
         let selector = if self.random.random_ratio(1, 4) { "pool=1" } else { "" }.parse().unwrap();
-        let pod = (scope == Scope::AllPeers && self.random.random()).then(Pod::default);
+        let pod = (scope == Scope::AllPeers && self.random.random())
+            .then(|| Pod { allow_no_nodes: true, ..Pod::default() });
         let allows_absent = self.random.random();
         let target = Target { selector, min_share, pod, allows_absent, ..Target::new(vec![1], scope) };
         self.site.begin(images.into_iter().collect(), target);

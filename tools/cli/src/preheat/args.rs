@@ -55,7 +55,7 @@ pub struct Args {
     /// Leave out Kubernetes Nodes that are not meant to run d7y. Otherwise they count as missing
     #[arg(long, conflicts_with_all = ["schedule", "ips"])]
     pub allow_nodes_without_d7y: bool,
-    /// Always accept a workload that no node can run, and preheat it on the seeds. Default: only beside other workloads, if its pool has no Node
+    /// Accept a workload that no node can run, as when its pool is scaled to zero, once the seeds have its content
     #[arg(long, requires = "manifests")]
     pub allow_no_nodes: bool,
     /// Cancel this job. Peers keep what they have downloaded

@@ -80,10 +80,13 @@ impl Job {
         self.answer["type"] == "delete_task"
     }
 
-    /// True for a workload's job that has succeeded on the seeds, because no node can run the workload.
+    /// True for a workload's job that has ended without a node to count.
     pub fn has_no_node(&self) -> bool {
         let is_for_nodes = !self.label.workloads.is_empty() && self.answer["args"]["scope"] == "all_peers";
-        is_for_nodes && self.state() == State::Done && self.answer["holders"]["nodes"] == 0
+        let (holders, totals) = (&self.answer["holders"], self.totals());
+        let has_only_seeds =
+            totals.missed.is_empty() && holders["seeds"].as_u64() >= Some(totals.peers as u64);
+        is_for_nodes && holders["nodes"] == 0 && (self.state() == State::Done || has_only_seeds)
     }
 
     pub fn placements(&self) -> &[Value] {

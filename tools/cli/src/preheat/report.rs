@@ -13,9 +13,6 @@ use serde_json::{Value, json};
 use super::args::Args;
 use super::job::{Job, State, items, text};
 
-const VOID: &str =
-    "Not preheated on any node; check the selectors, or pass --allow-no-nodes if the pool is scaled to zero.";
-
 /// `cold` counts the parts of the manifests that need a job and have none, and `skipped` the others without one.
 pub fn print(jobs: &[Job], cold: usize, skipped: usize, args: &Args) -> Result<ExitCode> {
     let form = args.output;
@@ -29,16 +26,11 @@ pub fn print(jobs: &[Job], cold: usize, skipped: usize, args: &Args) -> Result<E
     for job in jobs {
         note(job).iter().for_each(|note| eprintln!("d7y: {}: {note}", job.label.name));
     }
-    // A gate that has reached no node at all more likely has a mistyped selector than an empty pool.
-    let of_workloads = || jobs.iter().filter(|job| !job.label.workloads.is_empty());
-    let is_void =
-        !args.allow_no_nodes && of_workloads().next().is_some() && of_workloads().all(Job::has_no_node);
     let nodeless = BTreeSet::from_iter(
         jobs.iter().filter(|job| job.has_no_node()).flat_map(|job| job.label.workloads.clone()),
     );
     let node = if args.allow_nodes_without_d7y { "node with d7y" } else { "node" };
     let sentences = [
-        is_void.then(|| VOID.to_owned()),
         Some(last_line(jobs, cold)),
         (!nodeless.is_empty()).then(|| format!("No {node} can run {}.", Vec::from_iter(nodeless).join(", "))),
         (skipped > 0).then(|| format!("Skipped {} of the manifests.", counted(skipped as u64, "part"))),
@@ -48,8 +40,7 @@ pub fn print(jobs: &[Job], cold: usize, skipped: usize, args: &Args) -> Result<E
         Form::Text => println!("{line}"),
         Form::Json | Form::Yaml => eprintln!("{line}"),
     }
-    let all =
-        |states: &[State]| cold == 0 && !is_void && jobs.iter().all(|job| states.contains(&job.state()));
+    let all = |states: &[State]| cold == 0 && jobs.iter().all(|job| states.contains(&job.state()));
     Ok(match (all(&[State::Done]), all(&[State::Done, State::Overdue])) {
         (true, _) => ExitCode::SUCCESS,
         (false, true) => ExitCode::from(OVERDUE),
@@ -84,6 +75,10 @@ fn note(job: &Job) -> Option<String> {
         State::Overdue => {
             format!("{note}; peers keep what they have downloaded, so preheat again with a longer --timeout")
         }
+        State::Failed if job.has_no_node() => format!(
+            "{note}; check the selectors and tolerations of {}, or pass --allow-no-nodes if its pool is scaled to zero",
+            job.label.workloads.join(", ")
+        ),
         State::Failed if job.totals().peers > job.totals().peers_done || !job.totals().missed.is_empty() => {
             format!("{note}; `d7y preheat --retry {id}` tries the rest again")
         }

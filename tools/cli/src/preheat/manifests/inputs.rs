@@ -21,10 +21,7 @@ const MAX_URL_BYTES: usize = 64 << 20;
 pub async fn read(args: &Args) -> Result<Vec<Document>> {
     let mut all = Vec::new();
     let mut add = |name: String, found: Vec<Document>| {
-        ensure!(
-            !found.is_empty(),
-            "{name} has no manifests; check the command that produces them, or add -R for subdirectories"
-        );
+        ensure!(!found.is_empty(), "{name} has no manifests; check the command that produces them");
         all.extend(found);
         Ok(())
     };
@@ -35,6 +32,8 @@ pub async fn read(args: &Args) -> Result<Vec<Document>> {
             add(shown(url), documents::parse(&text, &shown(url))?)?;
             continue;
         }
+        let is_kustomized = input.join("kustomization.yaml").exists();
+        ensure!(!is_kustomized, "{} has a kustomization, which may replace images; use -k", input.display());
         let (is_recursive, mut found) = (args.subdirectories || args.choice.recursive, Vec::new());
         for path in expand(&input) {
             for file in
