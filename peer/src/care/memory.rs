@@ -15,11 +15,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 pub async fn follow_memory(services: Arc<Services>, store: Arc<Store>) {
     let mut lag = store.buffer().watch_lag();
     loop {
-        let buffered = store.buffer().disk_state().buffered_bytes;
+        let buffered = store.buffer().memory_bytes();
         let memory = services.origin.memory().clone();
         let limit = tokio::task::spawn_blocking(move || memory.measure(buffered));
         store.buffer().set_limit(limit.await.unwrap_or(0));
-        services.engine.uploads.free_cold_ranges();
         services.metrics.note_disk(&store.buffer().disk_state(), services.engine.uploads.disk_wait());
         if buffered > 0 {
             tokio::time::sleep(BUSY_INTERVAL).await;

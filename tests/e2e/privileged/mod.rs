@@ -39,6 +39,7 @@ mod preheat;
 mod registries;
 mod requests;
 mod secrets;
+mod slow_seed;
 mod start;
 mod status;
 mod switch;

@@ -6,15 +6,18 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use d7y_types::Moment;
 
 use super::buffered::{BufferedPieces, Key, Piece, StoredBytes};
+use super::copies::StoredCopies;
 use super::writeback::{DirtyPages, FlushStep, Writeback};
 use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_LASTS, STARTS_LAST};
 
 #[derive(Debug)]
 pub struct BufferRules<P> {
     pub pieces: BufferedPieces,
+    copies: StoredCopies,
     limit_bytes: u64,
     /// The first and the last read of the commands that are saving files.
     saving: Option<Range<Moment>>,
@@ -64,7 +67,8 @@ impl<P> Default for BufferRules<P> {
     fn default() -> Self {
         let (pieces, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for) =
             Default::default();
-        Self { pieces, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for }
+        let copies = StoredCopies::default();
+        Self { pieces, copies, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for }
     }
 }
 
@@ -74,6 +78,8 @@ impl<P> BufferRules<P> {
         if !self.is_frozen {
             self.limit_bytes = bytes;
             self.pieces.make_room(0, bytes, now);
+            self.copies.expire(now);
+            self.fit_copies();
         }
     }
 
@@ -103,8 +109,30 @@ impl<P> BufferRules<P> {
             None => {}
             Some(layer) => self.pieces.commit(key, layer),
         }
-        self.pieces.make_room(piece.bytes(), self.limit_bytes, now)
-            && self.pieces.insert(key, number, piece, may_discard)
+        let is_taken = self.pieces.make_room(piece.bytes(), self.limit_bytes, now)
+            && self.pieces.insert(key, number, piece, may_discard);
+        self.fit_copies();
+        is_taken
+    }
+
+    /// The bytes of further copies of stored pieces that would displace none that is still to be sent.
+    pub fn room_for_copies(&self) -> u64 {
+        self.limit_bytes.saturating_sub(self.pieces.bytes() + self.copies.unsent_bytes())
+    }
+
+    /// Keeps a verified copy of a stored piece, which an upload is about to need.
+    pub fn add_copy(&mut self, key: Key, number: u32, data: Bytes, now: Moment) {
+        self.copies.add((key, number), data, now);
+        self.fit_copies();
+    }
+
+    pub fn send_copy(&mut self, key: Key, number: u32) -> Option<Bytes> {
+        self.copies.send((key, number))
+    }
+
+    /// The bytes of the pieces that wait for the disk, and of the copies.
+    pub fn memory_bytes(&self) -> u64 {
+        self.pieces.bytes() + self.copies.bytes()
     }
 
     /// Whether a download in order may take another piece, while `coming_bytes` of it are still being verified.
@@ -204,6 +232,10 @@ impl<P> BufferRules<P> {
         self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0, now)
     }
 
+    fn fit_copies(&mut self) {
+        self.copies.shrink_to(self.limit_bytes.saturating_sub(self.pieces.bytes()));
+    }
+
     fn saving_since(&self, now: Moment) -> Option<Moment> {
         self.saving.as_ref().filter(|saving| now.since(saving.end) < SAVING_LASTS).map(|saving| saving.start)
     }
@@ -220,8 +252,6 @@ impl<P> BufferRules<P> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     const NOW: Moment = Moment::after_start(Duration::from_secs(100));

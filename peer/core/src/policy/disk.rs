@@ -36,10 +36,8 @@ pub const COLD_RANGES_AHEAD: u32 = 8;
 pub const COLD_REQUESTS: usize = 16;
 /// The time for the origin's first byte. A range is late when it takes longer than this and the disk's time together.
 pub const COLD_RANGE_LATENCY: Duration = Duration::from_millis(500);
-/// A range that no upload has used for this long is freed.
-pub const COLD_RANGE_LASTS: Duration = Duration::from_secs(10);
-/// The same for a range that was never used, while programs wait for the seed's disk.
-pub const COLD_RANGE_WAITS: Duration = Duration::from_secs(60);
+/// A seed frees a piece from such a range after this long. Nodes with slow disks pause the files that their readers have not reached.
+pub(crate) const COPY_LASTS: Duration = Duration::from_secs(60);
 /// After a range has failed or come late, its file is read only from the disk for this long.
 pub const COLD_FAILURE_STANDS: Duration = Duration::from_secs(60);
 

@@ -219,11 +219,11 @@ impl Read for Body {
 
 impl OriginReads {
     /// Counts bytes from an origin in the metrics, and waits as the rate limits require.
-    pub(super) async fn count_origin_bytes(&self, task: TaskId, part: &[u8]) {
-        self.metrics.received(Source::origin, part.len() as u64);
-        self.metrics.tally.received(task, Source::origin, part.len() as u64);
-        self.rates.back_to_source.pay(part.len()).await;
-        self.rates.pay(task, part.len() as u64).await;
+    pub(super) async fn count_origin_bytes(&self, task: TaskId, bytes: usize) {
+        self.metrics.received(Source::origin, bytes as u64);
+        self.metrics.tally.received(task, Source::origin, bytes as u64);
+        self.rates.back_to_source.pay(bytes).await;
+        self.rates.pay(task, bytes as u64).await;
     }
 
     /// Pumps the content into `work` on the blocking pool.
@@ -249,7 +249,7 @@ impl OriginReads {
                 (Some(part), Stream::Supplied(_)) => meter.received(cost_of(part) as u64),
                 (Some(part), _) => {
                     meter.received(part.len() as u64);
-                    self.count_origin_bytes(task, part).await;
+                    self.count_origin_bytes(task, part.len()).await;
                 }
             }
             let is_last = !matches!(part, Some(Ok(_)));

@@ -1,9 +1,9 @@
 //! Uploads of pieces that a seed has on its disk and not in memory (`docs/adr/0063`).
 //!
 //! [`ColdReads`] times their reads. When [`DiskWaits`] finds that the disk holds up a reader, the ranges after each uploaded piece of a
-//! file are requested from its origin, verified, and uploaded from memory. The origin sends each piece at most once more.
+//! file are requested from its origin, and uploaded from the write buffer. The origin sends each piece at most once more.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,10 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
 use d7y_chassis::tasks::Tasks;
-use d7y_image::Chunk;
 use d7y_peer_core::policy::{
-    COLD_FAILURE_STANDS, COLD_RANGE_LASTS, COLD_RANGE_LATENCY, COLD_RANGE_WAITS, COLD_RANGES_AHEAD,
-    COLD_REQUESTS, second_range_bytes,
+    COLD_FAILURE_STANDS, COLD_RANGE_LATENCY, COLD_RANGES_AHEAD, COLD_REQUESTS, second_range_bytes,
 };
 use d7y_peer_core::{DiskWaits, ReadRuns};
 use d7y_store::{FrameLocation, Layer};
@@ -24,8 +22,8 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
 use super::OriginReads;
-use super::known::range_of;
 use super::names::Asker;
+use super::pieces::layout_of;
 use crate::cluster::seeds::SeedBook;
 use crate::{background, clock};
 
@@ -44,23 +42,18 @@ pub struct ColdReads {
 struct ColdState {
     waits: DiskWaits,
     order: ReadRuns,
-    /// By their first piece.
-    ranges: BTreeMap<(TaskId, u32), ColdRange>,
+    coming: Vec<ComingRange>,
     /// The files that are read only from the disk, and since when.
     abandoned: HashMap<TaskId, Instant>,
 }
 
-struct ColdRange {
+struct ComingRange {
     pack: PackId,
     pieces: Range<u32>,
     bytes: u64,
-    /// The pieces, once they have arrived and are verified.
-    data: Option<Vec<Bytes>>,
     /// Whether the page cache had the first piece that an upload would have waited for.
     is_cached: Option<bool>,
     late_at: Instant,
-    used_at: Instant,
-    sent: HashSet<u32>,
 }
 
 impl ColdReads {
@@ -87,11 +80,8 @@ impl ColdReads {
         number: u32,
         frame: &FrameLocation,
     ) -> io::Result<Option<Bytes>> {
-        if let Some((bytes, is_first)) = self.take(layer.pack(), number, frame) {
-            // The probe makes the disk read a little, so it is not made for each piece.
-            if !(is_first && frame.is_cached()) {
-                self.request_after(layer, number);
-            }
+        if let Some(bytes) = self.take(layer, number, frame) {
+            self.request_after(layer, number);
             return Ok(Some(bytes));
         }
         let length = u64::from(frame.length);
@@ -112,135 +102,94 @@ impl ColdReads {
         read.map(|()| Some(buffer.freeze()))
     }
 
-    /// Frees the ranges that no upload uses.
-    pub fn expire(&self) {
-        let ColdState { ranges, abandoned, waits, .. } = &mut *self.state.lock();
-        abandoned.retain(|_, since| since.elapsed() < COLD_FAILURE_STANDS);
-        // Nodes with slow disks pause the files that their readers have not reached.
-        let has_reader = waits.holding_up(clock::now()).is_some();
-        ranges.retain(|_, range| {
-            let lasts = if has_reader && range.sent.is_empty() { COLD_RANGE_WAITS } else { COLD_RANGE_LASTS };
-            range.used_at.elapsed() < lasts
-        });
-    }
-
-    /// Waits for a piece that was requested from the origin. Also returns whether it is the first of its range to be sent.
-    fn take(&self, pack: PackId, number: u32, frame: &FrameLocation) -> Option<(Bytes, bool)> {
-        let (task, mut state) = (pack.layer, self.state.lock());
-        loop {
-            let (_, range) = state.ranges.range_mut((task, 0)..=(task, number)).next_back()?;
-            if range.pack != pack || !range.pieces.contains(&number) {
-                return None;
-            }
-            if let Some(data) = &range.data {
-                let piece = &data[(number - range.pieces.start) as usize];
-                let bytes = piece.slice_ref(piece.get(..frame.length as usize)?);
-                let is_first = range.sent.is_empty();
-                range.sent.insert(number);
-                range.used_at = Instant::now();
-                state.waits.note_spared(clock::now());
-                return Some((bytes, is_first));
-            }
+    /// The copy of a piece that was requested from the origin, once it has arrived.
+    fn take(&self, layer: &Layer, number: u32, frame: &FrameLocation) -> Option<Bytes> {
+        let (pack, mut state) = (layer.pack(), self.state.lock());
+        while let Some(range) =
+            state.coming.iter_mut().find(|range| range.pack == pack && range.pieces.contains(&number))
+        {
             // The disk may have been slow for only a few evicted pages. A second probe would find the page that the first has read.
             if *range.is_cached.get_or_insert_with(|| frame.is_cached()) {
                 return None;
             }
             let late_at = range.late_at;
-            if state.abandoned.contains_key(&task) || self.settled.wait_until(&mut state, late_at).timed_out()
-            {
-                state.abandoned.entry(task).or_insert_with(|| {
-                    tracing::info!(%task, "the origin is slower than this seed's disk; uploading the file from the disk");
-                    Instant::now()
-                });
+            if state.is_abandoned(pack.layer) {
                 return None;
             }
+            if self.settled.wait_until(&mut state, late_at).timed_out() {
+                tracing::info!(task = %pack.layer, "the origin is slower than this seed's disk; uploading the file from the disk");
+                state.abandoned.insert(pack.layer, Instant::now());
+            }
         }
+        let piece = layer.backlog().send_copy(number)?;
+        state.waits.note_spared(clock::now());
+        Some(piece.slice_ref(piece.get(..frame.length as usize)?))
     }
 
     /// Requests the ranges after a piece, as far as memory allows.
     fn request_after(self: &Arc<Self>, layer: &Arc<Layer>, number: u32) {
-        let task = layer.digest();
+        let (task, buffer) = (layer.digest(), self.reads.store.buffer());
         let Some(disk_rate) = self.state.lock().waits.holding_up(clock::now()) else { return };
         // With several seeds, each would cost the origin a copy.
         if !self.reads.may_read_twice(layer.reference()) || !self.seeds.is_owner(&self.peer_id, task) {
             return;
         }
-        let Ok(chunks) = layer.chunks() else { return };
-        let disk = self.reads.store.buffer().disk_state();
-        let most_bytes = disk.limit_bytes.saturating_sub(disk.buffered_bytes);
-        let length = (second_range_bytes(most_bytes) / chunks[0].bytes()).max(1) as u32;
+        let Ok(layout) = layer.chunks().map(|chunks| layout_of(layer, &chunks)) else { return };
+        let limit_bytes = buffer.disk_state().limit_bytes;
+        let length = (second_range_bytes(limit_bytes) / layout.piece_bytes).max(1) as u32;
         let window =
             number + 1..layer.chunk_count().min((number + 1).saturating_add(length * COLD_RANGES_AHEAD));
         let mut state = self.state.lock();
-        while !state.abandoned.contains_key(&task)
+        while !state.is_abandoned(task)
             && let Some(pieces) = self.reads.second_reads.next_unread(layer, window.clone(), length)
         {
-            let bytes = range_of(layer, &chunks, &pieces).length;
+            let bytes = layout.span(&pieces).length;
+            let coming = bytes + state.coming.iter().map(|range| range.bytes).sum::<u64>();
             // Later ranges leave room for the next one of each file.
-            let room = if pieces.start <= number + length { most_bytes } else { most_bytes / 4 * 3 };
-            if !state.make_room(bytes, room) {
+            let kept_free = if pieces.start <= number + length { 0 } else { limit_bytes / 4 };
+            if coming + kept_free > buffer.room_for_copies() {
                 return;
             }
             self.reads.second_reads.note(layer, pieces.clone());
-            let coming: u64 = state.ranges.values().filter(|it| it.data.is_none()).map(|it| it.bytes).sum();
-            let (used_at, sent) = (Instant::now(), HashSet::new());
             let late_at =
-                used_at + COLD_RANGE_LATENCY + Duration::from_secs_f64((coming + bytes) as f64 / disk_rate);
-            let (pack, data, is_cached) = (layer.pack(), None, None);
-            let range =
-                ColdRange { pack, pieces: pieces.clone(), bytes, data, is_cached, late_at, used_at, sent };
-            state.ranges.insert((task, pieces.start), range);
-            let fetch = self.clone().fetch(layer.clone(), chunks.clone(), pieces);
-            background::spawn(&self.tasks, "read a cold range", fetch);
+                Instant::now() + COLD_RANGE_LATENCY + Duration::from_secs_f64(coming as f64 / disk_rate);
+            let pack = layer.pack();
+            state.coming.push(ComingRange { pack, pieces: pieces.clone(), bytes, is_cached: None, late_at });
+            background::spawn(&self.tasks, "read a cold range", self.clone().fetch(layer.clone(), pieces));
         }
     }
 
-    async fn fetch(self: Arc<Self>, layer: Arc<Layer>, chunks: Arc<[Chunk]>, pieces: Range<u32>) {
-        let (task, first, _turn) = (layer.digest(), pieces.start, self.requests.acquire().await);
-        let is_abandoned = self.state.lock().abandoned.contains_key(&task);
-        let data = if is_abandoned { None } else { Box::pin(self.read_origin(&layer, chunks, pieces)).await };
+    async fn fetch(self: Arc<Self>, layer: Arc<Layer>, pieces: Range<u32>) {
+        let (pack, _turn) = (layer.pack(), self.requests.acquire().await);
+        let is_abandoned = self.state.lock().is_abandoned(pack.layer);
+        let has_failed = !is_abandoned && Box::pin(self.copy(&layer, pieces.clone())).await.is_none();
         let mut state = self.state.lock();
-        match data {
-            Some(data) => {
-                state
-                    .ranges
-                    .entry((task, first))
-                    .and_modify(|range| (range.data, range.used_at) = (Some(data), Instant::now()));
-            }
-            None => {
-                state.ranges.remove(&(task, first));
-                state.abandoned.entry(task).or_insert_with(Instant::now);
-            }
+        state.coming.retain(|range| (range.pack, &range.pieces) != (pack, &pieces));
+        if has_failed {
+            state.abandoned.insert(pack.layer, Instant::now());
         }
         self.settled.notify_all();
     }
 
-    async fn read_origin(
-        &self,
-        layer: &Layer,
-        chunks: Arc<[Chunk]>,
-        pieces: Range<u32>,
-    ) -> Option<Vec<Bytes>> {
+    async fn copy(&self, layer: &Layer, pieces: Range<u32>) -> Option<()> {
         let name = self.reads.names.of(layer.reference()).into_iter().find(|name| name.refusal.is_none())?;
         let Content::File(file) = &name.content else { return None };
-        let origin = self.reads.named_by(if name.is_hearsay { Asker::Peer } else { Asker::Local }).origin;
-        let range = range_of(layer, &chunks, &pieces);
-        let data = origin.read_file_range(file, &name.access, range).await.inspect_err(|error| {
+        let reads = self.reads.named_by(if name.is_hearsay { Asker::Peer } else { Asker::Local });
+        let reader = reads.piece_reader(file, &name.access)?;
+        let data = reader.read_verified(layer, pieces.clone()).await.inspect_err(|error| {
             tracing::info!(task = %layer.digest(), %error, "failed to read a range from the origin; uploading it from the slow disk");
-        }).ok()?;
-        self.reads.metrics.cold_origin_bytes.inc_by(data.len() as u64);
-        self.reads.verified_pieces(layer, chunks, pieces, data).await.ok()
+        });
+        for (number, piece) in pieces.zip(data.ok()?) {
+            self.reads.metrics.cold_origin_bytes.inc_by(piece.len() as u64);
+            layer.backlog().add_copy(number, &piece);
+        }
+        Some(())
     }
 }
 
 impl ColdState {
-    /// Frees ranges that uploads have used, the least recent first, until `bytes` more fit. False if they do not.
-    fn make_room(&mut self, bytes: u64, most_bytes: u64) -> bool {
-        while self.ranges.values().map(|range| range.bytes).sum::<u64>() + bytes > most_bytes {
-            let used = self.ranges.iter().filter(|(_, range)| range.sent.len() * 2 > range.pieces.len());
-            let Some((&oldest, _)) = used.min_by_key(|(_, range)| range.used_at) else { return false };
-            self.ranges.remove(&oldest);
-        }
-        true
+    fn is_abandoned(&mut self, task: TaskId) -> bool {
+        self.abandoned.retain(|_, since| since.elapsed() < COLD_FAILURE_STANDS);
+        self.abandoned.contains_key(&task)
     }
 }

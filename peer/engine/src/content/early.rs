@@ -4,12 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use d7y_image::{Chunk, Codec};
 use d7y_origin::FileAccess;
 use d7y_peer_core::policy::{DETOUR_BYTES, EARLY_GROUP_PIECES, FAR_AHEAD_BYTES};
 use d7y_store::Staging;
-use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FileRef};
+use d7y_types::{Content, FileRef};
 use futures_util::{StreamExt, stream};
 
 use super::OriginReads;
@@ -32,28 +30,24 @@ impl OriginReads {
         file: &FileRef,
         access: &FileAccess,
     ) -> Option<Arc<EarlyPieces>> {
-        let (layout, parts, task) =
-            (self.early_layout(staging)?, self.origin.file_parts(file, access)?, file.task());
+        let (layout, reader, task) =
+            (self.early_layout(staging)?, self.piece_reader(file, access)?, file.task());
         // The download pays the rate limit for these bytes only when it takes them, so only a few may run ahead of a limit.
         // With none, each node's mount would read as many from the origin.
         let is_limited = self.rates.back_to_source.portion() != usize::MAX;
         let (most, taken) = (if is_limited { DETOUR_BYTES } else { u64::MAX }, Arc::new(AtomicU64::new(0)));
-        let (trust, origin) = (self.trust.clone(), parts.clone());
+        let (trust, origin) = (self.trust.clone(), reader.clone());
         let read = move |numbers: Range<u32>| {
-            let (parts, trust) = (parts.clone(), trust.clone());
-            let (start, end) = (layout.range(numbers.start).offset, layout.range(numbers.end - 1).end());
-            let is_allowed = taken.fetch_add(end - start, Ordering::Relaxed) < most;
+            let (reader, trust) = (reader.clone(), trust.clone());
+            let is_allowed = taken.fetch_add(layout.span(&numbers).length, Ordering::Relaxed) < most;
             async move {
                 is_allowed.then_some(())?;
-                let data = parts.read(ByteRange::new(start, end - start)).await.ok()?;
-                let sign = move |(number, data): (u32, &[u8])| {
-                    let (chunk, data) = piece_of(data.to_vec());
+                let pieces = reader.read(layout, numbers.clone()).await.ok()?;
+                let sign = |(number, (chunk, data))| {
                     let seal = trust.seal_pieces(task, &layout.statement(number, &chunk));
                     (number, Signed { chunk, seal }, data)
                 };
-                let sign_all =
-                    move || Vec::from_iter(numbers.zip(data.chunks(layout.piece_bytes as usize)).map(&sign));
-                tokio::task::spawn_blocking(sign_all).await.ok()
+                Some(Vec::from_iter(numbers.zip(pieces).map(sign)))
             }
         };
         let source = move |numbers: Range<u32>| {
@@ -65,12 +59,4 @@ impl OriginReads {
         };
         Some(EarlyPieces::new(self.store.clone(), task, layout, staging.len(), Box::new(source)))
     }
-}
-
-/// Pads bytes to whole blocks, and makes their record.
-fn piece_of(mut data: Vec<u8>) -> (Chunk, Bytes) {
-    data.resize(data.len().next_multiple_of(BLOCK_BYTES as usize), 0);
-    let (blocks, frame_bytes) = ((data.len() as u64 / BLOCK_BYTES) as u32, data.len() as u32);
-    let hash = ChunkHash(*blake3::hash(&data).as_bytes());
-    (Chunk { device_block: 0, blocks, pack_offset: 0, frame_bytes, codec: Codec::Raw, hash }, data.into())
 }

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_origin::{FileAccess, FileParts, OriginError, ProtocolFault, RangeUse};
+use d7y_origin::{FileAccess, OriginError, ProtocolFault, RangeUse};
 use d7y_peer_core::policy::{FEW_GAPS, LEAST_REFILL_BYTES, REFILL_RANGES, second_range_bytes};
 use d7y_store::{Layer, Place};
-use d7y_types::FileRef;
+use d7y_types::{ChunkHash, FileRef};
 use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::known::{check, range_of};
+use super::pieces::{PieceError, PieceReader, check, layout_of};
 use crate::content::OriginReads;
 use crate::content::body::Body;
 use crate::failure::OpenFailure;
@@ -56,8 +56,8 @@ impl Refill {
         let is_scattered = task.backlog().has_discarded()
             || (1..task.chunk_count()).filter(begins_gap).nth(FEW_GAPS).is_some();
         for mut pieces in [wanted.clone(), 0..wanted.start] {
-            if let Some(parts) = reads.origin.file_parts(file, access).filter(|_| is_scattered) {
-                match Box::pin(self.by_ranges(parts, pieces.clone())).await? {
+            if let Some(reader) = reads.piece_reader(file, access).filter(|_| is_scattered) {
+                match Box::pin(self.by_ranges(reader, pieces.clone())).await? {
                     None => continue,
                     // Each response then begins at the file's first byte.
                     Some(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {
@@ -71,7 +71,7 @@ impl Refill {
                 let span = gap.start..last.map_or(gap.end, |last| last + 1);
                 pieces.start = span.end;
                 let chunks = task.chunks().map_err(|error| OpenFailure::internal(&error))?;
-                let from = range_of(task, &chunks, &span).offset;
+                let from = layout_of(task, &chunks).span(&span).offset;
                 let (stream, refill) =
                     (reads.open_file(file, access, from, RangeUse::default()).await?, self.clone());
                 reads
@@ -94,7 +94,7 @@ impl Refill {
     /// the origin's error for the first range that has failed.
     async fn by_ranges(
         &self,
-        parts: FileParts,
+        reader: PieceReader,
         mut pieces: Range<u32>,
     ) -> Result<Option<OriginError>, OpenFailure> {
         let chunks = self.file.chunks().map_err(|error| OpenFailure::internal(&error))?;
@@ -102,19 +102,18 @@ impl Refill {
             second_range_bytes(self.reads.store.buffer().disk_state().limit_bytes).max(LEAST_REFILL_BYTES);
         let next_range = || {
             let gap = self.next_gap(&mut pieces, (range_bytes / chunks[0].bytes()).max(1) as u32)?;
-            let (parts, range) = (parts.clone(), range_of(&self.file, &chunks, &gap));
-            Some(AbortOnDropHandle::new(tokio::spawn(async move { (gap, parts.read(range).await) })))
+            let (reader, file) = (reader.clone(), self.file.clone());
+            let read = async move { (gap.clone(), reader.read_verified(&file, gap).await) };
+            Some(AbortOnDropHandle::new(tokio::spawn(read)))
         };
         let mut ranges = stream::iter(std::iter::from_fn(next_range)).buffered(REFILL_RANGES);
         while let Some(read) = ranges.next().await {
             let (gap, data) = match read.map_err(|panic| OpenFailure::internal(&panic))? {
                 (gap, Ok(data)) => (gap, data),
-                (_, Err(error)) => return Ok(Some(error)),
+                (_, Err(PieceError::Origin(error))) => return Ok(Some(error)),
+                (_, Err(PieceError::Final(failure))) => return Err(failure),
             };
-            let (data, this) = (
-                self.reads.verified_pieces(&self.file, chunks.clone(), gap.clone(), data).await?,
-                self.clone(),
-            );
+            let this = self.clone();
             let keep =
                 move || gap.zip(data).try_for_each(|(number, piece): (u32, Bytes)| this.keep(number, &piece));
             tokio::task::spawn_blocking(keep).await.map_err(|panic| OpenFailure::internal(&panic))??;
@@ -129,7 +128,7 @@ impl Refill {
             let mut data = Buffer::new(chunk.bytes() as usize);
             let filled = body.fill(&mut data)?;
             data[filled..].fill(0);
-            check(chunk, &data)?;
+            check(chunk, &data, ChunkHash(*blake3::hash(&data).as_bytes()))?;
             self.keep(number, &data)?;
         }
         Ok(())

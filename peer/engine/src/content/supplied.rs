@@ -105,7 +105,7 @@ impl OwnDownload {
         match &part {
             Ok(bytes) => {
                 self.offset = Some(offset + bytes.len() as u64);
-                self.reads.count_origin_bytes(self.layer.task(), bytes).await;
+                self.reads.count_origin_bytes(self.layer.task(), bytes.len()).await;
             }
             Err(error) => {
                 let rest = ByteRange::new(offset, self.layer.size - offset);
@@ -241,7 +241,7 @@ impl Download {
         }
         let Some(Supplying::Url(parts)) = source else { return Err("no node was asked".into()) };
         let part = parts.next().await.ok_or("the blob has ended")?.map_err(|error| chain(&error))?;
-        reads.count_origin_bytes(layer.task(), &part).await;
+        reads.count_origin_bytes(layer.task(), part.len()).await;
         Ok(part)
     }
 }
@@ -285,7 +285,7 @@ impl OriginReads {
             let count = move |part: Bytes| {
                 let (this, task) = (this.clone(), layer.task());
                 async move {
-                    this.count_origin_bytes(task, &part).await;
+                    this.count_origin_bytes(task, part.len()).await;
                     Ok(Supplied::Bytes(part))
                 }
             };

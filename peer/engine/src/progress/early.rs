@@ -84,6 +84,12 @@ impl Layout {
         ByteRange::new(offset, self.piece_bytes.min(self.file_bytes.saturating_sub(offset)))
     }
 
+    /// The same for a run of at least one piece.
+    pub fn span(self, numbers: &Range<u32>) -> ByteRange {
+        let start = self.range(numbers.start).offset;
+        ByteRange::new(start, self.range(numbers.end - 1).end() - start)
+    }
+
     fn number(self, offset: u64) -> u32 {
         u32::try_from(offset / self.piece_bytes).unwrap_or(u32::MAX)
     }

@@ -101,11 +101,6 @@ impl Uploads {
         self.cold.waited()
     }
 
-    /// Frees the data that was read from origins for uploads that have ended.
-    pub fn free_cold_ranges(&self) {
-        self.cold.expire();
-    }
-
     /// Finds a frame again just before it is sent, so that a queue of uploads keeps no discarded piece in memory.
     fn find_later(&self, layer: Arc<Layer>, number: u32, was_buffered: bool) -> FromMemory {
         let (cold, is_seed) = (self.cold.clone(), self.config.seed);

@@ -79,6 +79,16 @@ impl Backlog {
         self.change(|state, key| state.note_saved(key, now()));
     }
 
+    /// Keeps a verified copy of a stored piece in memory, for [`Self::send_copy`].
+    pub fn add_copy(&self, number: u32, verified: &[u8]) {
+        let data = copy_of(verified);
+        self.change(|state, key| state.add_copy(key, number, data, now()));
+    }
+
+    pub fn send_copy(&self, number: u32) -> Option<Bytes> {
+        self.buffer.rules.lock().send_copy(self.key, number)
+    }
+
     pub fn has_data(&self, number: u32) -> bool {
         self.look(|task| task.piece(number)?.data.as_ref().map(drop)).is_some()
     }

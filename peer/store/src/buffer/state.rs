@@ -18,7 +18,7 @@ pub(super) type Rules = BufferRules<DirtyRange>;
 
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
-    rules: Mutex<Rules>,
+    pub(super) rules: Mutex<Rules>,
     pub(super) targets: Mutex<HashMap<Key, Arc<WriteTarget>>>,
     last_key: AtomicU64,
     /// Changes only while `rules` is locked.
@@ -56,6 +56,14 @@ impl WriteBuffer {
 
     pub fn disk_state(&self) -> DiskState {
         self.rules.lock().state(now())
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.rules.lock().memory_bytes()
+    }
+
+    pub fn room_for_copies(&self) -> u64 {
+        self.rules.lock().room_for_copies()
     }
 
     pub fn watch_lag(&self) -> watch::Receiver<DiskLag> {

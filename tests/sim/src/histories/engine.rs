@@ -89,6 +89,9 @@ impl Node {
             self.run_core(now);
         }
         self.store.drain(now);
+        if self.history.has_copies {
+            self.store.upload_copy(now);
+        }
         let (lag, ahead_bytes) = (self.store.rules.update_lag(now), self.disk_state(now).limit_bytes / 2);
         let backlog = DiskBacklog { ahead_bytes, is_full: lag == DiskLag::Full };
         self.events.push_back(Event::DiskBehind((lag != DiskLag::None).then_some(backlog)));
@@ -132,6 +135,10 @@ impl Node {
 
     pub fn disk_state(&self, now: Moment) -> DiskState {
         self.store.rules.state(now)
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.store.rules.memory_bytes()
     }
 
     pub fn origin_bytes(&self) -> u64 {

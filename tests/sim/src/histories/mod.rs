@@ -5,7 +5,7 @@
 //!
 //! - A read gets its piece, or fails within the deadline. Once a read has failed, later ones that fail do so within seconds.
 //! - No read fails while the origin or the seed has the file.
-//! - The buffer stays within its limit, also after that has fallen.
+//! - The buffer stays within its limit with its pieces and its copies, also after that has fallen.
 //! - The origin sends at most two copies, and one more for each restart.
 //! - When all is idle the file is completely written, unless its source is gone.
 
@@ -41,6 +41,8 @@ pub struct History {
     pub has_seed: bool,
     /// The origin names a version. Otherwise nothing may be discarded.
     pub has_version: bool,
+    /// The node is also a seed that uploads another file from copies in its buffer.
+    pub has_copies: bool,
     pub readers: Vec<Reader>,
     pub faults: Vec<(Duration, Fault)>,
 }
@@ -93,7 +95,18 @@ impl History {
         let readers = (0..=draws.below(3)).map(|_| Reader::draw(draws, pieces, load)).collect();
         let faults = (0..draws.below(4)).map(|_| (draws.milliseconds(load), Fault::draw(draws))).collect();
         let (has_seed, has_version) = (draws.below(3) == 0, draws.below(6) > 0);
-        Self { pieces, disk_rate, link_rate, buffer_bytes, has_seed, has_version, readers, faults }
+        let has_copies = draws.below(3) == 0;
+        Self {
+            pieces,
+            disk_rate,
+            link_rate,
+            buffer_bytes,
+            has_seed,
+            has_version,
+            has_copies,
+            readers,
+            faults,
+        }
     }
 }
 
@@ -154,7 +167,7 @@ pub fn play(history: &History) -> Result<Outcome, String> {
             }
         }
         let (disk, origin_bytes) = (node.disk_state(now), node.origin_bytes());
-        if disk.buffered_bytes > disk.limit_bytes {
+        if node.memory_bytes() > disk.limit_bytes {
             return broken(format!("the buffer exceeds its limit: {disk:?}"));
         }
         if origin_bytes > copies * u64::from(history.pieces) * PIECE_BYTES {

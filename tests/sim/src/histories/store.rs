@@ -10,6 +10,8 @@ use d7y_types::Moment;
 use super::{PIECE_BYTES, STEP};
 
 pub(super) const FILE: Key = 1;
+/// A file that is on the disk already.
+const STORED_FILE: Key = 2;
 
 pub(super) struct Store {
     pub rules: BufferRules<()>,
@@ -69,6 +71,17 @@ impl Store {
             self.rules.pieces.note_read(FILE, number..number + 1, now);
         }
         self.has(number)
+    }
+
+    /// Adds the copy of a stored piece whether or not there is room, as a late range does, and sends one from half as far into the file.
+    pub fn upload_copy(&mut self, now: Moment) {
+        let number = (now.since_start().div_duration_f64(STEP) as u64 % PIECE_BYTES) as u32;
+        self.rules.add_copy(STORED_FILE, number, bytes_of(number), now);
+        let sent = self.rules.send_copy(STORED_FILE, number / 2);
+        assert!(
+            sent.is_none_or(|data| std::ptr::eq(&*data, &*bytes_of(number / 2))),
+            "a copy has other bytes"
+        );
     }
 
     /// Does the work of the buffer's thread up to now.
