@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .codec_path("crate::codec::SmallBuffers")
         .skip_debug(masked)
         .type_attribute(".d7y.observe.v1", "#[derive(serde::Serialize, schemars::JsonSchema)]")
+        .bytes(".d7y.local.v1.FileBytes.bytes")
         .boxed(".d7y.local.v1.Response.kind.file_progress")
         .boxed(".d7y.scheduler.v1.Assignment.zoning")
         .extern_path(".d7y.scheduler.v1.Heartbeat", "crate::heartbeat::Heartbeat")

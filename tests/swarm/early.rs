@@ -24,7 +24,7 @@ pub async fn read(
     let ask = ReadFile { wanted: Some(wanted), offset, length: length as u64, ..ReadFile::default() };
     match node.client.read_file(ask, SOON).await.unwrap() {
         (_, Some(device)) => device.read_exact_at(&mut read, offset).unwrap(),
-        (answer, None) => read = answer.bytes,
+        (answer, None) => read = answer.bytes.into(),
     }
     read
 }

@@ -20,6 +20,8 @@ use d7y_peer_engine::access::user::{self, Requester};
 use d7y_peer_engine::read::WantedRange;
 use d7y_peer_engine::read::reader::{Far, Found};
 use d7y_peer_engine::read::whole::{Arrived, FileRequest, WholeFile};
+use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Content, OpenFailure, Priority, TaskId};
@@ -255,21 +257,21 @@ pub async fn read(
         // This descriptor is open for writing.
         Ok(Found::In(device)) if requester == Requester::User => {
             blocking(move || {
-                let mut bytes = vec![0; length as usize];
+                let mut bytes = Buffer::new(length as usize);
                 device.read_exact_at(&mut bytes, offset).map_err(|error| OpenFailure::internal(&error))?;
-                Ok(with(bytes))
+                Ok(with(bytes.freeze()))
             })
             .await
         }
         Ok(Found::In(device)) => match device.try_clone() {
-            Ok(device) => Answer { descriptor: Some(device.into()), ..with(Vec::new()) },
+            Ok(device) => Answer { descriptor: Some(device.into()), ..with(Bytes::new()) },
             Err(error) => refuse(&OpenFailure::internal(&error)),
         },
         Ok(Found::Bytes(bytes)) => with(bytes),
         Ok(Found::Stalled(Stall::Silent)) => {
             Answer::failure(Reason::Deadline, "timed out waiting for data from other peers")
         }
-        Ok(Found::Stalled(_)) => with(Vec::new()),
+        Ok(Found::Stalled(_)) => with(Bytes::new()),
         Err(failure) => refuse(&failure),
     }
 }

@@ -1,6 +1,7 @@
 use std::os::fd::OwnedFd;
 
 use bytes::{Buf, Bytes, BytesMut};
+use d7y_chassis::buffers::Buffer;
 use prost::Message;
 
 /// The largest message of a frame, in bytes: a trace of 65,536 runs and the longest list of pinned layers fit.
@@ -75,8 +76,12 @@ pub(crate) fn header(
 }
 
 pub(crate) fn encode(message: &impl Message) -> Result<Bytes, FrameError> {
-    match message.encoded_len() {
-        bytes if bytes > MAX_FRAME_BYTES => Err(FrameError::TooLarge(bytes)),
-        _ => Ok(message.encode_to_vec().into()),
+    let bytes = message.encoded_len();
+    if bytes > MAX_FRAME_BYTES {
+        return Err(FrameError::TooLarge(bytes));
     }
+    // A new allocation for each range of a file would cost a page fault for every page.
+    let mut buffer = Buffer::new(bytes);
+    message.encode(&mut &mut buffer[..]).expect("the buffer has the message's length");
+    Ok(buffer.freeze())
 }

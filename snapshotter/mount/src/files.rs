@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow, bail};
+use bytes::Bytes;
 use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
@@ -142,7 +143,7 @@ enum Copy {
 
 /// A range.
 enum Got {
-    Bytes(Vec<u8>),
+    Bytes(Bytes),
     /// At its own offset.
     In(Arc<File>),
 }
@@ -338,7 +339,7 @@ impl Files {
                 let direct = timeout(ANSWER_TIMEOUT, admitted.direct.part(range)).await;
                 // Without its origin, or without ranges, the file can still come through the cache.
                 if let Ok(Ok(bytes)) = direct {
-                    return Ok(Got::Bytes(bytes));
+                    return Ok(Got::Bytes(bytes.into()));
                 }
             }
             let mut state = file.state.subscribe();
@@ -394,7 +395,7 @@ impl Files {
                 () = self.meets_quota(began), if miss == Stall::AtWork => continue,
             };
             let error = match direct {
-                Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes)),
+                Ok(Ok(bytes)) => return Ok(Got::Bytes(bytes.into())),
                 // The peer has refused at once, and waiting brings no version back.
                 Ok(Err(error))
                     if miss == Stall::Silent && is_gone(&error) && began.elapsed() < self.patience =>

@@ -139,10 +139,8 @@ impl Sources {
                     if pieces.all(|number| task.readable().get(number)) {
                         return Ok(Found::In(task.device_file().clone()));
                     }
-                    return assemble(task, range, uncached)
-                        .await
-                        .map(Found::Bytes)
-                        .map_err(|error| OpenFailure::internal(&error));
+                    let read = move |out: &mut [u8]| assemble_into(&task, range.offset, &uncached, out);
+                    return Reader::fill(range, read).await.map(Found::Bytes);
                 }
                 State::Following(progress) => {
                     // Pieces are proven in their order.
@@ -174,7 +172,7 @@ fn written_in(staging: &Staging, range: ByteRange) -> Option<Arc<File>> {
 pub enum Found {
     /// At its own offset.
     In(Arc<File>),
-    Bytes(Vec<u8>),
+    Bytes(Bytes),
     /// The swarm has not delivered the range yet.
     Stalled(Stall),
 }
@@ -248,15 +246,17 @@ impl Reader {
         Ok(None)
     }
 
-    async fn gather(mut self, range: ByteRange) -> Result<Vec<u8>, OpenFailure> {
+    async fn gather(mut self, range: ByteRange) -> Result<Bytes, OpenFailure> {
         self.rest = range.offset..range.end();
-        let mut all = Vec::with_capacity(range.length as usize);
+        let (mut all, mut filled) = (Buffer::new(range.length as usize), 0);
         while let Some(part) = self.next().await? {
             if let Part::Bytes(_, bytes) = part {
-                all.extend_from_slice(&bytes);
+                all[filled..][..bytes.len()].copy_from_slice(&bytes);
+                filled += bytes.len();
             }
         }
-        Ok(all)
+        all.truncate(filled);
+        Ok(all.freeze())
     }
 
     async fn open(&mut self) -> Result<(), OpenFailure> {

@@ -213,7 +213,7 @@ impl Transfer<'_> {
                     let part = copy::step(move || draft::read(&file, offset, length as usize)).await;
                     break part.map_err(|error| unavailable(error.to_string()))?;
                 }
-                (answer, None) if answer.bytes.len() as u64 == length => break answer.bytes,
+                (answer, None) if answer.bytes.len() as u64 == length => break answer.bytes.into(),
                 // The peer has waited, and the range is still on its way.
                 (answer, None) if answer.bytes.is_empty() => {}
                 _ => return Err(ClientError::Malformed),

@@ -22,7 +22,7 @@ const USES: &[(&str, &[&str])] = &[
     ("peer/gossip", &["types"]),
     ("peer/transfer", &["chassis", "identity", "image", "memory", "types", "width"]),
     ("peer/origin", &["chassis", "memory", "types", "width"]),
-    ("proto/local-client", &["proto", "types"]),
+    ("proto/local-client", &["chassis", "proto", "types"]),
     ("peer/store", &["chassis", "image", "peer-core", "types"]),
     (
         "peer/engine",

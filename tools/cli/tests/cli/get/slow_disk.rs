@@ -75,7 +75,7 @@ impl Relay {
         let (offset, mut bytes) = (read.offset, vec![0; read.length as usize]);
         let file = self.peer.read_file(read, LONG).await.unwrap().1.unwrap();
         file.read_exact_at(&mut bytes, offset).unwrap();
-        let with = |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
+        let with = |bytes: Vec<u8>| Answer::of(response::Kind::FileBytes(FileBytes { bytes: bytes.into() }));
         match self.fault {
             _ if offset == 0 => return Answer { descriptor: Some(file.into()), ..with(Vec::new()) },
             _ if offset != STRUCK || self.has_struck.swap(true, Ordering::SeqCst) => {}
@@ -214,7 +214,7 @@ fn user_socket_gives_ranges_as_bytes_and_only_of_files_that_need_no_proof() {
             let read = ReadFile { wanted, offset: 5, length, waits_far_ahead: true, is_saved };
             let answer = user.read_file(read, LONG).await.map_err(|error| error.reason());
             assert_eq!(
-                answer.map(|(answer, file)| (answer.bytes, file.is_some())),
+                answer.map(|(answer, file)| (answer.bytes.to_vec(), file.is_some())),
                 expected.map(|bytes| (bytes, false))
             );
         }
