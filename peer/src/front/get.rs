@@ -13,6 +13,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use d7y_chassis::buffers::Buffer;
 use d7y_image::Chunk;
 use d7y_peer_client::Answer;
 use d7y_peer_core::Stall;
@@ -20,8 +22,6 @@ use d7y_peer_engine::access::user::{self, Requester};
 use d7y_peer_engine::read::WantedRange;
 use d7y_peer_engine::read::reader::{Far, Found};
 use d7y_peer_engine::read::whole::{Arrived, FileRequest, WholeFile};
-use bytes::Bytes;
-use d7y_chassis::buffers::Buffer;
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_store::Layer;
 use d7y_types::{ByteRange, Content, OpenFailure, Priority, TaskId};

@@ -4,7 +4,7 @@
 //! allocated a buffer for each piece would then take a page fault for every page. A [`Buffer`] goes back to the pool when it is
 //! dropped, and [`release_unused`] empties the pool after a transfer.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -33,11 +33,21 @@ pub fn release_unused() -> bool {
 }
 
 impl Buffer {
+    /// It takes at most twice as much memory, because memory quotas count the requested length.
     pub fn new(len: usize) -> Self {
+        Self::within(len, 2 * len)
+    }
+
+    /// For content that stays in memory for long, and should take no more than it needs.
+    pub fn tight(len: usize) -> Self {
+        Self::within(len, len.next_multiple_of(STEP_BYTES))
+    }
+
+    fn within(len: usize, most: usize) -> Self {
         if !(POOLED_FROM_BYTES..=MAX_POOLED_BYTES).contains(&len) {
             return Self { memory: vec![0; len], len };
         }
-        let reused = pool().take(len);
+        let reused = pool().take(len..=most);
         Self { memory: reused.unwrap_or_else(|| vec![0; len.next_multiple_of(STEP_BYTES)]), len }
     }
 
@@ -97,10 +107,9 @@ impl Pool {
         Self { free: Vec::new(), free_bytes: 0, was_used: false }
     }
 
-    /// A buffer of at least `len` bytes, and of at most twice as many: memory quotas count the requested length.
-    fn take(&mut self, len: usize) -> Option<Vec<u8>> {
+    fn take(&mut self, lengths: RangeInclusive<usize>) -> Option<Vec<u8>> {
         self.was_used = true;
-        let at = self.free.iter().rposition(|memory| (len..=2 * len).contains(&memory.len()))?;
+        let at = self.free.iter().rposition(|memory| lengths.contains(&memory.len()))?;
         let memory = self.free.remove(at);
         self.free_bytes -= memory.len();
         Some(memory)
@@ -136,8 +145,8 @@ mod tests {
     fn pool_reuses_only_buffers_of_a_similar_size() {
         let mut pool = Pool::new();
         pool.put(&mut vec![7; 1 << 20]);
-        assert!(pool.take((1 << 20) + 1).is_none() && pool.take(256 << 10).is_none());
-        assert_eq!(pool.take(600 << 10).map(|memory| memory[0]), Some(7));
+        assert!(pool.take((1 << 20) + 1..=2 << 20).is_none() && pool.take(256 << 10..=512 << 10).is_none());
+        assert_eq!(pool.take(600 << 10..=1200 << 10).map(|memory| memory[0]), Some(7));
         assert_eq!(pool.free_bytes, 0);
     }
 
@@ -146,7 +155,7 @@ mod tests {
         let mut pool = Pool::new();
         (0..40).for_each(|_| pool.put(&mut vec![0; 1 << 20]));
         assert_eq!(pool.free_bytes, MAX_FREE_BYTES);
-        pool.take(1 << 20).unwrap();
+        pool.take(1 << 20..=1 << 20).unwrap();
         assert!(pool.take_if_idle().is_empty());
         assert_eq!((pool.take_if_idle().len(), pool.free_bytes), (15, 0));
     }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use d7y_sim::histories::{History, Outcome, play};
+use d7y_sim::histories::{ColdHistory, History, Outcome, play, play_cold};
 
 const SEEDS: u64 = 300;
 
@@ -35,6 +35,15 @@ fn buffer_histories_keep_their_promises() {
         failed > 0 && discarded < outcomes.len(),
         "the histories do not reach both sides of the buffer's limit"
     );
+}
+
+#[test]
+fn cold_seed_histories_keep_their_promises() {
+    let end = Instant::now() + Duration::from_mins(number_in("D7Y_HISTORY_MINUTES").unwrap_or(0));
+    for seed in (0..).take_while(|seed| *seed < 10 * SEEDS || Instant::now() < end) {
+        let history = ColdHistory::draw(seed);
+        assert_eq!(play_cold(&history), Ok(()), "seed {seed}: {history:?}");
+    }
 }
 
 /// A resumed `d7y get` stalls a new file, and then a refill. A read waits for an origin whose refusal is known.

@@ -93,8 +93,7 @@ impl<P> BufferRules<P> {
     /// True when a new piece should be offered.
     pub fn wants_pieces(&self, now: Moment) -> bool {
         // After a short stall, one thread could not write both the backlog and the new pieces.
-        let is_queued =
-            self.pieces.bytes() > 0 && (self.is_far_behind(now) || self.saving_since(now).is_some());
+        let is_queued = self.pieces.bytes() > 0 && (self.is_far_behind() || self.saving_since(now).is_some());
         self.limit_bytes > 0 && (self.is_frozen || !self.disk_has_room(now) || is_queued)
     }
 
@@ -205,10 +204,10 @@ impl<P> BufferRules<P> {
     }
 
     /// True while pieces wait for a disk that is slower than the downloads. False after a stall of a fast disk.
-    pub fn is_far_behind(&self, now: Moment) -> bool {
+    pub fn is_far_behind(&self) -> bool {
         let bytes = self.pieces.bytes();
         self.is_in_use()
-            && (self.is_frozen || bytes > self.limit_bytes / 4 || self.writeback.is_slow_for(bytes, now))
+            && (self.is_frozen || bytes > self.limit_bytes / 4 || self.writeback.is_slow_for(bytes))
     }
 
     /// True when the disk has taken enough of what was written.
@@ -229,7 +228,7 @@ impl<P> BufferRules<P> {
     fn yields_to_start(&self, now: Moment) -> bool {
         let lasts =
             |starting: &Range<Moment>| now < (starting.end + START_LASTS).min(starting.start + STARTS_LAST);
-        self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0, now)
+        self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0)
     }
 
     fn fit_copies(&mut self) {
@@ -295,7 +294,7 @@ mod tests {
     fn new_pieces_pass_the_backlog_only_of_a_fast_disk() {
         for (rate, is_slow) in [(900e6, false), (125e6, true), (12.5e6, true)] {
             let mut rules = after_a_stall(rate);
-            assert_eq!([rules.is_far_behind(NOW), rules.wants_pieces(NOW)], [is_slow; 2], "{rate}");
+            assert_eq!([rules.is_far_behind(), rules.wants_pieces(NOW)], [is_slow; 2], "{rate}");
             rules.note_saved(0, NOW);
             assert!(rules.wants_pieces(NOW), "a saved file's copy waits");
         }

@@ -9,9 +9,7 @@ use std::time::Duration;
 use d7y_types::Moment;
 
 use super::rate::DiskRate;
-use crate::policy::{
-    DIRTY_BYTES, DIRTY_EXPIRY, DIRTY_TIME, DISK_IDLE, LONGEST_STALL, STEP_BYTES, STEP_OVERDUE, STEP_TIME,
-};
+use crate::policy::{DIRTY_BYTES, DIRTY_TIME, DISK_IDLE, STEP_BYTES, STEP_OVERDUE, STEP_TIME};
 
 /// `P` says where pages are. Only the caller needs that.
 #[derive(Debug)]
@@ -50,13 +48,13 @@ impl<P> Default for Writeback<P> {
 
 impl<P> Writeback<P> {
     pub fn note(&mut self, written: DirtyPages<P>) {
-        while let Some(old) = self.ranges.pop_front_if(|old| written.since.since(old.since) >= DIRTY_EXPIRY) {
-            self.dirty_bytes -= old.bytes;
-        }
         let was_idle =
             self.last_write.replace(written.since).is_some_and(|at| written.since.since(at) >= DISK_IDLE);
-        if was_idle && self.step_began.is_none() && !self.is_slow_for(0, written.since) {
-            (self.rate, self.idle_until) = (DiskRate::default(), written.since);
+        if was_idle && self.step_began.is_none() {
+            self.idle_until = written.since;
+            if !self.is_slow_for(0) {
+                self.rate = DiskRate::default();
+            }
         }
         self.dirty_bytes += written.bytes;
         self.ranges.push_back(written);
@@ -99,9 +97,8 @@ impl<P> Writeback<P> {
         self.rate.is_measured().then(|| self.rate.bytes_per_second() as u64)
     }
 
-    /// As [`DiskRate::is_slow_for`], and true while a step hangs.
-    pub fn is_slow_for(&self, bytes: u64, now: Moment) -> bool {
-        self.rate.is_slow_for(bytes) || self.step_began.is_some_and(|began| now.since(began) >= LONGEST_STALL)
+    pub fn is_slow_for(&self, bytes: u64) -> bool {
+        self.rate.is_slow_for(bytes)
     }
 
     fn allowance(&self, most: u64) -> u64 {
@@ -182,9 +179,7 @@ mod tests {
                 assert!(took < STEP_OVERDUE, "a step of {took:?} at {rate}");
                 now += took;
                 writeback.end_step(&step, now);
-                assert!(
-                    now.since(resumed) < STEP_OVERDUE * 2 || writeback.is_slow_for(0, now) == (rate < 100e6)
-                );
+                assert!(now.since(resumed) < STEP_OVERDUE * 2 || writeback.is_slow_for(0) == (rate < 100e6));
             }
             let measured = writeback.bytes_per_second().unwrap() as f64;
             assert!((0.9..=1.0).contains(&(measured / rate)), "{measured} at {rate}");
@@ -208,9 +203,7 @@ mod tests {
                 now += Duration::from_millis(*took);
                 writeback.end_step(&step, now);
             }
-            assert_eq!(writeback.is_slow_for(400 << 20, now), is_slow, "{milliseconds:?}");
-            let _step = writeback.begin_step(now);
-            assert!(writeback.is_slow_for(0, now + LONGEST_STALL));
+            assert_eq!(writeback.is_slow_for(400 << 20), is_slow, "{milliseconds:?}");
         }
     }
 
@@ -222,11 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_the_kernel_has_written_are_forgotten() {
-        let (mut writeback, now) = (Writeback::<()>::default(), Moment::START);
-        for since in [now, now + DIRTY_EXPIRY] {
-            writeback.note(DirtyPages { place: (), bytes: PIECE, since });
-        }
-        assert_eq!(writeback.dirty_bytes, PIECE);
+    fn pages_that_the_kernel_has_written_do_not_make_a_slow_disk_fast() {
+        let (mut writeback, mut now) = (Writeback::<()>::default(), Moment::START);
+        saturate(&mut writeback, &mut now, 12.5e6);
+        let before = writeback.bytes_per_second();
+        now += DISK_IDLE;
+        writeback.note(DirtyPages { place: (), bytes: PIECE, since: now });
+        let step = writeback.begin_step(now);
+        writeback.end_step(&step, now);
+        assert_eq!(writeback.bytes_per_second(), before);
     }
 }

@@ -31,12 +31,9 @@ pub(crate) const STEP_BYTES: Range<u64> = 256 << 10..32 << 20;
 pub(crate) const STEP_OVERDUE: Duration = Duration::from_millis(400);
 /// The rate is an average over about this much of the disk's busy time.
 pub(crate) const RATE_SECONDS: f64 = 1.0;
-/// The samples that show whether the disk is slow or has only stalled, and the time after which a stall counts as slow.
+/// The samples that show whether the disk is slow or has only stalled.
 pub(crate) const RECENT_STEPS: usize = 5;
-pub(crate) const LONGEST_STALL: Duration = Duration::from_secs(5);
 /// Until the first steps, the rate is taken for 32 MiB/s, with the weight of one step.
 pub(crate) const FIRST_DISK_RATE: (f64, f64) = (1.6 * (1 << 20) as f64, 0.05);
 /// A fast disk that has been idle for this long is measured again. Its burst credit may have ended, or other writers may have begun.
 pub(crate) const DISK_IDLE: Duration = Duration::from_secs(5);
-/// By default, the kernel has written a page after this time.
-pub(crate) const DIRTY_EXPIRY: Duration = Duration::from_secs(35);

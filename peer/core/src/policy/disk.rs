@@ -32,14 +32,16 @@ const SECOND_RANGE_BYTES: u64 = 16 << 20;
 /// The least bytes of a refill's range, so that a small write buffer does not cost a request for each piece.
 pub const LEAST_REFILL_BYTES: u64 = 2 << 20;
 /// The ranges that are requested ahead of an upload, and the requests of all files at once. Origins limit each connection.
-pub const COLD_RANGES_AHEAD: u32 = 8;
+pub(crate) const COLD_RANGES_AHEAD: u32 = 8;
 pub const COLD_REQUESTS: usize = 16;
 /// The time for the origin's first byte. A range is late when it takes longer than this and the disk's time together.
-pub const COLD_RANGE_LATENCY: Duration = Duration::from_millis(500);
+pub(crate) const COLD_RANGE_LATENCY: Duration = Duration::from_millis(500);
 /// A seed frees a piece from such a range after this long. Nodes with slow disks pause the files that their readers have not reached.
 pub(crate) const COPY_LASTS: Duration = Duration::from_secs(60);
-/// After a range has failed or come late, its file is read only from the disk for this long.
-pub const COLD_FAILURE_STANDS: Duration = Duration::from_secs(60);
+/// After a range has come late, its file is read only from the disk for this long. So the waits add about a tenth to the disk's time.
+pub(crate) const COLD_LATE_PAUSE: Duration = Duration::from_secs(5);
+/// The same after a range has failed.
+pub(crate) const COLD_FAILURE_PAUSE: Duration = Duration::from_secs(60);
 
 /// Such ranges are held in memory, so those of one file take a quarter of what the write buffer may have.
 pub fn second_range_bytes(buffer_bytes: u64) -> u64 {

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
+use d7y_memory::Reserved;
 use d7y_origin::{FileAccess, FileParts, OriginError, is_resumable};
 use d7y_store::Layer;
 use d7y_types::{BLOCK_BYTES, ChunkHash, Content, FailureCode, FileRef};
@@ -27,6 +28,18 @@ pub(super) enum PieceError {
     Final(#[from] OpenFailure),
 }
 
+/// The bytes of a range count in the memory budget until its last piece is dropped.
+struct ReservedBytes {
+    data: Vec<u8>,
+    _memory: Reserved,
+}
+
+impl AsRef<[u8]> for ReservedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
 impl OriginReads {
     /// True for a file whose origin may be read a second time to spare a reader a slow disk. Budgets and rate limits forbid that, and
     /// without a digest or a version the second response could be another file.
@@ -40,25 +53,25 @@ impl OriginReads {
             && self.rates.portion(file.task()).is_none()
     }
 
-    /// `None` where [`d7y_origin::Origin::file_parts`] has no ranges of the file.
+    /// `None` unless the file is at an HTTP origin.
     pub(super) fn piece_reader(&self, file: &FileRef, access: &FileAccess) -> Option<PieceReader> {
         Some(PieceReader { reads: self.clone(), parts: self.origin.file_parts(file, access)? })
     }
 }
 
 impl PieceReader {
-    pub fn is_at_storage(&self) -> bool {
-        self.parts.is_at_storage()
+    pub fn parts(&self) -> &FileParts {
+        &self.parts
     }
 
     /// Reads at least one piece with one request. Each is padded to whole blocks, and comes with its record.
     pub async fn read(&self, layout: Layout, numbers: Range<u32>) -> Result<Vec<(Chunk, Bytes)>, PieceError> {
         let range = layout.span(&numbers);
-        let _memory = self.reads.origin.memory().reserve(range.length);
+        let memory = self.reads.origin.memory().reserve(range.length);
         let mut data = self.parts.read(range).await?;
         let cut = move || {
             data.resize(data.len().next_multiple_of(BLOCK_BYTES as usize), 0);
-            let data = Bytes::from(data);
+            let data = Bytes::from_owner(ReservedBytes { data, _memory: memory });
             data.chunks(layout.piece_bytes as usize).map(|it| (record_of(it), data.slice_ref(it))).collect()
         };
         Ok(tokio::task::spawn_blocking(cut).await.map_err(|panic| OpenFailure::internal(&panic))?)

@@ -39,7 +39,7 @@ impl OriginReads {
     pub(crate) fn awaits_refill(&self, file: &Layer, number: u32) -> bool {
         file.reference().is_verbatim()
             && file.backlog().place(number) == Place::Nowhere
-            && self.second_reads.next_unread(file, number..number + 1, 1).is_some()
+            && !self.second_reads.has(file, number)
     }
 }
 
@@ -56,7 +56,9 @@ impl Refill {
         let is_scattered = task.backlog().has_discarded()
             || (1..task.chunk_count()).filter(begins_gap).nth(FEW_GAPS).is_some();
         for mut pieces in [wanted.clone(), 0..wanted.start] {
-            if let Some(reader) = reads.piece_reader(file, access).filter(|_| is_scattered) {
+            if let Some(reader) =
+                reads.piece_reader(file, access).filter(|it| is_scattered && it.parts().has_one_content())
+            {
                 match Box::pin(self.by_ranges(reader, pieces.clone())).await? {
                     None => continue,
                     // Each response then begins at the file's first byte.

@@ -21,13 +21,7 @@ impl SecondReads {
         pieces.for_each(|piece| read.set(piece));
     }
 
-    /// The first run of at most `most` pieces that begins in the window, and was not read again yet.
-    pub fn next_unread(&self, file: &Layer, mut window: Range<u32>, most: u32) -> Option<Range<u32>> {
-        let mut files = self.0.lock();
-        let read = files.get(&file.pack());
-        let is_read = |piece: &u32| read.is_some_and(|read| read.get(*piece));
-        let first = window.find(|piece| !is_read(piece))?;
-        let end = file.chunk_count().min(first.saturating_add(most));
-        Some(first..(first..end).find(is_read).unwrap_or(end))
+    pub fn has(&self, file: &Layer, piece: u32) -> bool {
+        self.0.lock().get(&file.pack()).is_some_and(|read| read.get(piece))
     }
 }

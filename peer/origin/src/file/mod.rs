@@ -32,7 +32,6 @@ use crate::tree::tree_url::TreeProtocol;
 use crate::tree::webhdfs::HdfsPath;
 use crate::web::access::FileAccess;
 use crate::web::client::FileClient;
-use crate::web::identity::is_resumable;
 use crate::web::parts::FileParts;
 use crate::web::stream::WebRead;
 
@@ -83,11 +82,10 @@ impl Origin {
         Ok(self.origin_of_file(file, access)?.download(file, from, ranges))
     }
 
-    /// `None` unless the file is at an HTTP origin, and its version or digest shows that two responses have the same content.
+    /// `None` unless the file is at an HTTP origin.
     pub fn file_parts(&self, file: &FileRef, access: &FileAccess) -> Option<FileParts> {
         let OfOrigin::Web(client) = self.origin_of_file(file, access).ok()? else { return None };
-        ((file.version.is_named() || file.digest.is_some()) && is_resumable(&file.version, None))
-            .then(|| FileParts::new(client, file.version.clone()))
+        Some(FileParts::new(client, file.version.clone(), file.digest.is_some()))
     }
 
     /// Reads whatever the URL has now, as a plain GET does. After a lost connection it resumes only if that response had a strong validator.
@@ -111,7 +109,7 @@ impl Origin {
     ) -> Result<Vec<u8>, OriginError> {
         let (range, version) = (part.offset..part.end(), file.version.clone());
         match self.origin_of_file(file, access)? {
-            OfOrigin::Web(client) => FileParts::new(client, version).read(part).await,
+            OfOrigin::Web(client) => FileParts::new(client, version, false).read(part).await,
 
             OfOrigin::Tree(client) => client.read(version, range).read_to_end().await,
         }

@@ -1,9 +1,10 @@
-//! Ranges of a file that are read beside its download, because a reader needs them before their turn.
+//! Ranges of a file that are read beside its download.
 
 use d7y_types::{ByteRange, FileVersion};
 
 use crate::error::OriginError;
 use crate::web::client::FileClient;
+use crate::web::identity::is_resumable;
 use crate::web::stream::WebRead;
 
 /// One version of a file at an HTTP origin. Clones share the target of a redirect.
@@ -11,11 +12,17 @@ use crate::web::stream::WebRead;
 pub struct FileParts {
     client: FileClient,
     version: FileVersion,
+    has_digest: bool,
 }
 
 impl FileParts {
-    pub(crate) fn new(client: FileClient, version: FileVersion) -> Self {
-        Self { client: FileClient { target: Some(Default::default()), ..client }, version }
+    pub(crate) fn new(client: FileClient, version: FileVersion, has_digest: bool) -> Self {
+        Self { client: FileClient { target: Some(Default::default()), ..client }, version, has_digest }
+    }
+
+    /// True if the file's version or digest shows that two responses have the same content.
+    pub fn has_one_content(&self) -> bool {
+        (self.version.is_named() || self.has_digest) && is_resumable(&self.version, None)
     }
 
     /// True if the file comes from object storage, as far as earlier requests have shown.

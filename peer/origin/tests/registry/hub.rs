@@ -228,8 +228,9 @@ async fn ranges_of_a_file_with_only_a_digest_share_a_url_that_is_bound_to_no_ran
     });
     let version = d7y_types::FileVersion { bytes: Some(BYTES as u64), ..Default::default() };
     let (unnamed, access) = (FileRef::new(hub.url("/a"), version), FileAccess::default());
-    assert!(origin().file_parts(&unnamed, &access).is_none());
+    assert!(!origin().file_parts(&unnamed, &access).unwrap().has_one_content());
     let parts = origin().file_parts(&FileRef { digest: Some(DIGEST), ..unnamed }, &access).unwrap();
+    assert!(parts.has_one_content());
     for offset in 1..=10 {
         assert_eq!(parts.read(ByteRange::new(offset, 10)).await.unwrap().len(), 10);
     }

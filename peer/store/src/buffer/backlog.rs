@@ -293,7 +293,7 @@ fn copy_of(bytes: &[u8]) -> Bytes {
     if bytes.len() < POOLED_FROM_BYTES {
         return Bytes::copy_from_slice(bytes);
     }
-    let mut copy = Buffer::new(bytes.len());
+    let mut copy = Buffer::tight(bytes.len());
     copy.copy_from_slice(bytes);
     copy.freeze()
 }

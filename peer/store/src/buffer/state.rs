@@ -75,7 +75,7 @@ impl WriteBuffer {
     }
 
     pub fn is_far_behind(&self) -> bool {
-        self.rules.lock().is_far_behind(now())
+        self.rules.lock().is_far_behind()
     }
 
     /// Waits until [`Self::is_in_use`] is false.

@@ -9,6 +9,7 @@
 //! - The origin sends at most two copies, and one more for each restart.
 //! - When all is idle the file is completely written, unless its source is gone.
 
+mod cold;
 mod engine;
 mod store;
 
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use d7y_types::{FailureCode, Moment};
 
+pub use self::cold::{ColdHistory, play_cold};
 use self::engine::Node;
 use crate::scenario::Draws;
 

@@ -121,7 +121,7 @@ impl Store {
 }
 
 /// Pieces differ by their address, so they take no memory of their own.
-fn bytes_of(number: u32) -> Bytes {
+pub(super) fn bytes_of(number: u32) -> Bytes {
     static ALL: LazyLock<Bytes> = LazyLock::new(|| vec![0; 2 * PIECE_BYTES as usize].into());
     ALL.slice(number as usize..number as usize + PIECE_BYTES as usize)
 }
