@@ -24,7 +24,6 @@ mod program;
 mod reloadable;
 mod services;
 mod start;
-mod supervisor;
 
 pub use cluster::report::{doctor_file, snapshotter_marker};
 pub use config::{Config, FileTrust, GossipConfig, LayerTrust, PrivateContent, ProxyRule, Role};

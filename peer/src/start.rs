@@ -7,7 +7,7 @@ use d7y_chassis::listen;
 use d7y_chassis::metrics::{self, Health};
 use d7y_chassis::obstacle::{self, Obstacle};
 use d7y_chassis::spans::{SpanCounts, Spans};
-use d7y_chassis::tasks::{Starting, Tasks};
+use d7y_chassis::tasks::{OnEnd, Starting, Tasks};
 use d7y_chassis::{Preflight, Reloads};
 use d7y_fuse::inherited;
 use d7y_identity::Identity;
@@ -36,7 +36,6 @@ use crate::front::users::{self, UserService};
 use crate::jobs::preheat::Preheater;
 use crate::reloadable::Reloadable;
 use crate::services::Services;
-use crate::supervisor::{run, supervise};
 use d7y_peer_engine::access::logins::Logins;
 use d7y_peer_engine::cluster::Cluster;
 use d7y_peer_engine::cluster::seeds::SeedBook;
@@ -87,10 +86,10 @@ impl Running {
     pub fn follow(&self, tasks: &Tasks, mut reloads: Reloads<Config>) {
         if let Some(discovered) = self.discovered.clone() {
             let settings = d7y_manager_client::settings(discovered, reloads.manager());
-            supervise(tasks, "managed settings", settings);
+            tasks.supervise("managed settings", settings);
         }
         let reloadable = self.reloadable.clone();
-        supervise(tasks, "reloads", async move {
+        tasks.supervise("reloads", async move {
             while reloads.changed().await.is_ok() {
                 let config = reloads.borrow_and_update().clone();
                 reloadable.take_over(&config).await;
@@ -117,7 +116,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
-    supervise(&tasks, "cluster secret", identity.clone().watch());
+    tasks.supervise("cluster secret", identity.clone().watch());
     let (cluster, control) =
         (Arc::new(Cluster::new(peer_metrics.clone())), Control::new(&config, &identity, address));
     let public_key = trust.public_key_hex();
@@ -159,18 +158,18 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     // After the last step that can refuse the start, and before the first task that stores anything.
     store.raise_format().map_err(store_obstacle)?;
 
-    supervise(&tasks, "fetch loop", fetch_loop);
-    supervise(&tasks, "snapshotter", crate::cluster::report::watch_snapshotter(&config, &services));
+    tasks.supervise("fetch loop", fetch_loop);
+    tasks.supervise("snapshotter", crate::cluster::report::watch_snapshotter(&config, &services));
     let gossip = gossip.map(|gossip| (gossip, GossipMetrics::register(&mut registry)));
     let observed = Observed::new(&config, &services, &health);
     let orders = control.begin(&config, &identity, observed.clone(), gossip).await;
-    supervise(&tasks, "preheater", Preheater::new(observed, &store).run(orders));
+    tasks.supervise("preheater", Preheater::new(observed, &store).run(orders));
     start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
-    supervise(&tasks, "store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
+    tasks.supervise("store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
-    doors.into_iter().for_each(|serving| supervise(&tasks, "doors", serving));
+    doors.into_iter().for_each(|serving| tasks.supervise("doors", serving));
     let fd_store = Arc::new(FdStore::new(inherited::take(), peer_metrics));
-    supervise(&tasks, "statfs", fd_store.clone().answer_statfs());
+    tasks.supervise("statfs", fd_store.clone().answer_statfs());
     let closing = tasks.shutdown().closing();
     let service = LocalService { peer_id, services, traces, logins, fd_store, spans, closing };
     serve_node(&tasks, local, users, service);
@@ -187,17 +186,16 @@ fn start_maintenance(
     reloadable: &Reloadable,
 ) {
     let (scrub, shedding) = (reloadable.scrub.subscribe(), reloadable.shedding.subscribe());
-    supervise(tasks, "inventory", services.engine.cache.clone().keep_inventory());
-    supervise(tasks, "completion", services.engine.completer.clone().run());
-    supervise(tasks, "proofs", services.engine.access.clone().keep_proofs());
-    supervise(tasks, "dedup", crate::care::dedup::run(services.clone(), store.clone()));
-    supervise(tasks, "verify images", reboot::verify_images(services.clone(), store.clone()));
-    supervise(tasks, "scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
-    supervise(tasks, "write buffer", memory::follow_memory(services.clone(), store.clone()));
-    supervise(tasks, "load", load::watch(services.clone(), shedding));
-    supervise(tasks, "written", written::watch(services.clone(), store.clone()));
-    supervise(
-        tasks,
+    tasks.supervise("inventory", services.engine.cache.clone().keep_inventory());
+    tasks.supervise("completion", services.engine.completer.clone().run());
+    tasks.supervise("proofs", services.engine.access.clone().keep_proofs());
+    tasks.supervise("dedup", crate::care::dedup::run(services.clone(), store.clone()));
+    tasks.supervise("verify images", reboot::verify_images(services.clone(), store.clone()));
+    tasks.supervise("scrub", Scrubber::new(services.clone(), store.clone(), scrub).run());
+    tasks.supervise("write buffer", memory::follow_memory(services.clone(), store.clone()));
+    tasks.supervise("load", load::watch(services.clone(), shedding));
+    tasks.supervise("written", written::watch(services.clone(), store.clone()));
+    tasks.supervise(
         "erofs cache",
         erofs_cache::keep(services.clone(), store.clone(), config.erofs_cache.clone()),
     );
@@ -293,16 +291,11 @@ fn serve_peers(
     services: &Services,
     kernel_tls: bool,
 ) {
-    let shutdown = tasks.shutdown();
-    let stop = d7y_transfer::Stop {
-        closing: shutdown.closing(),
-        stopping: shutdown.stopping(),
-        under_way: Arc::new(shutdown.drain_guard()),
-    };
+    let stop = tasks.shutdown().server_stop();
     let (upload, memory) = (services.rates.upload.clone(), services.origin.memory().clone());
     let limits = ServerLimits { upload, memory, kernel_tls, ..ServerLimits::default() };
     let serving = d7y_transfer::serve(listener, identity, services.engine.uploads.clone(), limits, stop);
-    run(tasks, "transfer server", serving);
+    tasks.run("transfer server", OnEnd::Fatal, serving);
 }
 
 fn serve_node(tasks: &Tasks, local: UnixListener, users: Option<UnixListener>, service: LocalService) {
@@ -313,14 +306,8 @@ fn serve_node(tasks: &Tasks, local: UnixListener, users: Option<UnixListener>, s
 }
 
 fn serve_socket(tasks: &Tasks, listener: UnixListener, service: impl d7y_peer_client::Handler) {
-    let shutdown = tasks.shutdown();
-    let stop = d7y_peer_client::Stop {
-        closing: shutdown.closing(),
-        stopping: shutdown.stopping(),
-        under_way: Arc::new(shutdown.drain_guard()),
-    };
-    let serving = d7y_peer_client::serve(listener, Arc::new(service), stop);
-    run(tasks, "local server", serving);
+    let serving = d7y_peer_client::serve(listener, Arc::new(service), tasks.shutdown().server_stop());
+    tasks.run("local server", OnEnd::Fatal, serving);
 }
 
 /// The identity that this peer presents to others.

@@ -29,6 +29,7 @@ pub use bits::Bits;
 pub use disk::buffer::{BufferRules, DiskLag, DiskState, OfferedPiece};
 pub use disk::buffered::{BufferedPieces, BufferedTask, Key, Piece, Place, StoredBytes};
 pub use disk::cold::{ColdRanges, ColdUpload};
+pub use disk::copies::StoredCopies;
 pub use disk::disk_waits::{DiskBacklog, DiskWaits};
 pub use disk::writeback::{DirtyPages, FlushStep};
 pub use jobs::completion::Completion;

@@ -51,7 +51,6 @@
 //! 5. When the layer's digests have matched, `content` commits the signed index, and `serve` sends it.
 
 pub mod access;
-pub mod background;
 pub mod bounded;
 pub mod cache;
 pub mod cluster;

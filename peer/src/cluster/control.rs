@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use d7y_chassis::tasks::{OnEnd, until};
 use d7y_identity::Identity;
 use d7y_manager_client::{Asking, Discovered, Member};
 use d7y_peer_core::{Event, SessionState};
@@ -18,7 +19,6 @@ use crate::cluster::roster::Roster;
 use crate::cluster::session;
 use crate::config::{Config, Role};
 use crate::daemon::DAEMON;
-use crate::supervisor::{supervise, supervise_until_closing};
 use d7y_peer_engine::cluster::seeds::SeedBook;
 
 /// Orders that wait.
@@ -67,15 +67,16 @@ impl Control {
             gossip.start(tasks, identity, self.known, metrics);
         } else if config.manager.is_set() {
             let asking = Asking { again: ask_manager.clone(), ..config.asking(identity) };
-            supervise(tasks, "discovery", d7y_manager_client::discover(asking, self.known));
+            tasks.supervise("discovery", d7y_manager_client::discover(asking, self.known));
             // A seed lets itself be found.
             if config.role == Role::Seed {
                 let member = Member { register: register(config, &self.announce), crowd: () };
                 let alive = d7y_manager_client::keep_alive(config.manager.clone(), identity.clone(), member);
-                supervise_until_closing(tasks, "manager", alive);
+                // From the beginning of a stop on, this peer is no longer a parent or a seed.
+                tasks.run("manager", OnEnd::Fatal, until(tasks.shutdown().closing(), alive));
             }
         }
-        supervise(tasks, "seeds", self.seeds.learn());
+        tasks.supervise("seeds", self.seeds.learn());
         if is_awaited || config.manager.is_set() {
             let context = Context {
                 identity: identity.clone(),
@@ -88,7 +89,7 @@ impl Control {
                 roster: Roster::default(),
             };
             let closing = tasks.shutdown().closing();
-            supervise(tasks, "scheduler session", async move {
+            tasks.supervise("scheduler session", async move {
                 let sessions = session::run(&context, &schedulers, discovered, is_gossip);
                 closing.run_until_cancelled(sessions).await;
                 // The scheduler sends nobody here any more. Work that is under way goes on with the peers that it knows.

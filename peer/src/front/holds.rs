@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytesize::ByteSize;
 use d7y_peer_client::Answer;
 use d7y_peer_engine::access::user::Requester;
-use d7y_peer_engine::background;
 use d7y_proto::file_from_wire;
 use d7y_proto::local::{CacheRoom, HoldFiles, Reason, response};
 use d7y_store::Room;
@@ -56,7 +55,7 @@ pub async fn hold(services: &Arc<Services>, wanted: HoldFiles, socket: Option<Ow
         Ok(Err(room)) => return Answer::failure(Reason::NotTaken, lack_of_room(bytes, room)),
         Err(panic) => return Answer::failure(Reason::Internal, panic.to_string()),
     };
-    background::spawn(&services.tasks, "hold the files of a volume", async move {
+    services.tasks.background("hold the files of a volume", async move {
         // The caller sends nothing, so the read ends when it closes the socket.
         let _ = socket.read_u8().await;
         drop(hold);

@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use d7y_origin::{FileAccess, Renewal, StreamedBody, version_of};
-use d7y_peer_engine::background;
 use d7y_types::{FileRef, Lane};
 use futures_util::{FutureExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
@@ -262,7 +261,7 @@ impl Drop for Write {
         self.forget();
         if self.is_replicated {
             let (s3, resource, tasks) = (self.s3.clone(), self.resource.clone(), &self.s3.services.tasks);
-            background::spawn(tasks, "the replicas of a written object", async move {
+            tasks.background("the replicas of a written object", async move {
                 if s3.preheat(resource.clone()).await.is_none() {
                     tracing::debug!(
                         resource.bucket,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_chassis::tasks::Tasks;
 use d7y_origin::StreamedBody;
-use d7y_peer_engine::background;
 use d7y_types::ByteRange;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -54,7 +53,7 @@ impl Visit {
 
     pub fn spawn(&self, name: &'static str, work: impl Future<Output = io::Result<()>> + Send + 'static) {
         let (place, work) = (self.place.clone(), Box::pin(work));
-        background::spawn(&self.tasks, name, async move {
+        self.tasks.background(name, async move {
             if let Err(error) = work.await {
                 tracing::debug!(%error, "{name} ended");
             }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_origin::PullToken;
-use d7y_peer_engine::background;
 use d7y_peer_engine::cluster::starts::ANSWER_TIMEOUT;
 use d7y_peer_engine::failure::chain;
 use d7y_proto::scheduler::{
@@ -113,7 +112,7 @@ impl Preheater {
         // A part that waits for its index has nothing new to report until then.
         job.report_all();
         let (this, running) = (self.clone(), job.running());
-        background::finish(&self.services.tasks, "preheat", async move {
+        self.services.tasks.detach("preheat", async move {
             this.carry_out(&job, hold).await;
             this.jobs.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
             drop(running);
@@ -161,7 +160,7 @@ impl Preheater {
             return;
         };
         let this = self.clone();
-        background::spawn(&self.services.tasks, "preheat query", async move {
+        self.services.tasks.background("preheat query", async move {
             let answer = match query.kind {
                 Some(query::Kind::Check(check)) => this.check(check).await,
                 Some(query::Kind::Removal(removal)) => this.remove(&removal).await,

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use d7y_chassis::obstacle::DirectoryLock;
 use d7y_types::Sha256Digest;
 use parking_lot::Mutex;
 
 use crate::buffer::WriteBuffer;
-use crate::disk::{self, Lock};
+use crate::disk;
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::format;
@@ -53,7 +54,7 @@ pub(crate) struct Contents {
     /// Files of which a part is here.
     pub unfinished: Unfinished,
     pub last_shortage: Mutex<Shortage>,
-    pub lock: Mutex<Lock>,
+    pub lock: Mutex<DirectoryLock>,
 }
 
 impl Contents {
@@ -61,7 +62,7 @@ impl Contents {
     pub fn open(options: StoreOptions) -> Result<Self, StoreError> {
         let directory = &options.directory;
         fs::create_dir_all(directory).map_err(StoreError::io(directory))?;
-        let lock = Lock::take(directory)?;
+        let lock = disk::lock(directory)?;
         format::check(directory)?;
         let staging = directory.join("staging");
         let area = StagingArea::default();

@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use d7y_chassis::obstacle::{self, DirectoryLock, Obstacle};
 use parking_lot::Mutex;
-use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use crate::error::StoreError;
@@ -49,39 +49,16 @@ impl FailedWrite {
     }
 }
 
-/// One process per store. Unlocked by its drop: closing is not enough while a child that was just forked
-/// still has the descriptor, until its exec (flock(2)).
-#[derive(Debug)]
-pub(crate) struct Lock(File);
-
-impl Lock {
-    pub fn take(directory: &Path) -> Result<Lock, StoreError> {
-        let path = lock_path(directory);
-        let file = File::options().create(true).truncate(false).write(true).open(&path);
-        let file = file.map_err(StoreError::io(&path))?;
-        flock(&file, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|_| StoreError::Locked(directory.to_owned()))?;
-        Ok(Lock(file))
-    }
-
-    /// True when it is still the file of this name that is locked.
-    pub fn is_of(&self, directory: &Path) -> bool {
-        let [held, there] = [self.0.metadata(), fs::metadata(lock_path(directory))]
-            .map(|file| file.ok().map(|file| (file.dev(), file.ino())));
-        held.is_some() && held == there
-    }
+/// One process per store.
+pub(crate) fn lock(directory: &Path) -> Result<DirectoryLock, StoreError> {
+    obstacle::lock(directory, "store.directory").map_err(|obstacle| match obstacle {
+        Obstacle::Directory { source, .. } => StoreError::io(lock_path(directory))(source),
+        _ => StoreError::Locked(directory.to_owned()),
+    })
 }
 
 pub(crate) fn lock_path(directory: &Path) -> PathBuf {
     directory.join("lock")
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        if let Err(error) = flock(&self.0, FlockOperation::Unlock) {
-            tracing::warn!(%error, "failed to release the lock on the peer's store directory");
-        }
-    }
 }
 
 /// Tried with two small files: what a file system can also depends on how it was made.
@@ -104,22 +81,4 @@ pub(crate) fn remove_if_exists(path: impl AsRef<Path>) -> io::Result<()> {
 pub(crate) fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.map_or_else(|_| "unknown".into(), |id| id.trim().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a test may stop where it stands")]
-
-    use super::*;
-
-    #[test]
-    fn a_dropped_store_is_unlocked_while_a_forked_child_has_the_descriptor() {
-        let directory = tempfile::tempdir().unwrap();
-        let lock = Lock::take(directory.path()).unwrap();
-        let of_child = lock.0.try_clone().unwrap();
-        assert!(matches!(Lock::take(directory.path()), Err(StoreError::Locked(_))));
-        drop(lock);
-        Lock::take(directory.path()).unwrap();
-        drop(of_child);
-    }
 }

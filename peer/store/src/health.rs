@@ -9,7 +9,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use crate::contents::Contents;
-use crate::disk::{self, Lock, Refused};
+use crate::disk::{self, Refused};
 use crate::error::StoreError;
 use crate::format;
 use crate::room::{Shortage, lacks_inodes};
@@ -79,7 +79,7 @@ impl Contents {
         let directory = &self.options.directory;
         let mut lock = self.lock.lock();
         if !lock.is_of(directory) {
-            let again = Lock::take(directory)?;
+            let again = disk::lock(directory)?;
             format::raise(directory)?;
             *lock = again;
         }

@@ -13,11 +13,12 @@ use d7y_types::Lane;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
+use crate::UnderWay;
 use crate::cancelled::Cancelled;
 use crate::codec::{Coding, HEADER_BYTES, Header, Kind, MAX_PAYLOAD_BYTES, WireError, frame};
 use crate::compression::compress;
 use crate::credit::{Credit, cost};
-use crate::provider::{Provider, Region, UnderWay};
+use crate::provider::{Provider, Region};
 use crate::serving::Serving;
 use crate::table::HOST_TABLE_BYTES;
 use crate::zero_copy;

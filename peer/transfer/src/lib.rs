@@ -79,7 +79,7 @@
 //!
 //! A server that stops ([`Stop`]) accepts no connection, goes on with those that it has until all that was asked for before
 //! has been handed to them, and then closes them between two frames. What a client has asked for and not received by then
-//! it asks another parent for.
+//! it asks another parent for. The stop does not wait for pieces that the upload rate of their task holds back.
 
 mod answers;
 mod cancelled;
@@ -117,11 +117,12 @@ mod zero_copy;
 pub use answers::Event;
 pub use client::{Client, Connection, OpenStream, Reservation, identify};
 pub use codec::{MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, Purpose, WireError};
+pub use d7y_chassis::{Stop, UnderWay};
 pub use d7y_types::{FailureCode, Lane};
 pub use greeting::ClientError;
 pub use have_log::{HaveGap, HaveLog, HaveReader};
-pub use limits::{ServerLimits, Stop};
-pub use provider::{Asker, Feed, Feeder, FromMemory, Holding, Opened, Opening, Provider, Region, UnderWay};
+pub use limits::ServerLimits;
+pub use provider::{Asker, Feed, Feeder, FromMemory, Holding, Opened, Opening, Provider, Region};
 pub use request::{Grant, Open};
 pub use round_trip::round_trip;
 pub use server::serve;

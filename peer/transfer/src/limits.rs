@@ -3,22 +3,8 @@
 use std::time::Duration;
 
 use d7y_memory::MemoryBudget;
-use tokio_util::sync::CancellationToken;
 
-use crate::provider::UnderWay;
 use crate::throttle::Throttle;
-
-/// The end of a server, in two steps.
-#[derive(Clone)]
-pub struct Stop {
-    /// No connection is accepted from now on. Those that there are go on.
-    pub closing: CancellationToken,
-    /// Requests from now on are not answered; answers to earlier ones are written, and each connection ends.
-    pub stopping: CancellationToken,
-    /// Dropped once all that was asked for before `closing` has been handed to the sockets. Pieces that still wait for the upload rate of
-    /// their task do not count: those left at `stopping` are not sent.
-    pub under_way: UnderWay,
-}
 
 #[derive(Debug, Clone)]
 pub struct ServerLimits {

@@ -201,6 +201,3 @@ pub trait Provider: Send + Sync + 'static {
     fn served(&self, served: &Served);
     fn peer_id(&self) -> String;
 }
-
-/// Held by what the end of a server waits for; dropped when that is done.
-pub type UnderWay = Arc<dyn Send + Sync>;

@@ -18,9 +18,8 @@ use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
 use crate::joins::Groups;
 use crate::lanes::{Lanes, Memory, Stored, lanes};
-use crate::limits::{ServerLimits, Stop};
 use crate::paced::Paced;
-use crate::provider::{Asker, Feed, Provider, UnderWay};
+use crate::provider::{Asker, Feed, Provider};
 use crate::request::Request;
 use crate::serving::Serving;
 use crate::supply::Pending;
@@ -29,6 +28,7 @@ use crate::ticket::{Channel, Ticket};
 use crate::upload::{Joined, Members, Output, write_lanes};
 use crate::wire::{Accepted, Greeted, Listener, Reader, Wire, certified_name, exporter, for_sending};
 use crate::zero_copy::DirectSocket;
+use crate::{ServerLimits, Stop, UnderWay};
 
 /// The time that a client has at the very end to take what is written and to close. Below `shutdown.stopTimeout`, after which the
 /// connection is cut anyhow.

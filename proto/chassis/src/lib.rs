@@ -39,7 +39,7 @@ pub use notify::Notifier;
 pub use obstacle::Obstacle;
 pub use preflight::Preflight;
 pub use reload::Reloads;
-pub use shutdown::{DrainGuard, Shutdown, ShutdownConfig};
+pub use shutdown::{DrainGuard, Shutdown, ShutdownConfig, Stop, UnderWay};
 pub use spans::{Spans, TracingConfig};
 pub use tasks::{OnEnd, TaskFailure, Tasks};
 pub use telemetry::LogConfig;

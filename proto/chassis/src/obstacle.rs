@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, StatxFlags, access, flock, statfs, statx};
@@ -124,6 +124,15 @@ pub fn lock(directory: &Path, key: &'static str) -> Result<DirectoryLock, Obstac
     }
 }
 
+impl DirectoryLock {
+    /// False once the directory's lock file was deleted or replaced.
+    pub fn is_of(&self, directory: &Path) -> bool {
+        let [held, there] = [self.0.metadata(), fs::metadata(directory.join("lock"))]
+            .map(|file| file.ok().map(|file| (file.dev(), file.ino())));
+        held.is_some() && held == there
+    }
+}
+
 impl Drop for DirectoryLock {
     /// A child that was just forked has the descriptor until its exec: closing it here is not enough (flock(2)).
     fn drop(&mut self) {
@@ -142,5 +151,21 @@ fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::NotFound => "it cannot be created; create it yourself or set another path",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "its file system is full; free space",
         _ => "the operating system reported an error",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dropped_lock_is_released_while_a_forked_child_has_the_descriptor() {
+        let directory = tempfile::tempdir().unwrap();
+        let held = lock(directory.path(), "key").unwrap();
+        let of_child = held.0.try_clone().unwrap();
+        assert!(matches!(lock(directory.path(), "key"), Err(Obstacle::Twice { .. })));
+        drop(held);
+        lock(directory.path(), "key").unwrap();
+        drop(of_child);
     }
 }

@@ -51,6 +51,20 @@ pub struct DrainGuard {
     _token: TaskTrackerToken,
 }
 
+/// Held by work that the end of a server waits for, and dropped when that is done.
+pub type UnderWay = Arc<dyn Send + Sync>;
+
+/// The end of a server, in two steps.
+#[derive(Clone)]
+pub struct Stop {
+    /// No connection is accepted from now on. The existing ones go on.
+    pub closing: CancellationToken,
+    /// No request is answered from now on, and each connection ends.
+    pub stopping: CancellationToken,
+    /// Dropped once all requests from before `closing` are answered.
+    pub under_way: UnderWay,
+}
+
 impl Shutdown {
     pub fn new(config: ShutdownConfig) -> Self {
         Self(Arc::new(State {
@@ -89,6 +103,15 @@ impl Shutdown {
     /// Holds the drain up until the guard is dropped or `drainTimeout` has passed.
     pub fn drain_guard(&self) -> DrainGuard {
         DrainGuard { _token: self.0.in_flight.token() }
+    }
+
+    /// The same for work that began before the stop. `None` once the stop has begun.
+    pub fn delay_stop(&self) -> Option<DrainGuard> {
+        (!self.has_begun()).then(|| self.drain_guard())
+    }
+
+    pub fn server_stop(&self) -> Stop {
+        Stop { closing: self.closing(), stopping: self.stopping(), under_way: Arc::new(self.drain_guard()) }
     }
 
     /// Holds the drain up until a server that was told to close has answered what it had taken, and has ended.

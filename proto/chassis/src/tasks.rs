@@ -73,6 +73,12 @@ tokio::task_local! {
     static NAME: Name;
 }
 
+/// Ends `work` when the token is cancelled.
+pub fn until(token: CancellationToken, work: impl Future<Output = ()>) -> impl Future<Output = ()> {
+    // Boxed, so that the wrappers do not copy a large future on the stack.
+    token.run_until_cancelled_owned(Box::pin(work)).map(drop)
+}
+
 impl Tasks {
     pub fn new(shutdown: Shutdown) -> Self {
         Self(Arc::new(State {
@@ -98,6 +104,26 @@ impl Tasks {
         E: Into<anyhow::Error>,
     {
         self.spawn_boxed(name.into(), on_end, Box::pin(future.err_into()));
+    }
+
+    /// Runs work that the daemon cannot go on without, until the daemon stops.
+    pub fn supervise(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.run(name, OnEnd::Fatal, until(self.shutdown().stopping(), work));
+    }
+
+    /// Runs work that no caller waits for, until it ends or the daemon stops.
+    pub fn background(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.run(name, OnEnd::Expected, until(self.shutdown().stopping(), work));
+    }
+
+    /// The same for work that runs to its end. It must end soon after the daemon begins to stop.
+    pub fn detach(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.run(name, OnEnd::Expected, work);
+    }
+
+    /// [`Self::spawn`] for work that cannot fail.
+    pub fn run(&self, name: &'static str, on_end: OnEnd, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name.into(), on_end, Box::pin(work.map(Ok)));
     }
 
     /// Not generic, so that tokio's task machinery is compiled once instead of once per call of [`Tasks::spawn`].

@@ -21,6 +21,7 @@ mod socket;
 
 pub use client::files::FileReports;
 pub use client::{ClientError, LinkState, LocalClient, layers_checksum};
+pub use d7y_chassis::{Stop, UnderWay};
 pub use d7y_proto::{ConvertError, digest_from_wire, layer_from_wire, layer_to_wire};
 pub use frame::{FrameError, MAX_FRAME_BYTES};
-pub use server::{Answer, Handler, Stop, UnderWay, serve};
+pub use server::{Answer, Handler, serve};

@@ -4,13 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_chassis::{Stop, UnderWay};
 use d7y_proto::local::{Failure, Reason, Request, Response, response};
 use prost::Message;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::frame::{FrameError, INTERIM_FLAG, encode};
 use crate::socket::{FrameReader, write_frame};
@@ -54,20 +54,6 @@ pub trait Handler: Send + Sync + 'static {
     const ADMITS_OTHER_USERS: bool = false;
 
     fn handle(&self, request: Request, descriptor: Option<OwnedFd>) -> impl Future<Output = Answer> + Send;
-}
-
-/// Held by what the end of a server waits for; dropped when that is done.
-pub type UnderWay = Arc<dyn Send + Sync>;
-
-/// The end of a server, in two steps.
-#[derive(Clone)]
-pub struct Stop {
-    /// No connection is accepted from now on. Those that there are go on.
-    pub closing: CancellationToken,
-    /// All connections are closed at once.
-    pub stopping: CancellationToken,
-    /// Dropped once all that was asked for before `closing` has been answered.
-    pub under_way: UnderWay,
 }
 
 /// Answers requests until it is told to stop, in two steps: see [`Stop`]. Only processes of root and of this process's

@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use d7y_types::Moment;
 
 use super::buffered::{BufferedPieces, Key, Piece, StoredBytes};
@@ -17,7 +16,7 @@ use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_LASTS, STARTS_LAST};
 #[derive(Debug)]
 pub struct BufferRules<P> {
     pub pieces: BufferedPieces,
-    copies: StoredCopies,
+    pub copies: StoredCopies,
     limit_bytes: u64,
     /// The first and the last read of the commands that are saving files.
     saving: Option<Range<Moment>>,
@@ -79,7 +78,6 @@ impl<P> BufferRules<P> {
             self.limit_bytes = bytes;
             self.pieces.make_room(0, bytes, now);
             self.copies.expire(now);
-            self.fit_copies();
         }
     }
 
@@ -108,25 +106,8 @@ impl<P> BufferRules<P> {
             None => {}
             Some(layer) => self.pieces.commit(key, layer),
         }
-        let is_taken = self.pieces.make_room(piece.bytes(), self.limit_bytes, now)
-            && self.pieces.insert(key, number, piece, may_discard);
-        self.fit_copies();
-        is_taken
-    }
-
-    /// The bytes of further copies of stored pieces that would displace none that is still to be sent.
-    pub fn room_for_copies(&self) -> u64 {
-        self.limit_bytes.saturating_sub(self.pieces.bytes() + self.copies.unsent_bytes())
-    }
-
-    /// Keeps a verified copy of a stored piece, which an upload is about to need.
-    pub fn add_copy(&mut self, key: Key, number: u32, data: Bytes, now: Moment) {
-        self.copies.add((key, number), data, now);
-        self.fit_copies();
-    }
-
-    pub fn send_copy(&mut self, key: Key, number: u32) -> Option<Bytes> {
-        self.copies.send((key, number))
+        self.pieces.make_room(piece.bytes(), self.limit_bytes, now)
+            && self.pieces.insert(key, number, piece, may_discard)
     }
 
     /// The bytes of the pieces that wait for the disk, and of the copies.
@@ -177,8 +158,9 @@ impl<P> BufferRules<P> {
         (!self.is_frozen && may_write).then(|| self.pieces.next_to_write(saving_since, ahead_bytes, now))?
     }
 
-    /// To be called after each change of the pieces, because it also counts the time for which the disk is behind.
+    /// To be called after each change, because it also frees the copies that no longer fit, and counts the time for which the disk is behind.
     pub fn update_lag(&mut self, now: Moment) -> DiskLag {
+        self.copies.shrink_to(self.limit_bytes.saturating_sub(self.pieces.bytes()));
         self.behind_for = self.state(now).behind_for;
         self.behind_since = self.is_in_use().then_some(now);
         match self.pieces.held_bytes() {
@@ -231,10 +213,6 @@ impl<P> BufferRules<P> {
         self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0)
     }
 
-    fn fit_copies(&mut self) {
-        self.copies.shrink_to(self.limit_bytes.saturating_sub(self.pieces.bytes()));
-    }
-
     fn saving_since(&self, now: Moment) -> Option<Moment> {
         self.saving.as_ref().filter(|saving| now.since(saving.end) < SAVING_LASTS).map(|saving| saving.start)
     }
@@ -251,6 +229,8 @@ impl<P> BufferRules<P> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     const NOW: Moment = Moment::after_start(Duration::from_secs(100));

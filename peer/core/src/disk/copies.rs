@@ -11,12 +11,13 @@ use super::buffered::Key;
 use crate::policy::COPY_LASTS;
 
 #[derive(Debug, Default)]
-pub(super) struct StoredCopies {
+pub struct StoredCopies {
     pieces: BTreeMap<(Key, u32), StoredCopy>,
     /// The copies that were uploaded, the earliest first.
     sent: VecDeque<(Key, u32)>,
     bytes: u64,
     unsent_bytes: u64,
+    most_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -31,8 +32,9 @@ impl StoredCopies {
         self.bytes
     }
 
-    pub fn unsent_bytes(&self) -> u64 {
-        self.unsent_bytes
+    /// The bytes of further copies that would displace none that is still to be sent.
+    pub fn room_bytes(&self) -> u64 {
+        self.most_bytes.saturating_sub(self.unsent_bytes)
     }
 
     pub fn add(&mut self, piece: (Key, u32), data: Bytes, now: Moment) {
@@ -53,7 +55,8 @@ impl StoredCopies {
     }
 
     /// Frees the copies that were sent, and then those that lie furthest ahead.
-    pub fn shrink_to(&mut self, bytes: u64) {
+    pub(super) fn shrink_to(&mut self, bytes: u64) {
+        self.most_bytes = bytes;
         while self.bytes > bytes
             && let Some(piece) = self.sent.pop_front().or_else(|| self.pieces.keys().next_back().copied())
         {
@@ -61,7 +64,7 @@ impl StoredCopies {
         }
     }
 
-    pub fn expire(&mut self, now: Moment) {
+    pub(super) fn expire(&mut self, now: Moment) {
         let old = self.pieces.iter().filter(|(_, copy)| now.since(copy.added_at) >= COPY_LASTS);
         Vec::from_iter(old.map(|(piece, _)| *piece)).into_iter().for_each(|piece| self.remove(piece));
         self.sent.retain(|piece| self.pieces.contains_key(piece));
@@ -92,7 +95,7 @@ mod tests {
             assert_eq!(copies.send((0, 1)).as_deref(), Some(&[1; 10][..]));
             copies.shrink_to(room);
             assert_eq!(Vec::from_iter(copies.pieces.keys().map(|(_, number)| *number)), kept);
-            assert_eq!(copies.unsent_bytes(), copies.bytes().min(20));
+            assert_eq!(copies.unsent_bytes, copies.bytes().min(20));
         }
     }
 
@@ -101,8 +104,8 @@ mod tests {
         let mut copies = three();
         copies.send((0, 0));
         copies.expire(Moment::START + COPY_LASTS / 2);
-        assert_eq!((copies.bytes(), copies.unsent_bytes()), (30, 20));
+        assert_eq!((copies.bytes(), copies.unsent_bytes), (30, 20));
         copies.expire(Moment::START + COPY_LASTS);
-        assert_eq!((copies.bytes(), copies.unsent_bytes(), copies.sent.len()), (0, 0, 0));
+        assert_eq!((copies.bytes(), copies.unsent_bytes, copies.sent.len()), (0, 0, 0));
     }
 }

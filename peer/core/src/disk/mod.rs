@@ -3,7 +3,7 @@
 pub(crate) mod buffer;
 pub(crate) mod buffered;
 pub(crate) mod cold;
-mod copies;
+pub(crate) mod copies;
 pub(crate) mod disk_waits;
 mod rate;
 pub(crate) mod writeback;

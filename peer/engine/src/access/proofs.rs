@@ -14,7 +14,6 @@ use d7y_types::{Content, FailureCode, registry_host};
 use futures_util::future::{join_all, try_join_all};
 
 use super::Access;
-use crate::background;
 use crate::content::answers::id_of;
 use crate::content::blob_of;
 use crate::content::names::Asker;
@@ -120,7 +119,7 @@ impl Access {
         due.retain(|private| private.standing() == Standing::Due);
         if !due.is_empty() {
             let this = self.clone();
-            background::spawn(&self.tasks, "renew proofs of access", async move { this.renew(due).await });
+            self.tasks.background("renew proofs of access", async move { this.renew(due).await });
         }
         try_join_all(doubted.iter().map(|private| self.admit_without_proof(private))).await.map(drop)
     }

@@ -11,7 +11,7 @@ use crate::content::names::Asker;
 use crate::failure::{OpenFailure, passing};
 use crate::progress::reporter::Reporter;
 use crate::progress::{Outcome, Progress};
-use crate::{background, stored};
+use crate::stored;
 
 impl Access {
     /// True when the layer came from the registry that `content` names, or that registry has passed the check.
@@ -30,7 +30,7 @@ impl Access {
         let (progress, reporter) = self.shown.look(content);
         let Some(reporter) = reporter else { return progress };
         let (this, content, stopping) = (self.clone(), content.clone(), self.tasks.shutdown().stopping());
-        background::finish(&self.tasks, "have a layer shown", async move {
+        self.tasks.detach("have a layer shown", async move {
             let looking = async {
                 if let Some(running) = running {
                     reporter.follow(running).await;

@@ -12,7 +12,6 @@ use d7y_types::Content;
 
 use super::Access;
 use crate::access::proofs::place;
-use crate::background;
 use crate::clock;
 use crate::content::answers::id_of;
 use crate::content::blob_of;
@@ -44,7 +43,7 @@ impl Access {
     pub(crate) fn classify_cached(self: &Arc<Self>, layer: &Arc<Layer>, name: &Content) {
         if name.is_anonymous_at_hub() && !self.is_known_public(layer) {
             let (this, layer, name) = (self.clone(), layer.clone(), name.clone());
-            background::spawn(&self.tasks, "classify a file", async move {
+            self.tasks.background("classify a file", async move {
                 this.is_public_at_hub(&layer, &name).await;
             });
         }
@@ -58,7 +57,7 @@ impl Access {
             self.mark_public(ready).await;
         } else if self.config.seed && self.asks_for_tickets() {
             let (this, ready) = (self.clone(), ready.clone());
-            background::finish(&self.tasks, "ask whether a layer is public", async move {
+            self.tasks.detach("ask whether a layer is public", async move {
                 this.is_public(&ready).await;
             });
         }
@@ -67,7 +66,7 @@ impl Access {
     /// Classifies a layer that its repository has just served to this node.
     pub(super) fn classify_in_background(self: &Arc<Self>, layer: &Arc<Layer>, name: &Content) {
         let (this, layer, name) = (self.clone(), layer.clone(), name.clone());
-        background::spawn(&self.tasks, "classify a layer", async move {
+        self.tasks.background("classify a layer", async move {
             if let Some(visibility) = this.ask_repository(&name).await {
                 this.record_visibility(&layer, &name, visibility).await;
             }

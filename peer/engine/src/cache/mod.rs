@@ -24,7 +24,7 @@ use crate::config::EngineParts;
 use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
 use crate::open::Opener;
-use crate::{background, stored};
+use crate::stored;
 
 /// The store announces no changes, so the inventory, the metrics and the EROFS cache check it this often.
 pub const CHECK_STORE_EVERY: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ impl Cache {
         before.iter().filter(|task| !tasks.contains(task)).for_each(|task| drop(self.store.layer(*task)));
         tasks.retain(|task| !before.contains(task));
         let this = self.clone();
-        background::finish(&self.tasks, "engage pinned layers", async move {
+        self.tasks.detach("engage pinned layers", async move {
             for layer in tasks.into_iter().filter_map(|task| this.store.layer(task)) {
                 // A mounted layer keeps its index in memory, because the file may be damaged when it is needed.
                 let _ = this.downloader.wake(&layer).await;

@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 use super::OriginReads;
 use super::names::Asker;
 use super::pieces::PieceReader;
+use crate::clock;
 use crate::cluster::seeds::SeedBook;
-use crate::{background, clock};
 
 pub struct ColdReads {
     reads: OriginReads,
@@ -122,7 +122,7 @@ impl ColdReads {
         while let Some(pieces) = state.ranges.begin(&upload, may_read, clock::now()) {
             self.reads.second_reads.note(layer, pieces.clone());
             let fetch = self.clone().fetch(reader.clone(), layer.clone(), pieces);
-            background::spawn(&self.tasks, "read a cold range", fetch);
+            self.tasks.background("read a cold range", fetch);
         }
     }
 

@@ -10,7 +10,6 @@ use d7y_peer_core::policy::TURN_CHUNKS;
 use d7y_store::{Layer, StoreError};
 use tokio::sync::Semaphore;
 
-use crate::background;
 use crate::failure::OpenFailure;
 use crate::fetch::context::{FetchContext, inventory_state};
 use crate::fetch::handle::{Command, Fetcher, Interest};
@@ -32,9 +31,8 @@ impl Rechecker {
             return;
         }
         let (this, layer) = (self.clone(), layer.clone());
-        background::spawn(&self.tasks, "recheck a layer", async move {
-            this.recheck(&layer, std::future::ready).await
-        });
+        self.tasks
+            .background("recheck a layer", async move { this.recheck(&layer, std::future::ready).await });
     }
 
     /// Awaits `rest` after each turn, with the time that the turn took.

@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 
 use super::Opener;
 use super::openings::Join;
-use crate::background;
 use crate::content::BlobCopy;
 use crate::content::body::Stream;
 use crate::content::names::Asker;
@@ -67,7 +66,7 @@ impl Opener {
         }
         let ((parts, received), is_verified) = (mpsc::channel(WAITING_PARTS), Arc::<AtomicBool>::default());
         let copying = self.clone().copy_blob(FileRef::of_blob(layer), received, is_verified.clone());
-        background::spawn(&self.tasks, "copy a blob", copying);
+        self.tasks.background("copy a blob", copying);
         Some(BlobCopy { parts, is_verified })
     }
 

@@ -11,7 +11,6 @@ use d7y_types::{Content, FileRef};
 
 use super::Opener;
 use super::openings::Join;
-use crate::background;
 use crate::content::names::Asker;
 use crate::failure::OpenFailure;
 use crate::progress::reporter::Reporter;
@@ -32,7 +31,7 @@ impl Opener {
             }
         };
         let (_ends_with_caller, this) = (reporter.given_up.clone().drop_guard(), self.clone());
-        background::finish(&self.tasks, "import a file", async move {
+        self.tasks.detach("import a file", async move {
             let (opener, reports) = (this.clone(), reporter.clone());
             let keep = tokio::task::spawn_blocking(move || opener.keep_import(&file, &from, &reports));
             let kept = reporter.while_working(keep).await;
@@ -109,7 +108,7 @@ impl Opener {
             };
             let _ = tokio::task::spawn_blocking(check).await;
         };
-        background::spawn(&self.tasks, "verify the copy of an import", verify);
+        self.tasks.background("verify the copy of an import", verify);
     }
 }
 

@@ -46,7 +46,7 @@ use crate::metrics::{Metrics, opened};
 use crate::progress::reporter::Reporter;
 use crate::progress::{self, Open, Outcome, Progress, RunningOpening, Supply};
 use crate::rates::Rates;
-use crate::{background, stored};
+use crate::stored;
 
 pub struct Opener {
     config: EngineConfig,
@@ -230,7 +230,7 @@ impl Opener {
                 let (this, content) = (self.clone(), content.clone());
                 // It has some 60 KiB, which would be on the stack several times.
                 let leading = async move { Box::pin(this.lead(content, reporter)).await };
-                background::spawn(&self.tasks, "open layer", leading);
+                self.tasks.background("open layer", leading);
                 Ok(Open::Following(progress))
             }
         }

@@ -13,7 +13,6 @@ use tokio::time::MissedTickBehavior;
 
 use super::Opener;
 use super::follow::{NotReceived, Terms, gives_up};
-use crate::background;
 use crate::content::key::KeyKind;
 use crate::content::names::{self, Name};
 use crate::content::{blob_of, containerd_can_pull, is_guarded, is_local};
@@ -234,7 +233,7 @@ impl Opener {
             reads.blob_copy = self.begin_blob_copy(&name.content);
             let read = async {
                 let _slot = self.origin_reads.slots.opening(&name.content).await;
-                let _under_way = background::delay_stop(&self.tasks);
+                let _under_way = self.tasks.shutdown().delay_stop();
                 reporter.meter.reset();
                 tokio::select! {
                     read = reads.read(&name, reporter, replies) => read,

@@ -16,7 +16,7 @@ use crate::content::body::Stream;
 use crate::content::{Parts, blob_of};
 use crate::failure::{OpenFailure, chain, of_origin};
 use crate::metrics::Source;
-use crate::{background, stored};
+use crate::stored;
 
 /// The wait for a blob's first bytes, during which a failure can still be reported with its cause. Clients wait for a minute.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,8 +46,8 @@ impl Files {
             return Err(OpenFailure::new(FailureCode::Unavailable, chain(error)));
         }
         let (this, sending) = (self.clone(), send(stream::iter(first).chain(blob).boxed()));
-        background::spawn(&self.tasks, "give a whole blob", async move {
-            let _under_way = background::delay_stop(&this.tasks);
+        self.tasks.background("give a whole blob", async move {
+            let _under_way = this.tasks.shutdown().delay_stop();
             let sent = sending.await;
             this.store.is_done_with(FileRef::of_blob(&layer).task());
             if let Err(error) = sent {

@@ -6,7 +6,6 @@ use d7y_origin::FileAccess;
 use d7y_types::{Content, FileRef, Lane, Priority};
 
 use super::Files;
-use crate::background;
 use crate::priorities::unattended_lane;
 
 /// Of more files only what is asked for comes.
@@ -21,7 +20,7 @@ impl Files {
         }
         drop(begun);
         let this = self.clone();
-        background::spawn(&self.tasks, "the prefetch of a file", async move {
+        self.tasks.background("the prefetch of a file", async move {
             if this.spread(file, access, unattended_lane(priority), 0).await.is_none() {
                 tracing::debug!(%task, "failed to prefetch a file; its ranges will be fetched on demand");
             }

@@ -34,7 +34,6 @@ use self::line::LinePlace;
 use self::origin_request::OriginRequest;
 use crate::access::Access;
 use crate::access::pass::Pass;
-use crate::background;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::cold::ColdReads;
 use crate::content::suppliers::Node;
@@ -200,7 +199,7 @@ impl Uploads {
         }
         let (promised, downloader) = (self.promised.clone(), self.downloader.clone());
         let closing = self.tasks.shutdown().closing();
-        background::finish(&self.tasks, "back to source once open", async move {
+        self.tasks.detach("back to source once open", async move {
             let outcome = closing.run_until_cancelled(progress::outcome(progress)).await;
             promised.lock().remove(&task);
             if let Some(Outcome::Ready(ready)) = outcome
@@ -225,7 +224,7 @@ impl Provider for Uploads {
     fn open(&self, open: Open, asker: Client) -> Feed {
         let (this, (send, mut receive)) = (self.clone(), Feed::channel());
         receive.rates = self.rates.of_upload(open.content.task(), open.content.application());
-        background::finish(&self.tasks, "serve an opening", async move {
+        self.tasks.detach("serve an opening", async move {
             let (task, suppliers) = (open.content.task(), this.opener.suppliers());
             if open.supplies {
                 let name = asker.party.name.clone().unwrap_or_else(|| asker.peer_id.clone());
@@ -280,7 +279,7 @@ impl Provider for Uploads {
         // After a restart nobody here has opened it.
         if !self.downloader.is_engaged(&known) && self.promised.lock().insert(pack.layer) {
             let (downloader, promised) = (self.downloader.clone(), self.promised.clone());
-            background::finish(&self.tasks, "engage a layer for another peer", async move {
+            self.tasks.detach("engage a layer for another peer", async move {
                 downloader.engage(&known).await;
                 promised.lock().remove(&pack.layer);
             });

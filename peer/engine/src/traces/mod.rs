@@ -37,7 +37,6 @@ pub(crate) use self::predicted::Predictor;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
 use self::runs::{Placed, ReadOrder, in_order, joined, runs_of, thinned};
 use self::shelf::Shelf;
-use crate::background;
 use crate::cluster::Cluster;
 use crate::failure::OpenFailure;
 use crate::fetch::downloader::Downloader;
@@ -107,7 +106,7 @@ impl Traces {
         let opens: Opens =
             opens.into_iter().map(|(task, open)| (task, open.ready().boxed().shared())).collect();
         let has_trace = !own.is_empty();
-        background::spawn(&self.tasks, "replay a trace", async move {
+        self.tasks.background("replay a trace", async move {
             let predict = this.predict(manifest, &layers, &opens, &own).map(|()| drop(predicting));
             let _ = timeout(WORKING_COUNTS, join(this.prefetch(&opens, &own), predict)).await;
         });

@@ -5,7 +5,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use d7y_chassis::tasks::Tasks;
-use d7y_peer_engine::background;
 use futures_util::{StreamExt, stream};
 use http::{Request, Version};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
@@ -78,7 +77,7 @@ impl Drop for LingeringBody {
     fn drop(&mut self) {
         let unread = self.body.take().filter(|body| !body.is_end_stream());
         let (Some(mut body), Some(tasks)) = (unread, &self.tasks) else { return };
-        background::spawn(tasks, "the rest of an upload", async move {
+        tasks.background("the rest of an upload", async move {
             let discard = async { while let Some(Ok(_)) = body.frame().await {} };
             // After the timeout, dropping the body resets the stream.
             let _ = tokio::time::timeout(LINGER_TIMEOUT, discard).await;

@@ -82,11 +82,11 @@ impl Backlog {
     /// Keeps a verified copy of a stored piece in memory, for [`Self::send_copy`].
     pub fn add_copy(&self, number: u32, verified: &[u8]) {
         let data = copy_of(verified);
-        self.change(|state, key| state.add_copy(key, number, data, now()));
+        self.change(|state, key| state.copies.add((key, number), data, now()));
     }
 
     pub fn send_copy(&self, number: u32) -> Option<Bytes> {
-        self.buffer.rules.lock().send_copy(self.key, number)
+        self.buffer.rules.lock().copies.send((self.key, number))
     }
 
     pub fn has_data(&self, number: u32) -> bool {

@@ -63,7 +63,7 @@ impl WriteBuffer {
     }
 
     pub fn room_for_copies(&self) -> u64 {
-        self.rules.lock().room_for_copies()
+        self.rules.lock().copies.room_bytes()
     }
 
     pub fn watch_lag(&self) -> watch::Receiver<DiskLag> {

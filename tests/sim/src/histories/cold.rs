@@ -89,10 +89,11 @@ impl Seed<'_> {
             self.now = self.coming.iter().map(|(_, arrival)| *arrival).fold(deadline, Ord::min);
             self.receive();
         }
+        self.buffer.update_lag(self.now);
         if self.buffer.memory_bytes() > self.history.buffer_bytes {
             return Err(format!("the buffer exceeds its limit at piece {number}"));
         }
-        let has_copy = self.buffer.send_copy(FILE, number).is_some();
+        let has_copy = self.buffer.copies.send((FILE, number)).is_some();
         self.request_after(number)?;
         self.now += if has_copy { Duration::ZERO } else { time_of(1, self.history.disk_rate) };
         Ok(())
@@ -108,7 +109,7 @@ impl Seed<'_> {
             piece_bytes: PIECE_BYTES,
             disk_bytes_per_second: disk_rate,
             buffer_bytes,
-            room_bytes: self.buffer.room_for_copies(),
+            room_bytes: self.buffer.copies.room_bytes(),
         };
         while let Some(pieces) = self.ranges.begin(&upload, |piece| !self.requested.get(piece), self.now) {
             if let Some(again) = pieces.clone().find(|piece| self.requested.get(*piece)) {
@@ -130,8 +131,8 @@ impl Seed<'_> {
             let has_failed = self.history.fails_from.is_some_and(|first| pieces.start >= first);
             let is_needed = self.ranges.end((), &pieces, has_failed, self.now);
             for number in pieces.filter(|_| !has_failed) {
-                self.buffer.add_copy(FILE, number, bytes_of(number), self.now);
-                (!is_needed).then(|| self.buffer.send_copy(FILE, number));
+                self.buffer.copies.add((FILE, number), bytes_of(number), self.now);
+                (!is_needed).then(|| self.buffer.copies.send((FILE, number)));
             }
         }
     }

@@ -76,8 +76,8 @@ impl Store {
     /// Adds the copy of a stored piece whether or not there is room, as a late range does, and sends one from half as far into the file.
     pub fn upload_copy(&mut self, now: Moment) {
         let number = (now.since_start().div_duration_f64(STEP) as u64 % PIECE_BYTES) as u32;
-        self.rules.add_copy(STORED_FILE, number, bytes_of(number), now);
-        let sent = self.rules.send_copy(STORED_FILE, number / 2);
+        self.rules.copies.add((STORED_FILE, number), bytes_of(number), now);
+        let sent = self.rules.copies.send((STORED_FILE, number / 2));
         assert!(
             sent.is_none_or(|data| std::ptr::eq(&*data, &*bytes_of(number / 2))),
             "a copy has other bytes"

@@ -10,7 +10,6 @@ use d7y_store::{Layer, Scrub, StoreError};
 use super::Downloader;
 use super::bring::Lost;
 use super::requests::NoConsent;
-use crate::background;
 use crate::content::is_local;
 use crate::content::names::Asker;
 use crate::failure::{OpenFailure, chain};
@@ -35,7 +34,7 @@ impl Downloader {
     /// Does a job in a task of its own, and tells the loop of its end.
     pub(super) fn begin(self: &Arc<Self>, job: Job) {
         let this = self.clone();
-        background::spawn(&self.tasks, "back to source", async move { this.work(job).await });
+        self.tasks.background("back to source", async move { this.work(job).await });
     }
 
     async fn work(&self, Job { layer, work }: Job) {
@@ -126,7 +125,7 @@ impl Downloader {
         pieces: Range<u32>,
         contact: &Contact,
     ) -> Result<(), OpenFailure> {
-        let (_under_way, task) = (background::delay_stop(&self.tasks), layer.digest());
+        let (_under_way, task) = (self.tasks.shutdown().delay_stop(), layer.digest());
         tracing::warn!(layer = %task, "no peer has the requested data; downloading it from the origin again");
         let mut refused = None;
         for name in self.origin_reads.names.of(layer.reference()) {

@@ -9,7 +9,6 @@ use d7y_store::{DiskLag, Layer, Recovered, Scrubbed, StoreError};
 use d7y_types::{ByteRange, Caller, Lane, TaskId};
 
 use super::Downloader;
-use crate::background;
 use crate::fetch::handle::{Brought, Command, FetchError, Giver, Interest, ReadKind, unreadable};
 
 /// Chunks that were no longer here as they were.
@@ -146,7 +145,7 @@ impl Downloader {
             let file = file.upgrade().filter(|_| backlog.has_discarded())?;
             Some(this.make_whole(&file, Lane::Preheat).await)
         };
-        background::spawn(&self.tasks, "refill a file", async move {
+        self.tasks.background("refill a file", async move {
             let _ = tokio::time::timeout(REFILL_LASTS, refill).await;
         });
     }
@@ -220,7 +219,7 @@ impl Downloader {
             return;
         }
         self.dedup.expect_start(chunks.len());
-        background::spawn(&self.tasks, "prefetch", async move {
+        self.tasks.background("prefetch", async move {
             this.fetcher.send(Command::Prefetch(chunks.clone())).await;
             // The loop leaves out the chunks that another layer has.
             chunks.retain(|(task, number)| {
