@@ -1,11 +1,8 @@
 //! The file `format`, which keeps a release from opening a store that it would misread (`docs/how-to/upgrade.md`).
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use d7y_chassis::durable::{self, Readers};
+use d7y_chassis::durable;
 
 use crate::error::StoreError;
 
@@ -40,14 +37,6 @@ fn version(directory: &Path) -> Result<Option<u32>, StoreError> {
 }
 
 fn write(directory: &Path) -> Result<(), StoreError> {
-    let (path, marker) = (directory.join(FILE), format!("{CURRENT}\n"));
-    // A full disk has no room for a second file. Two bytes of one sector change atomically too.
-    let in_place = || -> io::Result<()> {
-        let file = File::options().write(true).open(&path)?;
-        file.write_all_at(marker.as_bytes(), 0)?;
-        file.sync_all()
-    };
-    durable::replace(&path, marker.as_bytes(), Readers::All)
-        .or_else(|error| in_place().map_err(|_| error))
-        .map_err(StoreError::io(&path))
+    let path = directory.join(FILE);
+    durable::write_version(&path, CURRENT).map_err(StoreError::io(&path))
 }

@@ -5,7 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Who may read a file besides its owner.
@@ -37,6 +37,18 @@ pub fn replace(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<()> {
             sync_directory_of(path)
         });
     written.inspect_err(|_| drop(fs::remove_file(&aside)))
+}
+
+/// Writes the version of a directory's format, also on a full disk. That has no room for a second file, but two bytes of one sector change
+/// atomically too.
+pub fn write_version(path: &Path, version: u32) -> io::Result<()> {
+    let marker = format!("{version}\n");
+    let in_place = || {
+        let file = File::options().write(true).open(path)?;
+        file.write_all_at(marker.as_bytes(), 0)?;
+        file.sync_all()
+    };
+    replace(path, marker.as_bytes(), Readers::All).or_else(|error| in_place().map_err(|_| error))
 }
 
 /// The file's content; nothing when there is no such file, or one that a power cut has left without what was written.

@@ -1,11 +1,8 @@
 //! The file `format` in `rootDirectory`, which keeps a release from starting on data that it would misread (`docs/how-to/upgrade.md`).
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use d7y_chassis::durable::{self, Readers};
+use d7y_chassis::durable;
 use d7y_chassis::obstacle::Obstacle;
 
 /// Version 2 keeps the records of mounts in the run directory. Release 75fd835 looks for them in the database, and fails the reads
@@ -42,15 +39,10 @@ impl RootFormat {
         if self.is_current {
             return Ok(());
         }
-        let (path, marker) = (self.root.join(FILE), format!("{CURRENT}\n"));
-        // A full disk has no room for a second file. Two bytes of one sector change atomically too.
-        let in_place = || -> io::Result<()> {
-            let file = File::options().write(true).open(&path)?;
-            file.write_all_at(marker.as_bytes(), 0)?;
-            file.sync_all()
-        };
-        durable::replace(&path, marker.as_bytes(), Readers::All)
-            .or_else(|error| in_place().map_err(|_| error))
-            .map_err(|source| Obstacle::Directory { path: self.root, key: KEY, source })
+        durable::write_version(&self.root.join(FILE), CURRENT).map_err(|source| Obstacle::Directory {
+            path: self.root,
+            key: KEY,
+            source,
+        })
     }
 }

@@ -13,7 +13,7 @@ use super::copies::StoredCopies;
 use super::writeback::{DirtyPages, FlushStep, Writeback};
 use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_LASTS, STARTS_LAST};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct BufferRules<P> {
     pub pieces: BufferedPieces,
     pub copies: StoredCopies,
@@ -60,15 +60,6 @@ pub struct DiskState {
     pub discarded_bytes: u64,
     /// The time for which downloads were faster than the disk.
     pub behind_for: Duration,
-}
-
-impl<P> Default for BufferRules<P> {
-    fn default() -> Self {
-        let (pieces, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for) =
-            Default::default();
-        let copies = StoredCopies::default();
-        Self { pieces, copies, limit_bytes, saving, starting, writeback, is_frozen, behind_since, behind_for }
-    }
 }
 
 impl<P> BufferRules<P> {

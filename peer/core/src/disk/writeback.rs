@@ -12,7 +12,7 @@ use super::rate::DiskRate;
 use crate::policy::{DIRTY_BYTES, DIRTY_TIME, DISK_IDLE, STEP_BYTES, STEP_OVERDUE, STEP_TIME};
 
 /// `P` says where pages are. Only the caller needs that.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Writeback<P> {
     /// The oldest first.
     ranges: VecDeque<DirtyPages<P>>,
@@ -37,13 +37,6 @@ pub struct DirtyPages<P> {
 pub struct FlushStep<P> {
     pub ranges: Vec<DirtyPages<P>>,
     pub bytes: u64,
-}
-
-impl<P> Default for Writeback<P> {
-    fn default() -> Self {
-        let (ranges, rate, last_write, idle_until) = Default::default();
-        Self { ranges, dirty_bytes: 0, step_began: None, rate, last_write, idle_until }
-    }
 }
 
 impl<P> Writeback<P> {

@@ -143,11 +143,8 @@ impl Refill {
         reads.second_reads.note(file, number..number + 1);
         if !file.has_data(number) {
             let uncached = keep_verified(&reads.store, file, number, Some(verified), verified);
-            fetcher.settled_from_origin(
-                file,
-                number,
-                uncached.map_err(|error| OpenFailure::internal(&error))?,
-            );
+            let uncached = uncached.map_err(|error| OpenFailure::internal(&error))?;
+            fetcher.settled_from_origin(file, number, uncached);
         }
         Ok(())
     }

@@ -406,12 +406,11 @@ impl Reader {
         part: ByteRange,
         read: impl FnOnce(&mut [u8]) -> io::Result<()> + Send + 'static,
     ) -> Result<Bytes, OpenFailure> {
-        let filled = tokio::task::spawn_blocking(move || {
+        let fill = move || {
             let mut buffer = Buffer::new(part.length as usize);
             read(&mut buffer).map(|()| buffer.freeze())
-        });
-        let filled = filled.await.map_err(|panic| OpenFailure::internal(&panic))?;
-        filled.map_err(|error| OpenFailure::internal(&error))
+        };
+        stored::on_disk(fill).await
     }
 }
 

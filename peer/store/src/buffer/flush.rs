@@ -12,7 +12,7 @@ use rustix::fs::{Advice, fadvise};
 
 use crate::disk::FailedWrite;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct DirtyRange {
     /// Weak, because an open file keeps its space after an eviction.
     pub file: Weak<File>,
