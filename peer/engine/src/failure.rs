@@ -65,8 +65,7 @@ pub(crate) fn passing(why: &str) -> OpenFailure {
 }
 
 pub(crate) fn no_room() -> OpenFailure {
-    let problem =
-        "this peer's store has no free space for the file; raise store.limit or the application's quota";
+    let problem = "this peer's store has no free space for the file; free disk space, or raise store.limit or the application's quota";
     OpenFailure::new(FailureCode::Unavailable, problem)
 }
 

@@ -34,13 +34,17 @@ pub struct Tally {
     parents: Mutex<Vec<Parent>>,
     /// By a blob's digest, the task as which it was pulled first.
     pulls: Mutex<Lru<Sha256Digest, Sha256Digest, { MAX_TASKS.get() }>>,
-    /// What has stopped a task's download since its last bytes came.
-    obstacles: Mutex<Lru<Sha256Digest, String, { MAX_TASKS.get() }>>,
+    /// What has stopped a task's download since its last bytes came. True for a fault of the origin, which bytes of peers do not end.
+    obstacles: Mutex<Lru<Sha256Digest, (String, bool), { MAX_TASKS.get() }>>,
 }
 
 impl Tally {
     pub fn received(&self, layer: Sha256Digest, source: Source, bytes: u64) {
-        self.obstacles.lock().pop(&layer);
+        let mut obstacles = self.obstacles.lock();
+        if matches!(source, Source::origin) || obstacles.peek(&layer).is_some_and(|(_, of_origin)| !of_origin)
+        {
+            obstacles.pop(&layer);
+        }
         let mut layers = self.layers.lock();
         let entry = layers.get_or_insert_mut(layer, Received::nothing);
         entry.last = Instant::now();
@@ -55,12 +59,12 @@ impl Tally {
         self.layers.lock().peek(&layer).copied()
     }
 
-    pub(crate) fn note_obstacle(&self, task: Sha256Digest, cause: String) {
-        self.obstacles.lock().put(task, cause);
+    pub(crate) fn note_obstacle(&self, task: Sha256Digest, cause: String, of_origin: bool) {
+        self.obstacles.lock().put(task, (cause, of_origin));
     }
 
     pub(crate) fn obstacle(&self, task: Sha256Digest) -> Option<String> {
-        self.obstacles.lock().peek(&task).cloned()
+        self.obstacles.lock().peek(&task).map(|(cause, _)| cause.clone())
     }
 
     /// False for the second form of a blob. A node may get a layer both as chunks and as the registry's blob, where a plain pull
@@ -93,6 +97,18 @@ impl Received {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_origin_ends_its_own_fault() {
+        let (task, tally) = (Sha256Digest([1; 32]), Tally::default());
+        for (of_origin, source, stays) in
+            [(true, Source::node, true), (true, Source::origin, false), (false, Source::node, false)]
+        {
+            tally.note_obstacle(task, "cause".into(), of_origin);
+            tally.received(task, source, 1);
+            assert_eq!(tally.obstacle(task).is_some(), stays);
+        }
+    }
 
     #[test]
     fn a_layer_and_its_blob_are_one_pull() {

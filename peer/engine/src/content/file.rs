@@ -384,7 +384,8 @@ pub(super) fn kept_not(error: StoreError) -> OpenFailure {
     match error {
         StoreError::Full(Shortage::Floor) => OpenFailure::new(FailureCode::Unavailable, error.to_string()),
         StoreError::Full(_) => {
-            let problem = "this peer's store has no free space for the file; raise store.limit";
+            let problem =
+                "this peer's store has no free space for the file; free disk space or raise store.limit";
             OpenFailure::new(FailureCode::Unavailable, problem)
         }
         other => OpenFailure::internal(&other),

@@ -63,10 +63,11 @@ impl FetchLoop {
             Arrival::Kept | Arrival::Frame => self.context.haves.announce(layer.pack(), piece),
             Arrival::Uncached => {
                 self.context.metrics.store_full.inc();
-                self.context
-                    .metrics
-                    .tally
-                    .note_obstacle(layer.digest(), "the store is full or cannot be written".into());
+                self.context.metrics.tally.note_obstacle(
+                    layer.digest(),
+                    "the store is full or cannot be written".into(),
+                    false,
+                );
             }
             Arrival::Rejected => {}
         }

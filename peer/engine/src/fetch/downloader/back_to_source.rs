@@ -140,7 +140,7 @@ impl Downloader {
         let Some(failure) = refused else { return Ok(()) };
         tracing::warn!(layer = %task, error = failure.message, "failed to download the missing pieces from the origin");
         let cause = format!("the origin did not send the missing pieces: {}", failure.message);
-        self.origin_reads.metrics.tally.note_obstacle(task, cause);
+        self.origin_reads.metrics.tally.note_obstacle(task, cause, true);
         Err(failure)
     }
 
