@@ -152,7 +152,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         known: control.known(),
         seeds: control.seeds.clone(),
     };
-    let doors = doors.open(&config, &services)?;
+    let servers = doors.open(&config, &services)?;
     let views = status::views(&config, &peer_id, &services, gossip.as_ref().map(Gossip::view));
     let traces = Traces::new(&store, cluster.clone(), services.engine.downloader.clone(), tasks.clone())?;
     // After the last step that can refuse the start, and before the first task that stores anything.
@@ -167,7 +167,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     start_maintenance(&tasks, &config, &services, &store, &running.reloadable);
     tasks.supervise("store watch", watch(store, origin, peer_metrics.clone(), health.clone()));
     serve_peers(&tasks, transfer, identity, &services, config.transfer.kernel_tls);
-    doors.into_iter().for_each(|serving| tasks.supervise("doors", serving));
+    servers.into_iter().for_each(|serving| tasks.supervise("HTTP endpoint", serving));
     let fd_store = Arc::new(FdStore::new(inherited::take(), peer_metrics));
     tasks.supervise("statfs", fd_store.clone().answer_statfs());
     let closing = tasks.shutdown().closing();
