@@ -308,6 +308,23 @@ async fn a_full_store_serves_uncached_and_raises_one_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mounted_layer_that_no_peer_has_exceeds_the_limit_and_is_downloaded_once_more() {
+    let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(60, 50_000).await;
+    let seed = cluster.start("seed", Role::Seed, &[]).await;
+    cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
+    let limited = |config: &mut Config| {
+        config.store.limit = d7y_chassis::ByteSize::mib(1);
+        config.fetch.background = false;
+    };
+    let small = cluster.start_with("small", &[&seed], limited).await;
+    small.client.open_layer(&reference, SOON).await.unwrap();
+    small.client.pin_layers([reference.task()], SOON).await.unwrap();
+    seed.crash().await;
+    small.assert_reads(&reference, &layer).await;
+    assert_eq!(blob_requests(&registry), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_nobody_can_serve_ends_at_its_deadline() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(10, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;

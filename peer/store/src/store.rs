@@ -135,9 +135,22 @@ impl Store {
         self.keep_forms(layer, number, Forms { may_discard, ..Forms::both(frame, data) })
     }
 
-    /// Keeps only the uncompressed form of a verified chunk: its frame is not the one in the index.
-    pub fn keep_data(&self, layer: &Layer, number: u32, data: &[u8]) -> Result<(), StoreError> {
-        self.keep_forms(layer, number, Forms { frame: None, data: Some(data), may_discard: false })
+    /// As [`Self::keep`], for a chunk that was read from the origin again. Its `frame` is missing if that is not the one in the index.
+    ///
+    /// A mounted layer may exceed the limit, because each read of an uncached chunk would download the layer again.
+    pub fn keep_from_origin(
+        &self,
+        layer: &Layer,
+        number: u32,
+        frame: Option<&[u8]>,
+        data: &[u8],
+    ) -> Result<(), StoreError> {
+        let (forms, task) = (Forms { frame, data: Some(data), may_discard: false }, layer.digest());
+        if layer.reference().is_verbatim() || layer.is_small() || !self.contents.is_mounted(task) {
+            return self.keep_forms(layer, number, forms);
+        }
+        self.budget.make_needed_room(layer.writer().cost(frame.unwrap_or_default(), data), task)?;
+        self.contents.noted(layer.writer().keep(number, forms))
     }
 
     fn keep_forms(&self, layer: &Layer, number: u32, forms: Forms<'_>) -> Result<(), StoreError> {

@@ -76,11 +76,7 @@ pub(crate) fn keep_verified(
     frame: Option<&[u8]>,
     data: &[u8],
 ) -> Result<Option<Bytes>, StoreError> {
-    let kept = match frame {
-        Some(frame) => store.keep(layer, number, frame, data),
-        None => store.keep_data(layer, number, data),
-    };
-    match kept {
+    match store.keep_from_origin(layer, number, frame, data) {
         Err(StoreError::Full(_)) => Ok(Some(Bytes::copy_from_slice(data))),
         kept => kept.map(|()| None),
     }

@@ -131,7 +131,7 @@ impl World {
         let is_here = kept.readable[n] || kept.shareable[n];
         let done = match step {
             Step::Keep(_) => had_room(store.keep(&layer, n as u32, frame, data)),
-            Step::KeepData(_) => had_room(store.keep_data(&layer, n as u32, data)),
+            Step::KeepData(_) => had_room(store.keep_from_origin(&layer, n as u32, None, data)),
             _ => had_room(store.recover(&layer, n as u32)).and_then(|found| {
                 assert_eq!(found, if is_here { Recovered::Here } else { Recovered::No });
                 is_here.then_some(())
