@@ -173,7 +173,9 @@ pub enum BuildError {
     Truncated { expected: u64, found: u64 },
     #[error("d7y does not support the layer: {0}")]
     Limit(Limit),
-    #[error("d7y does not support the layer: it does not decompress; rebuild the image")]
+    #[error(
+        "d7y does not support the layer: it does not decompress, or needs a zstd window above 128 MiB; rebuild the image"
+    )]
     Decompress(#[source] std::io::Error),
     #[error("d7y does not support the layer: its tar cannot be read at byte {offset}; rebuild the image")]
     Tar {
