@@ -85,7 +85,7 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
     let model = Model::make(&stock, "model", SHARDS, u64::from(options.shard_mib) << 20)?;
     figures.add(MODEL, &[(MEGABYTES, model.bytes() as f64 / 1e6)])?;
     let forms = runs.iter().filter_map(|(system, _)| system.form()).collect();
-    let releases = step("images", || stock.keep_logs(prepare(&stock, options, forms, &mut figures)))?;
+    let releases = step("images", || stock.keep_logs(prepare(&stock, options, &forms, &mut figures)))?;
     for round in 1..=options.rounds {
         println!("==> round {round} of {}", options.rounds);
         for &(system, seed) in &runs {
@@ -119,7 +119,7 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
 fn prepare(
     stock: &Lab,
     options: &Options,
-    forms: BTreeSet<Form>,
+    forms: &BTreeSet<Form>,
     figures: &mut Figures,
 ) -> Result<BTreeMap<Form, Vec<Release>>> {
     let mut all = BTreeMap::new();
@@ -128,14 +128,20 @@ fn prepare(
     }
     let original = releases::original(stock, options.image.as_deref(), &options.shape)?;
     figures.add(IMAGE, &[(MEGABYTES, original[0].prepared.image.blob_bytes() as f64 / 1e6)])?;
-    for form in forms.into_iter().filter(|form| *form != Form::Original) {
+    for &form in forms.iter().filter(|form| **form != Form::Original) {
+        // A prefetch list does not change the time of a conversion, so that one counts as a round.
+        let (rounds, row) = match form {
+            Form::NydusListed if forms.contains(&Form::Nydus) => (1, Form::Nydus),
+            Form::NydusListed => (options.rounds, Form::Nydus),
+            Form::Nydus if forms.contains(&Form::NydusListed) => (options.rounds.max(2) - 1, form),
+            _ => (options.rounds, form),
+        };
         let mut first = None;
-        // A prefetch list makes the conversion no different.
-        for _ in 0..if form == Form::NydusListed { 1 } else { options.rounds } {
+        for _ in 0..rounds {
             let release = first.insert(original[0].in_form(stock, form)?);
             let added = release.tags().skip(usize::from(form == Form::Indexed)).map(Image::blob_bytes);
             let values = [(SECONDS, release.prepared.seconds), (MEGABYTES, added.sum::<u64>() as f64 / 1e6)];
-            figures.add(preparation(form), &values)?;
+            figures.add(preparation(row), &values)?;
         }
         let later = original[1..].iter().map(|release| release.in_form(stock, form));
         let releases = first.map(Ok).into_iter().chain(later).collect::<Result<Vec<_>>>()?;
