@@ -54,7 +54,7 @@ impl Site {
 pub fn cached_layout(lab: &Lab, name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let layout = lab.places.cache.join("images").join(name);
     if !layout.join("index.json").is_file() {
-        let partial = layout.with_file_name("unfinished");
+        let partial = layout.with_extension("unfinished");
         let _ = fs::remove_dir_all(&partial);
         fs::create_dir_all(&partial)?;
         build(&partial)?;
