@@ -27,7 +27,7 @@ use d7y_rig::usage;
 
 /// The rows of the two builds, with their numbers of workers. Below four workers, one thread inflates.
 pub(super) const SERIAL: (&str, usize) = ("2 workers", 2);
-pub(super) const PARALLEL: (&str, usize) = ("16 workers", 16);
+pub(super) const PARALLEL: (&str, usize) = ("8 workers", 8);
 pub(super) const HASH: &str = "SHA-256 of the tar alone";
 
 pub(super) const ALL: &str = "all threads, CPU s";
@@ -41,9 +41,9 @@ const LEAST_BLOB_BYTES: u64 = 16 << 20;
 /// The builder hashes the tar in blocks of this size too.
 const HASH_BYTES: usize = 256 << 10;
 
-/// Measure each thread's CPU time while an image's largest layer is indexed with 2 and with 16 workers
+/// Measure each thread's CPU time while an image's largest layer is indexed with 2 and with 8 workers
 ///
-/// These are not wall times, so the machine needs no 16 cores. The layer's gzip blob must fit in memory.
+/// These are not wall times, so the machine needs no 8 cores. The layer's gzip blob must fit in memory.
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// cuda (PyTorch, 3.7 GB), node (Node.js, 14 layers), service (the demo's), or an OCI layout with the tags v1, v2 and v3

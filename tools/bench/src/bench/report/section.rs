@@ -56,9 +56,13 @@ impl Section {
             Self::Indexing => "indexing --image cuda",
             Self::Service => "compare --image service",
             Self::Jvm => "compare --image jvm",
-            Self::Cuda => "compare --image cuda",
+            Self::Cuda => {
+                "compare --image cuda --systems containerd-default,containerd,nydus,nydus-on-demand,\
+                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed"
+            }
             Self::ManyNodes => {
-                "compare --seed cold --systems containerd,nydus,nydus-alone-with-prefetch,nydus-listed,d7y"
+                "compare --seed cold --systems containerd,nydus,nydus-listed-shared,nydus-alone-with-prefetch,\
+                 nydus-listed,d7y,d7y-converted"
             }
             Self::LargeImage => "compare --seed cold --nodes 1 --image-mib 600 --systems d7y",
             Self::Model => "compare --seed cold --systems aria2,dfget,d7y-get,aria2-memory,d7y-mount",
