@@ -46,7 +46,7 @@ const HASH_BYTES: usize = 256 << 10;
 /// These are not wall times, so the machine needs no 8 cores. The layer's gzip blob must fit in memory.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// cuda (PyTorch, 3.7 GB), node (Node.js, 14 layers), service (the demo's), or an OCI layout with the tags v1, v2 and v3
+    /// cuda (PyTorch, 3.7 GB), jvm (a Spark job), node (Node.js, 14 layers), service (the demo's), or an OCI layout with the tags v1, v2 and v3
     #[arg(long, value_name = "NAME|DIRECTORY", default_value = "cuda")]
     image: String,
     /// Number of rounds

@@ -129,7 +129,7 @@ fn prepare(
     let original = releases::original(stock, options.image.as_deref(), &options.shape)?;
     figures.add(IMAGE, &[(MEGABYTES, original[0].prepared.image.blob_bytes() as f64 / 1e6)])?;
     for &form in forms.iter().filter(|form| **form != Form::Original) {
-        // A prefetch list does not change the time of a conversion, so that one counts as a round.
+        // A conversion takes minutes for a large image, so the one with a prefetch list counts as a round.
         let (rounds, row) = match form {
             Form::NydusListed if forms.contains(&Form::Nydus) => (1, Form::Nydus),
             Form::NydusListed => (options.rounds, Form::Nydus),

@@ -11,7 +11,7 @@ use crate::bench::figures::Samples;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Section {
     // It runs first, because memory that other sections leave in this process would count in its peak.
-    /// The CPU time and memory for indexing the CUDA image's largest layer
+    /// The CPU time and memory for indexing the JVM image's largest layer
     Indexing,
     /// The Python service, beside its rivals
     Service,
@@ -53,9 +53,12 @@ impl Section {
     /// The arguments of `cargo xtask bench`, without the number of rounds.
     pub fn command(self) -> &'static str {
         match self {
-            Self::Indexing => "indexing --image cuda",
+            Self::Indexing => "indexing --image jvm",
             Self::Service => "compare --image service",
-            Self::Jvm => "compare --image jvm",
+            Self::Jvm => {
+                "compare --image jvm --systems containerd-default,containerd,nydus,nydus-on-demand,\
+                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed"
+            }
             Self::Cuda => {
                 "compare --image cuda --systems containerd-default,containerd,nydus,nydus-on-demand,\
                  nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed"
