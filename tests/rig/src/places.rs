@@ -25,15 +25,18 @@ pub struct Places {
 
 impl Places {
     /// Derives all from the running program, which cargo put into `TARGET/PROFILE` or
-    /// `TARGET/PROFILE/deps`. `D7Y_TARGET_DIR` and `D7Y_LAB_DIR` override, and `D7Y_BIN_DIR` names other daemons.
+    /// `TARGET/PROFILE/build/PACKAGE/HASH/out`. `D7Y_TARGET_DIR` and `D7Y_LAB_DIR` override, and `D7Y_BIN_DIR` names
+    /// other daemons.
     ///
     /// # Errors
     /// The program is in neither.
     pub fn find() -> Result<Self> {
         let program = std::env::current_exe().context("cannot tell where this program is")?;
         let mut binaries = program.parent().context("this program has no directory")?;
-        if binaries.ends_with("deps") {
-            binaries = binaries.parent().context("deps has no parent")?;
+        if binaries.ends_with("out")
+            && let Some(build) = binaries.ancestors().nth(3).filter(|build| build.ends_with("build"))
+        {
+            binaries = build.parent().context("build has no parent")?;
         }
         let target = match std::env::var_os("D7Y_TARGET_DIR") {
             Some(target) => PathBuf::from(target),

@@ -27,12 +27,6 @@ pub fn run(mut cargo: Command, mut each: impl FnMut(&Unit)) -> Result<Vec<Unit>>
     Ok(units)
 }
 
-/// The hash in the name of an entry of a target directory, such as `libhex-0123456789abcdef.rlib`.
-pub fn hash_in(entry: &Path) -> Option<&str> {
-    let (_, hash) = entry.file_name()?.to_str()?.split('.').next()?.rsplit_once('-')?;
-    (hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(hash)
-}
-
 impl Unit {
     /// The name of the unit's package.
     pub fn package(&self) -> &str {
@@ -57,10 +51,11 @@ impl Unit {
         self.0["fresh"] == true
     }
 
-    /// The hash that cargo puts into the names of the unit's files.
-    pub fn hash(&self) -> Option<&str> {
+    /// `PACKAGE/HASH`, the directory with the unit's files below the profile's `build`.
+    pub fn build_directory(&self) -> Option<String> {
         let path = self.0["out_dir"].as_str().or_else(|| self.0["filenames"][0].as_str())?;
-        Path::new(path).ancestors().take(2).find_map(hash_in)
+        let (_, below) = path.rsplit_once(&format!("/build/{}/", self.package()))?;
+        Some(format!("{}/{}", self.package(), below.split('/').next()?))
     }
 
     /// The executable, if the unit is a test.

@@ -142,7 +142,7 @@ fn build() -> Result<PathBuf> {
     program.context("cargo does not say where the program is")
 }
 
-/// From cargo's `Executable main.rs (target/debug/deps/fuzz-0123)`.
+/// From cargo's `Executable main.rs (target/debug/build/d7y-fuzz/0123/out/fuzz-0123)`.
 fn executable(line: &str) -> Option<PathBuf> {
     let (_, path) = line.trim_start().strip_prefix("Executable ")?.rsplit_once('(')?;
     Some(run::workspace().join(path.trim_end().strip_suffix(')')?))
@@ -218,8 +218,11 @@ mod tests {
 
     #[test]
     fn the_program_is_where_cargo_says() {
-        let line = "  Executable main.rs (target/debug/deps/fuzz-0123)";
-        assert_eq!(executable(line), Some(run::workspace().join("target/debug/deps/fuzz-0123")));
+        let line = "  Executable main.rs (target/debug/build/d7y-fuzz/0123/out/fuzz-0123)";
+        assert_eq!(
+            executable(line),
+            Some(run::workspace().join("target/debug/build/d7y-fuzz/0123/out/fuzz-0123"))
+        );
         assert_eq!(executable("   Compiling d7y-fuzz v0.1.0 (/tests/fuzz)"), None);
     }
 }

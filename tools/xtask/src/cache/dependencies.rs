@@ -1,7 +1,7 @@
 //! Compiled third-party crates, copied between a target directory and the cache.
 //!
-//! Cargo names each compiled crate by a hash of its version, features, profile and compiler, and keeps a fingerprint
-//! beside it. A restored crate that does not match the checkout is therefore ignored and compiled again.
+//! Cargo keeps each compiled crate and its fingerprint in `build/PACKAGE/HASH`. The hash covers its version, features,
+//! profile and compiler. A restored crate that does not match the checkout is therefore ignored and compiled again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,10 +13,10 @@ use anyhow::{Context, Result};
 use crate::compile::Unit;
 use crate::run;
 
-/// The parts of a profile's directory that hold compiled crates. Each entry has its unit's hash in its name.
-const PARTS: [&str; 3] = [".fingerprint", "build", "deps"];
-/// Lists the cached units. It is written last, so a cache without it is incomplete.
-const INDEX: &str = "units";
+/// The part of a profile's directory that holds compiled crates.
+const BUILD: &str = "build";
+/// Lists the cached units' directories. It is written last, so a cache without it is incomplete.
+const INDEX: &str = "directories";
 
 /// The cached dependencies of one cargo profile.
 pub struct Dependencies {
@@ -41,10 +41,8 @@ impl Dependencies {
             return Ok(());
         }
         let _lock = super::lock(&self.cache)?;
-        if !self.cache.join(INDEX).exists() {
-            return Ok(());
-        }
-        copy(&PARTS.map(|part| self.cache.join(part)), &self.target)
+        let Ok(index) = fs::read_to_string(self.cache.join(INDEX)) else { return Ok(()) };
+        copy(&index, &self.cache, &self.target)
     }
 
     /// Replaces the cache with the third-party units of a finished build, unless it has exactly those.
@@ -56,8 +54,8 @@ impl Dependencies {
 
     fn save(&self, units: &[Unit]) -> Result<()> {
         let third_party = units.iter().filter(|unit| unit.is_third_party());
-        let hashes: BTreeSet<&str> = third_party.filter_map(Unit::hash).collect();
-        let index = Vec::from_iter(hashes.iter().copied()).join("\n");
+        let directories: BTreeSet<String> = third_party.filter_map(Unit::build_directory).collect();
+        let index = Vec::from_iter(directories).join("\n");
         let _lock = super::lock(&self.cache)?;
         if fs::read_to_string(self.cache.join(INDEX)).is_ok_and(|cached| cached == index) {
             return Ok(());
@@ -65,38 +63,29 @@ impl Dependencies {
         let _ = fs::remove_file(self.cache.join(INDEX));
         fs::remove_dir_all(&self.cache)
             .with_context(|| format!("failed to empty {}", self.cache.display()))?;
-        for part in PARTS {
-            let wanted =
-                |entry: &PathBuf| crate::compile::hash_in(entry).is_some_and(|hash| hashes.contains(hash));
-            let entries: Vec<PathBuf> = entries(&self.target.join(part)).filter(wanted).collect();
-            copy(&entries, &self.cache.join(part))?;
-        }
+        copy(&index, &self.target, &self.cache)?;
         fs::write(self.cache.join(INDEX), index).context("failed to write the cache's index")
     }
 
     /// Every program of d7y depends on `d7y-types`; xtask, which is already built here, does not.
     fn has_own_build(&self) -> bool {
-        let is_own = |entry: PathBuf| {
-            entry.file_name().is_some_and(|name| name.to_string_lossy().starts_with("d7y-types-"))
-        };
-        entries(&self.target.join(".fingerprint")).any(is_own)
+        self.target.join(BUILD).join("d7y-types").exists()
     }
 }
 
-fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-/// Keeps modification times, which cargo compares. Hard links would let a later build change the cache.
-fn copy(sources: &[PathBuf], directory: &Path) -> Result<()> {
-    fs::create_dir_all(directory).with_context(|| format!("failed to create {}", directory.display()))?;
-    if sources.is_empty() {
+/// Copies the units that `index` lists. Keeps modification times, which cargo compares. Hard links would let a later
+/// build change the cache.
+fn copy(index: &str, from: &Path, to: &Path) -> Result<()> {
+    let to = std::path::absolute(to.join(BUILD))?;
+    fs::create_dir_all(&to).with_context(|| format!("failed to create {}", to.display()))?;
+    if index.is_empty() {
         return Ok(());
     }
     let mut cp = Command::new("cp");
-    cp.args(["--archive", "--reflink=auto", "--remove-destination"]).args(sources).arg(directory);
-    let status = cp.status().context("failed to start cp")?;
-    anyhow::ensure!(status.success(), "failed to copy compiled crates to {}: {status}", directory.display());
+    cp.args(["--archive", "--parents", "--reflink=auto", "--remove-destination"]);
+    let status = cp.args(index.lines()).arg(&to).current_dir(from.join(BUILD)).status();
+    let status = status.context("failed to start cp")?;
+    anyhow::ensure!(status.success(), "failed to copy compiled crates to {}: {status}", to.display());
     Ok(())
 }
 
