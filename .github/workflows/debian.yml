@@ -32,7 +32,7 @@ jobs:
           cache: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           micromamba-version: 2.0.5-0
@@ -56,7 +56,7 @@ jobs:
             --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /tmp --volume /var/tmp \
             --volume "$RUNNER_TOOL_CACHE:$RUNNER_TOOL_CACHE:ro" --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
             --volume "$PWD:/d7y" --workdir /d7y --env CI --env COMMAND --env "TOOL_PATH=$tools" \
-            rust:1.95-bookworm bash -ec '
+            rust:1.100-bookworm bash -ec '
               export PATH=$TOOL_PATH:$PATH
               git config --system --add safe.directory /d7y
               rustup component add clippy rustfmt

@@ -152,7 +152,11 @@ fn trusting(authorities: &Path) -> anyhow::Result<Arc<rustls::ClientConfig>> {
     for certificate in CertificateDer::pem_file_iter(authorities)? {
         roots.add(certificate?)?;
     }
-    Ok(Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub async fn load_intact(store: &Arc<Store>, task: TaskId) -> Option<Arc<Layer>>
     let looked = known.clone();
     let look = move || store.forget_if_deleted(&looked) || store.forget_if_damaged(&looked);
     let deleted = tokio::task::spawn_blocking(look).await;
-    Some(known).filter(|_| !deleted.unwrap_or(false))
+    (!deleted.unwrap_or(false)).then_some(known)
 }
 
 /// Removes a wrong copy, so that no other peer gets it from here. A copy that is mounted, or cannot be removed, stays.

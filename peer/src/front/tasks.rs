@@ -102,6 +102,7 @@ pub async fn locate(services: &Services, wanted: LocateTask) -> Answer {
 }
 
 /// The task with this id, or the refusal.
+#[expect(clippy::result_large_err, reason = "the refusal is sent as it is")]
 pub async fn stored(services: &Services, id: &str) -> Result<Arc<Layer>, Answer> {
     let found = match id.parse() {
         Ok(id) => services.engine.cache.load(id).await,

@@ -283,6 +283,7 @@ pub(crate) fn web_acceptor(
 
 /// The shorter key first: it is a quarter faster, and enough.
 pub(crate) fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| *suite != TLS13_AES_128_GCM_SHA256);
     provider

@@ -69,9 +69,9 @@ fn apply(node: &mut Node, default: Option<&[u8]>) {
     if !access.starts_with(&HEADER) {
         return;
     }
-    let entries = &mut access[HEADER.len()..];
-    let has_mask = entries.chunks_exact(ENTRY_BYTES).any(|entry| entry[0] == MASK);
-    for entry in entries.chunks_exact_mut(ENTRY_BYTES) {
+    let (entries, _) = access[HEADER.len()..].as_chunks_mut::<ENTRY_BYTES>();
+    let has_mask = entries.iter().any(|entry| entry[0] == MASK);
+    for entry in entries {
         let shift = match entry[0] {
             OWNER => 6,
             MASK => 3,

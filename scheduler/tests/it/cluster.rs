@@ -98,8 +98,9 @@ impl Peer {
         self.try_say(message).await.unwrap();
     }
 
-    pub async fn try_say(&self, message: Message) -> Result<(), mpsc::error::SendError<PeerMessage>> {
-        self.outbound.send(PeerMessage { message: Some(message) }).await
+    pub async fn try_say(&self, message: Message) -> Result<(), mpsc::error::SendError<()>> {
+        self.outbound.reserve().await?.send(PeerMessage { message: Some(message) });
+        Ok(())
     }
 
     /// Says all of these while it is polled, so that answers can be heard meanwhile.

@@ -150,7 +150,7 @@ impl FakePeer {
             return Answer::failure(Reason::Misnamed, "the image's config gives this layer another diff id");
         }
         let evicts = |left: u64| left.checked_sub(1);
-        let is_evicted = self.evictions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, evicts).is_ok();
+        let is_evicted = self.evictions.try_update(Ordering::Relaxed, Ordering::Relaxed, evicts).is_ok();
         let text = |path: &Path| format!("{}{}", path.display(), if is_evicted { ".evicted" } else { "" });
         Answer::of(response::Kind::LayerOpened(LayerOpened {
             index_path: text(&kept.index),

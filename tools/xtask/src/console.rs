@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 
 use crate::{packages, run};
 
-pub const NEEDS: &str = "npm and Node.js 20.19 or newer";
+pub const NEEDS: &str = "npm and Node.js 26 or newer";
 
 /// Debian 12's own is too old.
 pub fn has_node() -> bool {
@@ -15,7 +15,7 @@ pub fn has_node() -> bool {
         .split(['v', '.'])
         .filter_map(|part| part.parse().ok())
         .collect();
-    version >= vec![20, 19] && run::in_path("npm")
+    version >= vec![26] && run::in_path("npm")
 }
 
 /// Makes `manager/console/dist`, unless it is newer than all that it is made of: the manager would be linked anew.

@@ -24,7 +24,7 @@ const DRAGONFLY_CLIENT: &str = "dragonfly-client@1.5.10";
 /// A test suite for file systems. Debian and conda-forge do not have it.
 const PJDFSTEST: &str = "pjdfstest@0.2.2";
 /// The clients of hubs and of S3, the loaders of models, the fuzzer of the manager's API, and the linters.
-const OF_PYPI: &str = "huggingface_hub==2.8.0 modelscope-hub==0.5.1 boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5 ruff==0.17.8 mypy==2.5.0";
+const OF_PYPI: &str = "huggingface_hub==2.10.0 modelscope-hub==0.7.3 boto3==1.45.14 awscli==1.46.3 s3cmd==2.4.0 s5cmd==0.3.3 safetensors==0.8.0 gguf==0.19.0 schemathesis==4.32.5 ruff==0.17.8 mypy==2.5.0";
 /// Debian 12's rclone has no S3 server yet, and its skopeo writes zstd:chunked layers that do not have their diff id.
 const OF_CONDA: [(&str, &str); 5] =
     [("crane", "0.21"), ("oras", "1"), ("seaweedfs", "4.18"), ("rclone", "1.73"), ("skopeo", "1.22")];

@@ -98,6 +98,7 @@ impl Trust {
 
     /// The provider is named: with two of them in one binary rustls cannot choose, and panics.
     pub fn client_config(self) -> Result<ClientConfig, rustls::Error> {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder =
             ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;

@@ -88,9 +88,7 @@ impl FtpPath {
     /// A certificate that is not trusted looks here like a handshake that is cut: either is `unclear`.
     async fn connect(&self, unclear: TreeFault) -> Result<FtpControl, OriginError> {
         let failed = |of: &str, error: FtpError| match error {
-            FtpError::SecureError(problem) => {
-                unclear.at(&self.url, format!("TLS failed: {problem}; {TLS_ADVICE}"))
-            }
+            FtpError::Tls(problem) => unclear.at(&self.url, format!("TLS failed: {problem}; {TLS_ADVICE}")),
             error => failure(&self.url, of, error),
         };
         let server = format!("ftp://{}", self.url.server).parse();
@@ -124,9 +122,9 @@ impl FtpPath {
             address.set_port(named.port());
             Box::pin(async move {
                 if address.port() < LEAST_DATA_PORT {
-                    return Err(FtpError::ConnectionError(io::ErrorKind::PermissionDenied.into()));
+                    return Err(FtpError::Io(io::ErrorKind::PermissionDenied.into()));
                 }
-                TcpStream::connect(address).await.map_err(FtpError::ConnectionError)
+                TcpStream::connect(address).await.map_err(FtpError::Io)
             })
         });
         Ok(FtpControl { stream, url: self.url.clone() })
@@ -307,14 +305,14 @@ fn is_unknown(error: &FtpError) -> bool {
 fn failure(url: &TreeUrl, of: &str, error: FtpError) -> OriginError {
     let problem = match error {
         FtpError::UnexpectedResponse(reply) => return refusal(url, of, last_line(&reply).0),
-        FtpError::ConnectionError(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+        FtpError::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             "the server named a data port that is blocked here or is below 1024".to_owned()
         }
-        FtpError::ConnectionError(error) if error.kind() != io::ErrorKind::InvalidData => {
+        FtpError::Io(error) if error.kind() != io::ErrorKind::InvalidData => {
             return broken(url, &error);
         }
         // Of a connection for data: the control connection's handshake has worked.
-        FtpError::SecureError(problem) => return broken(url, &io::Error::other(problem)),
+        FtpError::Tls(problem) => return broken(url, &io::Error::other(problem)),
         _ => "the server's reply is not valid FTP".to_owned(),
     };
     TreeFault::Unusable.at(url, problem)

@@ -15,7 +15,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use http::HeaderMap;
 use russh_sftp::client::RawSftpSession;
 use russh_sftp::client::error::Error;
-use russh_sftp::protocol::{FileAttributes, FileType, OpenFlags, StatusCode};
+use russh_sftp::protocol::{FileAttributes, FileType, OpenFlags, SftpHandle, StatusCode};
 use tokio::net::UnixStream;
 
 use crate::error::{OriginError, TreeFault, Wait};
@@ -98,7 +98,7 @@ impl SftpPath {
     }
 
     /// The file's handle and version. Its attributes alone are also told to those who may not read it.
-    async fn open(&self, session: &RawSftpSession) -> Result<(String, FileVersion), OriginError> {
+    async fn open(&self, session: &RawSftpSession) -> Result<(SftpHandle, FileVersion), OriginError> {
         let refused = |error| refusal(&self.url, &error);
         let opened = session.open(&self.path, OpenFlags::READ, FileAttributes::empty()).await;
         let handle = opened.map_err(refused)?.handle;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use d7y_origin::testing::{Access, Ending, FakeRegistry, Login, Turn};
 use d7y_origin::{Origin, RegistryConfig, Scheme};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::crypto::verify_tls13_signature_with_raw_key;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -21,6 +21,11 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::scripted::listen;
 use crate::{config, content, kind, read};
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+fn default_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// Makes `cert.pem` and `key.pem` for 127.0.0.1 and registry.test.
 pub fn make_certificate(dir: &Path) {

@@ -94,6 +94,7 @@ impl Authority {
         let key = KeyPair::generate()?;
         let chain =
             [params.signed_by(&key, &self.issuer)?.into()].into_iter().chain(self.chain.clone()).collect();
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()

@@ -31,7 +31,7 @@ impl Reservation {
     /// Notes that these bytes were written, so that the file system counts them from now on. The store does this for its own tasks.
     pub fn spend(&self, bytes: u64) {
         let less = |left: u64| Some(left.saturating_sub(bytes));
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 }
 

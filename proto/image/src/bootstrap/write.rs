@@ -465,7 +465,7 @@ fn shape(node: &Node, plan: &Plan, place: &Place) -> (u16, u16, u64, u32) {
 fn write_chunk_indexes(device_offset: u64, size: u64, out: &mut [u8]) {
     let blocks_per_chunk = 1u64 << (DevicePlace::External.chunk_bits(size) - BLOCK_BITS);
     let count = DevicePlace::External.chunk_count(size);
-    for (n, index) in out.chunks_exact_mut(CHUNK_INDEX_BYTES).take(count as usize).enumerate() {
+    for (n, index) in out.as_chunks_mut::<CHUNK_INDEX_BYTES>().0.iter_mut().take(count as usize).enumerate() {
         let block = (device_offset / BLOCK as u64 + n as u64 * blocks_per_chunk) as u32;
         index[2..4].copy_from_slice(&DEVICE_ID.to_le_bytes());
         index[4..].copy_from_slice(&block.to_le_bytes());

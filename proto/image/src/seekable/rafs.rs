@@ -67,7 +67,7 @@ pub fn index_of_rafs(
 ) -> Result<LayerIndex, BuildError> {
     let head = extended_superblock(image)?;
     let table = |at, bytes| Fields::within(image, head.u64(at), bytes).map(|table| table.0).ok_or(MALFORMED);
-    let records = table(8, head.u32(16).into())?.chunks_exact(BLOB_BYTES).take(u8::MAX.into());
+    let records = table(8, head.u32(16).into())?.as_chunks::<BLOB_BYTES>().0.iter().take(u8::MAX.into());
     let blobs = (0..).zip(records).map(|(number, record)| Blob::parse(number, Fields(record)));
     let blobs = blobs.collect::<Result<Vec<_>, _>>()?;
     let tables = Tables {
@@ -130,7 +130,8 @@ fn extended_superblock(image: &[u8]) -> Result<Fields<'_>, BuildError> {
 }
 
 fn slices(blobs: &[Blob<'_>], table: &[u8], read: ReadRange<'_>) -> Result<Slices, BuildError> {
-    let mut infos: Vec<_> = table.chunks_exact(CHUNK_INFO_BYTES).map(Fields).take(MAX_SLICES).collect();
+    let (records, _) = table.as_chunks::<CHUNK_INFO_BYTES>();
+    let mut infos: Vec<_> = records.iter().map(|record| Fields(record)).take(MAX_SLICES).collect();
     infos.sort_by_key(|info| info.u32(32));
     let (mut slices, mut budget) = (Slices::with_capacity(infos.len()), MAX_BOOTSTRAP_BYTES as u64);
     for infos in infos.chunk_by(|one, next| one.u32(32) == next.u32(32)) {
@@ -172,8 +173,13 @@ fn file<'a>(
 
 /// All in and below the inodes of the prefetch table. Converters name the root when nobody has named anything, which says nothing.
 fn prefetched(tree: &Tree, table: &[u8]) -> HashSet<NodeId> {
-    let named: HashSet<u64> =
-        table.chunks_exact(4).take(tree.node_count()).map(|nid| Fields(nid).u32(0).into()).collect();
+    let named: HashSet<u64> = table
+        .as_chunks()
+        .0
+        .iter()
+        .take(tree.node_count())
+        .map(|nid| u32::from_le_bytes(*nid).into())
+        .collect();
     let all = (1..tree.node_count() as u32).map(NodeId);
     let mut open: Vec<_> = all.filter(|id| named.contains(&tree.node(*id).nid)).collect();
     let mut found = HashSet::new();

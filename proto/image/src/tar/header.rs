@@ -109,7 +109,7 @@ pub(super) fn sparse_extension(block: &[u8; RECORD]) -> Option<(Ranges, bool)> {
 }
 
 fn ranges(fields: &[u8]) -> Option<Ranges> {
-    let used = fields.chunks_exact(24).take_while(|field| field[0] != 0);
+    let used = fields.as_chunks::<24>().0.iter().take_while(|field| field[0] != 0);
     let value = |field| number(field).and_then(|value| u64::try_from(value).ok());
     used.map(|field| Some((value(&field[..12])?, value(&field[12..])?))).collect()
 }

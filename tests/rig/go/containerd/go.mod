@@ -1,5 +1,5 @@
 module d7y.io/tools/containerd
 
-go 1.26.6
+go 1.27
 
 require github.com/containerd/containerd/v2 v2.4.2

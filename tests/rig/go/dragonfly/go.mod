@@ -1,5 +1,5 @@
 module d7y.io/tools/dragonfly
 
-go 1.26.0
+go 1.27
 
 require d7y.io/dragonfly/v2 v2.5.1

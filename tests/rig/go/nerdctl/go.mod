@@ -1,5 +1,5 @@
 module d7y.io/tools/nerdctl
 
-go 1.25.0
+go 1.27
 
 require github.com/containerd/nerdctl/v2 v2.1.2

@@ -1,6 +1,6 @@
 module d7y.io/tools/runc
 
-go 1.24
+go 1.27
 
 tool github.com/opencontainers/runc
 

@@ -96,7 +96,7 @@ fn tokens(mut text: &str) -> Vec<&str> {
             _ if text.starts_with("::") || text.starts_with("..") => 2,
             _ => first.len_utf8(),
         };
-        tokens.extend(Some(&text[..length]).filter(|_| !first.is_whitespace()));
+        tokens.extend((!first.is_whitespace()).then_some(&text[..length]));
         text = &text[length..];
     }
     tokens

@@ -36,6 +36,7 @@ fn authority_named(name: &str) -> (CertificateParams, KeyPair) {
 async fn is_taken(server: TlsAcceptor, root: &str, name: &str) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap()).unwrap();
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
     let client = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -89,7 +89,7 @@ fn as_in_go(pattern: &str) -> String {
 }
 
 /// Does not follow links to directories, which may form a circle.
-fn files(path: &Path, is_recursive: bool) -> walkdir::Result<Vec<PathBuf>> {
+fn files(path: &Path, is_recursive: bool) -> Result<Vec<PathBuf>, walkdir::Error> {
     if path == "-" || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
