@@ -138,7 +138,7 @@ fn play_format(
         cluster.node(lab, name, Link(None), &extra)
     };
     let nodes = DRIVERS.map(|driver| start(driver, driver));
-    let nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
+    let mut nodes = nodes.into_iter().collect::<Result<Vec<_>>>()?;
     let vm_host = start("disk", DRIVERS[0])?;
     let mut converted = Vec::new();
     for (number, sample) in samples.iter().enumerate() {
@@ -182,6 +182,8 @@ fn play_format(
         vm_host.peer.service.daemon.kill()?;
         let lie = Lie::begin(nodes[0].peer.store())?;
         for driver in DRIVERS {
+            // After a complaint the scheduler may stop offering the liar, until it has a new session.
+            nodes[0].peer.service.restart_with(lab, &[])?;
             reads::under_faults(lab, &mut cluster, driver, &converted[0], options.seed).context(driver)?;
             let cell = [format.to_string(), driver.to_owned(), "random reads".to_owned()];
             findings.count(cell, reads::FILES.count as usize);
