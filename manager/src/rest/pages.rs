@@ -100,7 +100,7 @@ impl PageQuery {
     pub fn answer<T: Serialize>(self, uri: &Uri, page: &[T], total: u64) -> Page<T> {
         let mut response = Json(page).into_response();
         response.headers_mut().insert("x-total-count", total.into());
-        if let Ok(links) = HeaderValue::from_str(&self.links(uri, total)) {
+        if let Ok(links) = HeaderValue::from_bytes(self.links(uri, total).as_bytes()) {
             response.headers_mut().insert(header::LINK, links);
         }
         response.into()

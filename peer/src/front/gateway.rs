@@ -205,7 +205,7 @@ impl Gateway {
         self.count(if status.is_server_error() { Way::failed } else { Way::refused });
         let mut answer = web::typed(status, "text/plain; charset=utf-8", format!("d7y: {problem}\n"));
         // Clients show no body of a refused CONNECT or HEAD; those of the hub show this header.
-        if let Ok(message) = HeaderValue::from_str(&format!("d7y: {problem}")) {
+        if let Ok(message) = HeaderValue::from_bytes(format!("d7y: {problem}").as_bytes()) {
             answer.headers_mut().insert("x-error-message", message);
         }
         answer

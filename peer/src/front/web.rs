@@ -166,7 +166,8 @@ pub fn list(headers: &HeaderMap, name: HeaderName) -> Vec<String> {
 }
 
 pub fn value(of: impl ToString) -> HeaderValue {
-    HeaderValue::from_str(&of.to_string()).expect("digits, digests and our own words fit in a header")
+    HeaderValue::from_bytes(of.to_string().as_bytes())
+        .expect("digits, digests and our own words fit in a header")
 }
 
 #[cfg(test)]

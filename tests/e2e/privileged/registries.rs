@@ -72,7 +72,7 @@ const FAULTS: &[Fault] = &[
     fault("wrong byte always", BAD_REPLIES, |_| Answer::Flip(500_000)),
     fault("cut once", Plain, |it| when(it.earlier == 0, Answer::Break(500_000))),
     fault("redirect loop", requests(2), |it| {
-        let to = HeaderValue::from_str(&it.asked.path).expect("a path fits in a header");
+        let to = HeaderValue::from_bytes(it.asked.path.as_bytes()).expect("a path fits in a header");
         Answer::Refuse(StatusCode::TEMPORARY_REDIRECT, vec![(LOCATION, to)])
     }),
     fault("404", requests(1), |_| status(404)),

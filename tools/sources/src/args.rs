@@ -118,7 +118,9 @@ fn header(text: &str) -> Result<Option<Header>> {
     let parts = text.split_once(':').or_else(|| text.strip_suffix(';').map(|name| (name, "")));
     let (name, value) = parts
         .map(|(name, value)| (name.trim(), value.trim()))
-        .filter(|(name, value)| name.parse::<HeaderName>().is_ok() && HeaderValue::from_str(value).is_ok())
+        .filter(|(name, value)| {
+            name.parse::<HeaderName>().is_ok() && HeaderValue::from_bytes(value.as_bytes()).is_ok()
+        })
         .context("a header must have the form NAME: VALUE")?;
     if value.is_empty() && text.ends_with(':') {
         return Ok(None);

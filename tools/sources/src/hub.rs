@@ -255,7 +255,7 @@ fn check_status<B>(answer: &Response<B>, name: &str, has_token: bool) -> Result<
 
 fn authorization(access: &HubAccess) -> Result<Option<HeaderValue>> {
     let token = access.token.as_deref().map(str::trim).filter(|token| !token.is_empty());
-    let value = token.map(|token| format!("Bearer {token}").parse()).transpose();
+    let value = token.map(|token| HeaderValue::from_bytes(format!("Bearer {token}").as_bytes())).transpose();
     value.context("the hub's token is more than one line")
 }
 

@@ -130,7 +130,10 @@ impl Model {
     fn login(&self) -> Result<HeaderMap> {
         let mut headers = HeaderMap::new();
         if let Some(cookie) = &self.cookie {
-            headers.insert(COOKIE, cookie.parse().context("MODELSCOPE_API_TOKEN is more than one line")?);
+            headers.insert(
+                COOKIE,
+                cookie.as_bytes().try_into().context("MODELSCOPE_API_TOKEN is more than one line")?,
+            );
         }
         Ok(headers)
     }

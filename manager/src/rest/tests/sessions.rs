@@ -9,7 +9,8 @@ impl Api {
     async fn send(&self, request: &str, headers: &[(&str, String)], body: Value) -> http::Response<Value> {
         let (method, path) = request.split_once(' ').unwrap();
         let request = Request::builder().method(method).uri(format!("/api/v1/{path}"));
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let request =
+            headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         let (head, body) = self.exchange(request, &body.to_string()).await;
         http::Response::from_parts(head, body)
     }

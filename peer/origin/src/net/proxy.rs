@@ -123,7 +123,8 @@ impl Proxy {
         let text = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
         let url = Url::parse(&text).ok().filter(|url| url.scheme() == "http")?;
         let name = format!("{}:{}", url.host_str()?, url.port().unwrap_or(80));
-        let mut authorization = login_of(&url).and_then(|login| HeaderValue::from_str(&login).ok());
+        let mut authorization =
+            login_of(&url).and_then(|login| HeaderValue::from_bytes(login.as_bytes()).ok());
         authorization.iter_mut().for_each(|header| header.set_sensitive(true));
         Some(Self { base: format!("http://{name}/").parse().ok()?, name, authorization })
     }

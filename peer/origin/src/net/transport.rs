@@ -361,7 +361,7 @@ fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<Strea
     *request.method_mut() = ask.method.clone();
     *request.uri_mut() = uri;
     *request.headers_mut() = ask.headers.clone();
-    let host = HeaderValue::from_str(&host_and_port(ask.url)).map_err(|_| bad_name())?;
+    let host = HeaderValue::from_bytes(host_and_port(ask.url).as_bytes()).map_err(|_| bad_name())?;
     let headers = request.headers_mut();
     headers.insert(HOST, host);
     if let Some(authorization) = to_proxy {

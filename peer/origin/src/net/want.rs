@@ -42,6 +42,9 @@ impl Want {
                 format!("bytes={}-{}", range.offset, range.end().saturating_sub(1))
             }
         };
-        HeaderMap::from_iter([(RANGE, HeaderValue::from_str(&range).expect("digits fit in a header"))])
+        HeaderMap::from_iter([(
+            RANGE,
+            HeaderValue::from_bytes(range.as_bytes()).expect("digits fit in a header"),
+        )])
     }
 }

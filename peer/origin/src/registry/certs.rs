@@ -246,7 +246,9 @@ fn headers(item: &Item) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in item.as_table_like().into_iter().flat_map(|table| table.iter()) {
         let Ok(name) = name.parse::<HeaderName>() else { continue };
-        for mut value in strings(value).iter().filter_map(|text| HeaderValue::from_str(text).ok()) {
+        for mut value in
+            strings(value).iter().filter_map(|text| HeaderValue::from_bytes(text.as_bytes()).ok())
+        {
             value.set_sensitive(true);
             headers.append(name.clone(), value);
         }

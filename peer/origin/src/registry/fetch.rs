@@ -351,7 +351,7 @@ async fn accept(
 fn referer(from: &Url) -> Option<HeaderValue> {
     let mut from = from.clone();
     from.set_fragment(None);
-    let mut value = HeaderValue::from_str(from.as_str()).ok()?;
+    let mut value = HeaderValue::from_bytes(from.as_str().as_bytes()).ok()?;
     value.set_sensitive(true);
     Some(value)
 }

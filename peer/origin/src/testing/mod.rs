@@ -464,5 +464,6 @@ fn last_byte(range: &str) -> Option<usize> {
 /// Says which bytes there are, as most servers do.
 fn entity_tag(blob: &[u8]) -> HeaderValue {
     let digest = Sha256Digest(Sha256::digest(&blob[..blob.len().min(1 << 16)]).into());
-    HeaderValue::from_str(&format!("\"{}-{}\"", &digest.to_hex()[..16], blob.len())).expect("ASCII")
+    HeaderValue::from_bytes(format!("\"{}-{}\"", &digest.to_hex()[..16], blob.len()).as_bytes())
+        .expect("ASCII")
 }

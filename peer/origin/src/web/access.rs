@@ -48,7 +48,7 @@ impl FileAccess {
         for (name, value) in headers {
             let known =
                 HeaderName::from_bytes(name.trim().as_bytes()).ok().filter(|name| !OURS.contains(name));
-            let value = HeaderValue::from_str(value.trim()).ok();
+            let value = HeaderValue::from_bytes(value.trim().as_bytes()).ok();
             let (Some(known), Some(mut value)) = (known, value) else {
                 return Err(HeaderError(name.chars().take(64).collect()));
             };
@@ -117,6 +117,7 @@ mod tests {
     fn headers_of_the_connection_are_not_the_callers() {
         for (name, value, good) in [
             ("Authorization", " Bearer x ", true),
+            ("X-Team", "Zürich", true),
             ("range", "bytes=0-1", false),
             ("Host", "h", false),
             ("a b", "c", false),

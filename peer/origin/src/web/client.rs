@@ -315,7 +315,7 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
         true => char::from(*byte).to_string(),
         false => format!("%{byte:02X}"),
     };
-    let encoded = HeaderValue::from_str(&said.as_bytes().iter().map(encode).collect::<String>());
+    let encoded = HeaderValue::from_bytes(said.as_bytes().iter().map(encode).collect::<String>().as_bytes());
     let headers: HeaderMap = encoded.into_iter().map(|encoded| (LOCATION, encoded)).collect();
     location(from, &headers).map_err(|fault| OriginError::Redirect { host: host.to_owned(), fault })
 }

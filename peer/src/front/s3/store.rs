@@ -116,7 +116,7 @@ impl Store {
             .into_iter()
             .chain(token)
         {
-            call.headers.insert(name, HeaderValue::from_str(value).map_err(|_| LOCKED)?);
+            call.headers.insert(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| LOCKED)?);
         }
         // Cloud Storage changes Accept-Encoding before it checks the signature.
         let is_signed = |name: &&HeaderName| ![CONTENT_LENGTH, ACCEPT_ENCODING].contains(name);
@@ -128,7 +128,8 @@ impl Store {
             "{ALGORITHM} Credential={}/{}, SignedHeaders={names}, Signature={signature}",
             credential.key_id, signer.scope
         );
-        call.headers.insert(AUTHORIZATION, authorization.parse().map_err(|_| LOCKED)?);
+        call.headers
+            .insert(AUTHORIZATION, HeaderValue::from_bytes(authorization.as_bytes()).map_err(|_| LOCKED)?);
 
         let url = format!("{}://{host}{path}?{}", self.endpoint.scheme(), call.query.canonical());
         let uri = url

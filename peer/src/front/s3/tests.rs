@@ -33,7 +33,8 @@ host: examplebucket.s3.amazonaws.com";
 fn call(text: &str) -> Result<Call, S3Error> {
     let (method, target) = text.lines().next().unwrap().split_once(' ').unwrap();
     let headers = text.lines().skip(1).map(|line| line.split_once(": ").unwrap());
-    let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+    let headers =
+        headers.map(|(name, value)| (name.parse().unwrap(), value.as_bytes().try_into().unwrap())).collect();
     Call::parse(method.parse().unwrap(), &target.parse().unwrap(), headers)
 }
 

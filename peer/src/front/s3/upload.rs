@@ -153,7 +153,7 @@ fn unchunk(headers: &mut HeaderMap, length: u64) {
     codings.retain(|coding| coding != "aws-chunked");
     headers.remove(CONTENT_ENCODING);
     headers.extend(
-        HeaderValue::from_str(&codings.join(","))
+        HeaderValue::from_bytes(codings.join(",").as_bytes())
             .ok()
             .filter(|rest| !rest.is_empty())
             .map(|rest| (CONTENT_ENCODING, rest)),
