@@ -20,6 +20,11 @@ import (
 	"github.com/containerd/stargz-snapshotter/metadata/testutil"
 )
 
+// Each suite declares its own interface for *testing.T.
+func subtest[T any](t T, name string, run func(T)) {
+	any(t).(*testing.T).Run(name, func(t *testing.T) { run(any(t).(T)) })
+}
+
 func TestD7yListsWhatStargzLists(t *testing.T) {
 	var layers sync.Map
 	open := func(blob *io.SectionReader, options ...metadata.Option) (metadata.Reader, error) {
@@ -34,13 +39,16 @@ func TestD7yListsWhatStargzLists(t *testing.T) {
 		return theirs, err
 	}
 	t.Run("metadata", func(t *testing.T) {
-		testutil.TestReader(t, func(blob *io.SectionReader, options ...metadata.Option) (testutil.TestableReader, error) {
+		runner := &testutil.TestRunner{TestingT: t, Runner: subtest[testutil.TestingT]}
+		testutil.TestReader(runner, func(blob *io.SectionReader, options ...metadata.Option) (testutil.TestableReader, error) {
 			theirs, err := open(blob, options...)
 			testable, _ := theirs.(testutil.TestableReader)
 			return testable, err
 		})
 	})
-	t.Run("reader", func(t *testing.T) { reader.TestSuiteReader(t, open) })
+	t.Run("reader", func(t *testing.T) {
+		reader.TestSuiteReader(&reader.TestRunner{TestingT: t, Runner: subtest[reader.TestingT]}, open)
+	})
 
 	file, formats := filepath.Join(t.TempDir(), "layer"), map[string]int{}
 	for content, expected := range layers.Range {
