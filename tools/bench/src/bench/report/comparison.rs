@@ -74,7 +74,7 @@ pub fn chart(image: &Samples, model: &Samples) -> String {
         group("PyTorch with CUDA: the first start in a cluster", image, Work::Image, &starts),
         group("The same image on a new node", image, Work::NewNode, &starts),
         group(
-            "A new model on eight nodes, read into memory",
+            "A new model on eight nodes, read into memory (at a hundredth of real sizes and rates)",
             model,
             Work::Model,
             &[&[Aria2Memory], &[D7yMount]],
