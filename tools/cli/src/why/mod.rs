@@ -46,7 +46,8 @@ pub struct Args {
 
 pub async fn run(args: &Args) -> Result<ExitCode> {
     let starts = status::ask(status::SNAPSHOTTER, args.snapshotter, "/starts").await;
-    let starts: Vec<StartView> = starts.context("cannot read the starts of containers from --snapshotter")?;
+    let starts: Vec<StartView> = starts
+        .context("cannot read the starts of containers; run this on their node, or check --snapshotter")?;
     let mut names = Names::default();
     let is_complete = |start: &&StartView| !Known::lacks_tag(&start.image) && !is_id(own_key(start));
     if !select(&starts, args, &names).is_ok_and(|found| found.iter().all(is_complete)) {
@@ -106,7 +107,7 @@ fn select<'a>(starts: &'a [StartView], args: &Args, names: &Names) -> Result<Vec
         if wanted.is_empty() {
             let known: Vec<_> = starts.iter().map(|start| title(start, names)).collect();
             bail!(
-                "no recent start matches {name:?}; the snapshotter remembers:\n  {}{}",
+                "no recent start matches {name:?}; only lazy starts are recorded, and the snapshotter remembers:\n  {}{}",
                 known.join("\n  "),
                 names.hint()
             );
