@@ -3,7 +3,8 @@
 mod privileged {
     use std::process::{Command, Stdio};
 
-    const RELEASES: [&str; 6] = ["75fd835", "7c55f28", "1ee44634", "f4b37489", "b4bb11d8", "1bf23e3d"];
+    const RELEASES: [&str; 7] =
+        ["75fd835", "7c55f28", "1ee44634", "f4b37489", "b4bb11d8", "1bf23e3d", "ddf72d72"];
 
     fn check(case: &str) {
         check_since(RELEASES[0], case);

@@ -130,7 +130,7 @@ fill_volume() {
     content weights >repos/org/model/model.safetensors
     content config >repos/org/model/config.json
     touch repos/tokens
-    spawn hub python3 models/hub.py repos node
+    spawn hub /usr/bin/python3 models/hub.py repos node
     wait_for curl -f node:8100/api/models/org/model/revision/main
     curl -fs node:8100/api/models/org/model/revision/main | jq -r '"hf://org/model@" + .sha' >"$expected/model"
     wait_for csi publish "source=$(cat "$expected/model")" endpoint=http://node:8100 complete=true
