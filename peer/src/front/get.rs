@@ -24,7 +24,7 @@ use d7y_peer_engine::read::reader::{Far, Found};
 use d7y_peer_engine::read::whole::{Arrived, FileRequest, WholeFile};
 use d7y_proto::local::{self, FileBytes, FileProgress, GetFile, ReadFile, Reason, response};
 use d7y_store::Layer;
-use d7y_types::{ByteRange, Content, OpenFailure, Priority, TaskId};
+use d7y_types::{ByteRange, OpenFailure, Priority, TaskId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
@@ -172,10 +172,10 @@ async fn export(services: &Services, wanted: &GetFile) -> Answer {
         Ok(task) => task,
         Err(refusal) => return refusal,
     };
-    let Content::File(file) = task.reference() else {
+    if !task.reference().is_verbatim() {
         return invalid("this ID names an unpacked layer, not a file; pull its image");
-    };
-    if let Err(failure) = services.engine.files.check_export(file, &task).await {
+    }
+    if let Err(failure) = services.engine.files.check_export(&task).await {
         return refuse(&failure);
     }
     let send_from = wanted.send_from;

@@ -20,6 +20,7 @@ use crate::front::fd_store::FdStore;
 use crate::front::{get, holds, images, tasks};
 use crate::services::Services;
 use d7y_peer_engine::Asker;
+use d7y_peer_engine::access::cached::Cached;
 use d7y_peer_engine::access::logins::Logins;
 use d7y_peer_engine::access::proofs::Private;
 use d7y_peer_engine::access::user::Requester;
@@ -136,7 +137,8 @@ impl LocalService {
                 if !pull.is_zero() {
                     // A pull whose time runs out is refused: once containerd is told that a layer is here, it never downloads it.
                     let late = "the registry did not confirm in time that this node may read the layer";
-                    let admitting = self.services.engine.access.admit_layer(&ready, &layer);
+                    let access = &self.services.engine.access;
+                    let admitting = access.admit_cached(Cached::Stored(&ready), &layer, Requester::Owner);
                     match tokio::time::timeout_at(began + pull, admitting).await {
                         Ok(Ok(())) => self.services.engine.cache.note_start(),
                         Ok(Err(failure)) => return refuse(&failure),

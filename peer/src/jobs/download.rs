@@ -6,6 +6,8 @@ use std::time::Duration;
 use d7y_origin::TreeProtocol;
 use d7y_peer_core::policy::ROOM_COMES;
 use d7y_peer_core::{Attempts, Lack, Login, Standstill, TaskEvent};
+use d7y_peer_engine::access::cached::Cached;
+use d7y_peer_engine::access::user::Requester;
 use d7y_peer_engine::failure::{OpenFailure, chain};
 use d7y_peer_engine::fetch::dedup::Urgency;
 use d7y_peer_engine::progress::{Open, Outcome, Progress};
@@ -108,9 +110,10 @@ impl TaskDownload<'_> {
         };
         // While the job's token lasts: the node may have no login of its own.
         if self.holdings.role == Role::Node
-            && let Err(failure) = engine.access.admit_layer(&ready, content).await
+            && let Err(failure) =
+                engine.access.admit_cached(Cached::Stored(&ready), content, Requester::Owner).await
         {
-            tracing::warn!(layer = %content.task(), error = failure.message, "failed to confirm that this node may read a preheated layer from its image's repository");
+            tracing::warn!(layer = %content.task(), error = failure.message, "failed to confirm that this node may read a preheated layer or file from its repository");
         }
         self.complete(&ready).await
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use d7y_types::{Content, TaskId};
+use d7y_types::TaskId;
 use parking_lot::Mutex;
 
 use crate::error::StoreError;
@@ -66,9 +66,9 @@ impl Unfinished {
     }
 
     /// Drops what was begun of a file when it is not to be gone on with.
-    pub fn keep_if(&self, task: TaskId, is_good: impl Fn(&Content) -> bool) {
+    pub fn keep_if(&self, task: TaskId, is_good: impl Fn(&Staging) -> bool) {
         let mut files = self.0.lock();
-        let bad = files.get(&task).is_some_and(|staging| !is_good(staging.reference()));
+        let bad = files.get(&task).is_some_and(|staging| !is_good(staging));
         let gone = bad.then(|| files.remove(&task)).flatten();
         drop(files);
         gone.iter().for_each(|staging| staging.discard());

@@ -15,6 +15,7 @@ mod local;
 mod offline;
 mod origins;
 mod passing;
+mod private_content;
 mod proxy;
 mod push;
 mod registry;

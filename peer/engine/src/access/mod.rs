@@ -6,14 +6,16 @@
 //! | Requester | File | Rule |
 //! |---|---|---|
 //! | Another peer | `pass` | It shows a ticket, which is made of a key that only the origin or the index gives. |
-//! | A container of this node | [`proofs`] | The image's repository has recently let this node read the layer. |
-//! | A user without root | [`user`] | The origin gives the file to the user's own URL and headers. |
+//! | Any caller on this node | [`cached`] | The repository or URL that the caller names has the bytes. |
+//! | A container of this node | [`proofs`] | The image's repository has also recently let this node read the layer. |
+//! | A user without root | [`user`] | The peer reads only what the origin gives to the user's own URL and headers. |
 //! | An image of another registry | `shown` | That registry shows two parts of the blob. |
 //!
 //! This file has the keys, and `visibility` finds out what is public. [`logins`] and `grants` hold the credentials that this peer uses
 //! or lends. [`blocklist`] refuses content to every requester.
 
 pub mod blocklist;
+pub mod cached;
 mod grants;
 pub mod logins;
 pub(crate) mod pass;
@@ -74,6 +76,8 @@ pub struct Access {
     indexed: Answers<Option<AccessKey>>,
     /// The probes for proofs of access that are under way.
     probing: Answers<Result<(), OpenFailure>>,
+    /// By task and source: the sources that have shown that they have a cached file.
+    sources: Answers<()>,
     /// By repository: the last request without a login for a layer that had just arrived, with its time and its answer.
     repositories: Answers<(Moment, TaskId, Option<Visibility>)>,
     /// Small blobs, which lose their mark whenever they are at rest.
@@ -82,7 +86,7 @@ pub struct Access {
 
 impl Access {
     pub(crate) fn new(parts: &EngineParts, reads: &OriginReads) -> Arc<Self> {
-        let (probed, ends, public, indexed, probing, repositories) = Default::default();
+        let (probed, ends, public, indexed, probing, sources, repositories) = Default::default();
         Arc::new(Self {
             config: parts.config,
             origin: reads.origin.clone(),
@@ -99,6 +103,7 @@ impl Access {
             public,
             indexed,
             probing,
+            sources,
             repositories,
             small_public: LruCache::new(MAX_REMEMBERED).into(),
         })
@@ -187,22 +192,6 @@ impl Access {
             opens
         };
         self.checking_urls.once_for_all(id_of(asked), probe).await
-    }
-
-    /// True when a user of this node who has asked for `asked` could read the same bytes at the origin. Unlike [`Self::is_opened_by`], it
-    /// asks the origin each time, because the peer has used the URLs of all its users.
-    async fn may_read(&self, asked: &Content, held: &Arc<Layer>) -> bool {
-        let Some(file) = plain_file(asked) else { return false };
-        if !held.reference().is_blob() && self.is_known_public(held) {
-            return true;
-        }
-        if held.reference().is_at_same_place(asked)
-            && Box::pin(self.origin.opens_file(file, held.content_bytes())).await
-        {
-            return true;
-        }
-        let own = key::at_origin(&self.origin, file, &self.access_for(asked)).await;
-        matches!((own, self.key_of(held, KeyKind::MiddleAndEnd).await), (Ok(own), Ok(held)) if own.0 == held.0)
     }
 
     /// True when the hub gives a cached file to anybody under the name `asked`. The file is marked as public then.

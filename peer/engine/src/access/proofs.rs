@@ -101,13 +101,12 @@ impl Access {
     }
 
     /// Ok when a layer that is here may be given to an image of this name.
-    pub async fn admit_layer(
+    pub(super) async fn admit_layer(
         self: &Arc<Self>,
         layer: &Arc<Layer>,
         name: &Content,
     ) -> Result<(), OpenFailure> {
-        let wanted = (!name.is_verbatim()).then(|| (layer.clone(), vec![name.clone()]));
-        let mut layers = self.private(wanted, Vec::new()).await;
+        let mut layers = self.private([(layer.clone(), vec![name.clone()])], Vec::new()).await;
         // The exception for an unreachable registry is for images that the node already has, not for new ones.
         layers.iter_mut().flat_map(|layer| &mut layer.names).for_each(|name| name.may_be_public = false);
         self.admit(layers).await
@@ -260,18 +259,22 @@ impl Access {
         if !is_renewal && !self.shown.is_by(layer, name) {
             return Open::Following(self.check_registry(name, Asker::Local, None)).ready().await.map(drop);
         }
-        let Some(blob) = blob_of(name) else { return Ok(()) };
         let id = if is_renewal { blake3::hash(place(name).as_bytes()) } else { id_of(name) };
-        let ask = async || match self.origin.gives_first_byte(&blob).await {
+        match self.probing.once_for_all(id, || self.probe_blob(name)).await {
+            Err(failure) if is_renewal && failure.code == FailureCode::NotFound => Ok(()),
+            probed => probed,
+        }
+    }
+
+    /// Ok if the repository gives this node the first byte of the blob.
+    pub(super) async fn probe_blob(&self, name: &Content) -> Result<(), OpenFailure> {
+        let Some(blob) = blob_of(name) else { return Ok(()) };
+        match self.origin.gives_first_byte(&blob).await {
             Ok(true) => Ok(()),
             Ok(false) => {
                 Err(OpenFailure::new(FailureCode::BadReply, "the registry sent an unexpected response"))
             }
             Err(error) => Err(failure::of_origin(&error)),
-        };
-        match self.probing.once_for_all(id, ask).await {
-            Err(failure) if is_renewal && failure.code == FailureCode::NotFound => Ok(()),
-            probed => probed,
         }
     }
 
@@ -312,7 +315,7 @@ pub(super) fn place(name: &Content) -> String {
 }
 
 /// Blocks on the disk.
-fn proven_at(layer: &Layer, name: &Content) -> Option<MarkTime> {
+pub(super) fn proven_at(layer: &Layer, name: &Content) -> Option<MarkTime> {
     let wanted = place(name);
     layer.proven_at(&wanted).or_else(|| (place(layer.reference()) == wanted).then(|| layer.came_at())?)
 }

@@ -25,8 +25,9 @@ const MAX_SHOWN: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
 /// Looks at registries at once.
 const MAX_LOOKS: usize = 1024;
 
-/// A layer and the registry that is to have it.
-type Claim = (TaskId, String);
+/// A layer and the registry that is to have it. A file that is no blob has no registry: its host shows nothing here, and must not count
+/// as a registry that has.
+type Claim = (TaskId, Option<String>);
 
 /// Beside the registry that each layer came from first.
 #[derive(Debug)]
@@ -76,11 +77,14 @@ impl Shown {
     /// Decides which part of the blob is looked at: always the same one of a layer at a registry.
     pub fn choice(&self, content: &Content) -> u64 {
         let (task, registry) = claim(content);
-        let hash = blake3::keyed_hash(&self.salt, &[&task.0, registry.as_bytes()].concat());
+        let hash =
+            blake3::keyed_hash(&self.salt, &[&task.0, registry.unwrap_or_default().as_bytes()].concat());
         u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes are more than 8"))
     }
 }
 
 fn claim(content: &Content) -> Claim {
-    (content.task(), registry_host(content.host()).to_owned())
+    // Only the names of layers may lack the port.
+    let host = if content.is_verbatim() { content.host() } else { registry_host(content.host()) };
+    (content.task(), content.is_blob().then(|| host.to_owned()))
 }

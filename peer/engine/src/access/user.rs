@@ -2,10 +2,7 @@
 //!
 //! A refusal here has the code `Unavailable`, on which `d7y get` reads the origin with the user's own rights.
 
-use std::sync::Arc;
-
 use d7y_origin::{FileAccess, TreeProtocol};
-use d7y_store::Layer;
 use d7y_types::{Content, FailureCode, FileRef};
 
 use super::Access;
@@ -14,12 +11,19 @@ use crate::failure::OpenFailure;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requester {
-    /// Root, or the peer's own user.
+    /// Root, or the peer's own user. The HTTP endpoints read as the owner too, once the origin has admitted their client.
     Owner,
     /// A member of `local.group`.
     User,
     /// The mount of a pod's volume. It runs as root, and has checked the pod's access at the origin itself.
     Pod,
+}
+
+impl Requester {
+    /// A volume's mount connects as root, and marks each of its reads.
+    pub(crate) fn reading_with(self, access: &FileAccess) -> Self {
+        if access.is_for_pod() { Self::Pod } else { self }
+    }
 }
 
 /// Refuses what the peer would read with its own logins or file permissions, or with another user's `ssh`.
@@ -51,21 +55,6 @@ pub fn bind_to_url(file: &mut FileRef) {
 pub fn needs_proof(content: &Content) -> bool {
     let Content::File(file) = content else { return true };
     !content.is_blob() && !is_unshared(file) && (content.claims_digest() || is_guarded(content))
-}
-
-/// Ok when the user's own URL and headers open the file that the node holds, by the proofs that another peer would have to give.
-pub(crate) async fn prove(access: &Access, asked: &Content, held: &Arc<Layer>) -> Result<(), OpenFailure> {
-    if access.may_read(asked, held).await {
-        return Ok(());
-    }
-    // The URL may have expired during the download. On this code the client renews it.
-    match access.origin_refusal(asked).await {
-        Some(refusal) => Err(refusal),
-        None => Err(OpenFailure::new(
-            FailureCode::Unavailable,
-            "the origin does not confirm that this URL gives access to the file that the node has cached",
-        )),
-    }
 }
 
 fn is_unshared(file: &FileRef) -> bool {

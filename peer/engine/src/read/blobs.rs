@@ -12,6 +12,8 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::Files;
 use super::sent::SentFile;
+use crate::access::cached::Cached;
+use crate::access::user::Requester;
 use crate::content::body::Stream;
 use crate::content::{Parts, blob_of};
 use crate::failure::{OpenFailure, chain, of_origin};
@@ -136,7 +138,9 @@ impl Files {
         }
         // Of other formats the task does not show that anybody has had the blob.
         match self.store.layer(layer.task()).filter(|_| layer.format.is_tar()) {
-            Some(here) => self.access.admit_layer(&here, &layer.into()).await.is_ok(),
+            Some(here) => {
+                self.access.admit_cached(Cached::Stored(&here), &layer.into(), Requester::Owner).await.is_ok()
+            }
             None if self.access.asks_for_tickets() => {
                 self.origin.gives_first_byte(layer).await.unwrap_or(false)
             }

@@ -7,7 +7,8 @@
 //! - [`Files::find`] gives a short range, for mounts.
 //! - [`deliver`] streams a range, for the proxy and the gateways. `mirrored` and `blobs` stream a registry's blobs.
 //!
-//! Ranges come from [`reader`], which also serves the pieces of a file whose opening is still running. `pods` has the checks for volumes.
+//! Ranges come from [`reader`], which also serves the pieces of a file whose opening is still running. `pods` limits the downloads of volumes.
+//! Both `whole` and `reader` ask `Access::admit_cached` before they return a byte.
 //!
 //! A caller reads the origin itself when the file does not fit into the store, or when the swarm fails. A caller that waits for a range
 //! also does so when the swarm stalls. [`Files::is_too_large`] and `Files::stall` make these tests for all callers.

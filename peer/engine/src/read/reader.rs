@@ -20,6 +20,9 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::pods::PodReads;
+use crate::access::Access;
+use crate::access::cached::Cached;
+use crate::access::user::Requester;
 use crate::failure::{OpenFailure, no_room};
 use crate::fetch::downloader::Downloader;
 use crate::fetch::{FetchError, Uncached};
@@ -52,22 +55,21 @@ pub(crate) struct Sources {
     store: Arc<Store>,
     rates: Arc<Rates>,
     pods: Arc<PodReads>,
+    access: Arc<Access>,
     downloader: Arc<Downloader>,
     runs: Arc<Mutex<ReadRuns>>,
 }
 
 impl Sources {
     pub fn new(store: &Arc<Store>, rates: &Arc<Rates>, opener: &Arc<Opener>) -> Self {
-        let (store, rates, (_, downloader)) = (store.clone(), rates.clone(), opener.parts());
-        let pods = Arc::new(PodReads::new(&store, opener));
-        Self { store, rates, pods, downloader, runs: Arc::default() }
+        let (store, rates, (access, downloader)) = (store.clone(), rates.clone(), opener.parts());
+        let pods = Arc::new(PodReads::new(opener));
+        Self { store, rates, pods, access, downloader, runs: Arc::default() }
     }
 
-    /// Waits for the index of a file that the caller may read.
+    /// Waits for the index of a file. The caller has yet to be admitted to it.
     pub async fn index(&self, file: &Content, access: &FileAccess) -> Result<Arc<Layer>, OpenFailure> {
-        let task = self.pods.open(file, access).await?.ready().await?;
-        self.pods.prove(file, access, &task).await?;
-        Ok(task)
+        self.pods.open(file, access).await?.ready().await
     }
 
     /// Refuses a copy whose length is not the one that the origin reported. Without a digest the copy is removed too, because an older
@@ -267,7 +269,7 @@ impl Reader {
                 return Ok(());
             }
         };
-        self.sources.pods.prove(&self.file, &self.access, &task).await?;
+        self.admit(Cached::Stored(&task)).await?;
         self.sources.check_length(&self.file, &task).await?;
         let table = self.sources.downloader.wake(&task).await.map_err(unavailable)?;
         if self.rest.end - self.rest.start > WINDOW_BYTES {
@@ -275,6 +277,13 @@ impl Reader {
         }
         self.state = State::Known { task, _table: table };
         Ok(())
+    }
+
+    async fn admit(&self, cached: Cached<'_>) -> Result<(), OpenFailure> {
+        self.sources
+            .access
+            .admit_cached(cached, &self.file, Requester::Owner.reading_with(&self.access))
+            .await
     }
 
     /// Has what is missing of a range fetched, without waiting for it.
@@ -301,10 +310,11 @@ impl Reader {
                 break outcome;
             }
             let early = now.early.filter(|early| !early.has_failed());
-            if let Some(staging) = &now.staging
-                && let Some(part) = self.read_staged(staging, early.is_some()).await?
-            {
-                return Ok(Some(part));
+            if let Some(staging) = &now.staging {
+                self.admit(Cached::Arriving(staging.reference())).await?;
+                if let Some(part) = self.read_staged(staging, early.is_some()).await? {
+                    return Ok(Some(part));
+                }
             }
             if now.is_full && std::mem::take(&mut self.has_room) {
                 return Ok(Some(Part::NoRoom));

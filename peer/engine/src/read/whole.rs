@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 
 use super::Files;
 use super::reader::{assemble, unavailable};
+use crate::access::cached::Cached;
 use crate::access::user::{self, Requester};
 use crate::failure::{OpenFailure, no_room, not_held};
 use crate::priorities::{SHED, lane};
@@ -36,7 +37,7 @@ pub struct WholeFile {
     file: FileRef,
     priority: Priority,
     rate: Option<NonZeroU64>,
-    needs_proof: bool,
+    requester: Requester,
     whole: BoxFuture<'static, Result<Arc<Layer>, OpenFailure>>,
 }
 
@@ -59,10 +60,10 @@ pub struct ArrivedPieces {
 impl Files {
     pub fn download(self: &Arc<Self>, request: FileRequest) -> WholeFile {
         let FileRequest { file, access, priority, rate, requester } = request;
-        let priority = self.priorities.of(&file, priority);
+        let (priority, requester) = (self.priorities.of(&file, priority), requester.reading_with(&access));
         WholeFile {
-            needs_proof: requester == Requester::User && user::needs_proof(&file.clone().into()),
-            whole: self.clone().whole(file.clone(), access, priority).boxed(),
+            whole: self.clone().whole(file.clone(), access, priority, requester).boxed(),
+            requester,
             files: self.clone(),
             file,
             priority,
@@ -72,18 +73,15 @@ impl Files {
 
     /// All bytes of a file that fits in memory, or `None` if its download fails.
     pub async fn read_small(self: &Arc<Self>, file: FileRef, access: FileAccess) -> Option<Vec<u8>> {
-        let task = Box::pin(self.clone().whole(file, access, Priority::Normal)).await.ok()?;
+        let task =
+            Box::pin(self.clone().whole(file, access, Priority::Normal, Requester::Owner)).await.ok()?;
         let all = ByteRange::new(0, task.content_bytes());
         assemble(task, all, Vec::new()).await.ok()
     }
 
     /// Checks that a stored file is whole, and may be given out without asking its origin.
-    pub async fn check_export(&self, file: &FileRef, task: &Arc<Layer>) -> Result<(), OpenFailure> {
-        if file.is_private || (file.blob().is_some() && !self.access.is_public(task).await) {
-            let problem =
-                "the file's origin requires a login; run `d7y get` with that login to use the cached copy";
-            return Err(OpenFailure::new(FailureCode::Unauthorized, problem));
-        }
+    pub async fn check_export(&self, task: &Arc<Layer>) -> Result<(), OpenFailure> {
+        self.access.admit_export(task).await?;
         // After a crash of the machine all that is here has to be hashed before it counts.
         if (0..task.chunk_count()).all(|number| task.readable().get(number) || task.may_be_here(number)) {
             let _ =
@@ -101,9 +99,14 @@ impl Files {
         file: FileRef,
         access: FileAccess,
         priority: Priority,
+        requester: Requester,
     ) -> Result<Arc<Layer>, OpenFailure> {
         let (has_digest, content) = (file.digest.is_some(), Content::File(file));
         let task = self.sources.index(&content, &access).await?;
+        // A user's proof is not remembered, so `WholeFile::wait` asks for it once, at the end.
+        if requester != Requester::User {
+            self.access.admit_cached(Cached::Stored(&task), &content, requester).await?;
+        }
         if !content.claims_digest() {
             self.sources.check_length(&content, &task).await?;
         }
@@ -157,8 +160,11 @@ impl WholeFile {
             (&mut self.whole).await
         };
         let whole = tokio::time::timeout(within, whole).await.ok().transpose()?;
-        if let Some(held) = whole.as_ref().filter(|_| self.needs_proof) {
-            user::prove(&files.access, &self.file.clone().into(), held).await?;
+        if let Some(held) = whole.as_ref().filter(|_| self.requester == Requester::User) {
+            files
+                .access
+                .admit_cached(Cached::Stored(held), &self.file.clone().into(), self.requester)
+                .await?;
         }
         Ok(whole)
     }
@@ -172,7 +178,7 @@ impl WholeFile {
 
     /// Whether the caller may see pieces before the file is whole. A user without root proves access only at the end.
     pub fn shows_pieces(&self) -> bool {
-        !self.needs_proof
+        self.requester != Requester::User || !user::needs_proof(&self.file.clone().into())
     }
 
     /// Whether the caller can read ranges in place of this download. Reads of ranges ignore a rate and a low priority.
@@ -183,7 +189,9 @@ impl WholeFile {
 
     /// Blocks, because it may read the index and open the device.
     pub fn arrived(&self, with_pieces: bool) -> Arrived {
-        let (task, with_pieces) = (self.file.task(), with_pieces && self.shows_pieces());
+        let (task, asked) = (self.file.task(), Content::File(self.file.clone()));
+        let shows =
+            |cached: Cached<'_>| with_pieces && self.files.access.is_admitted(cached, &asked, self.requester);
         if let Some(task) = self.files.store.layer(task) {
             let chunks = task.chunks().unwrap_or_default();
             let here = (0..).zip(&*chunks).filter(|(number, _)| task.has_data(*number));
@@ -195,7 +203,7 @@ impl WholeFile {
             };
             return Arrived {
                 bytes: here.map(|(_, chunk)| chunk.bytes()).sum(),
-                pieces: with_pieces.then(pieces).flatten(),
+                pieces: shows(Cached::Stored(&task)).then(pieces).flatten(),
             };
         }
         let staging = self.files.opener.running(task).and_then(|progress| progress.borrow().staging.clone());
@@ -211,7 +219,7 @@ impl WholeFile {
         };
         Arrived {
             bytes: last.map_or(0, |(chunk, _)| chunk.device_range().end()),
-            pieces: with_pieces.then(pieces).flatten(),
+            pieces: shows(Cached::Arriving(staging.reference())).then(pieces).flatten(),
         }
     }
 

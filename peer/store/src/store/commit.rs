@@ -68,7 +68,11 @@ impl Store {
         self.contents.make_directories()?;
         let task = content.task();
         if content.is_verbatim() {
-            self.contents.unfinished.keep_if(task, |begun| begun.is_at_same_place(&content));
+            // A file's name decides who may have it, so it must be a name that has delivered some of its bytes.
+            self.contents.unfinished.keep_if(task, |begun| match begun.is_empty() {
+                true => *begun.reference() == content,
+                false => begun.reference().is_at_same_place(&content),
+            });
             return self.contents.noted(self.contents.unfinished.stage(task, || {
                 let directory = self.contents.options.directory.join("staging").join(Unfinished::name(task));
                 Staging::create(directory, content, Keep::Device, self.contents.staging_area())
