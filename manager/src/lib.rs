@@ -136,7 +136,6 @@ async fn open_and_serve(clock: Clock, config: Config, tasks: &Tasks) -> anyhow::
     }
     // Last of all that can refuse the start: the previous release cannot open a migrated database.
     let db = secrets::open_database(&location).await?;
-    identity.record_history();
     identity.register(&mut registry);
     let door = rest::Door { web: Arc::new(web), plaintext: config.rest.plaintext };
     let manager = Arc::new(Manager {

@@ -1,10 +1,9 @@
 //! What the chassis needs of the configuration. Most of that is `--check-config`: the steps of its start that can fail, without writing.
 
-use d7y_chassis::config::Origins;
 use d7y_chassis::{DaemonConfig, LogConfig, Preflight, ShutdownConfig};
 use d7y_manager_db::Database;
 
-use crate::config::{Config, DIRECTORY, DatabaseConfig};
+use crate::config::{Config, DIRECTORY};
 use crate::secrets::{self, database_error, open_identity, open_origin};
 
 impl DaemonConfig for Config {
@@ -14,13 +13,6 @@ impl DaemonConfig for Config {
 
     fn shutdown(&self) -> &ShutdownConfig {
         &self.shutdown
-    }
-
-    fn note_origins(&mut self, origins: &Origins) {
-        self.cluster.note_origins(origins);
-        // Release 75fd835 had neither key, and a manager with either one may have a secret without leaving evidence on this host.
-        self.cluster.is_explicit |=
-            self.database != DatabaseConfig::default() || !self.rest.certificate.as_os_str().is_empty();
     }
 
     fn preflight(&self, checks: &mut Preflight<'_>) {
@@ -41,7 +33,6 @@ fn check(config: &Config, checks: &mut Preflight<'_>) {
         return;
     }
     if let Some(identity) = identity {
-        identity.warn_of_fallback(checks);
         checks.require(secrets::stored_web(config, &identity));
     }
     let vault = checks.require(secrets::stored_vault(config));

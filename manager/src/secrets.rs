@@ -11,7 +11,7 @@ use d7y_chassis::config::ConfigError;
 use d7y_chassis::durable::{self, Readers};
 use d7y_chassis::obstacle::Obstacle;
 use d7y_chassis::{Fault, Secret};
-use d7y_identity::{Component, History, Identity, Web};
+use d7y_identity::{Component, Identity, Web};
 use d7y_manager_db::entity::audit;
 use d7y_manager_db::{Database, DbError, Location, Timestamp, UserRole, Vault};
 use d7y_origin::Origin;
@@ -79,9 +79,7 @@ pub(crate) fn stored_vault(config: &Config) -> anyhow::Result<Option<Vault>> {
 }
 
 pub(crate) fn open_identity(config: &Config) -> Result<Identity, Obstacle> {
-    let history = History { directories: vec![config.directory.clone()], ..History::default() };
-    let (name, listens) = (DAEMON.name.as_str(), config.grpc.listen.ip());
-    Identity::open_daemon(&config.cluster, name, &[Component::Manager], listens, history)
+    Identity::open(&config.cluster, DAEMON.name.as_str(), &[Component::Manager], config.grpc.listen.ip())
         .map_err(Obstacle::configured)
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use d7y_chassis::metrics::{Described, registry};
 use d7y_chassis::spans::SpanCounts;
-use d7y_chassis::{DaemonConfig, LogConfig, Preflight, ShutdownConfig, config::Origins};
+use d7y_chassis::{DaemonConfig, LogConfig, Preflight, ShutdownConfig};
 use d7y_identity::Identity;
 use d7y_peer_engine::metrics::Metrics;
 
@@ -58,10 +58,6 @@ impl DaemonConfig for Config {
 
     fn kept_settings(&self) -> Option<PathBuf> {
         self.manager.is_set().then(|| self.discovered_file())
-    }
-
-    fn note_origins(&mut self, origins: &Origins) {
-        self.cluster.note_origins(origins);
     }
 
     fn preflight(&self, checks: &mut Preflight<'_>) {

@@ -112,7 +112,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
     let identity = identity(&config)?;
     let peer_id = identity.name().clone();
     let (mut registry, peer_metrics, spans) = observed(&config, &identity, &tasks)?;
-    let (health, store) = (Health::new(), open_store(&config, identity.clone()).await?);
+    let (health, store) = (Health::new(), open_store(&config).await?);
     peer_metrics.kept(&store.usage());
     let address = transfer.local_addr()?;
     let trust = Arc::new(trust(&config, &identity).map_err(trust_obstacle)?);
@@ -218,9 +218,7 @@ pub fn preflight(config: &Config, checks: &mut Preflight<'_>) {
     for (key, address) in Listeners::addresses(config) {
         checks.address(address, key);
     }
-    if let Some(identity) = checks.require(identity(config)) {
-        identity.warn_of_fallback(checks);
-    }
+    checks.require(identity(config));
     if checks.directory(&config.store.directory, STORE) {
         checks.require(d7y_store::stored_format(&config.store.directory).map_err(store_obstacle));
     }
@@ -346,7 +344,7 @@ fn trust_obstacle(error: TrustSetupError) -> anyhow::Error {
 /// Five points above the kubelet's default threshold for evicting pods.
 const KEEP_FREE_PERCENT: u8 = 20;
 
-async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<Store>> {
+async fn open_store(config: &Config) -> anyhow::Result<Arc<Store>> {
     let (wanted, devices) = (config.store.clone(), config.role == Role::Node);
     let opened = tokio::task::spawn_blocking(move || {
         obstacle::writable_directory(&wanted.directory, STORE)?;
@@ -360,7 +358,6 @@ async fn open_store(config: &Config, identity: Identity) -> anyhow::Result<Arc<S
         } else {
             0
         }));
-        identity.record_history();
         anyhow::Ok(store)
     });
     Ok(Arc::new(opened.await??))

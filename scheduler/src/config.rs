@@ -1,7 +1,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use d7y_chassis::config::{OriginBudgetConfig, Origins};
+use d7y_chassis::config::OriginBudgetConfig;
 use d7y_chassis::{
     DaemonConfig, Fault, HumanDuration, LogConfig, Preflight, ShutdownConfig, TracingConfig, Validate,
 };
@@ -147,15 +147,9 @@ impl DaemonConfig for Config {
         vec!["log.level", "originBudgets", "schedule"]
     }
 
-    fn note_origins(&mut self, origins: &Origins) {
-        self.cluster.note_origins(origins);
-    }
-
     fn preflight(&self, checks: &mut Preflight<'_>) {
         checks.address(self.server.listen, "server.listen");
         checks.address(self.metrics.listen, "metrics.listen");
-        if let Some(identity) = checks.require(crate::manager::identity(self)) {
-            identity.warn_of_fallback(checks);
-        }
+        checks.require(crate::manager::identity(self));
     }
 }

@@ -101,7 +101,6 @@ async fn run_with(
     let metrics = metrics::Metrics::register(&mut registry);
     let counts = SpanCounts::register(&mut registry);
     let identity = manager::identity(&config)?;
-    identity.record_history();
     identity.register(&mut registry);
     let spans = Spans::start(&config.tracing, &DAEMON, &server_address.to_string(), counts, tasks)?;
     d7y_chassis::metrics::serve(tasks, vec![metrics_listener], Arc::new(registry), Health::new());

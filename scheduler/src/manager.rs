@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use d7y_chassis::obstacle::Obstacle;
 use d7y_chassis::{OnEnd, Reloads, Tasks};
-use d7y_identity::{Component, History, Identity};
+use d7y_identity::{Component, Identity};
 use d7y_manager_client::{Asking, Crowd, Discovered, Member};
 use d7y_proto::manager::{Kind, Peer, Register, Role};
 use d7y_scheduler_core as core;
@@ -50,8 +50,7 @@ pub(crate) fn keep_alive(
 /// What this scheduler shows to its peers and its manager.
 pub(crate) fn identity(config: &Config) -> anyhow::Result<Identity> {
     let name = config.name_or_host_name().context("cannot read the host's name; set name")?;
-    let (listens, history) = (config.server.listen.ip(), History::default());
-    let identity = Identity::open_daemon(&config.cluster, &name, &[Component::Scheduler], listens, history);
+    let identity = Identity::open(&config.cluster, &name, &[Component::Scheduler], config.server.listen.ip());
     Ok(identity.map_err(Obstacle::configured)?)
 }
 

@@ -11,9 +11,7 @@ use crate::obstacles::free_address;
 use crate::preflight::{self, check_predicted_refusal};
 use crate::running::{Running, get};
 
-const WARNING: &str = "this host has no cluster secret";
-const LOST: &[&str] = &["indicates that this host has had one", "restore the secret"];
-const MISSING: &[&str] = &["cluster.secretFile", "d7y cluster init"];
+const MISSING: &[&str] = &["cluster.secretFile", "d7y cluster init", "cluster.plaintext: true"];
 const SECRET: &str = "etc/d7y/cluster.secret";
 
 /// A host with one daemon that other hosts can reach.
@@ -72,13 +70,11 @@ impl Host {
         command
     }
 
-    /// The daemon starts, and the check, the log and the metric agree on whether it runs in plaintext.
+    /// The daemon passes its check and starts, and its metric says whether it runs in plaintext.
     fn assert_starts(&self, in_plaintext: bool) {
         let (code, checked) = preflight::run(&self.command());
-        assert_eq!((code, checked.contains(WARNING)), (Some(0), in_plaintext), "{checked}");
-        let running = Running::start(self.command());
-        let warns = running.said.iter().any(|line| line.contains(" WARN ") && line.contains(WARNING));
-        assert_eq!(warns, in_plaintext, "{:#?}", running.said);
+        assert_eq!(code, Some(0), "{checked}");
+        let _running = Running::start(self.command());
         let metrics = get(&self.metrics, "/metrics");
         assert!(metrics.contains(&format!("_plaintext {}\n", u8::from(in_plaintext))), "{metrics}");
     }
@@ -93,66 +89,33 @@ mod privileged {
     use crate::privileged::is_root;
 
     #[test]
-    fn old_configuration_starts_until_the_host_has_had_a_secret() {
+    fn daemon_needs_a_secret_or_the_plaintext_setting() {
         if !is_root() {
             return;
         }
-        for daemon in [&PEER, &SCHEDULER, &MANAGER] {
-            let host = Host::new(daemon);
-            host.assert_starts(true);
-            host.write("store/image-layers", "");
-            host.assert_starts(true);
-            host.write(SECRET, &"77".repeat(32));
-            host.assert_starts(false);
-            fs::remove_file(host.path(SECRET)).unwrap();
-            host.assert_refuses(LOST);
-        }
-    }
-
-    #[test]
-    fn standalone_peer_starts_without_a_secret() {
-        if is_root() {
-            let host = Host::new(&PEER);
-            host.write("etc/d7y/daemon.yaml", "standalone: true");
-            host.assert_starts(true);
-        }
-    }
-
-    #[test]
-    fn sandboxed_daemon_remembers_its_secret() {
-        if !is_root() {
-            return;
-        }
-        for daemon in [&SCHEDULER, &MANAGER] {
-            let host = Host::under_systemd(daemon);
-            host.assert_starts(true);
-            host.write("etc/d7y/daemon.yaml", "cluster: {secretFile: /overridden/by/the/unit}");
+        let by_hand = [&PEER, &SCHEDULER, &MANAGER].map(|daemon| (Host::new(daemon), SECRET));
+        let in_units = [&SCHEDULER, &MANAGER].map(|daemon| (Host::under_systemd(daemon), "credential"));
+        for (host, secret) in by_hand.into_iter().chain(in_units) {
             host.assert_refuses(MISSING);
+            host.write("etc/d7y/daemon.yaml", "cluster: {plaintext: true}");
+            host.assert_starts(true);
             host.write("etc/d7y/daemon.yaml", "{}");
-            host.write("credential", &"77".repeat(32));
+            host.write(secret, &"77".repeat(32));
             host.assert_starts(false);
-            host.write("credential", "# none");
-            host.assert_refuses(LOST);
         }
     }
 
     #[test]
-    fn fallback_is_refused_where_a_secret_was_used_or_configured() {
+    fn peer_without_a_usable_secret_is_refused() {
         if !is_root() {
             return;
         }
-        for (daemon, file, text, parts) in [
-            // Left by release 7c55f28, which wrote no marker.
-            (&PEER, "lib/d7y/cluster.json", "{}", LOST),
-            (&PEER, "store/image-layers", "", LOST),
-            (&MANAGER, "manager/browser.pem", "", LOST),
-            (&SCHEDULER, "etc/d7y/index.key", "", LOST),
-            (&PEER, SECRET, "", MISSING),
-            (&PEER, "etc/d7y/cluster.secret/unreadable", "", &["cannot read"]),
-            (&PEER, "etc/d7y/daemon.yaml", "cluster: {secretFile: /etc/d7y/cluster.secret}", MISSING),
-            (&SCHEDULER, "etc/d7y/daemon.yaml", "cluster: {plaintext: false}", MISSING),
+        for (file, text, parts) in [
+            ("etc/d7y/daemon.yaml", "{standalone: true, role: seed}", MISSING),
+            (SECRET, "", MISSING),
+            ("etc/d7y/cluster.secret/unreadable", "", &["cannot read"]),
         ] {
-            let host = Host::new(daemon);
+            let host = Host::new(&PEER);
             host.write(file, text);
             host.assert_refuses(parts);
         }

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 /// A gzip layer of regular files with bytes that compress a little.
 pub struct TestLayer {
     pub blob: Vec<u8>,
-    diff_id: Sha256Digest,
+    pub diff_id: Sha256Digest,
     /// All files' contents in order, each padded to 4 KiB: what the device must hold.
     pub device: Vec<u8>,
 }

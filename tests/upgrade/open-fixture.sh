@@ -8,6 +8,8 @@ export D7Y_PEER__STORE__KEEP_FREE_PERCENT=0
 release=$2
 expected=/var/lib/expected
 tar -C / -xJf "fixtures/$release.tar.xz" --numeric-owner
+# That release had no cluster secret, so it needs the upgrade step in CHANGELOG.md.
+[ "$release" != 75fd835 ] || export D7Y_{PEER,SCHEDULER,MANAGER}__CLUSTER__PLAINTEXT=true
 
 markers() {
     cat /var/lib/d7y/{peer,snapshotter}/format | xargs

@@ -2,7 +2,7 @@
 
 {{- define "d7y.config.manager" -}}
 {{- $manager := .Values.manager }}
-{{- $own := dict "cluster" (dict "plaintext" false) "secrets" (dict "keyFile" "/etc/d7y/secrets.key") "origin" (deepCopy .Values.origin) }}
+{{- $own := dict "secrets" (dict "keyFile" "/etc/d7y/secrets.key") "origin" (deepCopy .Values.origin) }}
 {{- $_ := set $own "hosts" (dict "kubernetesServiceAccount" (print .Release.Namespace "/d7y-node")) }}
 {{- range $name, $port := dict "rest" 8080 "grpc" 65003 "metrics" 8001 }}{{ $_ = set $own $name (dict "listen" (print "[::]:" $port)) }}{{ end }}
 {{- with $manager.pendingPods }}{{ $_ = set $own "pendingPods" (deepCopy .) }}{{ end }}
@@ -25,7 +25,6 @@
 {{- end }}
 
 {{- define "d7y.config.member" -}}
-cluster: {plaintext: false}
 manager: {address: "d7y-manager.{{ .Release.Namespace }}.svc:65003"}
 {{- end }}
 
@@ -59,7 +58,7 @@ store: {limit: 10GiB, keepFreePercent: 20}
 {{- if eq .Values.mode "mirror" }}
   {{- $own = merge $own (include "d7y.config.member" . | fromYaml) (include "d7y.config.sharedDisk" . | fromYaml) }}
   {{- $_ := set $own "mirror" (dict "listen" "127.0.0.1:4001") }}
-  {{- $_ = set $own.cluster "secretFile" "/run/d7y/cluster.secret" }}
+  {{- $_ = set $own "cluster" (dict "secretFile" "/run/d7y/cluster.secret") }}
   {{- /* The agent copies the node's default registry settings there. */}}
   {{- $_ = merge $own.origin (dict "certsDirectory" "/run/d7y/certs.d") }}
 {{- else }}

@@ -4,16 +4,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::Context;
-use d7y_identity::{Component, History, Identity, IdentityError};
+use d7y_identity::{Component, Identity, IdentityError};
 use d7y_manager_client::Asking;
 use d7y_proto::manager::Whereabouts;
 
 use super::{Config, Role};
 use crate::daemon::DAEMON;
 use crate::profile::Profile;
-
-/// Entries of the store's directory that release 75fd835 did not write and release 7c55f28 did.
-const NEWER_FILES: [&str; 3] = ["image-layers", "logins", "segments"];
 
 impl Config {
     /// `peerId`, or else the host's name.
@@ -44,15 +41,13 @@ impl Config {
             let directory = if cluster.has_default_secret_file() { Path::new("/var/lib/d7y") } else { store };
             cluster.state_file = directory.join("cluster.json");
         }
-        let newer_files = NEWER_FILES.map(|name| store.join(name)).into();
-        let history = History { directories: vec![store.clone()], newer_files };
         match self.gossip.is_enabled() {
             true => {
                 let listens = [self.transfer.listen.ip(), self.gossip.listen.ip()];
                 let widest = listens.into_iter().find(|ip| !ip.is_loopback()).unwrap_or(listens[0]);
-                Identity::open_for_gossip(&cluster, name, &components, widest, history)
+                Identity::open_for_gossip(&cluster, name, &components, widest)
             }
-            false => Identity::open_daemon(&cluster, name, &components, self.transfer.listen.ip(), history),
+            false => Identity::open(&cluster, name, &components, self.transfer.listen.ip()),
         }
     }
 

@@ -12,7 +12,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::config::{self, Assignment, ConfigError, DaemonArgs, Loaded, Origins, Validate};
+use crate::config::{self, Assignment, ConfigError, DaemonArgs, Loaded, Validate};
 use crate::listen::BindError;
 use crate::notify::Notifier;
 use crate::obstacle::Obstacle;
@@ -92,9 +92,6 @@ pub trait DaemonConfig: Serialize + DeserializeOwned + Default + Validate + Send
         None
     }
 
-    /// Lets the configuration tell a default from the same value set by the operator.
-    fn note_origins(&mut self, _origins: &Origins) {}
-
     /// Checks what the start needs besides a valid configuration, for `--check-config`. Must not write.
     fn preflight(&self, _checks: &mut Preflight<'_>) {}
 }
@@ -149,7 +146,7 @@ impl Daemon {
         }
         give_memory_back();
         dump_no_core();
-        let config = loaded.into_config();
+        let config = loaded.config;
         let level = match telemetry::init(config.log()) {
             Ok(level) => level,
             Err(error) => return self.refuse(&error.into()),
@@ -254,7 +251,7 @@ impl Daemon {
             args.config = Some(installed);
         }
         let errors = match config::load_managed::<C>(self.name, &args, None) {
-            Ok(loaded) => Preflight::run(self.name.as_str(), |checks| loaded.into_config().preflight(checks)),
+            Ok(loaded) => Preflight::run(self.name.as_str(), |checks| loaded.config.preflight(checks)),
             Err(error) => vec![error.into()],
         };
         let codes: Vec<_> = errors.iter().map(|error| self.refuse(error)).collect();

@@ -44,11 +44,6 @@ impl Preflight<'_> {
         result.map_err(|error| self.errors.push(error.into())).ok()
     }
 
-    /// Prints a problem that does not stop the start.
-    pub fn warn(&self, message: &str) {
-        eprintln!("{}: warning: {message}", self.name);
-    }
-
     /// Runs an asynchronous check to its end.
     pub fn block_on<T>(&self, check: impl Future<Output = T>) -> T {
         self.runtime.block_on(check)

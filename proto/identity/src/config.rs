@@ -1,6 +1,5 @@
 use std::path::{Path, PathBuf};
 
-use d7y_chassis::config::Origins;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -29,22 +28,11 @@ pub struct ClusterConfig {
     /// PEM file with the certificates of the CAs that are trusted to identify cluster members.
     pub authority: PathBuf,
     /// Also allow unencrypted, unauthenticated connections. Use it while you distribute the cluster secret, or if the network
-    /// already restricts access. If no `cluster` key is set and the host has never had a secret, the daemon falls back to
-    /// plaintext with a warning. Set this key to `false` to forbid that.
+    /// already restricts access. Without it, a daemon that has no secret and that other hosts can reach does not start.
     pub plaintext: bool,
-    /// True if the operator has configured cluster security, which rules out the fallback to plaintext.
-    #[serde(skip)]
-    pub is_explicit: bool,
 }
 
 impl ClusterConfig {
-    /// Sets `is_explicit`. The paths that the systemd units pass in the environment do not count.
-    pub fn note_origins(&mut self, origins: &Origins) {
-        self.is_explicit = origins.names_section("cluster")
-            || origins.is_set("cluster.plaintext")
-            || (origins.is_set("cluster.secretFile") && self.has_default_secret_file());
-    }
-
     pub fn has_default_secret_file(&self) -> bool {
         self.secret_file == Path::new(DEFAULT_SECRET_FILE)
     }
@@ -58,6 +46,6 @@ impl Default for ClusterConfig {
     fn default() -> Self {
         let [state_file, certificate, key, authority] = Default::default();
         let secret_file = DEFAULT_SECRET_FILE.into();
-        Self { secret_file, state_file, certificate, key, authority, plaintext: false, is_explicit: false }
+        Self { secret_file, state_file, certificate, key, authority, plaintext: false }
     }
 }

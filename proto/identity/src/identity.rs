@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use d7y_chassis::Preflight;
 use d7y_chassis::metrics::{Flag, Registry};
 use d7y_chassis::quotas::Party;
 use parking_lot::{Mutex, RwLock};
@@ -18,7 +17,6 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsStream};
 
 use crate::component::{Component, Holder};
 use crate::config::ClusterConfig;
-use crate::history::History;
 use crate::join::{self, Registrar};
 use crate::keys::{DOOR, IdentityError, Keys, Proof};
 use crate::membership::Membership;
@@ -32,8 +30,6 @@ use issued::State;
 const LOOK: Duration = Duration::from_secs(10);
 /// The first byte of whoever speaks TLS (RFC 8446, 5.1: handshake). No other protocol here begins with it.
 const TLS_HANDSHAKE: u8 = 22;
-const FALLBACK_WARNING: &str = "this host has no cluster secret: the daemon runs in plaintext, and any host that reaches its port can use \
-    it; to secure a running cluster, follow docs/how-to/upgrade.md#secure-a-plaintext-cluster";
 
 /// Who this daemon is, and whom it believes. Cheap to clone.
 #[derive(Clone)]
@@ -43,9 +39,6 @@ struct Inner {
     name: Arc<str>,
     components: Vec<Component>,
     config: ClusterConfig,
-    history: History,
-    /// True if the daemon started in plaintext only because its host has never had a secret.
-    fell_back: bool,
     keys: RwLock<Option<Arc<Keys>>>,
     /// Held while new keys are made of those that there are.
     changing: Mutex<()>,
@@ -104,8 +97,6 @@ impl Inner {
             name: name.into(),
             components: components.to_vec(),
             config,
-            history: History::default(),
-            fell_back: false,
             keys: RwLock::default(),
             changing: Mutex::default(),
             standing,
@@ -125,51 +116,11 @@ impl Identity {
         components: &[Component],
         listens: IpAddr,
     ) -> Result<Self, IdentityError> {
-        Self::open_with(config, name, components, listens, None)
-    }
-
-    /// Like [`Self::open`], but falls back to plaintext if no `cluster` key is set and the host has never had a secret.
-    /// Writes nothing: a daemon that goes on to serve calls [`Self::record_history`].
-    pub fn open_daemon(
-        config: &ClusterConfig,
-        name: &str,
-        components: &[Component],
-        listens: IpAddr,
-        history: History,
-    ) -> Result<Self, IdentityError> {
-        Self::open_with(config, name, components, listens, Some(history))
-    }
-
-    /// Like [`Self::open_daemon`], for a peer that may also run a scheduler. Only a host with the cluster secret may do that: it can
-    /// already make any certificate, and it has the key for gossip. There is no fallback to plaintext, which exists only for upgrades.
-    pub fn open_for_gossip(
-        config: &ClusterConfig,
-        name: &str,
-        components: &[Component],
-        listens: IpAddr,
-        history: History,
-    ) -> Result<Self, IdentityError> {
-        if Proof::read(config)?.is_some_and(|proof| proof.secrets().is_empty()) {
-            return Err(IdentityError::GossipNeedsSecret);
-        }
-        let config = ClusterConfig { is_explicit: true, ..config.clone() };
-        Self::open_daemon(&config, name, &[components, &[Component::Scheduler]].concat(), listens, history)
-    }
-
-    fn open_with(
-        config: &ClusterConfig,
-        name: &str,
-        components: &[Component],
-        listens: IpAddr,
-        history: Option<History>,
-    ) -> Result<Self, IdentityError> {
         let proof = Proof::read(config)?;
-        let fell_back = proof.is_none() && !config.plaintext && !listens.is_loopback();
-        if fell_back {
-            let missing = || IdentityError::Missing(config.secret_file.clone());
-            history.as_ref().ok_or_else(missing)?.allow_fallback(config)?;
-            tracing::warn!("{FALLBACK_WARNING}");
-        } else if config.plaintext || proof.is_none() {
+        if proof.is_none() && !config.plaintext && !listens.is_loopback() {
+            return Err(IdentityError::Missing(config.secret_file.clone()));
+        }
+        if config.plaintext || proof.is_none() {
             tracing::warn!(
                 "this daemon accepts unencrypted, unauthenticated connections (cluster.plaintext)"
             );
@@ -180,37 +131,27 @@ impl Identity {
         let keys = keys.transpose()?;
         let certified = keys.as_ref().and_then(|keys| keys.name.clone());
         let inner = Inner::new(certified.as_deref().unwrap_or(name), components, config.clone(), standing);
-        let (history, keys) = (history.unwrap_or_default(), RwLock::new(keys.map(Arc::new)));
-        Ok(Self(Arc::new(Inner { history, fell_back, keys, ..inner })))
+        Ok(Self(Arc::new(Inner { keys: RwLock::new(keys.map(Arc::new)), ..inner })))
+    }
+
+    /// Like [`Self::open`], for a peer that may also run a scheduler. Only a host with the cluster secret may do that: it can
+    /// already make any certificate, and it has the key for gossip.
+    pub fn open_for_gossip(
+        config: &ClusterConfig,
+        name: &str,
+        components: &[Component],
+        listens: IpAddr,
+    ) -> Result<Self, IdentityError> {
+        if Proof::read(config)?.is_some_and(|proof| proof.secrets().is_empty()) {
+            return Err(IdentityError::GossipNeedsSecret);
+        }
+        Self::open(config, name, &[components, &[Component::Scheduler]].concat(), listens)
     }
 
     /// Speaks unencrypted, with anybody.
     pub fn unencrypted(name: &str) -> Self {
         let config = ClusterConfig { plaintext: true, ..ClusterConfig::default() };
         Self(Arc::new(Inner::new(name, &[], config, Arc::default())))
-    }
-
-    /// Returns true if the daemon runs in plaintext although its configuration does not ask for that.
-    pub fn uses_plaintext_fallback(&self) -> bool {
-        self.0.fell_back && self.is_open()
-    }
-
-    /// Has `--check-config` print the warning that the start would log.
-    pub fn warn_of_fallback(&self, checks: &Preflight<'_>) {
-        if self.uses_plaintext_fallback() {
-            checks.warn(FALLBACK_WARNING);
-        }
-    }
-
-    /// Records whether the daemon has a secret, for later starts. Its directories must exist. Blocks on the disk.
-    pub fn record_history(&self) {
-        let Inner { config, history, keys, fell_back, .. } = &*self.0;
-        let has_secret = keys.read().is_some();
-        if has_secret {
-            history.record_secret(config);
-        } else if *fell_back {
-            history.record_fallback(config);
-        }
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -276,7 +217,6 @@ impl Identity {
             Some(proof) if before.as_ref().is_none_or(|keys| keys.proof != proof) => {
                 let same_host = before.filter(|keys| keys.proof.host_key() == proof.host_key());
                 self.install(proof, same_host.and_then(|keys| keys.membership.clone()))?;
-                self.record_history();
                 self.renew_soon();
                 tracing::info!("reloaded the cluster credentials");
                 Ok(())

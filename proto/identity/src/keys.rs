@@ -34,12 +34,6 @@ pub enum IdentityError {
         .0.display()
     )]
     Missing(PathBuf),
-    #[error(
-        "the cluster secret is missing (configuration key cluster.secretFile), but {} indicates that this host has had one; restore the \
-         secret or run `d7y cluster join`, or set cluster.plaintext: true to run without encryption",
-        .0.display()
-    )]
-    Lost(PathBuf),
     #[error("cannot read {}", .0.display())]
     Unreadable(PathBuf, #[source] io::Error),
     #[error(

@@ -69,14 +69,6 @@ impl<T: Serialize> Loaded<T> {
     }
 }
 
-impl<T: DaemonConfig> Loaded<T> {
-    /// The configuration as a daemon runs with it: after [`DaemonConfig::note_origins`].
-    pub fn into_config(mut self) -> T {
-        self.config.note_origins(&self.origins);
-        self.config
-    }
-}
-
 /// Checks the value of one key, written as on the command line.
 ///
 /// # Errors

@@ -1,7 +1,7 @@
 //! Values from the file, the environment and the command line, laid over the defaults one by one: a fault of one does
 //! not hide those of the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -64,21 +64,9 @@ impl fmt::Display for Source {
 #[derive(Debug, Clone, Default)]
 pub struct Origins {
     sources: BTreeMap<Vec<String>, Source>,
-    /// Top-level keys that the file or a flag names, even if a later source overrides the value.
-    named_sections: BTreeSet<String>,
 }
 
 impl Origins {
-    /// Returns true if any source sets this key, such as `log.level`.
-    pub fn is_set(&self, key: &str) -> bool {
-        self.of(&key.split('.').map(str::to_owned).collect::<Vec<_>>()).is_some()
-    }
-
-    /// Returns true if the file or a flag sets any key of this section, such as `log`.
-    pub fn names_section(&self, section: &str) -> bool {
-        self.named_sections.contains(section)
-    }
-
     /// Who has set this key, or the nearest one around it.
     pub(super) fn of(&self, path: &[String]) -> Option<&Source> {
         (1..=path.len()).rev().find_map(|length| self.sources.get(&path[..length]))
@@ -211,9 +199,6 @@ impl Applied {
         self.value = value;
         for change in changes {
             self.origins.sources.insert(change.path.clone(), change.source.clone());
-            if matches!(change.source, Source::File(..) | Source::Flag(_)) {
-                self.origins.named_sections.extend(change.path.first().cloned());
-            }
         }
     }
 }

@@ -125,7 +125,7 @@ fn gossip_needs_the_cluster_secret_or_explicit_plaintext() {
     let open = |host: &Host, plaintext| {
         let secret_file = host.directory.path().join("cluster.secret");
         let config = ClusterConfig { secret_file, plaintext, ..ClusterConfig::default() };
-        Identity::open_for_gossip(&config, "peer", &[Component::Peer], ANYWHERE, History::default())
+        Identity::open_for_gossip(&config, "peer", &[Component::Peer], ANYWHERE)
     };
     let keys = |secrets| open(&host(secrets, false), false).unwrap().gossip_keys();
     assert_eq!(keys(&[2, 1]), [keys(&[2])[0], keys(&[1])[0]]);

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-use d7y_identity::{Caller, ClusterConfig, Component, History, Identity, IdentityError, Web, connect_to_web};
+use d7y_identity::{Caller, ClusterConfig, Component, Identity, IdentityError, Web, connect_to_web};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -253,19 +253,4 @@ async fn an_authority_of_ones_own_says_who_is_what() {
     half.key = Default::default();
     let half = Identity::open(&half, "host", &[Component::Peer], HERE);
     assert!(matches!(half, Err(IdentityError::Incomplete)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_secret_that_arrives_while_the_daemon_runs_is_recorded() {
-    let directory = tempfile::tempdir().unwrap();
-    let secret_file = directory.path().join("secret");
-    let config = ClusterConfig { secret_file: secret_file.clone(), ..ClusterConfig::default() };
-    let history = History { directories: vec![directory.path().to_owned()], ..History::default() };
-    let identity = Identity::open_daemon(&config, "peer", &[Component::Peer], HERE, history).unwrap();
-    let marker = directory.path().join("cluster.secured");
-    identity.record_history();
-    assert!(!marker.exists());
-    write(&secret_file, &[1]);
-    tokio::time::timeout(std::time::Duration::from_secs(60), identity.watch()).await.unwrap_err();
-    assert!(marker.exists());
 }

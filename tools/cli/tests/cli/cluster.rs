@@ -36,7 +36,7 @@ async fn a_host_joins_is_listed_and_revoked_and_the_doctor_says_so() {
         "the seeds' key alone"
     );
     assert_eq!(std::fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(file_names(&at("node")), ["cluster.secret", "cluster.secured"]);
+    assert_eq!(file_names(&at("node")), ["cluster.secret"]);
     join(&manager, &[]).fails(1, "--replace");
     with(&own, &["join-token"]).fails(1, "on the manager's host");
     std::fs::write(at("first/manager.yaml"), "{}").unwrap();
@@ -95,5 +95,5 @@ fn init_marks_the_host_as_secured() {
     assert!(ended.stderr.starts_with("Created ") && ended.stderr.lines().count() == 2, "{ended:?}");
     assert_eq!(ended.stdout.lines().map(|line| &line[..7]).collect::<Vec<_>>(), ["scp -p "; 2]);
     assert!(ended.stdout.contains("only with gossip.layerTrust: members"), "{ended:?}");
-    assert_eq!(file_names(directory), ["cluster.secret", "cluster.secured", "index.key"]);
+    assert_eq!(file_names(directory), ["cluster.secret", "index.key"]);
 }

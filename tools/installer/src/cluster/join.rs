@@ -66,7 +66,6 @@ pub fn join(manager: &str, token: &str, name: Option<&str>, file: &Path) -> Resu
     durable::replace(&target, joined.expose().as_bytes(), Readers::None)
         .with_context(|| format!("cannot write {}", file.display()))?;
     fs::remove_file(&pending)?;
-    super::mark_secured(file)?;
     let name = joined.host.as_ref().map_or("", |host| &host.membership.name);
     eprintln!("This host has joined as {name}; its key is in {}.", file.display());
     Ok(())

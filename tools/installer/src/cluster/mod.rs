@@ -93,11 +93,7 @@ fn secrets(file: &Path) -> Result<Vec<ClusterSecret>> {
 fn make(file: &Path) -> Result<ExitCode> {
     let key = file.with_file_name("index.key");
     let (secret, index) = (file.display(), key.display());
-    let made = init(file, &key)?;
-    if !matches!(made, Made::Nothing) {
-        mark_secured(file)?;
-    }
-    match made {
+    match init(file, &key)? {
         Made::Nothing => eprintln!("{secret} already exists and was not changed."),
         Made::Key => eprintln!(
             "{secret} already existed and now includes the seeds' public key. Copy it to the other hosts again."
@@ -116,12 +112,6 @@ fn make(file: &Path) -> Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Keeps the daemons from falling back to plaintext if the secret in `file` is lost.
-fn mark_secured(file: &Path) -> Result<()> {
-    let directory = file.parent().context("the secret's path has no parent directory")?;
-    d7y_identity::mark_secured(directory).with_context(|| format!("cannot write in {}", directory.display()))
 }
 
 /// What was missing.

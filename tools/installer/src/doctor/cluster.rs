@@ -26,9 +26,6 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
         Err(error) => {
             let mend = match error {
                 IdentityError::OtherRole(_) => join_again(settings),
-                IdentityError::Lost(_) => Mend::run(format!(
-                    "scp -p FIRST-HOST:{shown} {shown}  # or d7y cluster join, if this host had joined with a token"
-                )),
                 _ => Mend::run(format!(
                     "d7y cluster init --file {shown}  # on the first host; the other hosts join with a token or get a copy"
                 )),
@@ -37,13 +34,6 @@ pub async fn check(settings: &Settings, now: SystemTime) -> (Identity, Check) {
         }
     };
     let check = match identity.membership() {
-        _ if identity.uses_plaintext_fallback() => {
-            let detail = "this host has no cluster secret, so its daemons run in plaintext and any host that reaches them can use them";
-            let mend = format!(
-                "d7y cluster init --file {shown}  # on the first host, after setting cluster.plaintext: true on every host for the transition"
-            );
-            Check::failed(NAME, detail, Mend::run(mend))
-        }
         _ if config.cluster.plaintext => {
             let detail =
                 "cluster.plaintext is true, so any host that reaches this peer's port can read its cache";

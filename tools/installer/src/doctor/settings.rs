@@ -91,7 +91,7 @@ fn load<C: DaemonConfig>(check: &'static str, name: DaemonName, path: &Path, che
                 )
             };
             checks.push(Check::ok(check, detail));
-            loaded.into_config()
+            loaded.config
         }
         Err(error) => {
             let name = name.as_str();

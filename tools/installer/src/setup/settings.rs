@@ -43,11 +43,7 @@ impl File {
             old => old?,
         };
         let kept = old.as_ref().filter(|_| extra.is_none()).map(|(_, value)| value.clone());
-        let mut value = kept.clone().unwrap_or_else(|| match daemon {
-            "d7y-snapshotter" => json!({}),
-            // Without this key, a copy of the file would start in plaintext on a host that has no secret.
-            _ => json!({"cluster": {"plaintext": false}}),
-        });
+        let mut value = kept.clone().unwrap_or_else(|| json!({}));
         if daemon == "d7y-peer" && (request.first_host().is_some() || !request.gossip.is_empty()) {
             let (was_seed, is_seed) = (value["role"] == "seed", request.has(Role::Seed));
             let path = path(daemon);
@@ -93,7 +89,7 @@ impl File {
             anyhow!("the settings of {} are not valid: {error}", self.daemon)
         })?;
         let has_secret = holds_secret(&self.text, &serde_json::to_value(&loaded.config)?);
-        Ok((loaded.into_config(), has_secret))
+        Ok((loaded.config, has_secret))
     }
 
     /// A rewritten file loses its comments, so the old one is kept beside it.

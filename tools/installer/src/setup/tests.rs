@@ -267,24 +267,15 @@ fn the_control_plane_needs_a_systemd_with_credentials() {
 fn daemons_are_told_of_each_other() {
     let (host, journal) = (Host::new(), &mut Journal::default());
     host.set_up("manager scheduler seed --manager m.example", journal);
-    let (manager, secure) = (json!({"address": "m.example:65003"}), json!({"plaintext": false}));
+    let manager = json!({"address": "m.example:65003"});
     let transfer = json!({"advertise": "m.example:4000"});
-    assert_eq!(
-        host.settings("peer"),
-        json!({"role": "seed", "manager": manager, "transfer": transfer, "cluster": secure})
-    );
-    assert_eq!(
-        host.settings("scheduler"),
-        json!({"advertise": "m.example:8002", "manager": manager, "cluster": secure})
-    );
-    assert_eq!(
-        (host.settings("manager"), host.read(CONFIG)),
-        (json!({"cluster": secure}), CONTAINERD.into())
-    );
+    assert_eq!(host.settings("peer"), json!({"role": "seed", "manager": manager, "transfer": transfer}));
+    assert_eq!(host.settings("scheduler"), json!({"advertise": "m.example:8002", "manager": manager}));
+    assert_eq!((host.settings("manager"), host.read(CONFIG)), (json!({}), CONTAINERD.into()));
     let host = Host::new();
     host.set_up("node --scheduler s.example --seed one --seed two:4100 --no-containerd", journal);
     let (scheduler, seeds) = (json!({"address": "s.example:8002"}), json!(["one:4000", "two:4100"]));
-    assert_eq!(host.settings("peer"), json!({"scheduler": scheduler, "seeds": seeds, "cluster": secure}));
+    assert_eq!(host.settings("peer"), json!({"scheduler": scheduler, "seeds": seeds}));
     assert_eq!(host.read(CONFIG), CONTAINERD);
     host.set_up("scheduler --scheduler s.example", journal);
     assert_eq!(host.settings("scheduler")["advertise"], "s.example:8002");

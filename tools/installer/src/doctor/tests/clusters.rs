@@ -92,19 +92,6 @@ pub const ROWS: &[Row] = &[
         )],
     },
     Row {
-        what: "the configuration has no cluster section, and the host has never had a secret",
-        broken: |node, site| {
-            node.peer.as_object_mut().unwrap().remove("cluster");
-            node.peer["manager"] = json!({});
-            node.peer["scheduler"] = json!({"address": site.scheduler});
-        },
-        bad: &[(
-            "cluster.secret",
-            Failed,
-            "d7y cluster init --file /etc/d7y/cluster.secret  # on the first host, after setting cluster.plaintext: true on every host for the transition",
-        )],
-    },
-    Row {
         what: "the scheduler is another cluster's",
         broken: |node, site| {
             fs::write(node.at("cluster.secret"), "77".repeat(32)).unwrap();
