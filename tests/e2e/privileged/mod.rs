@@ -8,6 +8,7 @@ mod complete;
 mod console;
 mod containerds;
 mod convert;
+mod copies;
 mod deleted;
 mod docker;
 mod doctor;

@@ -179,7 +179,7 @@ fn the_store_is_counted_and_a_lost_fuse_connection_ends_its_containers() -> Resu
     })
 }
 
-fn repair(lab: &Lab, node: &D7yNode) -> Result<()> {
+pub fn repair(lab: &Lab, node: &D7yNode) -> Result<()> {
     containerd_command(lab, node, &["repair", "--address", &node.node.socket().to_string_lossy()])
 }
 

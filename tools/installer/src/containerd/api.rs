@@ -17,7 +17,7 @@ use tonic::{Code, Request, Status};
 
 /// The namespace of containerd's CRI plugin.
 pub const KUBERNETES: &str = "k8s.io";
-/// Limit of one call. Calls that move a whole layer set their own.
+/// Limit of one call.
 const CALL_DEADLINE: Duration = Duration::from_secs(90);
 /// k0s reports that it has started before its containerd listens.
 const START_DEADLINE: Duration = Duration::from_secs(60);

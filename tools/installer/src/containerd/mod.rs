@@ -9,6 +9,7 @@ pub mod images;
 mod imports;
 mod install;
 pub mod kubelet;
+mod layer_copy;
 mod layout;
 pub mod links;
 pub mod mounts;

@@ -1,7 +1,7 @@
 //! Makes stranded and forgotten images (see [`super::images`]) usable again, under running containers.
 //!
-//! An image that has a container, or may not be pullable, is copied layer by layer from the snapshotter that has it, by containerd's own
-//! diff service. Any other image loses its names, so the kubelet pulls it again. Each function returns one line for each change.
+//! An image that has a container, or may not be pullable, is copied layer by layer from the snapshotter that has it.
+//! Any other image loses its names, so the kubelet pulls it again. Each function returns one line for each change.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -10,18 +10,15 @@ use anyhow::{Context, Result};
 use containerd_client::services::v1::snapshots::{
     CommitSnapshotRequest, PrepareSnapshotRequest, RemoveSnapshotRequest, ViewSnapshotRequest,
 };
-use containerd_client::services::v1::{ApplyRequest, DeleteImageRequest, DiffRequest, UpdateImageRequest};
+use containerd_client::services::v1::{DeleteImageRequest, UpdateImageRequest};
 use containerd_client::types::Mount;
 use prost_types::FieldMask;
 
 use super::api::{Api, Labels, found, unique_name};
-use super::cri;
 use super::images::{self, Image, SNAPSHOT_LABEL};
 use super::stanza::{CriSettings, NAME};
+use super::{cri, layer_copy};
 
-const TAR: &str = "application/vnd.oci.image.layer.v1.tar";
-/// Limit for packing or unpacking one layer.
-const LAYER_DEADLINE: Duration = Duration::from_secs(900);
 /// By this prefix d7y's snapshotter knows that a snapshot is for no container, and that other images will share the copy.
 /// It then verifies the layer's diff id, and does not ask whether the image's login is still valid.
 const KEY_PREFIX: &str = "extract-d7y";
@@ -53,7 +50,7 @@ pub async fn all(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
 #[derive(Default)]
 pub struct Copies {
     pub images: Vec<String>,
-    /// The disk space at the peak: all layers, and the tar of the largest.
+    /// The disk space of their layers.
     pub bytes: u64,
 }
 
@@ -62,17 +59,24 @@ pub async fn to_keep(api: &Api, settings: &CriSettings) -> Result<Copies> {
     let (images, in_use) = (affected(api).await?, images::in_use(api).await?);
     let unpacked = images.iter().filter(|image| image.snapshotters.contains(&settings.snapshotter));
     let mut counted: HashSet<_> = unpacked.flat_map(|image| &image.chain).collect();
-    let (mut names, mut sizes) = (Vec::new(), Vec::new());
+    let mut copies = Copies::default();
     for image in images.iter().filter(|image| image.is_only_elsewhere(settings)) {
         let Some(source) = image.snapshotters.first().filter(|_| image.must_stay(settings, &in_use)) else {
             continue;
         };
-        names.push(image.name().to_owned());
-        for chain_id in image.chain.iter().filter(|chain_id| counted.insert(*chain_id)) {
-            sizes.push(api.snapshot_bytes(source, chain_id).await?);
+        copies.images.push(image.name().to_owned());
+        let is_whole = [source, &settings.snapshotter]
+            .iter()
+            .any(|name| layer_copy::WITHOUT_OVERLAYS.contains(&name.as_str()));
+        let mut bytes = 0;
+        for chain_id in &image.chain {
+            // `native` reports the size of the whole tree, and the others that of the layer's changes.
+            let below = if is_whole && source != "native" { bytes } else { 0 };
+            bytes = below + api.snapshot_bytes(source, chain_id).await?;
+            copies.bytes += if counted.insert(chain_id) { bytes } else { 0 };
         }
     }
-    Ok(Copies { images: names, bytes: sizes.iter().chain(sizes.iter().max()).sum() })
+    Ok(copies)
 }
 
 /// Copies the images that must stay to the snapshotter of `settings`, which the CRI plugin does not have to use yet.
@@ -199,9 +203,7 @@ async fn copy(api: &Api, image: &Image, source: &str, target: &str) -> Result<()
         let mut parent = "";
         for chain_id in &image.chain {
             if !leased.has_snapshot(target, chain_id).await? {
-                let tar_lease = api.leased(&unique_name("d7y-tar")).await?;
-                let copied = copy_layer(&leased, &tar_lease, (source, target), parent, chain_id).await;
-                copied.and(tar_lease.release().await)?;
+                copy_layer(&leased, source, target, parent, chain_id).await?;
             }
             parent = chain_id;
         }
@@ -211,27 +213,9 @@ async fn copy(api: &Api, image: &Image, source: &str, target: &str) -> Result<()
     copied.and(leased.release().await)
 }
 
-async fn copy_layer(
-    api: &Api,
-    tar_lease: &Api,
-    (source, target): (&str, &str),
-    parent: &str,
-    chain_id: &str,
-) -> Result<()> {
-    let views = ["lower", "upper"].map(|side| format!("{}-{side}", unique_name(KEY_PREFIX)));
-    let left = view(api, source, &views[0], parent).await?;
-    let right = view(api, source, &views[1], chain_id).await?;
-    let key = unique_name(KEY_PREFIX);
-    let diff = DiffRequest { left, right, media_type: TAR.into(), r#ref: key.clone(), ..Default::default() };
-    // The tar has its own lease, so that the disk holds only one at a time.
-    let mut diff = tar_lease.request(diff);
-    diff.set_timeout(LAYER_DEADLINE);
-    let diff = api.client().diff().diff(diff).await?.into_inner().diff;
-    // A view that is left to the garbage collector still counts as a child of its parent.
-    for key in views {
-        let remove = RemoveSnapshotRequest { snapshotter: source.into(), key };
-        api.client().snapshots().remove(api.request(remove)).await?;
-    }
+async fn copy_layer(api: &Api, source: &str, target: &str, parent: &str, chain_id: &str) -> Result<()> {
+    let (view_key, key) = (format!("{}-view", unique_name(KEY_PREFIX)), unique_name(KEY_PREFIX));
+    let from = view(api, source, &view_key, chain_id).await?;
     let (snapshotter, labels) = (target.to_owned(), Labels::new());
     let prepare = PrepareSnapshotRequest {
         snapshotter: snapshotter.clone(),
@@ -239,10 +223,11 @@ async fn copy_layer(
         parent: parent.into(),
         labels,
     };
-    let mounts = api.client().snapshots().prepare(api.request(prepare)).await?.into_inner().mounts;
-    let mut apply = api.request(ApplyRequest { diff, mounts, ..Default::default() });
-    apply.set_timeout(LAYER_DEADLINE);
-    api.client().diff().apply(apply).await?;
+    let to = api.client().snapshots().prepare(api.request(prepare)).await?.into_inner().mounts;
+    layer_copy::copy(&from, &to, !parent.is_empty()).await?;
+    // A view that is left to the garbage collector still counts as a child of its parent.
+    let remove = RemoveSnapshotRequest { snapshotter: source.into(), key: view_key };
+    api.client().snapshots().remove(api.request(remove)).await?;
     let commit = CommitSnapshotRequest { snapshotter, name: chain_id.into(), key, labels: Labels::new() };
     match api.client().snapshots().commit(api.request(commit)).await {
         Err(status) if status.code() != tonic::Code::AlreadyExists => Err(status.into()),
