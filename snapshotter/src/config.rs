@@ -61,11 +61,12 @@ pub struct Config {
     pub shutdown: ShutdownConfig,
 }
 
-/// How layers are mounted for new containers: by the kernel's EROFS, through FUSE, or `auto` for EROFS if the kernel supports it safely.
+/// How layers are mounted for new containers. `auto` and `fuse` serve them through FUSE. With `erofs`, the kernel reads complete images
+/// faster, but shows each file's mtime as its ctime, so caches in containers can miss a changed file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DriverChoice {
-    /// EROFS where the kernel mounts it from plain files and fails a short read, else FUSE.
+    /// FUSE on every kernel.
     #[default]
     Auto,
     Erofs,

@@ -83,7 +83,7 @@ old_kernel() {
     reads first
     keeps_numbers numbers
     is "$(erofs_mounts)" = 0
-    doctor_says 'the driver is FUSE, because .* Block device required'
+    doctor_says 'the driver is FUSE'
     is "$(dmesg | grep -c blockdev || true)" = 0
 
     step "A container reads the right bytes while the snapshotter is killed ten times"
@@ -129,8 +129,7 @@ unsafe_erofs() {
     d7y setup
     reads new fuse/
     keeps_numbers numbers
-    doctor_says 'the driver is FUSE, because .* zeros'
-    grep 'older containers still use EROFS' /run/doctor
+    doctor_says 'older containers still use EROFS'
     echo 3 >/proc/sys/vm/drop_caches
     touch /run/flags/read
     wait $old
@@ -139,6 +138,8 @@ unsafe_erofs() {
 
 first_boot() {
     local unit
+    mkdir -p /etc/d7y
+    echo 'driver: erofs' >/etc/d7y/snapshotter.yaml
     set_up
     step "A container starts lazily on EROFS"
     reads first
@@ -159,10 +160,10 @@ first_boot() {
 
     step "d7y doctor starts a trial sandbox"
     doctor_says 'a trial pod sandbox started'
-    grep 'the driver is EROFS, because' /run/doctor
+    grep 'the driver is EROFS, as configured' /run/doctor
 
-    step "Choose the FUSE driver, and reboot"
-    echo 'driver: fuse' >/etc/d7y/snapshotter.yaml
+    step "Choose the default driver, and reboot"
+    echo 'driver: auto' >/etc/d7y/snapshotter.yaml
     touch /rebooted
     sync
     echo b >/proc/sysrq-trigger

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Installs the chart with no values, starts a Deployment lazily on two nodes, upgrades, preheats a chart and uninstalls. No running pod is restarted.
-# n2 uses the FUSE driver, as nodes with Linux before 6.12 do. n1 discards the blobs of unpacked layers, as EKS and GKE do.
+# n2 uses the EROFS driver. n1 discards the blobs of unpacked layers, as EKS and GKE do.
 export DISCARD=n1
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
@@ -19,7 +19,7 @@ untag old
 step "helm install d7y CHART -n d7y --create-namespace"
 drop_ins=/run/systemd/system/d7y-snapshotter.service.d
 cluster on n2 mkdir -p $drop_ins
-printf '[Service]\nEnvironment=D7Y_SNAPSHOTTER__DRIVER=fuse\n' | cluster on n2 tee $drop_ins/fuse.conf >/dev/null
+printf '[Service]\nEnvironment=D7Y_SNAPSHOTTER__DRIVER=erofs\n' | cluster on n2 tee $drop_ins/erofs.conf >/dev/null
 release install
 rolled_out
 for node in n1 n2; do is "$(condition $node status)" = True; done
@@ -37,7 +37,8 @@ step "A Deployment starts lazily on both nodes"
 deploy first first
 first=$(containers first)
 is "$(layers first | grep -c 'lowerdir=/run/d7y/')" = 2
-is "$(cluster on n2 grep -c ' /run/d7y/.* erofs ' /proc/mounts || true)" = 0
+is "$(cluster on n1 grep -c ' /run/d7y/.* erofs ' /proc/mounts || true)" = 0
+cluster on n2 grep -q ' /run/d7y/.* erofs ' /proc/mounts
 # In the agent's pod, these commands describe the node.
 has '^ok +containerd.config' kubectl -n d7y exec daemonset/d7y-node -- d7y doctor --no-sandbox
 has 'first-.*registry.test/first' kubectl -n d7y exec daemonset/d7y-node -- d7y why first

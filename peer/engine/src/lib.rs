@@ -24,7 +24,7 @@
 //!
 //! # A container's read
 //!
-//! 1. overlayfs passes the read to the layer's EROFS mount. On a page cache miss, EROFS reads from the snapshotter through FUSE.
+//! 1. overlayfs passes the read to the layer's mount. On a page cache miss, the kernel reads from the snapshotter through FUSE.
 //! 2. If the chunks are not on disk, the snapshotter requests them from `peer/src/front/local.rs`.
 //! 3. `fetch/downloader` copies those that another layer on the node has.
 //! 4. `fetch` requests the rest from the least busy peer, preferring nodes to seeds. It never waits for the scheduler or DNS, and asks

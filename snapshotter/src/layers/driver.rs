@@ -33,28 +33,27 @@ pub enum DriverError {
 }
 
 impl Driver {
-    /// The driver that a setting gives on such a kernel. `None` if the setting demands EROFS and the kernel cannot mount it.
-    pub fn of(choice: DriverChoice, kernel: &FileBackedErofs) -> Option<Self> {
-        match (choice, kernel) {
-            (DriverChoice::Auto | DriverChoice::Erofs, FileBackedErofs::Mounts)
-            | (DriverChoice::Erofs, FileBackedErofs::ZeroFills) => Some(Self::Erofs),
-            (DriverChoice::Erofs, _) => None,
-            (DriverChoice::Auto | DriverChoice::Fuse, _) => Some(Self::Fuse),
-        }
-    }
-
     /// The driver that the snapshotter chose at its last start. Releases up to 0.4.0 do not record it.
     pub fn in_use(run_directory: &Path) -> Option<Self> {
         let name = fs::read_to_string(run_directory.join(RECORD)).ok()?;
         [Self::Erofs, Self::Fuse].into_iter().find(|driver| driver.to_string() == name)
     }
 
-    /// Probes the kernel, and records the choice. `is_live` says that containers may be waiting for this start, which then must not fail.
+    /// Records the choice, after a probe of the kernel if it is EROFS. `is_live` says that containers may be waiting for this start, which
+    /// then must not fail.
     pub async fn choose(choice: DriverChoice, place: &Place, is_live: bool) -> Result<Self, DriverError> {
-        let driver = match Self::by_probe(choice, place).await {
+        let probed = match choice {
+            DriverChoice::Auto | DriverChoice::Fuse => Ok(Self::Fuse),
+            DriverChoice::Erofs => probe_erofs(place).await.map(|()| Self::Erofs),
+        };
+        let driver = match probed {
             Ok(driver) => driver,
             Err(error) if is_live => {
-                let driver = Self::after_failure(&error, choice, Self::in_use(place.run()));
+                let driver = match error {
+                    DriverError::NoErofs(_) => Self::Fuse,
+                    // The probe fails on a full disk. The kernel is then the same as at the last start.
+                    DriverError::Probe(_) => Self::in_use(place.run()).unwrap_or(Self::Erofs),
+                };
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(error, "using the {driver} driver until the snapshotter restarts");
                 driver
@@ -66,35 +65,19 @@ impl Driver {
         }
         Ok(driver)
     }
+}
 
-    async fn by_probe(choice: DriverChoice, place: &Place) -> Result<Self, DriverError> {
-        if choice == DriverChoice::Fuse {
-            return Ok(Self::Fuse);
+async fn probe_erofs(place: &Place) -> Result<(), DriverError> {
+    let scratch = place.bootstraps();
+    let probed = tokio::task::spawn_blocking(move || mounts::probe_file_backed_erofs(&scratch)).await;
+    match probed.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(DriverError::Probe)? {
+        FileBackedErofs::Mounts => {}
+        kernel @ FileBackedErofs::ZeroFills => {
+            tracing::warn!("{kernel}; update the kernel, or set driver to auto")
         }
-        let scratch = place.bootstraps();
-        let probed = tokio::task::spawn_blocking(move || mounts::probe_file_backed_erofs(&scratch)).await;
-        let kernel =
-            probed.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(DriverError::Probe)?;
-        let driver = Self::of(choice, &kernel).ok_or_else(|| DriverError::NoErofs(kernel.to_string()))?;
-        match driver {
-            Self::Fuse => tracing::info!("{kernel}; using the FUSE driver"),
-            Self::Erofs if kernel == FileBackedErofs::ZeroFills => {
-                tracing::warn!("{kernel}; update the kernel, or set driver to auto");
-            }
-            Self::Erofs => {}
-        }
-        Ok(driver)
+        kernel => return Err(DriverError::NoErofs(kernel.to_string())),
     }
-
-    /// The probe fails on a full disk. The kernel is then the same as at the last start.
-    fn after_failure(error: &DriverError, choice: DriverChoice, last: Option<Self>) -> Self {
-        match (error, last) {
-            (DriverError::NoErofs(_), _) => Self::Fuse,
-            (DriverError::Probe(_), Some(last)) => last,
-            (DriverError::Probe(_), None) if choice == DriverChoice::Erofs => Self::Erofs,
-            (DriverError::Probe(_), None) => Self::Fuse,
-        }
-    }
+    Ok(())
 }
 
 impl std::fmt::Display for Driver {
@@ -111,33 +94,18 @@ mod tests {
     use super::Driver::{Erofs, Fuse};
     use super::*;
 
-    #[test]
-    fn auto_takes_erofs_only_where_it_is_safe() {
-        for (kernel, auto, demanded) in [
-            (FileBackedErofs::Mounts, Erofs, Some(Erofs)),
-            (FileBackedErofs::ZeroFills, Fuse, Some(Erofs)),
-            (FileBackedErofs::NoModule, Fuse, None),
-            (FileBackedErofs::KernelRefuses(String::new()), Fuse, None),
-            (FileBackedErofs::FileSystemRefuses(String::new()), Fuse, None),
-        ] {
-            let choices = [DriverChoice::Auto, DriverChoice::Erofs, DriverChoice::Fuse];
-            let chosen = choices.map(|choice| Driver::of(choice, &kernel));
-            assert_eq!(chosen, [Some(auto), demanded, Some(Fuse)], "{kernel:?}");
-        }
-    }
-
     #[tokio::test]
-    async fn failed_probe_stops_only_a_start_without_mounts() {
+    async fn failed_probe_stops_only_a_start_of_erofs_without_mounts() {
         let directory = tempfile::tempdir().unwrap();
         let place = Place::create(&directory.path().join("root"), &directory.path().join("run")).unwrap();
         fs::remove_dir(place.bootstraps()).unwrap();
         fs::write(place.bootstraps(), "the probe cannot write below a file").unwrap();
-        let choose = |is_live| Driver::choose(DriverChoice::Auto, &place, is_live);
+        let choose = |choice, is_live| Driver::choose(choice, &place, is_live);
 
-        assert!(matches!(choose(false).await, Err(DriverError::Probe(_))));
-        assert_eq!(choose(true).await.unwrap(), Fuse);
+        assert!(matches!(choose(DriverChoice::Erofs, false).await, Err(DriverError::Probe(_))));
+        assert_eq!(choose(DriverChoice::Erofs, true).await.unwrap(), Erofs);
+        assert_eq!(choose(DriverChoice::Auto, false).await.unwrap(), Fuse);
         assert_eq!(Driver::in_use(place.run()), Some(Fuse));
-        fs::write(place.run().join(RECORD), Erofs.to_string()).unwrap();
-        assert_eq!(choose(true).await.unwrap(), Erofs);
+        assert_eq!(choose(DriverChoice::Erofs, true).await.unwrap(), Fuse);
     }
 }

@@ -1,4 +1,4 @@
-//! A layer's files as FUSE sees them: the driver for kernels that do not mount EROFS from plain files.
+//! A layer's files as the FUSE driver serves them.
 
 use std::collections::HashMap;
 use std::time::Duration;

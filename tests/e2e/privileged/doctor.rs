@@ -87,8 +87,7 @@ fn doctor_knows_a_healthy_node_from_a_broken_one() -> Result<()> {
         ];
         let found = Found::by(lab, &cluster, &node)?;
         found.expect(0, &well.map(|name| (name, "ok")))?;
-        // It comes with a warning on some kernels.
-        ensure!(found.text.contains("the driver is EROFS"), "{}", found.text);
+        ensure!(found.text.contains("the driver is FUSE"), "{}", found.text);
 
         cluster.scheduler.daemon.kill()?;
         node.peer.service.daemon.kill()?;

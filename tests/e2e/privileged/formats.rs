@@ -60,7 +60,8 @@ fn each_format_shows_the_tree_of_umoci_with_both_drivers() -> Result<()> {
         let image = portable(lab, "all")?;
         let (expected, cluster) = (compare::unpacked(lab, &image)?, Cluster::start(lab, UNLIMITED)?);
         let plain = push(&cluster, &image)?.reference;
-        let extra = Extra { containerd: lab.places.containerd_2().unwrap_or_default(), ..Extra::default() };
+        let containerd = lab.places.containerd_2().unwrap_or_default();
+        let extra = Extra { containerd, snapshotter: options(&["driver=erofs"]), ..Extra::default() };
         let erofs = cluster.node(lab, "erofs", UNLIMITED, &extra)?;
         let fuse = node(&cluster, lab, "fuse", &[], &["driver=fuse"])?;
         for (name, how) in FORMATS {

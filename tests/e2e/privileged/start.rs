@@ -38,7 +38,7 @@ fn runs_everything(lab: &d7y_rig::lab::Lab, client: &dyn Client) -> Result<()> {
     }
     wait_complete(&one.peer, &image)?;
 
-    let two = node(&cluster, lab, "node2", &[], &["trace.window=0s"])?;
+    let two = node(&cluster, lab, "node2", &[], &["driver=erofs", "trace.window=0s"])?;
     let second = printed(start_with(client, &two, &wanted, "second")?, "up")?;
     compare::container(&expected, &second.rootfs)?.ensure_equal("node 2")?;
     wait_complete(&two.peer, &image)?;

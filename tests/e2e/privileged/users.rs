@@ -1,4 +1,4 @@
-//! Pods with user namespaces, by the CRI plugin of containerd 2.x: lazy like others, their files owned as in the image.
+//! Pods with user namespaces, by the CRI plugin of containerd 2.x: lazy with the EROFS driver, their files owned as in the image.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
@@ -14,6 +14,7 @@ use d7y_rig::node::Containerd;
 
 use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::fallback::prepares;
+use super::switch::containerd_command;
 use crate::stage::{
     UNLIMITED, fails_with, options, printed, push, restart_containerd, serving, skipped, start_with,
     wait_parked, warm,
@@ -40,7 +41,8 @@ const SEEN: &str = "0:0 0:0 1000:1001 0:0 640 private";
 fn pods_with_user_namespaces_are_lazy() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
-        let node = node(&cluster, lab, containerd, &[])?;
+        let mut node = node(&cluster, lab, containerd, "erofs")?;
+        announce_id_maps(lab, &mut node)?;
         let _started = look_twice(&node, &wanted)?;
         all_was_prepared_lazily(&node, 2)?;
         let received = node.peer.received()?;
@@ -56,7 +58,8 @@ fn a_pod_with_a_user_namespace_has_layers_that_were_left_to_containerd() -> Resu
         let odd = Tar::default().file(b"../../escaped", b"inside\n").end();
         let (cluster, wanted) = serving(lab, &image(lab, &[Content::Tar(&odd)])?)?;
         push_pause(lab, &cluster)?;
-        let node = node(&cluster, lab, containerd, &[])?;
+        let mut node = node(&cluster, lab, containerd, "erofs")?;
+        announce_id_maps(lab, &mut node)?;
         let started = look_twice(&node, &wanted)?;
         ensure!(prepares(&node, "NotTaken")? == 1, "the odd layer was taken");
         let escaped = fs::metadata(started[1].rootfs.join("escaped"))?;
@@ -76,7 +79,8 @@ fn a_volume_of_a_pod_with_a_user_namespace_has_the_owners_of_its_image() -> Resu
         let reader = assemble(lab, "reader", &["sh", "-c", &look], &[Content::Tree(&base)])?;
         let (cluster, volume, _warm) = site(lab, &image(lab, &[])?)?;
         let wanted = push(&cluster, &reader)?;
-        let node = node(&cluster, lab, containerd, &[])?;
+        let mut node = node(&cluster, lab, containerd, "erofs")?;
+        announce_id_maps(lab, &mut node)?;
         let cri = Cri { root_is: Some(ROOTS[0]), volume: Some(volume), ..Cri::default() };
         printed(start_with(&cri, &node, &wanted, "volume")?, "0:0 1000:1001 private").map(drop)
     })
@@ -87,7 +91,8 @@ fn a_volume_of_a_pod_with_a_user_namespace_has_the_owners_of_its_image() -> Resu
 fn user_namespaces_that_the_driver_cannot_give_are_refused() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
-        let node = node(&cluster, lab, containerd, &["driver=fuse"])?;
+        let mut node = node(&cluster, lab, containerd, "auto")?;
+        announce_id_maps(lab, &mut node)?;
         fails_with(
             start_with(&with_root(ROOTS[0]), &node, &wanted, "refused"),
             "d7y containerd config --write",
@@ -100,11 +105,8 @@ fn user_namespaces_that_the_driver_cannot_give_are_refused() -> Result<()> {
 fn copies_for_user_namespaces_are_left_as_they_are() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
-        for driver in ["driver=fuse", "driver=erofs"] {
-            let mut node = node(&cluster, lab, containerd.clone(), &[driver])?;
-            let file = node.node.config_file();
-            fs::write(&file, fs::read_to_string(&file)?.replace("\"remap-ids\"", ""))?;
-            restart_containerd(lab, &mut node)?;
+        for driver in ["auto", "erofs"] {
+            let node = node(&cluster, lab, containerd.clone(), driver)?;
             let _started = printed(start_with(&with_root(ROOTS[1]), &node, &wanted, "copied")?, SEEN)?;
             let copied = bytes_below(&node.node.host.dir.join("snapshotter/s"))?;
             ensure!(copied > DATA_BYTES as u64, "{driver}: {copied} bytes were copied");
@@ -146,12 +148,20 @@ fn image(lab: &Lab, more: &[Content<'_>]) -> Result<Image> {
 }
 
 /// Background fetches would hide what a start reads.
-fn node(cluster: &Cluster, lab: &Lab, containerd: Containerd, settings: &[&str]) -> Result<D7yNode> {
-    let (peer, snapshotter) = (options(&["fetch.background=false"]), options(settings));
-    let name = settings.first().map_or("node", |setting| setting.trim_start_matches("driver="));
-    let node = cluster.node(lab, name, UNLIMITED, &Extra { containerd, peer, snapshotter })?;
+fn node(cluster: &Cluster, lab: &Lab, containerd: Containerd, driver: &str) -> Result<D7yNode> {
+    let (peer, snapshotter) = (options(&["fetch.background=false"]), options(&[&format!("driver={driver}")]));
+    let node = cluster.node(lab, driver, UNLIMITED, &Extra { containerd, peer, snapshotter })?;
     wait_parked(&node)?;
     Ok(node)
+}
+
+/// Tells containerd that d7y makes idmapped mounts, as `d7y setup` does for the EROFS driver.
+fn announce_id_maps(lab: &Lab, node: &mut D7yNode) -> Result<()> {
+    let [socket, root] =
+        ["snapshotter.sock", "snapshotter"].map(|name| node.node.host.dir.join(name).display().to_string());
+    let words = ["config", "--write", "--user-namespaces", "lazy", "--socket", &socket, "--root", &root];
+    containerd_command(lab, node, &words)?;
+    restart_containerd(lab, node)
 }
 
 /// Two pods of one image at once, each with users of its own.

@@ -2,10 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
-use d7y_fuse::mounts::{FileBackedErofs, probe_file_backed_erofs};
 
 use super::node;
 use super::places::make_dir;
@@ -272,18 +270,10 @@ impl Snapshotter<'_> {
         self.dir.join("snapshotter")
     }
 
-    /// Whether `auto` would avoid this kernel's EROFS. The lab then demands it, so that a test has the same driver on every kernel.
-    pub fn demands_erofs(&self) -> bool {
-        static IS_UNSAFE: OnceLock<bool> = OnceLock::new();
-        *IS_UNSAFE.get_or_init(|| matches!(probe_file_backed_erofs(self.dir), Ok(FileBackedErofs::ZeroFills)))
-    }
-
     pub fn text(&self) -> String {
         let (dir, address) = (self.dir.display(), self.address);
-        let driver = if self.demands_erofs() { "erofs" } else { "auto" };
         format!(
             r#"socket: {dir}/snapshotter.sock
-driver: {driver}
 rootDirectory: {dir}/snapshotter
 runDirectory: {dir}/run
 containerd:

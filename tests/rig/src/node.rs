@@ -273,9 +273,6 @@ pub(super) fn introduce(
     command.args(["containerd", "config", "--write", "--config"]).arg(file);
     command.arg("--containerd").arg(containerd.program("containerd"));
     command.arg("--socket").arg(snapshotter.socket()).arg("--root").arg(snapshotter.root());
-    if snapshotter.demands_erofs() {
-        command.args(["--user-namespaces", "lazy"]);
-    }
     run(&mut command).context("cannot tell containerd of d7y")
 }
 

@@ -13,7 +13,7 @@ mod go_tool;
 mod judges;
 mod lint;
 mod nightly;
-mod on_fuse;
+mod on_erofs;
 mod packages;
 mod progress;
 mod rig;
@@ -85,7 +85,7 @@ cargo xtask COMMAND
       --kubernetes           instead, upgrade from that release's chart under running pods (micromamba)
   cgroup-test 6.1|6.12       run the chart and its memory limits on an emulated node with this Linux, cgroup v2 and the kubelet's systemd driver (root, micromamba)
       --programs DIR         test the programs in DIR instead of building them
-  on-fuse COMMAND...         run a suite or benchmark with the FUSE driver and without FUSE passthrough, as on Linux before 6.9; Kubernetes nodes, guests and rows that name a driver keep theirs (root)
+  on-erofs COMMAND...        run a suite or benchmark with the EROFS driver, and with model mounts without FUSE passthrough; Kubernetes nodes, guests and rows that name a driver keep theirs (root)
   judges [NAME...]           others' suites and clients at the mirror, the proxy and dfdaemon's socket (root, go, micromamba)
   nightly [PART|SUITE...]    run the long suites in parts of at most 30 minutes, the oldest first, and record each result with its commit (root)
       --list                 only show the parts, and the commit on which each has passed
@@ -135,7 +135,7 @@ fn dispatch(args: Vec<String>) -> Result<ExitCode> {
         "judges" => judges::run(rest),
         "upgrade-test" => upgrade::run(rest),
         "cgroup-test" => cgroup_test::run(rest).map(|()| ExitCode::SUCCESS),
-        "on-fuse" => on_fuse::run(rest),
+        "on-erofs" => on_erofs::run(rest),
         "nightly" => nightly::run(rest),
         "audit" => deny::audit().map(|()| ExitCode::SUCCESS),
         "console" => console::build().map(|()| ExitCode::SUCCESS),

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use d7y_fuse::mounts::{self, FileBackedErofs};
+use d7y_fuse::mounts;
 use d7y_snapshotter::layers::Driver;
 
 use super::*;
@@ -30,14 +30,10 @@ impl Setting {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn auto_follows_the_probe() {
+async fn auto_is_fuse() {
     let setting = Setting::new("auto", &[]).await;
-    let expected = match mounts::probe_file_backed_erofs(setting.node.path()).unwrap() {
-        FileBackedErofs::Mounts => ("erofs", Some(Driver::Erofs)),
-        _ => ("fuse", Some(Driver::Fuse)),
-    };
-    let root = setting.run("c1").await;
-    assert_eq!((setting.driver_below(&root), Driver::in_use(&setting.node.path().join("run"))), expected);
+    let (root, run) = (setting.run("c1").await, setting.node.path().join("run"));
+    assert_eq!((setting.driver_below(&root), Driver::in_use(&run)), ("fuse", Some(Driver::Fuse)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

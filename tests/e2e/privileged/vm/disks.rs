@@ -28,7 +28,8 @@ const MAX_SIZE: &str = "containerd.io/snapshot/max-size";
 fn merged_disk_hides_deleted_files_and_survives_kills() -> Result<()> {
     in_lab(|lab| {
         let image = image_with_secrets(lab, FILES, &[])?;
-        let (cluster, wanted, mut complete) = warm_with(lab, &image, &[RUNTIMES, "trace.window=0s"])?;
+        let (cluster, wanted, mut complete) =
+            warm_with(lab, &image, &[RUNTIMES, "driver=erofs", "trace.window=0s"])?;
         let expected =
             fs::read(disk_files(&Snapshots::of(&complete.node).create(&wanted, DISK, "guest")?)?.0)?;
         let direct = metric(&complete.snapshotter, "d7y_snapshotter_mounts_total", &[("kind", "Direct")])?;

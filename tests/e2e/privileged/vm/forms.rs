@@ -217,7 +217,8 @@ fn chains_without_a_disk_fall_back_and_are_counted() -> Result<()> {
     in_lab(|lab| {
         let cluster = Cluster::start(lab, UNLIMITED)?;
         let data = Data::idle(lab, "data", 1, 1)?;
-        let mut node = vm_node(lab, &cluster, "node", Containerd::Packaged, &[])?;
+        // Only this driver prepares a snapshot with a user namespace.
+        let mut node = vm_node(lab, &cluster, "node", Containerd::Packaged, &["driver=erofs"])?;
         let snapshots = Snapshots::of(&node.node);
         snapshots.create(&push(&cluster, &data.image)?, RUNC, "host")?;
 

@@ -1,13 +1,12 @@
-//! Says which driver mounts the layers, why, and what would change it.
-
-use std::io;
+//! Says which driver mounts the layers, and whether the kernel supports `driver: erofs` if that is set.
 
 use d7y_fuse::mounts::FileBackedErofs;
 use d7y_snapshotter::config::DriverChoice;
 use d7y_snapshotter::layers::Driver;
 
-use super::check::{Check, Mend};
+use super::check::{Check, Mend, State};
 use super::machine::Machine;
+use super::scratch::Scratch;
 use super::settings::Settings;
 use super::system;
 
@@ -15,41 +14,50 @@ const NAME: &str = "kernel.erofs";
 /// The file system must take whiteouts and give EROFS pages of its own.
 pub const ROOT_ELSEWHERE: &str = "rootDirectory: DIRECTORY ON EXT4, XFS OR BTRFS";
 
-pub fn check(settings: &Settings, machine: &impl Machine, probed: io::Result<FileBackedErofs>) -> Vec<Check> {
-    let kernel =
-        probed.unwrap_or_else(|error| FileBackedErofs::KernelRefuses(format!("the probe failed: {error}")));
-    let (choice, run) = (settings.snapshotter.driver, &settings.snapshotter.run_directory);
-    let advice = || way_to_erofs(settings, machine, &kernel);
-    let Some(driver) = Driver::of(choice, &kernel) else {
-        return vec![Check::failed(NAME, format!("{kernel}, and driver is erofs"), advice())];
+pub fn check(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> Check {
+    let run = &settings.snapshotter.run_directory;
+    let (driver, check) = match settings.snapshotter.driver {
+        DriverChoice::Erofs => (Driver::Erofs, erofs(settings, machine, scratch)),
+        DriverChoice::Auto | DriverChoice::Fuse => (Driver::Fuse, fuse(settings, machine)),
     };
-    let restart = Mend::run("systemctl restart d7y-snapshotter");
-    let mut checks = vec![match (choice, &kernel, machine.driver_in_use(run)) {
-        (_, _, Some(used)) if used != driver => {
-            let detail = format!("the driver is {used}, but a restart would choose {driver}; {kernel}");
-            Check::warning(NAME, detail, restart)
+    match machine.driver_in_use(run) {
+        Some(used) if used != driver && check.state != State::Failed => {
+            let detail = format!("the driver is {used}, but a restart would choose {driver}");
+            Check::warning(NAME, detail, Mend::run("systemctl restart d7y-snapshotter"))
         }
-        (DriverChoice::Fuse, ..) => Check::ok(NAME, format!("the driver is FUSE, as configured; {kernel}")),
-        (_, FileBackedErofs::Mounts, _) => Check::ok(NAME, format!("the driver is EROFS, because {kernel}")),
-        (DriverChoice::Erofs, ..) => {
+        _ => check,
+    }
+}
+
+fn fuse(settings: &Settings, machine: &impl Machine) -> Check {
+    let run = &settings.snapshotter.run_directory;
+    if !machine.has_erofs_containers(run) {
+        return Check::ok(NAME, "the driver is FUSE, which needs no EROFS");
+    }
+    let detail =
+        "the driver is FUSE, but older containers still use EROFS, where a cache can miss a changed file";
+    let list =
+        format!("grep -F {}/m/ /proc/mounts | grep ^overlay  # replace these containers", run.display());
+    Check::warning(NAME, detail, Mend::run(list))
+}
+
+fn erofs(settings: &Settings, machine: &impl Machine, scratch: &Scratch) -> Check {
+    let failed = |error| FileBackedErofs::KernelRefuses(format!("the probe failed: {error}"));
+    match machine.erofs(scratch).unwrap_or_else(failed) {
+        kernel @ FileBackedErofs::Mounts => {
+            Check::ok(NAME, format!("the driver is EROFS, as configured; {kernel}"))
+        }
+        kernel @ FileBackedErofs::ZeroFills => {
             let auto =
                 Mend::set("driver: auto", &settings.snapshotter_file, "d7y setup  # or update the kernel");
             Check::warning(NAME, format!("the driver is EROFS, as configured, but {kernel}"), auto)
         }
-        (DriverChoice::Auto, ..) => {
-            Check::warning(NAME, format!("the driver is FUSE, because {kernel}"), advice())
-        }
-    }];
-    if kernel == FileBackedErofs::ZeroFills && driver == Driver::Fuse && machine.has_erofs_containers(run) {
-        let list =
-            format!("grep -F {}/m/ /proc/mounts | grep ^overlay  # replace these containers", run.display());
-        checks.push(Check::warning(
+        kernel => Check::failed(
             NAME,
-            "older containers still use EROFS, and can read zeros",
-            Mend::run(list),
-        ));
+            format!("{kernel}, and driver is erofs"),
+            way_to_erofs(settings, machine, &kernel),
+        ),
     }
-    checks
 }
 
 fn way_to_erofs(settings: &Settings, machine: &impl Machine, kernel: &FileBackedErofs) -> Mend {

@@ -3,7 +3,7 @@
 use std::io;
 
 use anyhow::Result;
-use d7y_fuse::mounts::{FileBackedErofs, IdMappedMounts};
+use d7y_fuse::mounts::IdMappedMounts;
 use d7y_snapshotter::config::DriverChoice;
 
 use super::check::{Check, Mend};
@@ -28,30 +28,26 @@ pub fn check(settings: &Settings, machine: &impl Machine, id_mapped: Option<&IdM
             return vec![Check::failed("kernel", format!("cannot test mounts: {error:#}"), mend)];
         }
     };
-    let mut checks = driver::check(settings, machine, machine.erofs(&scratch));
-    checks.extend([
+    let mut checks = vec![
+        driver::check(settings, machine, &scratch),
         fuse(machine.fuse(&scratch)),
         overlay(settings, machine.overlay(&scratch)),
         other_owners(id_mapped),
-    ]);
+    ];
     checks.extend(system::selinux(&machine.read(system::SELINUX_FILE)));
     checks
 }
 
 /// What the snapshotter would find at its start; nothing where that cannot be tried.
 pub fn id_mapped_mounts(config: &d7y_snapshotter::Config, machine: &impl Machine) -> Option<IdMappedMounts> {
-    if config.driver == DriverChoice::Fuse {
-        return Some(IdMappedMounts::Refused("driver is fuse".into()));
+    if config.driver != DriverChoice::Erofs {
+        return Some(IdMappedMounts::Refused("the driver is FUSE".into()));
     }
     if !machine.is_root() {
         return None;
     }
     let (layers, mounts) =
         (Scratch::near(&config.root_directory).ok()?, Scratch::near(&config.run_directory).ok()?);
-    if config.driver == DriverChoice::Auto && matches!(machine.erofs(&layers), Ok(FileBackedErofs::ZeroFills))
-    {
-        return Some(IdMappedMounts::Refused("the driver is FUSE".into()));
-    }
     machine.id_mapped(&layers, &mounts).ok()
 }
 

@@ -18,11 +18,9 @@ pub fn newer_kernel(release: &str, snapshotter_file: &Path) -> Mend {
         )),
         // Managed nodes get their kernel with their image.
         _ => Mend::set(
-            "driver: fuse",
+            "driver: auto",
             snapshotter_file,
-            format!(
-                "d7y setup  # to stay with FUSE; for EROFS, use a node image or kernel with Linux {NEEDED}"
-            ),
+            format!("d7y setup  # to use FUSE; for EROFS, use a node image or kernel with Linux {NEEDED}"),
         ),
     }
 }
@@ -32,7 +30,7 @@ pub fn erofs_module(release: &str) -> Mend {
     Mend::run(match release_field(release, "ID") {
         Some("ubuntu") => "apt-get install linux-modules-extra-$(uname -r) && d7y doctor",
         _ => {
-            "modprobe erofs  # if it is missing, install the kernel's extra modules, or set `driver: fuse` to stay with FUSE"
+            "modprobe erofs  # if it is missing, install the kernel's extra modules, or set `driver: auto` to use FUSE"
         }
     })
 }

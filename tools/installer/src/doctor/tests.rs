@@ -131,7 +131,7 @@ fn private_directory() -> tempfile::TempDir {
 
 fn stanza(major: u32, socket: &Path, root: &Path) -> String {
     let version: Version = if major == 1 { "1.7" } else { "2.2" }.parse().unwrap();
-    Stanza::new(version, socket, root).unwrap().with(UserNamespaces::Lazy).alone()
+    Stanza::new(version, socket, root).unwrap().with(UserNamespaces::Copied).alone()
 }
 
 /// A state, the lines that are then not ok, and what mends each. `DIR` stands for the node's directory.
@@ -185,14 +185,15 @@ const KERNELS: &[Row] = &[
     },
     Row {
         what: "containerd believes in idmapped mounts, the kernel makes none",
-        broken: |node, _| node.machine.id_mapped = IdMappedMounts::Refused("none".into()),
+        broken: |node, _| {
+            node.use_erofs();
+            node.machine.id_mapped = IdMappedMounts::Refused("none".into());
+        },
         bad: &[("containerd.config", Failed, INSTALL)],
     },
     Row {
         what: "idmapped mounts, of which containerd does not know",
-        broken: |node, _| {
-            node.containerd_config = node.containerd_config.replace("capabilities = [\"remap-ids\"]\n", "");
-        },
+        broken: |node, _| node.snapshotter["driver"] = json!("erofs"),
         bad: &[("containerd.config", Failed, INSTALL)],
     },
     Row {

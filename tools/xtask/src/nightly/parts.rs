@@ -17,7 +17,7 @@ const TEST_SHARDS: usize = 4;
 const SCENARIO_SHARDS: usize = 6;
 /// Each is fuzzed for five minutes, one per core.
 const FUZZ_TARGETS_PER_PART: usize = 8;
-/// These suites use the machine's driver, so each of their parts runs again with FUSE. `origins` checks only the peer's requests.
+/// These suites use the default driver, so each of their parts runs again with EROFS. `origins` checks only the peer's requests.
 const ONE_DRIVER: [&str; 3] = ["chaos", "cloud", "upgrade"];
 /// The values of `matrix --formats`. The slowest take over 15 minutes, so each is a part.
 const FORMATS: [&str; 14] = [
@@ -80,8 +80,8 @@ fn all() -> Vec<Part> {
         Part::new("origins", Build::Rig("origins"), 23, "origins --minutes 20"),
     ];
     parts.push(Part::new("upgrade-hosts", Build::Upgrade, 5, "upgrade-test"));
-    let on_fuse = parts.iter().filter(|part| ONE_DRIVER.contains(&part.suite())).map(Part::on_fuse);
-    parts.extend(Vec::from_iter(on_fuse));
+    let on_erofs = parts.iter().filter(|part| ONE_DRIVER.contains(&part.suite())).map(Part::on_erofs);
+    parts.extend(Vec::from_iter(on_erofs));
     parts.extend((1..=3).map(|number| {
         Part::new(&format!("histories-{number}"), Build::Rig("histories"), 22, "histories --minutes 20")
     }));
@@ -153,9 +153,9 @@ impl Part {
         self.args.iter().map(quoted).collect::<Vec<_>>().join(" ")
     }
 
-    fn on_fuse(&self) -> Self {
-        let args = [&["on-fuse".to_owned()], &self.args[..]].concat();
-        Self { name: format!("{}-fuse", self.name), args, ..self.clone() }
+    fn on_erofs(&self) -> Self {
+        let args = [&["on-erofs".to_owned()], &self.args[..]].concat();
+        Self { name: format!("{}-erofs", self.name), args, ..self.clone() }
     }
 
     fn suite(&self) -> &str {
@@ -182,12 +182,12 @@ mod tests {
     fn names_select_parts_and_suites() {
         let selected = select(&["matrix-estargz", "chaos", "chaos-kill"]).unwrap();
         let names = Vec::from_iter(selected.iter().map(Part::name));
-        let on_fuse = ["chaos-kill-fuse", "chaos-faults-fuse", "chaos-clock-fuse"];
+        let on_erofs = ["chaos-kill-erofs", "chaos-faults-erofs", "chaos-clock-erofs"];
         assert_eq!(
             names,
-            [&["chaos-kill", "chaos-faults", "chaos-clock"], &on_fuse[..], &["matrix-estargz"]].concat()
+            [&["chaos-kill", "chaos-faults", "chaos-clock"], &on_erofs[..], &["matrix-estargz"]].concat()
         );
-        assert_eq!(selected[3].command(), "on-fuse chaos --times 20");
+        assert_eq!(selected[3].command(), "on-erofs chaos --times 20");
         assert!(select(&["chaos", "chao"]).is_err());
         let all = select(&[]).unwrap();
         assert_eq!(BTreeSet::from_iter(all.iter().map(Part::name)).len(), all.len());

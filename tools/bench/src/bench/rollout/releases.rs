@@ -54,7 +54,6 @@ pub fn measure(stage: &Stage<'_>, images: &[Image; 3], rows: &[Row], figures: &m
             Row::Estargz | Row::Published | Row::NydusImage => {}
             Row::Warm => stage.start(&start)?.record(rows::WARM, figures)?,
             Row::NewNode => new_node(rows::NEW_NODE, "new", v1, figures)?,
-            Row::Fuse => fuse(stage, &cluster, v1, figures)?,
             Row::NewTag => {
                 stage.origin.publish(v2)?;
                 new_node(rows::NEW_TAG, "new-tag", v2, figures)?;
@@ -91,16 +90,6 @@ pub fn private(lab: &Lab, network: Network, figures: &mut Figures) -> Result<()>
         figures.add(row, &[(RATIO, ratio)])?;
     }
     Ok(())
-}
-
-fn fuse(stage: &Stage<'_>, cluster: &Cluster<()>, image: &Image, figures: &mut Figures) -> Result<()> {
-    let extra = Extra { snapshotter: vec!["--set=driver=fuse".into()], ..Extra::default() };
-    let node = stage.node(cluster, "fuse", extra)?;
-    let start = Start::lazy(cluster, &node, image);
-    stage.start(&start)?.record(rows::FUSE, figures)?;
-    start.settle(&node)?;
-    stage.warm(rows::FUSE_WARM, &start, figures)?;
-    discard(&node)
 }
 
 fn followed(stage: &Stage<'_>, cluster: &Cluster<()>, image: &Image, figures: &mut Figures) -> Result<()> {

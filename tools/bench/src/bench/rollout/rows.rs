@@ -18,8 +18,6 @@ pub const NYDUS: &str = "Nydus";
 pub const FIRST: &str = "first start in the cluster";
 pub const WARM: &str = "first warm start";
 pub const NEW_NODE: &str = "new node";
-pub const FUSE: &str = "FUSE driver, new node";
-pub const FUSE_WARM: &str = "FUSE driver, warm start";
 pub const NEW_TAG: &str = "changed application, new node";
 pub const REBUILT: &str = "rebuilt dependencies";
 pub const FOLLOWED: &str = "followed tag, new node";
@@ -31,7 +29,7 @@ pub const COPIES: &str = "Basic authentication: copies from the registry";
 pub const SHARE: &str = "Basic authentication: share that a later node needs";
 
 /// Each start of d7y, its baseline, and the target for their ratio on the CUDA image. Those of the lazy formats are for other images.
-const COMPARED: [(&str, &str, Option<f64>); 17] = [
+const COMPARED: [(&str, &str, Option<f64>); 15] = [
     (FIRST, PLAIN, Some(0.55)),
     (FIRST, TUNED, None),
     (REBUILT, PLAIN_REBUILT, Some(0.5)),
@@ -41,8 +39,6 @@ const COMPARED: [(&str, &str, Option<f64>); 17] = [
     (NEW_TAG, PLAIN_WARM, Some(1.45)),
     (FOLLOWED, PLAIN_WARM, Some(1.45)),
     (WARM, PLAIN_WARM, None),
-    (FUSE, PLAIN_WARM, Some(1.6)),
-    (FUSE_WARM, PLAIN_WARM, Some(1.1)),
     (FIRST, NYDUS, None),
     (NEW_NODE, NYDUS, None),
     (ESTARGZ, PLAIN, Some(0.65)),
@@ -64,8 +60,6 @@ pub enum Row {
     Warm,
     /// v1 on a new node
     NewNode,
-    /// v1 on a new node with the FUSE driver, and warm starts there
-    Fuse,
     /// v2 on a new node
     NewTag,
     /// v3 on the node that has v1
@@ -93,7 +87,7 @@ impl Row {
     }
 
     pub fn needs_warm_baseline(self) -> bool {
-        matches!(self, Self::Warm | Self::NewNode | Self::Fuse | Self::NewTag | Self::Followed)
+        matches!(self, Self::Warm | Self::NewNode | Self::NewTag | Self::Followed)
     }
 }
 
@@ -151,8 +145,8 @@ mod tests {
             (vec![Followed, NewNode, Slow, NewNode], vec![vec![Slow, NewNode, Followed]]),
             (vec![Followed, Rebuilt], vec![vec![Rebuilt], vec![Followed]]),
             (
-                vec![First, Slow, Fuse, Rebuilt, Followed],
-                vec![vec![First, Fuse, Rebuilt], vec![Slow, Followed]],
+                vec![First, Slow, Warm, Rebuilt, Followed],
+                vec![vec![First, Warm, Rebuilt], vec![Slow, Followed]],
             ),
         ] {
             assert_eq!(clusters(&rows), expected, "{rows:?}");

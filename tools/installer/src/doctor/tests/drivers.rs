@@ -1,48 +1,42 @@
-//! Kernels whose EROFS is missing or unsafe, and a snapshotter that has not followed its setting yet.
+//! `driver: erofs` on kernels whose EROFS is missing or unsafe, and what is left of it after a change to FUSE.
 
-use d7y_fuse::mounts::FileBackedErofs::{FileSystemRefuses, NoModule, ZeroFills};
+use d7y_fuse::mounts::FileBackedErofs::{self, FileSystemRefuses, NoModule, ZeroFills};
 use d7y_snapshotter::layers::Driver;
 use serde_json::json;
 
-use super::{ELSEWHERE, INSTALL, KERNEL, Row, old_kernel};
+use super::{ELSEWHERE, INSTALL, KERNEL, Node, Row, old_kernel};
 use crate::doctor::check::State::{Failed, Warning};
+
+const REMAP_IDS: &str = "capabilities = [\"remap-ids\"]\n";
 
 pub const ROWS: &[Row] = &[
     Row {
-        what: "no EROFS from files, FUSE instead",
+        what: "no EROFS from files, and none wanted",
         broken: |node, _| node.machine.erofs = old_kernel(),
-        bad: &[("kernel.erofs", Warning, KERNEL)],
+        bad: &[],
     },
+    Row { what: "EROFS is demanded", broken: |node, _| node.use_erofs(), bad: &[] },
     Row {
-        what: "no EROFS from files, and nothing else allowed",
-        broken: |node, _| {
-            node.machine.erofs = old_kernel();
-            node.snapshotter["driver"] = json!("erofs");
-        },
+        what: "no EROFS from files, and it is demanded",
+        broken: |node, _| demand(node, old_kernel()),
         bad: &[("kernel.erofs", Failed, KERNEL)],
     },
     Row {
-        what: "no EROFS from files, and none wanted",
-        broken: |node, _| {
-            node.machine.erofs = old_kernel();
-            node.snapshotter["driver"] = json!("fuse");
-            node.containerd_config = node.containerd_config.replace("\"remap-ids\"", "");
-        },
-        bad: &[],
-    },
-    Row {
         what: "EROFS from files, but not of an overlay's",
-        broken: |node, _| node.machine.erofs = FileSystemRefuses("on overlay".into()),
-        bad: &[("kernel.erofs", Warning, ELSEWHERE)],
+        broken: |node, _| demand(node, FileSystemRefuses("on overlay".into())),
+        bad: &[("kernel.erofs", Failed, ELSEWHERE)],
     },
     Row {
-        what: "EROFS returns zeros, and containerd still expects its idmapped mounts",
-        broken: |node, _| node.machine.erofs = ZeroFills,
-        bad: &[("kernel.erofs", Warning, KERNEL), ("containerd.config", Failed, INSTALL)],
+        what: "containerd still expects the idmapped mounts of EROFS",
+        broken: |node, _| {
+            node.use_erofs();
+            node.snapshotter["driver"] = json!("auto");
+        },
+        bad: &[("containerd.config", Failed, INSTALL)],
     },
     Row {
         what: "EROFS returns zeros, and is demanded",
-        broken: |node, _| (node.machine.erofs, node.snapshotter["driver"]) = (ZeroFills, json!("erofs")),
+        broken: |node, _| demand(node, ZeroFills),
         bad: &[(
             "kernel.erofs",
             Warning,
@@ -50,12 +44,8 @@ pub const ROWS: &[Row] = &[
         )],
     },
     Row {
-        what: "EROFS returns zeros, and older containers use it",
-        broken: |node, _| {
-            (node.machine.erofs, node.snapshotter["driver"]) = (ZeroFills, json!("fuse"));
-            node.machine.has_erofs_containers = true;
-            node.containerd_config = node.containerd_config.replace("\"remap-ids\"", "");
-        },
+        what: "older containers use EROFS",
+        broken: |node, _| node.machine.has_erofs_containers = true,
         bad: &[(
             "kernel.erofs",
             Warning,
@@ -64,17 +54,37 @@ pub const ROWS: &[Row] = &[
     },
     Row {
         what: "no module on Ubuntu with Linux 6.17",
-        broken: |node, _| (node.machine.erofs, node.machine.os_release) = (NoModule, "ID=ubuntu\n"),
-        bad: &[("kernel.erofs", Warning, "apt-get install linux-modules-extra-$(uname -r) && d7y doctor")],
+        broken: |node, _| {
+            demand(node, NoModule);
+            node.machine.os_release = "ID=ubuntu\n";
+        },
+        bad: &[("kernel.erofs", Failed, "apt-get install linux-modules-extra-$(uname -r) && d7y doctor")],
     },
     Row {
         what: "no module on a kernel that is too old anyway",
-        broken: |node, _| (node.machine.erofs, node.machine.kernel) = (NoModule, "6.8.0-1021-aws\n"),
-        bad: &[("kernel.erofs", Warning, KERNEL)],
+        broken: |node, _| {
+            demand(node, NoModule);
+            node.machine.kernel = "6.8.0-1021-aws\n";
+        },
+        bad: &[("kernel.erofs", Failed, KERNEL)],
     },
     Row {
-        what: "the module was installed after the snapshotter's start",
-        broken: |node, _| node.machine.driver_in_use = Some(Driver::Fuse),
+        what: "the setting was changed after the snapshotter's start",
+        broken: |node, _| node.machine.driver_in_use = Some(Driver::Erofs),
         bad: &[("kernel.erofs", Warning, "systemctl restart d7y-snapshotter")],
     },
 ];
+
+impl Node {
+    /// Sets the driver, and tells containerd of its idmapped mounts.
+    pub(super) fn use_erofs(&mut self) {
+        self.snapshotter["driver"] = json!("erofs");
+        let plugin = "[proxy_plugins.d7y]\n";
+        self.containerd_config = self.containerd_config.replace(plugin, &format!("{plugin}{REMAP_IDS}"));
+    }
+}
+
+fn demand(node: &mut Node, kernel: FileBackedErofs) {
+    node.use_erofs();
+    node.machine.erofs = kernel;
+}

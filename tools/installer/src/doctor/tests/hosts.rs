@@ -16,11 +16,12 @@ pub const ROWS: &[Row] = &[
         what: "an old kernel on another distribution than Debian",
         broken: |node, _| {
             (node.machine.erofs, node.machine.os_release) = (old_kernel(), "ID=ubuntu\nID_LIKE=debian\n");
+            node.use_erofs();
         },
         bad: &[(
             "kernel.erofs",
-            Warning,
-            "set `driver: fuse` in DIR/snapshotter.yaml; d7y setup  # to stay with FUSE; \
+            Failed,
+            "set `driver: auto` in DIR/snapshotter.yaml; d7y setup  # to use FUSE; \
              for EROFS, use a node image or kernel with Linux 6.12.80, 6.18.21, 7.0 or a later update, with CONFIG_EROFS_FS_BACKED_BY_FILE",
         )],
     },

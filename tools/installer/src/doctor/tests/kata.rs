@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::json;
 
 use super::site::Site;
-use super::{KERNEL, Node, Row, old_kernel};
+use super::{Node, Row, old_kernel};
 use crate::doctor::check::State::{Failed, Warning};
 
 const NAME: &str = "io.containerd.kata-qemu.v2";
@@ -81,15 +81,12 @@ pub const ROWS: &[Row] = &[
             let other = json!({"name": "io.containerd.other.v2", "rootfs": "disk"});
             node.snapshotter["vm"] = json!({"runtimes": [other, {"name": NAME, "rootfs": "layerDisk"}]});
         },
-        bad: &[
-            ("kernel.erofs", Warning, KERNEL),
-            (
-                "kata.erofs",
-                Warning,
-                "set `vm.runtimes: [{name: io.containerd.other.v2, rootfs: disk}, {name: io.containerd.kata-qemu.v2, rootfs: share}]` \
+        bad: &[(
+            "kata.erofs",
+            Warning,
+            "set `vm.runtimes: [{name: io.containerd.other.v2, rootfs: disk}, {name: io.containerd.kata-qemu.v2, rootfs: share}]` \
                  in DIR/snapshotter.yaml; systemctl restart d7y-snapshotter",
-            ),
-        ],
+        )],
     },
     Row {
         what: "a disk has no virtio-fs to fall back to",
