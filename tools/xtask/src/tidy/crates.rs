@@ -147,7 +147,7 @@ const USES: &[(&str, &[&str])] = &[
     ),
     ("tools/xtask", &["skip"]),
     ("tests", &["rig"]),
-    ("tests/rig", &["fuse", "image", "peer-client", "proto", "transfer", "types"]),
+    ("tests/rig", &["image", "peer-client", "proto", "transfer", "types"]),
     ("tests/suites", &["rig"]),
     ("tests/features", &["bench", "chassis", "fuzz", "manager-client", "origin", "store"]),
     ("tests/sim", &["peer-core", "scheduler-core", "types", "width"]),
