@@ -58,7 +58,7 @@ impl DiskFile {
         let mut extents = clip(&self.extents, range).peekable();
         if let Some(whole) = extents.next_if(|extent| extent.length == range.length) {
             let on_device = ByteRange::new(whole.device_offset, whole.length);
-            return reader.read(&self.sources[whole.layer], on_device, reply);
+            return reader.read(&self.sources[whole.layer], 0, on_device, reply);
         }
         let mut bytes = vec![0; range.length as usize];
         let from_head = |extent: DiskExtent| {

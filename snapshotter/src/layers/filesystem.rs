@@ -239,7 +239,7 @@ impl Filesystem for LayerFilesystem {
         if length == 0 {
             return reply.data(&[]);
         }
-        self.reader.read(&source, ByteRange::new(start + range.offset, length), reply);
+        self.reader.read(&source, start, ByteRange::new(start + range.offset, length), reply);
     }
 
     /// All images share the connection, so reads that wait for one image must not use up the limit.

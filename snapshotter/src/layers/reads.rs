@@ -58,12 +58,14 @@ impl Failures {
         failures.push_back(Failure { layer, range, at: Instant::now() });
     }
 
-    /// Whether a read belongs to an access that has failed; its bytes belong to it from then on.
-    fn repeats(&self, layer: Sha256Digest, range: ByteRange) -> bool {
+    /// Whether a read belongs to an access that has failed; its bytes belong to it from then on. The read's file begins at
+    /// `file_start` of the device, so a failure that ends there is another file's.
+    fn repeats(&self, layer: Sha256Digest, file_start: u64, range: ByteRange) -> bool {
         let mut failures = self.0.lock();
         while failures.pop_front_if(|failed| failed.at.elapsed() >= SAME_ACCESS).is_some() {}
         let same = failures.iter_mut().find(|failed| {
-            failed.layer == layer && failed.range.offset < range.end() && range.offset <= failed.range.end()
+            let touches = failed.range.offset < range.end() && range.offset <= failed.range.end();
+            failed.layer == layer && touches && file_start < failed.range.end()
         });
         let Some(failed) = same else { return false };
         let (offset, end) = (failed.range.offset.min(range.offset), failed.range.end().max(range.end()));
@@ -153,6 +155,7 @@ struct GivenBy {
 /// A read that the device does not answer at once.
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
+    file_start: u64,
     range: ByteRange,
     deadline: Instant,
     /// The data is said to be here, and the disk does not give it.
@@ -203,7 +206,8 @@ impl Reader {
     }
 
     /// Answers a read of a range inside the device. Hits are answered on the caller's thread, without allocation.
-    pub fn read(self: &Arc<Self>, source: &Arc<Source>, range: ByteRange, reply: ReadReply) {
+    /// `file_start` is the device offset of the file that is read, or 0 if the kernel reads the device itself.
+    pub fn read(self: &Arc<Self>, source: &Arc<Source>, file_start: u64, range: ByteRange, reply: ReadReply) {
         let (reply, unreadable) = match self.hit(source, range) {
             Some(device) => match reply.file(device.file(), range) {
                 Ok(()) => return,
@@ -211,7 +215,8 @@ impl Reader {
             },
             None => (reply, false),
         };
-        self.wait(source, Waiting { range, deadline: Instant::now() + self.deadline, unreadable }, reply);
+        let deadline = Instant::now() + self.deadline;
+        self.wait(source, Waiting { file_start, range, deadline, unreadable }, reply);
     }
 
     /// Answers with `bytes` after filling in the parts. Missing parts are fetched concurrently, under one deadline.
@@ -248,7 +253,8 @@ impl Reader {
 
     async fn fetch_part(&self, Part { source, range, .. }: &Part, deadline: Instant) -> Option<Vec<u8>> {
         for unreadable in [false, true] {
-            let device = match self.obtain(source, Waiting { range: *range, deadline, unreadable }).await? {
+            let waiting = Waiting { file_start: 0, range: *range, deadline, unreadable };
+            let device = match self.obtain(source, waiting).await? {
                 Readable::Bytes(bytes) => return Some(bytes),
                 Readable::FromDevice(device) => device,
             };
@@ -286,7 +292,7 @@ impl Reader {
     /// Fetches a missing range, and logs and counts the outcome. None if the read fails.
     async fn obtain(&self, source: &Source, waiting: Waiting) -> Option<Readable> {
         let (layer, range) = (source.slot.task, waiting.range);
-        if self.failures.repeats(layer, range) {
+        if self.failures.repeats(layer, waiting.file_start, range) {
             self.metrics.read(ReadResult::Failed);
             return None;
         }
@@ -371,7 +377,7 @@ impl Reader {
     }
 
     async fn try_fetch(&self, miss: &mut Miss<'_>) -> Result<Option<Readable>, ReadError> {
-        let &mut Miss { source, waiting: Waiting { range, deadline, unreadable }, caller, .. } = miss;
+        let &mut Miss { source, waiting: Waiting { range, deadline, unreadable, .. }, caller, .. } = miss;
         let device = source.slot.device(&self.peer, deadline).await?;
         if device.layout != source.layout {
             return Err(ReadError::Layout);
@@ -449,6 +455,7 @@ mod tests {
     fn a_second_try_of_what_has_failed_is_known_by_its_bytes() {
         let (failures, layer, other) = (Failures::default(), Sha256Digest([1; 32]), Sha256Digest([2; 32]));
         failures.note(layer, ByteRange::new(65_536, 65_536));
+        assert!(!failures.repeats(layer, 131_072, ByteRange::new(131_072, 4096)), "the next file is tried");
         for (layer, offset, length, repeats) in [
             (layer, 65_536, 4096, true),
             (layer, 126_976, 4096, true),
@@ -458,9 +465,9 @@ mod tests {
             (layer, 135_168, 4096, true),
             (other, 65_536, 4096, false),
         ] {
-            assert_eq!(failures.repeats(layer, ByteRange::new(offset, length)), repeats, "{offset}");
+            assert_eq!(failures.repeats(layer, 0, ByteRange::new(offset, length)), repeats, "{offset}");
         }
         (0..MAX_FAILURES).for_each(|_| failures.note(other, ByteRange::new(0, 1)));
-        assert!(!failures.repeats(layer, ByteRange::new(65_536, 4096)), "the oldest goes");
+        assert!(!failures.repeats(layer, 0, ByteRange::new(65_536, 4096)), "the oldest goes");
     }
 }
