@@ -34,6 +34,8 @@ pub struct Host {
     pub(super) port: String,
     /// The `cgroup.procs` of the group that the limits of its slow disk cover.
     pub(super) io_group: Option<PathBuf>,
+    /// The cores of its processes, as `taskset` lists them. `None` is all.
+    pub(super) cores: Option<String>,
 }
 
 /// The name of the link's end inside the namespace.
@@ -139,6 +141,9 @@ impl Host {
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut nsenter = Command::new("nsenter");
         nsenter.arg(format!("--net={}", self.namespace_path().display())).arg("--");
+        if let Some(cores) = &self.cores {
+            nsenter.args(["taskset", "--cpu-list", cores]);
+        }
         if let Some(procs) = &self.io_group {
             nsenter.arg("sh");
             nsenter = joining(nsenter, procs);
@@ -147,8 +152,11 @@ impl Host {
         nsenter
     }
 
-    /// Subjects a container's process to the limits of the machine's slow disk, if it has one. runc has put it in a group without them.
-    pub(super) fn limit_io_of(&self, pid: u32) -> Result<()> {
+    /// Subjects a container's process to the machine's cores and to the limits of its slow disk. runc has given it neither.
+    pub(super) fn adopt(&self, pid: u32) -> Result<()> {
+        if let Some(cores) = &self.cores {
+            run(&mut command("taskset", ["--all-tasks", "--cpu-list", "--pid", cores, &pid.to_string()]))?;
+        }
         let joined = self.io_group.iter().try_for_each(|procs| std::fs::write(procs, pid.to_string()));
         joined.context("failed to move a container to the control group of its host's disk")
     }

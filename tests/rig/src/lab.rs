@@ -136,10 +136,20 @@ impl Lab {
             namespace: format!("{}-{name}", self.id()),
             port: format!("{}p{number}", self.id()),
             io_group: throttle::group_of(self.id(), self.dir(), name),
+            cores: state.cores.clone(),
         };
         make_dir(&host.dir)?;
         host.plug(self.id())?;
         Ok(host)
+    }
+
+    /// Confines the machines that are added from now on to these cores. An empty list stands for all.
+    ///
+    /// # Errors
+    /// The lab is closing.
+    pub fn pin_new_hosts(&self, cores: &[usize]) -> Result<()> {
+        let list = cores.iter().map(usize::to_string).reduce(|list, core| format!("{list},{core}"));
+        self.inner.open_state().map(|mut state| state.cores = list)
     }
 
     /// Delays the lab's end until `work` returns, so that the end finds all that it has created.
@@ -204,6 +214,7 @@ pub(super) struct Inner {
 struct State {
     daemons: Vec<Daemon>,
     hosts: u8,
+    cores: Option<String>,
     closed: bool,
 }
 

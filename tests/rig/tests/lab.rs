@@ -221,6 +221,23 @@ mod privileged {
     }
 
     #[test]
+    fn a_pinned_host_confines_its_daemons_and_containers() -> Result<()> {
+        let (lab, core) = (Lab::open(Places::find()?)?, nix::sched::sched_getcpu()?);
+        let command = ["/bin/busybox", "grep", "Cpus_allowed_list", "/proc/self/status"];
+        let image = assemble(&lab, "v1", &command, &[Content::Tree(&busybox(&lab, "base")?)])?;
+        let registry = Registry::start(&lab)?;
+        let reference = registry.push(&image.layout, &image.tag, "app")?.parse()?;
+        lab.pin_new_hosts(&[core])?;
+        let node = Node::start(&lab, lab.host("node", Link(None))?, None)?;
+        let started = Ctr.start(&node, &Wanted { reference, snapshotter: Snapshotter::Overlayfs }, "app")?;
+        let expected = format!("Cpus_allowed_list:\t{core}");
+        assert_eq!(started.first_output(FIRST_OUTPUT)?.line, expected);
+        let status = fs::read_to_string(format!("/proc/{}/status", node.containerd.pid()))?;
+        assert!(status.lines().any(|line| line == expected), "{status}");
+        Ok(())
+    }
+
+    #[test]
     fn clients_run_an_image_and_its_root_is_what_umoci_unpacks() -> Result<()> {
         let lab = Lab::open(Places::find()?)?;
         let image = small_image(&lab)?;

@@ -97,7 +97,7 @@ fn create_task(node: &Node, image: &Wanted, container: &str, began: Instant) -> 
         ..Default::default()
     };
     let created = call(node, task, |client, request| async move { client.tasks().create(request).await });
-    node.host.limit_io_of(created.context("cannot create the task")?.pid).map(|()| started)
+    node.host.adopt(created.context("cannot create the task")?.pid).map(|()| started)
 }
 
 fn start_task(node: &Node, created: Started) -> Result<Started> {
