@@ -49,6 +49,12 @@ impl Figures {
         self.results.save(&self.samples.0)
     }
 
+    /// Adds samples that are calculated from the others.
+    pub fn derive(&mut self, add: impl FnOnce(&mut Samples)) -> Result<()> {
+        add(&mut self.samples);
+        self.results.save(&self.samples.0)
+    }
+
     pub fn samples(&self) -> &Samples {
         &self.samples
     }
@@ -87,13 +93,18 @@ impl Samples {
         self.spread(row, column).map(|spread| spread.median)
     }
 
-    /// Divides each round's figure by the baseline of the same round, because a machine's speed drifts.
     pub(super) fn ratio(&self, row: &str, baseline: &str, column: &str) -> Option<Spread> {
-        let pairs = self.values(row, column).zip(self.values(baseline, column));
-        Spread::of(&pairs.map(|(own, baseline)| own / baseline).collect::<Vec<_>>())
+        Spread::of(&self.ratios(row, baseline, column))
     }
 
-    fn values(&self, row: &str, column: &str) -> impl Iterator<Item = f64> {
+    /// Divides each round's figure by the baseline of the same round, because a machine's speed drifts.
+    pub(super) fn ratios(&self, row: &str, baseline: &str, column: &str) -> Vec<f64> {
+        let pairs = self.values(row, column).zip(self.values(baseline, column));
+        pairs.map(|(own, baseline)| own / baseline).collect()
+    }
+
+    /// One value for each round.
+    pub(super) fn values(&self, row: &str, column: &str) -> impl Iterator<Item = f64> {
         let figures =
             self.0.iter().filter(move |sample| sample.row == row).flat_map(|sample| &sample.figures);
         figures.filter(move |(title, _)| title == column).filter_map(|(_, value)| *value)

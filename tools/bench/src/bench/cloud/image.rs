@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::site::{REPOSITORY, Site, compare, publish, write_random};
+use super::origin::REPOSITORY;
+use super::site::{Site, compare, publish, write_random};
 use crate::bench::figures::Figure;
 use d7y_rig::client::{Client, Cri, Ctr, Reference, Started, Wanted};
 use d7y_rig::cluster::{Cluster, D7yNode, Extra};

@@ -6,6 +6,7 @@
 pub(super) mod files;
 pub(super) mod image;
 mod limits;
+pub(super) mod origin;
 pub(super) mod site;
 
 use std::time::Duration;
@@ -15,7 +16,8 @@ use clap::ValueEnum;
 
 use self::files::Reader;
 pub(super) use self::limits::Limits;
-use self::site::{Blobs, Site};
+use self::origin::Blobs;
+use self::site::Site;
 pub use self::site::{COPIES, CPU_BUSY, MEGABYTES, SECONDS, SHARE};
 use super::figures::{Figure, Figures, Samples};
 use d7y_rig::lab::Lab;

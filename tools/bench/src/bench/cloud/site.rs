@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::limits::Limits;
+use super::origin::{Blobs, REGISTRY_PORT, REPOSITORY, STORAGE_PORT, nginx_config};
 use crate::bench::figures::Figure;
 use d7y_rig::cluster::{Cluster, Peer};
 use d7y_rig::config::TRANSFER_PORT;
@@ -32,32 +33,17 @@ pub const COPIES: &str = "copies from the origin";
 /// The share of the time in which the machine's cores were busy.
 pub const CPU_BUSY: &str = "CPU busy";
 
-/// The repository of all images.
-pub const REPOSITORY: &str = "app";
-
 /// The default of the usual cloud images. BBR would also stay below a pacing limit.
 const CONGESTION_CONTROL: &str = "cubic";
-const REGISTRY_PORT: u16 = 80;
-const STORAGE_PORT: u16 = 9000;
-/// The query of a presigned URL of S3. The object store does not check it.
-const SIGNATURE: &str = "X-Amz-Credential=bench&X-Amz-Expires=3600&X-Amz-Signature=good";
 const READY: Duration = Duration::from_secs(30);
 /// The size of a read, as model loaders and `dd` use it.
 const READ_BYTES: usize = 1 << 20;
 
-/// How the registry responds to a GET of a blob.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Blobs {
-    /// With a signed URL of the object store, as a cloud's registry does.
-    Redirected,
-    /// With the blob, at the rate of a flow between hosts, as a registry with a disk of its own does.
-    Served,
-}
-
 pub struct Site<'a> {
     pub lab: &'a Lab,
     limits: Limits,
-    origin: Host,
+    pub origin: Host,
+    pub blobs: Blobs,
     nodes: u8,
 }
 
@@ -66,7 +52,7 @@ impl<'a> Site<'a> {
     pub fn start(lab: &'a Lab, root: &Path, limits: Limits, blobs: Blobs, nodes: u8) -> Result<Self> {
         let origin = lab.host("origin", Link(None))?;
         origin.use_congestion_control(CONGESTION_CONTROL)?;
-        let config = nginx_config(root, limits.first_byte(), blobs);
+        let config = nginx_config(root, origin.address, limits.first_byte(), blobs);
         fs::write(origin.dir.join("nginx.conf"), config)?;
         let mut nginx = origin.command("nginx");
         let nginx =
@@ -75,7 +61,7 @@ impl<'a> Site<'a> {
             nginx.wait_ready(READY, || TcpStream::connect((origin.address, port)).is_ok())?;
             flows::limit_each(nginx.pid(), port, rate)?;
         }
-        Ok(Self { lab, limits, origin, nodes })
+        Ok(Self { lab, limits, origin, blobs, nodes })
     }
 
     /// The registry's host, as image references have it.
@@ -158,30 +144,6 @@ impl<'a> Site<'a> {
     }
 }
 
-/// nginx can delay only a refusal. So each request is refused first, and then served in place of the error page.
-fn nginx_config(root: &Path, first_byte: Duration, blobs: Blobs) -> String {
-    let (root, delay) = (root.display(), first_byte.as_millis());
-    let later = |location| format!("{{ auth_request /refusal; error_page 401 = @{location}; }}");
-    let [file, manifest, object] = ["file", "manifest", "object"].map(later);
-    let blob = later(if blobs == Blobs::Redirected { "redirect" } else { "file" });
-    let shared =
-        format!("location = /refusal {{ internal; return 401; }} location / {file} location @file {{}}");
-    format!(
-        r#"daemon off; master_process off; pid nginx.pid; events {{ worker_connections 8192; }} worker_rlimit_nofile 16384;
-        http {{ access_log access.log; sendfile on; autoindex on; keepalive_requests 1000000;
-        types {{}} default_type application/octet-stream; root {root}; auth_delay {delay}ms;
-        server {{ listen {REGISTRY_PORT} backlog=4096; {shared}
-            location ~ /manifests/ {manifest}
-            location ~ /blobs/sha256:(?<hex>.+)$ {blob}
-            location @manifest {{ default_type application/vnd.oci.image.manifest.v1+json; }}
-            location @redirect {{
-                if ($request_method = GET) {{ return 307 http://$server_addr:{STORAGE_PORT}/blobs/sha256/$hex/data?{SIGNATURE}; }} }} }}
-        server {{ listen {STORAGE_PORT} backlog=4096; add_header x-amz-request-id $request_id always; {shared}
-            location ~ ^/blobs/sha256/(?<hex>.+)/data$ {object}
-            location @object {{ try_files /v2/{REPOSITORY}/blobs/sha256:$hex =404; }} }} }}"#
-    )
-}
-
 /// Lays an image out below the stock's `v2`, so that a web server is its registry.
 pub fn publish(stock: &Lab, image: &Image) -> Result<()> {
     let (repository, config) = (stock.dir().join("v2").join(REPOSITORY), image.id()?);
@@ -228,6 +190,43 @@ pub fn compare(copy: &Path, original: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    mod privileged {
+        use d7y_rig::command::output;
+        use d7y_rig::places::Places;
+
+        use super::*;
+        use crate::bench::cloud::origin::LOGIN;
+
+        #[test]
+        fn a_private_registry_serves_only_the_token_that_it_issues_for_its_login() -> Result<()> {
+            let lab = Lab::open(Places::find()?)?;
+            for file in ["manifests/v1", "blobs/sha256:1"].map(|name| lab.dir().join("v2/app").join(name)) {
+                make_dir(file.parent().context("no parent")?)?;
+                fs::write(file, "content")?;
+            }
+            let limits = Limits::slowed(1, Duration::from_millis(1));
+            let site = Site::start(&lab, lab.dir(), limits, Blobs::Private, 1)?;
+            let get = |path: &str, options: &[&str]| {
+                let mut curl = site.origin.command("curl");
+                curl.args(["--disable", "--silent", "--location", "--noproxy", "*"]).args(options);
+                output(curl.arg(format!("http://{}/{path}", site.origin())))
+            };
+            assert!(get("token", &["--include", "--user", "robot:wrong"])?.starts_with("HTTP/1.1 401"));
+            let grant = get("token", &["--user", &format!("{}:{}", LOGIN.0, LOGIN.1)])?;
+            let grant: serde_json::Value = serde_json::from_str(&grant)?;
+            let token = grant["token"].as_str().context("no token")?;
+            for path in ["v2/app/manifests/v1", "v2/app/blobs/sha256:1"] {
+                let refusal = get(path, &["--include", "--oauth2-bearer", "wrong"])?;
+                assert!(
+                    refusal.starts_with("HTTP/1.1 401") && refusal.contains("Bearer realm="),
+                    "{refusal}"
+                );
+                assert_eq!(get(path, &["--oauth2-bearer", token])?, "content");
+            }
+            Ok(())
+        }
+    }
 
     #[test]
     fn compare_rejects_changed_short_and_long_copies() -> Result<()> {

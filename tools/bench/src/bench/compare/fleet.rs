@@ -10,7 +10,9 @@ use d7y_rig::cluster::{Cluster, Peer, SEED};
 use d7y_rig::group::{Group, Share};
 use d7y_rig::host::{Host, Link};
 use d7y_rig::slow_disk::{DiskLimits, SlowDisk};
-use d7y_rig::usage::Meter;
+use d7y_rig::usage::{Meter, Usage};
+use nix::sched::{CpuSet, sched_getaffinity};
+use nix::unistd::Pid;
 
 use crate::bench::cloud::site::Site;
 use crate::bench::cloud::{CPU_BUSY, SECONDS};
@@ -19,8 +21,10 @@ use crate::bench::figures::Figure;
 
 pub const ORIGIN: &str = "origin MB";
 const REQUESTS: &str = "requests";
-const SEED_CPU: &str = "seed CPU s";
-const CPU: &str = "node CPU s";
+/// The CPU time of a host's daemons until the work has ended. The application is not counted.
+pub const CPU: [&str; 3] = ["origin CPU s", "seed CPU s", "node CPU s"];
+/// The same afterwards, for the background transfers.
+const LATER_CPU: [&str; 2] = ["later seed CPU s", "later node CPU s"];
 const MEMORY: &str = "node memory MB";
 const DISK: &str = "node disk MB";
 /// The prefix of the nodes' names.
@@ -36,9 +40,28 @@ const IDLE: Duration = Duration::from_secs(5);
 const IDLE_BYTES: u64 = 64 << 10;
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
+/// The cores of the nodes, and those of all other hosts. By default both have all.
+#[derive(Default)]
+pub struct Cores {
+    pub servers: Vec<usize>,
+    nodes: Vec<usize>,
+}
+
+impl Cores {
+    /// Gives each side half of the cores that this process may use.
+    pub fn split() -> Result<Self> {
+        let allowed = sched_getaffinity(Pid::this())?;
+        let mut servers: Vec<_> =
+            (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true)).collect();
+        ensure!(servers.len() > 1, "--split-cores needs at least two cores");
+        Ok(Self { nodes: servers.split_off(servers.len() / 2), servers })
+    }
+}
+
 pub struct Fleet<'a> {
     pub site: &'a Site<'a>,
     pub slowdown: u32,
+    cores: &'a Cores,
     /// By the name of their host. They have their limits only while the nodes are timed.
     disks: Mutex<BTreeMap<String, Arc<SlowDisk>>>,
     limits: DiskLimits,
@@ -46,20 +69,22 @@ pub struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    pub fn new(site: &'a Site<'a>, slowdown: u32) -> Result<Self> {
+    pub fn new(site: &'a Site<'a>, slowdown: u32, cores: &'a Cores) -> Result<Self> {
         let memory_bytes = HOST_MEMORY / u64::from(slowdown);
         let limits = DiskLimits {
             bytes_per_second: DISK_RATE / u64::from(slowdown),
             operations_per_second: DISK_OPERATIONS,
             dirty_bytes: memory_bytes / 5,
         };
-        let fleet = Self { site, slowdown, disks: Mutex::default(), limits, memory_bytes };
+        let fleet = Self { site, slowdown, cores, disks: Mutex::default(), limits, memory_bytes };
         fleet.mount(SEED).map(|()| fleet)
     }
 
-    /// As [`Site::nodes`], and each node has a disk.
+    /// As [`Site::nodes`], and each node has a disk and the nodes' cores.
     pub fn nodes<N>(&self, prefix: &str, start: impl Fn(&str, Link) -> Result<N>) -> Result<Vec<N>> {
-        self.site.nodes(prefix, |name, link| self.mount(name).and_then(|()| start(name, link)))
+        self.site.lab.pin_new_hosts(&self.cores.nodes)?;
+        let nodes = self.site.nodes(prefix, |name, link| self.mount(name).and_then(|()| start(name, link)));
+        self.site.lab.pin_new_hosts(&self.cores.servers).and(nodes)
     }
 
     /// Starts d7y's scheduler, and its seed with these arguments.
@@ -95,7 +120,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Times `work` on all nodes at once, and returns its results too. `work` gets the node's index in `hosts`.
-    /// The costs also include the background transfers that follow, for which the disks have no limits.
+    /// Bytes, requests and memory also include the background transfers that follow, for which the disks have no limits.
     pub fn measure<T: Send>(
         &self,
         hosts: &[Host],
@@ -110,29 +135,30 @@ impl<'a> Fleet<'a> {
         nix::unistd::sync();
         hosts.iter().chain(&seed).try_for_each(|host| disks[&host.name].load())?;
         let (sent, requests, used) = (site.origin_bytes()?, site.requests()?, used_bytes()?);
-        let mut seed_meter = Meter::start(&seed)?;
+        let sides = [std::slice::from_ref(&site.origin), &seed, hosts];
         limit_disks(Some(self.limits))?;
-        let (timed, meter) = metered(hosts, || {
-            let keep = |result| {
-                results.push(result);
-                Ok(())
-            };
-            let timed = site.measure(&Vec::from_iter(0..hosts.len()), 1, |at| work(*at), keep);
-            limit_disks(None)?;
-            // Copies between a node's layers show only in its disk space.
-            let received = || hosts.iter().chain(&seed).map(Host::received_bytes);
-            let bytes = || received().chain([used_bytes()]).sum();
-            timed.and_then(|timed| wait_unchanged(hosts.len() + seed.len(), bytes).map(|()| timed))
-        })?;
-        seed_meter.sample()?;
-        let mut figures = timed;
+        let keep = |result| {
+            results.push(result);
+            Ok(())
+        };
+        let indexes = Vec::from_iter(0..hosts.len());
+        let timed = metered(sides, || site.measure(&indexes, 1, |at| work(*at), keep));
+        limit_disks(None)?;
+        let (mut figures, during) = timed?;
+        // Copies between a node's layers show only in its disk space.
+        let received = || hosts.iter().chain(&seed).map(Host::received_bytes);
+        let bytes = || received().chain([used_bytes()]).sum();
+        let ((), later) = metered(sides, || wait_unchanged(hosts.len() + seed.len(), bytes))?;
         figures.retain(|(title, _)| [SECONDS, CPU_BUSY].contains(title));
         figures.extend([
             (ORIGIN, (site.origin_bytes()? - sent) as f64 / 1e6),
             (REQUESTS, (site.requests()? - requests) as f64),
-            (SEED_CPU, seed_meter.per_host().cpu_seconds),
-            (CPU, meter.per_host().cpu_seconds),
-            (MEMORY, meter.per_host().peak_memory_bytes as f64 / 1e6),
+        ]);
+        figures.extend(CPU.into_iter().zip(during.map(|side| side.cpu_seconds)));
+        let ([.., node], [_, later_seed, later_node]) = (during, later);
+        figures.extend(LATER_CPU.into_iter().zip([later_seed.cpu_seconds, later_node.cpu_seconds]));
+        figures.extend([
+            (MEMORY, node.peak_memory_bytes.max(later_node.peak_memory_bytes) as f64 / 1e6),
             (DISK, used_bytes()?.saturating_sub(used) as f64 / 1e6 / hosts.len() as f64),
         ]);
         Ok((figures, results))
@@ -163,14 +189,19 @@ fn wait_unchanged(hosts: usize, bytes: impl Fn() -> Result<u64>) -> Result<()> {
     Ok(())
 }
 
-fn metered<T>(hosts: &[Host], work: impl FnOnce() -> Result<T>) -> Result<(T, Meter)> {
-    let (mut meter, (working, ended)) = (Meter::start(hosts)?, channel::<()>());
+/// Returns what a host of each side has used during the work.
+fn metered<T>(sides: [&[Host]; 3], work: impl FnOnce() -> Result<T>) -> Result<(T, [Usage; 3])> {
+    let [origin, seed, nodes] = sides.map(Meter::start);
+    let (mut meters, (working, ended)) = ([origin?, seed?, nodes?], channel::<()>());
     std::thread::scope(|scope| {
         let sampler = scope.spawn(move || {
+            // Only nodes have processes that end during the work.
             while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(SAMPLE_EVERY) {
-                meter.sample()?;
+                let [.., nodes] = &mut meters;
+                nodes.sample()?;
             }
-            anyhow::Ok(meter)
+            meters.iter_mut().try_for_each(Meter::sample)?;
+            anyhow::Ok(meters.map(|meter| meter.per_host()))
         });
         let result = work();
         drop(working);

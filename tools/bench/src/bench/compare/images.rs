@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use d7y_rig::client::{Client, Cri, Ctr, Reference, Wanted};
+use d7y_rig::client::{Client, Cri, Ctr, Reference, Started, Wanted};
 use d7y_rig::cluster::Extra;
 use d7y_rig::command::run;
 use d7y_rig::host::{Host, Link};
@@ -15,7 +15,7 @@ use super::fleet::{Fleet, NODE, wait_idle};
 use super::releases::Release;
 use super::systems::{Seed, System, Work};
 use crate::bench::cloud::image::ten_ranges;
-use crate::bench::cloud::site::REPOSITORY;
+use crate::bench::cloud::origin::{Blobs, LOGIN, REPOSITORY, encoded_login, token};
 use crate::bench::dragonfly::PROXY;
 use crate::bench::figures::Figure;
 use crate::bench::nydus::{self, Prefetch};
@@ -35,12 +35,13 @@ pub fn measure(
     let containerd =
         fleet.site.lab.places.containerd_2().context("containerd 2 is not built; it needs Go")?;
     let rollout = Rollout { fleet, releases, containerd, seed, works };
+    let tuned = ten_ranges((RANGE_BYTES / fleet.slowdown).max(1 << 20)) + "  max_concurrent_unpacks = 4\n";
     match system {
-        System::ContainerdDefault => rollout.with_containerd(""),
-        System::Containerd => {
-            let ranges = ten_ranges((RANGE_BYTES / fleet.slowdown).max(1 << 20));
-            rollout.with_containerd(&(ranges + "  max_concurrent_unpacks = 4\n"))
-        }
+        System::Warm => rollout.with_containerd(&tuned, |node| {
+            rollout.run(node, &releases[0], Snapshotter::Overlayfs, "earlier").map(Started::end)
+        }),
+        System::ContainerdDefault => rollout.with_containerd("", |_| Ok(())),
+        System::Containerd => rollout.with_containerd(&tuned, |_| Ok(())),
         System::Dragonfly => rollout.with_dragonfly(None),
         System::Nydus => rollout.with_dragonfly(Some(Prefetch::All)),
         System::NydusOnDemand => rollout.with_dragonfly(Some(Prefetch::Off)),
@@ -61,11 +62,16 @@ struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    fn with_containerd(&self, settings: &str) -> Result<Vec<Vec<Figure>>> {
+    fn with_containerd(
+        &self,
+        settings: &str,
+        prepare: impl Fn(&Node) -> Result<()>,
+    ) -> Result<Vec<Vec<Figure>>> {
         let lab = self.fleet.site.lab;
         let node = |name: &str, link| {
             let mut node = self.plain_node(lab.host(name, link)?)?;
-            node.restart_with(lab, settings).map(|()| node)
+            node.restart_with(lab, settings)?;
+            prepare(&node).map(|()| node)
         };
         self.start(node, None, Snapshotter::Overlayfs, |_| Ok(()))
     }
@@ -74,7 +80,7 @@ impl Rollout<'_> {
         let lab = self.fleet.site.lab;
         let node = |name: &str, link| {
             let mut node = self.plain_node(lab.host(name, link)?)?;
-            nydus::install(lab, &mut node, &nydus_backend(""), prefetch).map(|()| node)
+            nydus::install(lab, &mut node, &self.nydus_backend(""), prefetch).map(|()| node)
         };
         self.start(node, None, Snapshotter::Nydus, |_| Ok(()))
     }
@@ -87,7 +93,7 @@ impl Rollout<'_> {
             let mut node = self.plain_node(self.fleet.dfdaemon(&dragonfly, name, link)?.host)?;
             node.use_dragonfly(&site.origin(), PROXY)?;
             if let Some(prefetch) = nydus {
-                nydus::install(site.lab, &mut node, &nydus_backend(PROXY), prefetch)?;
+                nydus::install(site.lab, &mut node, &self.nydus_backend(PROXY), prefetch)?;
             }
             Ok(node)
         };
@@ -106,6 +112,9 @@ impl Rollout<'_> {
                     "*",
                     "--parallel",
                 ]);
+                if self.is_private() {
+                    curl.args(["--oauth2-bearer", &token()]);
+                }
                 for digest in image.layers.iter().map(|(digest, _)| digest).chain([&image.id()?]) {
                     curl.args(["--output", "/dev/null", &format!("{PROXY}/v2/{REPOSITORY}/blobs/{digest}")]);
                 }
@@ -127,8 +136,8 @@ impl Rollout<'_> {
         self.start(node, Some(&cluster.seed.host), Snapshotter::D7y, |image| {
             let other = cluster.node(site.lab, &image.tag, site.link(), &extra)?;
             site.limit(&other.peer)?;
-            Cri::default().images(&other.node)?;
-            let container = Ctr.hold(&other.node, &self.wanted(image, Snapshotter::D7y), "preheat")?;
+            let container =
+                Ctr.hold(&other.node, &self.pull(&other.node, image, Snapshotter::D7y)?, "preheat")?;
             wait_idle(&[other.node.host.clone(), cluster.seed.host.clone()])?;
             container.end();
             other.discard()
@@ -151,7 +160,7 @@ impl Rollout<'_> {
                 nodes.iter().try_for_each(|node| Cri::default().images(node).map(drop))?;
             }
             let release = &self.releases[usize::from(work == Work::NextRelease)];
-            let (image, output) = (&release.prepared.image, &release.output);
+            let image = &release.prepared.image;
             if self.seed == Seed::Preheated && work != Work::NewNode {
                 preheat(image)?;
             }
@@ -159,31 +168,43 @@ impl Rollout<'_> {
                 release.tags().try_for_each(cache_blobs)?;
             }
             let hosts: Vec<_> = nodes.iter().map(|node| node.host.clone()).collect();
-            let wanted = self.wanted(image, snapshotter);
-            let (figures, started) = self.fleet.measure(&hosts, seed, |at| {
-                let container = Ctr.start(&nodes[at], &wanted, &image.tag)?;
-                let line = container.first_output(TIMEOUT)?.line;
-                ensure!(line.starts_with(output), "the program printed {line:?} instead of {output:?}");
-                Ok(container)
-            })?;
+            let (figures, started) = self
+                .fleet
+                .measure(&hosts, seed, |at| self.run(&nodes[at], release, snapshotter, &image.tag))?;
             results.push(figures);
             containers.extend(started);
         }
         Ok(results)
     }
 
+    /// Returns at the program's first output.
+    fn run(&self, node: &Node, release: &Release, snapshotter: Snapshotter, name: &str) -> Result<Started> {
+        let container = Ctr.start(node, &self.pull(node, &release.prepared.image, snapshotter)?, name)?;
+        let (line, output) = (container.first_output(TIMEOUT)?.line, &release.output);
+        ensure!(line.starts_with(output), "the program printed {line:?} instead of {output:?}");
+        Ok(container)
+    }
+
     fn plain_node(&self, host: Host) -> Result<Node> {
         Node::plain(self.fleet.site.lab, host, &self.containerd, &self.fleet.site.origin())
     }
 
-    fn wanted(&self, image: &Image, snapshotter: Snapshotter) -> Wanted {
+    /// Pulls the image if the node lacks it, with an image pull secret if it is private.
+    fn pull(&self, node: &Node, image: &Image, snapshotter: Snapshotter) -> Result<Wanted> {
         let (registry, tag) = (self.fleet.site.origin(), image.tag.clone());
-        Wanted { reference: Reference { registry, repository: REPOSITORY.into(), tag }, snapshotter }
+        let wanted =
+            Wanted { reference: Reference { registry, repository: REPOSITORY.into(), tag }, snapshotter };
+        let cri = Cri { secret: self.is_private().then_some(LOGIN), if_not_present: true, ..Cri::default() };
+        cri.pull(node, &wanted).map(|()| wanted)
     }
-}
 
-/// An empty `proxy` is none. With the slowed rates, a read can take longer than the usual timeout of 5 s.
-fn nydus_backend(proxy: &str) -> Value {
-    let proxy = json!({"url": proxy, "fallback": false});
-    json!({"scheme": "http", "timeout": 300, "connect_timeout": 5, "retry_limit": 2, "proxy": proxy})
+    fn is_private(&self) -> bool {
+        self.fleet.site.blobs == Blobs::Private
+    }
+
+    /// An empty `proxy` is none. With the slowed rates, a read can take longer than the usual timeout of 5 s.
+    fn nydus_backend(&self, proxy: &str) -> Value {
+        let (proxy, auth) = (json!({"url": proxy, "fallback": false}), self.is_private().then(encoded_login));
+        json!({"scheme": "http", "auth": auth, "timeout": 300, "connect_timeout": 5, "retry_limit": 2, "proxy": proxy})
+    }
 }

@@ -1,7 +1,7 @@
 //! d7y beside Dragonfly, Nydus, containerd and aria2, on hosts with a cloud's network and disks.
 //!
 //! Each [`System`] runs in a new lab, once for each state of the [`Seed`]. A [`Fleet`] has that lab's disks and takes the measurements.
-//! [`releases`] has the image, [`images`] starts it, and [`models`] reads the model.
+//! [`releases`] has the image, [`images`] starts it, and [`models`] reads the model. [`waits`] compares the rows.
 
 mod fleet;
 mod images;
@@ -9,6 +9,7 @@ mod models;
 mod releases;
 mod synthetic;
 mod systems;
+pub(super) mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,13 +21,14 @@ use d7y_rig::lab::Lab;
 use d7y_rig::places::Places;
 use d7y_rig::progress::step;
 
-use self::fleet::Fleet;
-pub(super) use self::fleet::ORIGIN;
+pub(super) use self::fleet::{CPU, ORIGIN};
+use self::fleet::{Cores, Fleet};
 pub(super) use self::releases::Form;
 use self::releases::Release;
 pub(super) use self::systems::{Seed, System, Work, preparation};
 use super::cloud::files::Model;
-use super::cloud::site::{Blobs, Site, publish};
+use super::cloud::origin::Blobs;
+use super::cloud::site::{Site, publish};
 use super::cloud::{Limits, MEGABYTES, SECONDS};
 use super::figures::{Figure, Figures, Samples};
 
@@ -52,6 +54,12 @@ pub struct Options {
     /// State of the seed [default: both, or cold with --image]
     #[arg(long, value_enum)]
     seed: Option<Seed>,
+    /// Have the registry require a login, which the nodes get as an image pull secret
+    #[arg(long)]
+    private: bool,
+    /// Run the nodes on one half of the cores, and the origin and the seed on the other
+    #[arg(long)]
+    split_cores: bool,
     /// Number of rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -79,6 +87,8 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
     let (mut runs, is_real) = (options.runs(), options.image.is_some());
     ensure!(!runs.is_empty(), "none of these systems starts an image; leave out --image");
     let (nodes, image_slowdown) = if is_real { (1, 1) } else { (8, 40) };
+    let cores = if options.split_cores { Cores::split()? } else { Cores::default() };
+    let blobs = if options.private { Blobs::Private } else { Blobs::Redirected };
     // This lab only holds the content.
     let stock = Lab::open(places.clone())?;
     let mut figures = Figures::new("compare", places)?;
@@ -96,8 +106,9 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
                     None => options.model_slowdown,
                 };
                 let (limits, nodes) = (Limits::slowed(slowdown, FIRST_BYTE), options.nodes.unwrap_or(nodes));
-                let site = Site::start(&lab, stock.dir(), limits, Blobs::Redirected, nodes)?;
-                let fleet = Fleet::new(&site, slowdown)?;
+                lab.pin_new_hosts(&cores.servers)?;
+                let site = Site::start(&lab, stock.dir(), limits, blobs, nodes)?;
+                let fleet = Fleet::new(&site, slowdown, &cores)?;
                 match system.form() {
                     Some(form) => images::measure(&fleet, &releases[&form], (system, seed), works),
                     None => Ok(vec![models::measure(&fleet, &model, system, seed)?]),
@@ -112,6 +123,7 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
         }
         runs.reverse();
     }
+    figures.derive(waits::add)?;
     Ok(figures.finish())
 }
 
@@ -154,8 +166,11 @@ fn prepare(
 
 impl Options {
     fn runs(&self) -> Vec<(System, Seed)> {
+        let starts_image = self.systems.iter().any(|system| system.form().is_some());
         let is_chosen = |system: &&System| {
-            (self.systems.is_empty() || self.systems.contains(system))
+            (self.systems.is_empty()
+                || self.systems.contains(system)
+                || (**system == System::Warm && starts_image))
                 && (self.image.is_none() || system.form().is_some())
         };
         let with_seeds = |&system: &System| {

@@ -6,6 +6,8 @@ use super::releases::Form;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum System {
+    /// containerd on a node that has run the image before. It is measured with any other system that starts an image
+    Warm,
     /// containerd as it ships, from the registry
     ContainerdDefault,
     /// The same with ten parallel ranges, and four layers unpacked at once
@@ -64,7 +66,8 @@ impl System {
     /// `None` for a system that reads the model.
     pub fn form(self) -> Option<Form> {
         match self {
-            Self::ContainerdDefault | Self::Containerd | Self::Dragonfly | Self::D7y => Some(Form::Original),
+            Self::Warm | Self::ContainerdDefault | Self::Containerd => Some(Form::Original),
+            Self::Dragonfly | Self::D7y => Some(Form::Original),
             Self::Nydus | Self::NydusOnDemand | Self::NydusAloneWithPrefetch => Some(Form::Nydus),
             Self::NydusAlone | Self::D7yConverted => Some(Form::Nydus),
             Self::NydusListed | Self::NydusListedShared => Some(Form::NydusListed),
@@ -77,6 +80,7 @@ impl System {
     pub fn works(self, is_real: bool) -> &'static [Work] {
         match self.form() {
             None => &[Work::Model],
+            Some(_) if self == Self::Warm => &[Work::Image],
             Some(_) if !is_real => &[Work::Image, Work::NextRelease],
             Some(_) if self.has_seed() => &[Work::Image, Work::NewNode],
             Some(_) => &[Work::Image],

@@ -5,11 +5,13 @@ use clap::ValueEnum;
 use super::chart::{Bar, Group, svg};
 use super::markdown::{cell, number, table};
 use crate::bench::cloud::{MEGABYTES, SECONDS};
-use crate::bench::compare::{Form, IMAGE, MODEL, ORIGIN, Seed, System, Work, preparation};
-use crate::bench::figures::Samples;
+use crate::bench::compare::waits::{ADDED, CONTESTS, FROM_PUSH, fastest};
+use crate::bench::compare::{CPU, Form, IMAGE, MODEL, ORIGIN, Seed, System, Work, preparation};
+use crate::bench::figures::{RATIO, Samples};
 
 fn name(system: System) -> &'static str {
     match system {
+        System::Warm => "containerd, image on the node",
         System::ContainerdDefault => "containerd",
         System::Containerd => "containerd, tuned",
         System::Dragonfly => "containerd through Dragonfly",
@@ -56,7 +58,43 @@ pub fn results(samples: &Samples, works: &[(Work, &str)]) -> String {
             of(MEGABYTES)?
         ))
     });
-    format!("{size}{}\n\n{}", steps.collect::<String>(), table(&format!("System{titles}"), rows))
+    let times = table(&format!("System{titles}"), rows);
+    format!("{size}{}\n\n{times}{}{}", steps.collect::<String>(), costs(samples, works), contests(samples))
+}
+
+/// The wait and the CPU time of each start. Empty for a model.
+fn costs(samples: &Samples, works: &[(Work, &str)]) -> String {
+    let starts =
+        works.iter().flat_map(|work| System::value_variants().iter().map(move |system| (work, *system)));
+    let rows = starts.filter_map(|(&(work, title), system)| {
+        let row = &system.row(work, Seed::Cold);
+        let others = [FROM_PUSH].into_iter().chain(CPU);
+        let others: Vec<_> =
+            others.map(|column| samples.median(row, column).map_or("-".into(), number)).collect();
+        Some(format!(
+            "{title}: {} | {} | {}",
+            name(system),
+            cell(samples.spread(row, ADDED)?),
+            others.join(" | ")
+        ))
+    });
+    further_table(
+        "Start | Added wait, s | From the push, s | Origin, CPU s | Seed, CPU s | Node, CPU s",
+        rows,
+    )
+}
+
+fn contests(samples: &Samples) -> String {
+    let rows = CONTESTS.iter().filter_map(|contest| {
+        let (rival, ratio) = (contest.rival(samples)?.system, samples.spread(contest.title, RATIO)?);
+        Some(format!("{} | {} | {}", contest.title, name(rival), cell(ratio)))
+    });
+    further_table("Case | Fastest rival | d7y / rival", rows)
+}
+
+fn further_table(titles: &str, rows: impl Iterator<Item = String>) -> String {
+    let mut rows = rows.peekable();
+    if rows.peek().is_some() { format!("\n{}", table(titles, rows)) } else { String::new() }
 }
 
 /// Each group has d7y as it ships, and the fastest row of each kind of rival.
@@ -68,7 +106,7 @@ pub fn chart(image: &Samples, model: &Samples) -> String {
     let starts: [&[System]; 3] = [&containerd, &lazy, &[D7y]];
     let group = |title, samples, work, kinds: &[&[System]]| Group {
         title,
-        bars: kinds.iter().filter_map(|systems| fastest(samples, work, systems)).collect(),
+        bars: kinds.iter().filter_map(|systems| bar(samples, work, systems)).collect(),
     };
     svg(&[
         group("PyTorch with CUDA: the first start in a cluster", image, Work::Image, &starts),
@@ -83,14 +121,9 @@ pub fn chart(image: &Samples, model: &Samples) -> String {
     ])
 }
 
-fn fastest(samples: &Samples, work: Work, systems: &[System]) -> Option<Bar> {
-    let bars = systems.iter().filter_map(|&system| {
-        // Without a seed, each node's start is a first start.
-        let work = if work == Work::NewNode && !system.has_seed() { Work::Image } else { work };
-        let seconds = samples.median(&system.row(work, Seed::Cold), SECONDS)?;
-        Some(Bar { label: name(system), is_d7y: system.is_d7y(), seconds })
-    });
-    bars.min_by(|one, other| one.seconds.total_cmp(&other.seconds))
+fn bar(samples: &Samples, work: Work, systems: &[System]) -> Option<Bar> {
+    let best = fastest(samples, work, systems.iter().copied())?;
+    Some(Bar { label: name(best.system), is_d7y: best.system.is_d7y(), seconds: best.seconds })
 }
 
 #[cfg(test)]
@@ -125,6 +158,21 @@ mod tests {
             assert!(text.contains(part), "{part} is not in {text}");
         }
         assert!(!text.contains("containerd"));
+    }
+
+    #[test]
+    fn with_a_warm_start_the_tables_have_added_waits_and_the_fastest_rival() {
+        let mut samples = samples();
+        samples.add(System::Warm.row(Work::Image, Seed::Cold), &[(SECONDS, 0.25), (ORIGIN, 0.0)]);
+        crate::bench::compare::waits::add(&mut samples);
+        let text = results(&samples, &[(Work::Image, "A"), (Work::NewNode, "B")]);
+        for part in [
+            "| A: Nydus, prefetch list | 1.8 (1.8–1.8) | 11.0 |",
+            "| B: d7y | 0.25 (0.25–0.25) | - |",
+            "| New node: added wait | Nydus, prefetch list | 0.14 (0.14–0.14) |",
+        ] {
+            assert!(text.contains(part), "{part} is not in {text}");
+        }
     }
 
     #[test]

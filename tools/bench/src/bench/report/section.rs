@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::bench::figures::Samples;
 
+/// d7y's rows, and the rows that are the fastest rival of one of them in the full tables.
+const FASTEST: &str = "containerd,nydus-alone-with-prefetch,nydus-listed,d7y,d7y-indexed,d7y-converted";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Section {
     // It runs first, because memory that other sections leave in this process would count in its peak.
@@ -19,6 +22,14 @@ pub enum Section {
     Jvm,
     /// PyTorch with CUDA, beside its rivals
     Cuda,
+    /// The Python service from a private registry
+    ServicePrivate,
+    /// The Python service, with the node on cores of its own
+    ServiceSplit,
+    /// The same for the JVM job
+    JvmSplit,
+    /// The same for PyTorch with CUDA
+    CudaSplit,
     /// The synthetic image on eight nodes
     ManyNodes,
     /// A synthetic image that stands for 24 GB of files
@@ -51,8 +62,13 @@ impl Section {
     }
 
     /// The arguments of `cargo xtask bench`, without the number of rounds.
-    pub fn command(self) -> &'static str {
-        match self {
+    pub fn command(self) -> String {
+        let variant = |options| format!("compare --image {options} --systems {FASTEST}");
+        let command = match self {
+            Self::ServicePrivate => &variant("service --private"),
+            Self::ServiceSplit => &variant("service --split-cores"),
+            Self::JvmSplit => &variant("jvm --split-cores"),
+            Self::CudaSplit => &variant("cuda --split-cores"),
             Self::Indexing => "indexing --image jvm",
             Self::Service => "compare --image service",
             Self::Jvm => {
@@ -75,7 +91,8 @@ impl Section {
             Self::OneNode => "cloud --rows aria2,get-new,get-seeded,mount-new,mount-seeded --shard-mib 128",
             Self::Files => "fast --mib 512 --networks tls",
             Self::Memory => "idle --settle 10",
-        }
+        };
+        command.to_owned()
     }
 
     /// The results that `directory` has from an earlier run.

@@ -9,6 +9,16 @@ use crate::bench::figures::Samples;
 use crate::bench::indexing::{ALL, BUSIEST, HASH, PARALLEL, PEAK, SERIAL};
 use crate::bench::rollout::rows;
 
+const ROUND_TRIP: [(&str, &str); 7] = [
+    (rows::PLAIN, "containerd"),
+    (rows::NYDUS, "Nydus"),
+    (rows::FIRST, "d7y, first in the cluster"),
+    (rows::PUBLISHED, "d7y, indexed in CI"),
+    (rows::NYDUS_IMAGE, "d7y on the Nydus image"),
+    (rows::NEW_NODE, "d7y, new node"),
+    (rows::PLAIN_WARM, "containerd, image on the node"),
+];
+
 pub fn of(section: Section, samples: &Samples) -> String {
     let first = (Work::Image, "First start");
     let real = |title| format!("### {title}\n\n{}", results(samples, &[first, (Work::NewNode, "New node")]));
@@ -16,24 +26,15 @@ pub fn of(section: Section, samples: &Samples) -> String {
         Section::Service => real("A Python service"),
         Section::Jvm => real("A Spark job on the JVM"),
         Section::Cuda => real("PyTorch with CUDA"),
+        Section::ServicePrivate => real("The Python service from a private registry"),
+        Section::ServiceSplit => real("The Python service with split cores"),
+        Section::JvmSplit => real("The Spark job with split cores"),
+        Section::CudaSplit => real("PyTorch with split cores"),
         Section::ManyNodes | Section::LargeImage => {
             results(samples, &[first, (Work::NextRelease, "Next release")])
         }
         Section::Model => results(samples, &[(Work::Model, "Last node")]),
-        Section::RoundTrip => figures(
-            samples,
-            "Start | s",
-            &[SECONDS],
-            [
-                (rows::PLAIN, "containerd"),
-                (rows::NYDUS, "Nydus"),
-                (rows::FIRST, "d7y, first in the cluster"),
-                (rows::PUBLISHED, "d7y, indexed in CI"),
-                (rows::NYDUS_IMAGE, "d7y on the Nydus image"),
-                (rows::NEW_NODE, "d7y, new node"),
-                (rows::PLAIN_WARM, "containerd, image on the node"),
-            ],
-        ),
+        Section::RoundTrip => figures(samples, "Start | s", &[SECONDS], ROUND_TRIP),
         Section::OneNode => {
             let rows = [
                 (Row::Aria2, "aria2"),
