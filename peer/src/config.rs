@@ -126,9 +126,6 @@ pub struct StoreConfig {
     /// Keep it 5 points above the kubelet's
     /// eviction threshold, or set 0 if the cache has its own disk. Default: 20 on a node, 0 on a seed.
     pub keep_free_percent: Option<u8>,
-    /// Blob size from which layers are indexed and stored without compression; 0 for never. Their first start is faster and nodes need less
-    /// disk, but a seed needs about three times as much for them. Slow links still carry them compressed. Use one value on all peers.
-    pub uncompressed_from: ByteSize,
     pub scrub: ScrubConfig,
 }
 
@@ -248,7 +245,8 @@ pub struct FetchConfig {
     /// it again waits only a quarter of this time. Once a node has waited this long without reaching a scheduler or a seed, it does not
     /// wait for further images until one of them answers.
     pub origin_fallback_after: HumanDuration,
-    /// zstd level of the layers that this peer compresses, 1 to 19. See also `store.uncompressedFrom`.
+    /// zstd level with which this peer rebuilds lost chunks of the layers that 0.5.0 or earlier has stored compressed, 1 to 19.
+    /// Keep the value that those layers were built with. New layers are stored without compression.
     pub zstd_level: i32,
     /// Fixed number of connections over which a layer above 16 MiB is downloaded, 1 to 16. With more than 1, every registry gets ranges
     /// unless `origin.parallelRanges` forbids that. Default: object storage gets up to 64 while they raise the rate, and other servers one.
@@ -290,7 +288,6 @@ impl Default for StoreConfig {
             directory: "/var/lib/d7y/peer".into(),
             limit: ByteSize::bytes(0),
             keep_free_percent: None,
-            uncompressed_from: ByteSize::mib(64),
             scrub: ScrubConfig::default(),
         }
     }

@@ -352,7 +352,6 @@ async fn open_store(config: &Config) -> anyhow::Result<Arc<Store>> {
         let options = StoreOptions { directory: wanted.directory, limit_bytes, devices };
         let store = Store::open(options).map_err(store_obstacle)?;
         store.budget().spare_images(spares_images);
-        store.set_uncompressed_from(wanted.uncompressed_from.as_u64());
         store.budget().keep_free(wanted.keep_free_percent.unwrap_or(if devices {
             KEEP_FREE_PERCENT
         } else {

@@ -117,8 +117,8 @@ pub struct PeerConfig {
 #[derive(Debug, Clone, PartialEq, Eq, JsonSchema, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct TraceConfig {
-    /// Longest time for which an image's reads are recorded as an access trace after its first container starts. Recording ends
-    /// earlier, after 3 s without a new read. 0s disables recording.
+    /// Longest time for which an image's reads are recorded as an access trace after its first container starts.
+    /// 0s disables recording.
     pub window: HumanDuration,
 }
 

@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::containerd::differ::Differ;
 use crate::layers::announce::Announcer;
 use crate::layers::recorder::Recorder;
+use crate::layers::starting::Starting;
 use crate::layers::starts::Starts;
 use crate::layers::{Disks, Layers};
 use crate::meta::Store;
@@ -33,6 +34,7 @@ pub struct Parts<'a> {
     pub guests: Arc<Guests>,
     pub recorder: Arc<Recorder>,
     pub starts: Arc<Starts>,
+    pub starting: Arc<Starting>,
     pub announcer: Arc<Announcer>,
     /// These two are `None` without containerd's socket.
     pub resolver: Option<Arc<Resolver>>,

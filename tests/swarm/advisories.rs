@@ -90,7 +90,6 @@ async fn cve_2025_59346_a_node_reads_its_own_loopback_for_its_own_images_only() 
 
     // Its chunks are lost while it is down; the name is planted anew before somebody reads.
     node.damage_device(&reference);
-    node.damage_pack(&reference);
     node.reboot(&reference);
     node.stop().await;
     let lazy = |config: &mut Config| {

@@ -30,7 +30,6 @@ async fn a_rebooted_node_reads_what_it_kept_and_fetches_what_it_lost() {
     let (seed, node) = cluster.seed_and_node().await;
     node.assert_reads(&reference, &layer).await;
     node.reboot(&reference);
-    node.damage_pack(&reference);
     node.damage_device(&reference);
     node.stop().await;
     registry.always(Turn::status(500));
@@ -113,14 +112,8 @@ async fn power_cut_leaves_an_unused_image_complete_or_at_risk() {
         assert!(std::fs::read(device).unwrap() == layer.device, "{lost:?}");
         drop(seed);
     };
-    let cases: [(&[&str], bool); 6] = [
-        (&[], false),
-        (&["device"], false),
-        (&["device.bits"], false),
-        (&["device", "pack"], true),
-        (&["device.bits", "pack.bits"], true),
-        (&["index"], true),
-    ];
+    let cases: [(&[&str], bool); 4] =
+        [(&[], false), (&["device"], true), (&["device.bits"], true), (&["index"], true)];
     futures_util::future::join_all(cases.map(play)).await;
 }
 
@@ -153,7 +146,8 @@ async fn a_deleted_store_is_filled_again_whether_the_peer_runs_or_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_disk_does_not_give_back_comes_with_the_answer() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
-    let (_seed, node) = cluster.seed_and_node().await;
+    let (seed, node) = cluster.seed_and_node().await;
+    seed.store_compressed(&reference, &layer);
     node.assert_reads(&reference, &layer).await;
     registry.always(Turn::status(500));
     for (lost, fetched) in [(&["device"][..], 40.0), (&["device", "pack"], 80.0)] {

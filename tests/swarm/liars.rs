@@ -11,7 +11,7 @@ use d7y_proto::scheduler::peer_message::Message;
 use d7y_proto::scheduler::scheduler_client::SchedulerClient;
 use d7y_proto::scheduler::{self as wire, PeerMessage, SchedulerMessage, scheduler_message};
 use d7y_transfer::{Open, Opened};
-use d7y_types::{FailureCode, LayerRef, TaskId};
+use d7y_types::{FailureCode, Format, LayerRef, TaskId};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,6 +20,7 @@ use tonic::{Status, Streaming};
 
 use crate::SOON;
 use crate::daemon::Scheduler;
+use crate::files::{content, wanted};
 use crate::joined::to;
 use crate::layer::TestLayer;
 use crate::liar::{Liar, Lie};
@@ -99,7 +100,7 @@ async fn a_liar_that_nodes_of_two_hosts_have_caught_is_not_named_to_the_next() {
     assert_eq!(liar.asked(), 3);
 }
 
-/// Who runs pods on two nodes can give any layer a size that is too small.
+/// Who runs pods on two nodes can give any blob a size that is too small.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_parent_that_has_more_than_an_image_says_is_not_accused() {
     let (registry, cluster, scheduler) =
@@ -109,10 +110,10 @@ async fn a_parent_that_has_more_than_an_image_says_is_not_accused() {
     for host in [2, 3] {
         let way = from_host(host, scheduler.address).await;
         let node = join(&cluster, way, &format!("node-{host}"), Role::Node).await;
-        let layer = TestLayer::random(host.into(), 10_000);
-        let reference = layer.push(&registry);
-        session.claim(reference.task()).await;
-        node.assert_reads(&reference, &layer).await;
+        let content = content(10_000 * usize::from(host));
+        let file = registry.add_blob("files", content.clone());
+        session.claim(LayerRef { format: Format::File, ..file.clone() }.task()).await;
+        assert!(node.file(&wanted(&file)).await.unwrap() == content);
     }
     assert_eq!((parent.asked(), scheduler.metric("quarantines_total").await), (2, 0.0));
 }

@@ -156,7 +156,7 @@ async fn a_seed_that_dies_after_long_work_may_come_back() {
     let node = cluster.start_with("node", &[&seed], fallback_after(patience)).await;
     let reading = std::time::Instant::now();
     let restart = async {
-        node.wait_for_metric("d7y_peer_received_bytes_total", 1.0).await;
+        seed.wait_for_metric(FROM_ORIGIN, 1.0).await;
         // Long after the patience of a node that gets nothing would be over.
         tokio::time::sleep_until((reading + patience).into()).await;
         let address = seed.crash().await;
@@ -213,7 +213,7 @@ async fn a_seed_whose_disk_lies_is_found_out_and_the_origin_helps() {
     let (cluster, _registry, layer, reference) = Cluster::impatient().with_layer(10, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
     cluster.start("one", Role::Node, &[&seed]).await.assert_reads(&reference, &layer).await;
-    seed.damage_pack(&reference);
+    seed.damage_device(&reference);
     let two = cluster.start_lazy("two", &[&seed]).await;
     two.assert_reads(&reference, &layer).await;
     two.wait_for_metric("d7y_peer_rejected_chunks_total", 1.0).await;

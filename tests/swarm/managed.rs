@@ -12,7 +12,6 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use d7y_chassis::HumanDuration;
-use d7y_chassis::config::ByteSize;
 use d7y_manager_client::ManagerConfig;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
@@ -241,9 +240,7 @@ async fn a_preheated_image_needs_nobody_any_more() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_of_a_rebuilt_layer_ends_once_its_chunks_are_written() {
     let (site, registry) = (Site::new().await, FakeRegistry::start().await);
-    let uncompressed = |config: &mut Config| config.store.uncompressed_from = ByteSize::bytes(1);
-    let seed = site.start_with("seed", Role::Seed, uncompressed).await;
-    seed.wait_for_scheduler().await;
+    let seed = site.join("seed", Role::Seed).await;
     let node = site.join("one", Role::Node).await;
     for (files, more) in [(100, json!({})), (101, json!({})), (102, json!({ "pin_until": "48h" }))] {
         let layer = TestLayer::release(&Vec::from_iter(0..files), 1, 60_000);
@@ -290,7 +287,7 @@ async fn an_image_for_which_a_store_has_no_room_is_not_said_to_be_there() {
     let (site, registry, name, layers) = Site::with_image().await;
     let _seed = site.join("seed", Role::Seed).await;
     // Either layer fits, both do not.
-    let limit = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::mib(4);
+    let limit = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::bytes(2_500_000);
     let one = site.start_with("one", Role::Node, limit).await;
     one.wait_for_scheduler().await;
     let ended = site.assert_ends(site.preheat(&name, "all-peers").await, "FAILURE").await;

@@ -1,6 +1,5 @@
 //! Access traces, of one image and from one release to the next.
 
-use d7y_chassis::config::ByteSize;
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::Role;
 use d7y_proto::local::{OpenImage, RecordTrace, TraceRun};
@@ -9,7 +8,7 @@ use d7y_types::{LayerRef, Sha256Digest};
 use crate::SOON;
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
-use crate::rig::{Cluster, FROM_ORIGIN, Peer, total, until};
+use crate::rig::{Cluster, Peer, until};
 use crate::scheduled::{join, join_with};
 use crate::tickets::Tenants;
 
@@ -30,7 +29,7 @@ async fn record(node: &Peer, manifest: u8, runs: &[(&LayerRef, u32, u32)]) {
         chunks,
     };
     let runs = runs.iter().map(run).collect();
-    let trace = RecordTrace { manifest_digest: vec![manifest; 32], runs, layers: Vec::new() };
+    let trace = RecordTrace { manifest_digest: vec![manifest; 32], runs, ..Default::default() };
     node.client.record_trace(trace, SOON).await.unwrap();
     // The answer to a question comes after all that the node has said before.
     announce(node, 0, &[]).await;
@@ -154,52 +153,4 @@ async fn a_rebuilt_layer_keeps_its_place_in_the_order_of_reads() {
     let order: Vec<_> =
         runs().await.iter().map(|run| (run.layer == second.digest.0, run.first_chunk)).collect();
     assert_eq!(order, [(false, 4), (true, 3), (false, 0), (true, 1), (false, 7)]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn waiting_nodes_get_the_predicted_chunks_of_a_rebuilt_layer_before_its_index() {
-    let (cluster, registry, scheduler) =
-        (Cluster::new(), FakeRegistry::start().await, Scheduler::start().await);
-    let join = async |name, role| {
-        join_with(&cluster, scheduler.address, name, |config| {
-            (config.role, config.fetch.background) = (role, true);
-            config.store.uncompressed_from = ByteSize::bytes(1);
-        })
-        .await
-    };
-    let (seed, old) = (join("seed", Role::Seed).await, join("old", Role::Node).await);
-    let (files, shifted): (Vec<u32>, Vec<u32>) = ((2..150).collect(), (0..150).collect());
-    let layers = [&files, &shifted].map(|files| TestLayer::release(files, 1, FILE_BYTES));
-    let [first, second] = layers.each_ref().map(|layer| layer.push(&registry));
-    announce(&old, 1, &[&first]).await;
-    old.client.open_layer(&first, SOON).await.unwrap();
-    record(&old, 1, &[(&first, 10, 3), (&first, 100, 1)]).await;
-
-    let mut nodes = Vec::new();
-    for name in ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"] {
-        nodes.push(join(name, Role::Node).await);
-    }
-    let end = registry.withhold(layers[1].blob.len() - 100..layers[1].blob.len());
-    let length = FILE_BYTES.next_multiple_of(4096);
-    for node in &nodes {
-        announce(node, 2, &[&second]).await;
-    }
-    for node in &nodes {
-        let staging = node.file_of(&second, "").ancestors().nth(2).unwrap().join("staging");
-        let has_predicted = |device: Vec<u8>| {
-            let places = [12, 13, 14, 102].map(|file| file * length..(file + 1) * length);
-            places.into_iter().all(|place| device.get(place.clone()) == layers[1].device.get(place))
-        };
-        let devices = || {
-            staging.read_dir().into_iter().flatten().flat_map(|it| std::fs::read(it?.path().join("device")))
-        };
-        until("the predicted chunks are staged", async || devices().any(has_predicted)).await;
-    }
-    assert!(!seed.file_of(&second, "index").exists());
-    drop(end);
-    for node in &nodes {
-        node.assert_reads(&second, &layers[1]).await;
-    }
-    let one_copy = layers.iter().map(|layer| layer.blob.len() as f64).sum::<f64>();
-    assert_eq!(total(nodes.iter().chain([&seed, &old]), FROM_ORIGIN).await, one_copy);
 }

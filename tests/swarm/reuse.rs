@@ -81,7 +81,6 @@ async fn a_damaged_chunk_is_fetched_rather_than_taken() {
     node.assert_reads(&first.0, &first.1).await;
     // Both versions have its first chunk.
     node.damage_device(&first.0);
-    node.damage_pack(&first.0);
     node.assert_reads(&second.0, &second.1).await;
     node.assert_metric(RECEIVED, 40.0 + 10.0 + 1.0).await;
     node.wait_for_metric("d7y_peer_damaged_chunks_total", 1.0).await;
@@ -89,7 +88,7 @@ async fn a_damaged_chunk_is_fetched_rather_than_taken() {
 
 /// As in a rollout: the node is the first to ask, and the seed has no index yet.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_comes_ahead_of_the_index_to_a_node_that_may_have_it_or_has_not_asked() {
+async fn no_chunk_comes_ahead_of_the_index() {
     let registry = FakeRegistry::start().await;
     let cluster = Cluster::new();
     let seed = cluster.start("seed", Role::Seed, &[]).await;
@@ -108,22 +107,6 @@ async fn nothing_comes_ahead_of_the_index_to_a_node_that_may_have_it_or_has_not_
     node.assert_reads(&reference, &second).await;
     node.assert_metric(RECEIVED, 50.0).await;
     assert_eq!(lazy.metric("d7y_peer_received_bytes_total").await, 0.0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_small_layer_of_the_same_image_does_not_keep_a_node_from_following() {
-    let registry = FakeRegistry::start().await;
-    let cluster = Cluster::new();
-    let (_seed, node) = cluster.seed_and_node().await;
-    let small = TestLayer::numbered([200], 50_000);
-    node.assert_reads(&small.push(&registry), &small).await;
-    let large = TestLayer::numbered(0..80, 50_000).push(&registry);
-    registry.then([Turn::Stall(large.size as usize * 3 / 4)]);
-    registry.always(Turn::StallHead);
-    tokio::select! {
-        opened = node.client.open_layer(&large, SOON) => panic!("{opened:?}"),
-        () = node.wait_for_metric(RECEIVED, 10.0) => {}
-    }
 }
 
 /// Who hears only that a parent is at work leaves it in the end, and the read of a large layer takes longer than that.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use d7y_chassis::config::ByteSize;
 use d7y_chassis::{HumanDuration, Secret};
 use d7y_identity::{ClusterConfig, Component, Identity};
-use d7y_image::IndexSigner;
+use d7y_image::{BuildOptions, Chunk, ChunkSink, IndexSigner, build_layer};
 use d7y_origin::testing::FakeRegistry;
 use d7y_peer::status::StatusView;
 use d7y_peer::{Config, Role, Running};
@@ -247,6 +247,21 @@ impl Peer {
 
     pub fn sealed_index(&self, layer: &LayerRef) -> Vec<u8> {
         fs::read(self.file_of(layer, "index")).unwrap()
+    }
+
+    /// Stores a layer with compressed chunks and a pack, as 0.5.0 did with small ones.
+    pub fn store_compressed(&self, reference: &LayerRef, layer: &TestLayer) {
+        struct Pushing<'a>(&'a d7y_store::Store, &'a d7y_store::Staging);
+        impl ChunkSink for Pushing<'_> {
+            fn chunk(&mut self, _: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> std::io::Result<()> {
+                self.0.push(self.1, *chunk, frame, data).map(drop).map_err(std::io::Error::other)
+            }
+        }
+        let (store, options) = (&self.running.store, BuildOptions::default());
+        let staging = store.stage(reference).unwrap();
+        let index = build_layer(reference, &*layer.blob, &mut Pushing(store, &staging), &options).unwrap();
+        let sealed = IndexSigner::from_hex(SEED_KEY).unwrap().seal(&index).unwrap();
+        store.mark_public(&store.commit(&staging, &index, &sealed).unwrap()).unwrap();
     }
 
     pub fn damage_pack(&self, reference: &LayerRef) {

@@ -6,13 +6,12 @@ use std::time::Duration;
 use d7y_chassis::{HumanDuration, Secret};
 use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_peer::{Config, Role};
-use futures_util::future::{join_all, select_all};
+use futures_util::future::join_all;
 
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
 use crate::rig::{
-    Cluster, FROM_ORIGIN, Peer, SEED_KEY, assert_passed_on, default_fallback, fallback_after, seed_with,
-    until_within,
+    Cluster, FROM_ORIGIN, Peer, SEED_KEY, default_fallback, fallback_after, seed_with, until_within,
 };
 use crate::way::{Line, Way};
 use crate::{NEVER, SOON, blob_requests};
@@ -85,7 +84,7 @@ async fn a_seed_that_has_a_rotten_frame_is_told_and_reads_it_again() {
     seed.client.open_layer(&reference, SOON).await.unwrap();
     let node = join(&cluster, scheduler.address, "node", Role::Node).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
-    seed.damage_pack(&reference);
+    seed.damage_device(&reference);
     // Before the node would read by itself, four times its patience after the first read.
     let patience = Duration::from_secs(8);
     let read = tokio::time::timeout(patience * 3, node.assert_reads(&reference, &layer));
@@ -109,7 +108,7 @@ async fn a_seed_that_has_rotted_in_many_places_gives_the_rest() {
     for (reference, layer) in references.iter().zip(&layers).skip(1) {
         seed.client.open_layer(reference, SOON).await.unwrap();
         node.client.open_layer(reference, SOON).await.unwrap();
-        seed.damage_pack(reference);
+        seed.damage_device(reference);
         let read = tokio::time::timeout(Duration::from_secs(24), node.assert_reads(reference, layer));
         read.await.expect("the seed is asked");
     }
@@ -118,96 +117,20 @@ async fn a_seed_that_has_rotted_in_many_places_gives_the_rest() {
 
 /// It said that it had all, which was so of its data, and would see to it: a preheat of the others took most of a minute.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_has_a_rotten_frame_makes_it_anew_or_says_that_it_cannot() {
+async fn a_node_with_a_corrupt_chunk_has_it_read_again_soon() {
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let trusting = |config: &mut Config| config.index_trust.signing_key = Secret::new(SEED_KEY);
     let one = join_with(&cluster, scheduler.address, "one", trusting).await;
     let two = join_with(&cluster, scheduler.address, "two", trusting).await;
-    let cases = [(TestLayer::noise(20, 12 * 4096), 1), (TestLayer::random(20, 50_000), 2)];
-    for (tasks, (layer, reads)) in (1..).zip(cases) {
-        let registry = FakeRegistry::start().await;
-        let reference = layer.push(&registry);
-        one.assert_reads(&reference, &layer).await;
-        scheduler.wait_for_metric("tasks", f64::from(tasks)).await;
-        scheduler.wait_for_metric("open_tasks", 0.0).await;
-        one.damage_pack(&reference);
-        let read = tokio::time::timeout(Duration::from_secs(24), two.assert_reads(&reference, &layer));
-        read.await.expect("who reads it is clear soon");
-        assert_eq!(blob_requests(&registry), reads);
-    }
-}
-
-/// Each was sent all of it, and the registry's bytes had no room on the seed's link: eight nodes took eight times as long.
-#[tokio::test(flavor = "multi_thread")]
-async fn what_is_still_being_read_is_sent_to_one_node() {
-    const CHUNKS: &str = "d7y_peer_received_chunks_total";
-    let (cluster, registry, layer, reference) = Cluster::new().with_layer(60, 50_000).await;
-    let rest = registry.withhold(reference.size as usize / 2..usize::MAX);
-    let scheduler = Scheduler::start().await;
-    let _seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
-    let nodes = join_nodes(&cluster, scheduler.address, 4, |config| config.fetch.background = true).await;
-    let counted = async {
-        select_all(nodes.iter().map(|node| Box::pin(node.wait_for_metric(CHUNKS, 10.0)))).await;
-        let received = join_all(nodes.iter().map(|node| node.metric(CHUNKS))).await;
-        drop(rest);
-        received.into_iter().filter(|chunks| *chunks > 0.0).count()
-    };
-    let opened = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
-    let (ahead, ()) =
-        tokio::join!(counted, async { opened.await.into_iter().for_each(|it| drop(it.unwrap())) });
-    assert_eq!(ahead, 1, "before the index");
-    for node in &nodes {
-        node.assert_reads(&reference, &layer).await;
-    }
-    assert_eq!(blob_requests(&registry), 1);
-}
-
-/// Each node has its pieces from the one that came before it, and the index from the seed.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_large_layer_is_passed_on_from_node_to_node_while_it_is_read() {
-    const PART: f64 = 4e6;
-    let registry = FakeRegistry::start().await;
-    let layer = TestLayer::noise(40, 300_000);
+    let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(20, 50_000));
     let reference = layer.push(&registry);
-    let cluster = Cluster::new();
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let mut nodes = Vec::new();
-    for name in ["one", "two", "three", "four"] {
-        nodes.push(cluster.start(name, Role::Node, &[&seed]).await);
-    }
-    let rest = registry.withhold(reference.size as usize / 2..usize::MAX);
-    let opening = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
-    let looking = async {
-        join_all(nodes.iter().map(|node| node.wait_for_metric("d7y_peer_received_bytes_total", PART))).await;
-        assert_passed_on(&nodes).await;
-        drop(rest);
-    };
-    let (opened, ()) = tokio::join!(opening, looking);
-    opened.into_iter().for_each(|opened| drop(opened.unwrap()));
-    for node in &nodes {
-        node.assert_reads(&reference, &layer).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_layers_pieces_reach_a_crowd_through_a_line_that_branches() {
-    let (cluster, registry, layer) =
-        (Cluster::new(), FakeRegistry::start().await, TestLayer::noise(29, 300_000));
-    let reference = layer.push(&registry);
-    let seed = cluster.start("seed", Role::Seed, &[]).await;
-    let mut nodes = Vec::new();
-    for number in 0..36 {
-        nodes.push(cluster.start(&format!("node{number}"), Role::Node, &[&seed]).await);
-    }
-    let rest = registry.withhold(reference.size as usize / 4..usize::MAX);
-    let opening = join_all(nodes.iter().map(|node| node.client.open_layer(&reference, SOON)));
-    let looking = async {
-        join_all(nodes.iter().map(|node| node.wait_for_metric("d7y_peer_received_bytes_total", 1e5))).await;
-        drop(rest);
-    };
-    let (opened, ()) = tokio::join!(opening, looking);
-    opened.into_iter().for_each(|opened| drop(opened.unwrap()));
-    nodes[35].assert_reads(&reference, &layer).await;
+    one.assert_reads(&reference, &layer).await;
+    scheduler.wait_for_metric("tasks", 1.0).await;
+    scheduler.wait_for_metric("open_tasks", 0.0).await;
+    one.damage_device(&reference);
+    let read = tokio::time::timeout(Duration::from_secs(24), two.assert_reads(&reference, &layer));
+    read.await.expect("who reads it is clear soon");
+    assert_eq!(blob_requests(&registry), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,10 +169,9 @@ async fn when_the_seed_dies_after_long_work_one_node_takes_over_and_the_others_f
     };
     let one = join_with(&cluster, scheduler.address, "one", trusting).await;
     let two = join_with(&cluster, scheduler.address, "two", trusting).await;
-    let (reading, read) = (std::time::Instant::now(), "d7y_peer_received_bytes_total{source=\"seed\"}");
+    let reading = std::time::Instant::now();
     let crash = async {
-        // Only one of them is sent pieces ahead of the index.
-        tokio::select! { () = one.wait_for_metric(read, 1.0) => {}, () = two.wait_for_metric(read, 1.0) => {} }
+        seed.wait_for_metric(FROM_ORIGIN, 1.0).await;
         // Long after the patience of a node that gets nothing would be over, with a scheduler too.
         tokio::time::sleep_until((reading + patience * 5).into()).await;
         seed.crash().await;
@@ -383,7 +305,7 @@ async fn the_scheduler_hears_of_completion_and_eviction_and_tasks_are_closed() {
     let (first_reference, second_reference) = (first.push(&registry), second.push(&registry));
     let (cluster, scheduler) = (Cluster::new(), Scheduler::start().await);
     let seed = join(&cluster, scheduler.address, "seed", Role::Seed).await;
-    let small = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::mib(7);
+    let small = |config: &mut Config| config.store.limit = d7y_chassis::ByteSize::mib(4);
     let node = join_with(&cluster, scheduler.address, "node", small).await;
     node.assert_reads(&first_reference, &first).await;
     // The gauges change at a tick, and no task was open before this one either.

@@ -245,7 +245,8 @@ async fn a_trace_outlives_its_owner_and_reaches_a_new_one() {
     let (a, b) = (scheduler("a").await, scheduler("b").await);
     let first = nodes(&cluster, 1, &[a.address, b.address], &[&a, &b]).await;
     let run = TraceRun { layer: reference.digest.0.to_vec(), first_chunk: 1, chunks: 2 };
-    let trace = RecordTrace { layers: Vec::new(), manifest_digest: manifest_digest.clone(), runs: vec![run] };
+    let trace =
+        RecordTrace { manifest_digest: manifest_digest.clone(), runs: vec![run], ..Default::default() };
     first[0].client.record_trace(trace, SOON).await.unwrap();
     b.wait_for_metric("traces", 1.0).await;
     drop(a);

@@ -28,6 +28,7 @@ async fn wait_for_bytes(file: &Path, wanted: &[u8]) {
 async fn what_the_disk_of_a_running_node_changes_is_mended_or_fetched_unasked() {
     let (cluster, registry, layer, reference) = Cluster::new().with_layer(40, 50_000).await;
     let seed = cluster.start("seed", Role::Seed, &[]).await;
+    seed.store_compressed(&reference, &layer);
     let node = cluster.start_with("node", &[&seed], scrubs).await;
     node.assert_reads(&reference, &layer).await;
     registry.always(Turn::status(500));
@@ -71,12 +72,11 @@ async fn a_seed_fetches_the_frames_that_its_disk_lost_from_a_node() {
     let scrubbing_seed = seed_with(scrubs);
     let seed = cluster.start_with("seed", &[&node], scrubbing_seed).await;
     seed.client.open_layer(&reference, SOON).await.unwrap();
-    let pack = seed.file_of(&reference, "pack");
-    let frames = fs::read(node.file_of(&reference, "pack")).unwrap();
-    wait_for_bytes(&pack, &frames).await;
-    seed.damage_pack(&reference);
+    let device = seed.file_of(&reference, "device");
+    wait_for_bytes(&device, &layer.device).await;
+    seed.damage_device(&reference);
     seed.wait_for_metric(DAMAGED, 1.0).await;
-    wait_for_bytes(&pack, &frames).await;
+    wait_for_bytes(&device, &layer.device).await;
 }
 
 /// Who has the device mounted asks nobody: as urgent as a read, so that the origin is asked.
@@ -86,8 +86,6 @@ async fn what_nobody_else_has_comes_from_the_origin_unasked() {
     let node = cluster.start_with("node", &[], scrubs).await;
     node.assert_reads(&reference, &layer).await;
     let device = node.file_of(&reference, "device");
-    node.damage_pack(&reference);
-    node.wait_for_metric(DAMAGED, 1.0).await;
     node.damage_device(&reference);
     wait_for_bytes(&device, &layer.device).await;
     node.wait_for_metric("d7y_peer_origin_refills_total", 1.0).await;
@@ -95,7 +93,7 @@ async fn what_nobody_else_has_comes_from_the_origin_unasked() {
     node.damage(&reference, "index");
     until("the layer with the damaged index is gone", async || !device.exists()).await;
     node.assert_reads(&reference, &layer).await;
-    node.wait_for_metric(DAMAGED, 3.0).await;
+    node.wait_for_metric(DAMAGED, 2.0).await;
 }
 
 /// What is mounted is read on as it is, whoever could give it when.
@@ -110,11 +108,9 @@ async fn what_nobody_gives_is_asked_for_again() {
     let node = cluster.start_with("node", &[], hasty).await;
     node.assert_reads(&reference, &layer).await;
     registry.always(Turn::status(404));
-    node.damage_pack(&reference);
-    node.wait_for_metric(DAMAGED, 1.0).await;
     let before = blob_requests(&registry);
     node.damage_device(&reference);
-    node.wait_for_metric(DAMAGED, 2.0).await;
+    node.wait_for_metric(DAMAGED, 1.0).await;
     until("the registry is asked", async || blob_requests(&registry) != before).await;
     assert!(fs::read(node.file_of(&reference, "device")).unwrap() != layer.device, "nobody has it");
     registry.always(Turn::Serve);

@@ -105,7 +105,7 @@ async fn one_rotten_frame_at_the_only_seed_costs_one_chunk_and_is_mended() {
     let seed = cluster.seed_of(&reference).await;
     let node = cluster.start_lazy("node", &[&seed]).await;
     node.client.open_layer(&reference, SOON).await.unwrap();
-    seed.damage_pack(&reference);
+    seed.damage_device(&reference);
     registry.always(Turn::status(500));
     let read = async |first: u64, deadline| {
         let range = ByteRange::new(first * (52 << 10), 4096);

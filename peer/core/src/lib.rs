@@ -27,7 +27,7 @@ mod serving;
 
 pub use bits::Bits;
 pub use disk::buffer::{BufferRules, DiskLag, DiskState, OfferedPiece};
-pub use disk::buffered::{BufferedPieces, BufferedTask, Key, Piece, Place, ShortForm, StoredBytes};
+pub use disk::buffered::{BufferedPieces, BufferedTask, Key, Piece, Place, StoredBytes};
 pub use disk::cold::{ColdRanges, ColdUpload};
 pub use disk::copies::StoredCopies;
 pub use disk::disk_waits::{DiskBacklog, DiskWaits};
@@ -36,7 +36,7 @@ pub use jobs::completion::Completion;
 pub use jobs::preheat::{Attempts, Lack, Login, Standstill, is_preheat_over};
 pub use origin::fallback::{Await, Delivery, Detour, Detours, Fallback, PeerFailure, Stall, WholeFile};
 pub use origin::handover::{Intake, Offer};
-pub use origin::kind::{FetchSettings, Kind, ReadTerms};
+pub use origin::kind::{Kind, ReadTerms};
 pub use peer::Core;
 pub use peer::action::{Action, Charge, Errand, Fault, Order};
 pub use peer::event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};

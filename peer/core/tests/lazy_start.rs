@@ -1,4 +1,4 @@
-//! The first start from a seekable layer, against a model of a registry with a round trip and a link that its responses share.
+//! A seed's reads for a node's first start from a seekable layer, against a model of a registry with a round trip and a link that its responses share.
 
 use std::time::Duration;
 
@@ -14,17 +14,20 @@ const PIECE_BYTES: u32 = 32 << 10;
 struct Case {
     round_trip_ms: u64,
     mbit: u64,
+    is_storage: bool,
     has_trace: bool,
     /// `fetch.background`.
     wants_rest: bool,
 }
 
-const DISTANT: Case = Case { round_trip_ms: 20, mbit: 4000, has_trace: false, wants_rest: true };
+const DISTANT: Case =
+    Case { round_trip_ms: 20, mbit: 4000, is_storage: true, has_trace: false, wants_rest: true };
 
 #[derive(Debug)]
 struct Outcome {
     ms: u64,
     requests: usize,
+    most_at_once: usize,
     mb: u64,
 }
 
@@ -44,7 +47,7 @@ fn planner(case: Case) -> Planner {
         planner.want_rest(TASK, Moment::START);
     }
     if case.has_trace {
-        planner.want(TASK, reads(), Lane::Prefetch, Moment::START);
+        planner.want_for_another(TASK, &reads(), Lane::Prefetch, Moment::START);
     }
     planner
 }
@@ -53,9 +56,10 @@ fn start(case: Case) -> Outcome {
     let (mut planner, mut left) = (planner(case), reads().into_iter().peekable());
     // Each request with the millisecond of its first byte, and the bytes that it lacks.
     let (mut running, mut requests, mut bytes) = (Vec::<(SpanRead, u64, u64)>::new(), 0, 0);
-    let mut waits_for = None;
+    let (mut waits_for, mut most_at_once) = (None, 0);
     for ms in 0..600_000 {
         let now = Moment::START + Duration::from_millis(ms);
+        most_at_once = running.len().max(most_at_once);
         let sending = running.iter().filter(|(_, from, _)| ms > *from).count() as u64;
         for (_, _, lacks) in running.iter_mut().filter(|(_, from, _)| ms > *from) {
             *lacks = lacks.saturating_sub(case.mbit * 125 / sending);
@@ -65,13 +69,16 @@ fn start(case: Case) -> Outcome {
             planner.span_read(&read, &[], now);
         }
         while left.next_if(|piece| planner.is_present(TASK, *piece)).is_some() {}
-        let Some(&missed) = left.peek() else { return Outcome { ms, requests, mb: bytes / 1_000_000 } };
+        let Some(&missed) = left.peek() else {
+            return Outcome { ms, requests, most_at_once, mb: bytes / 1_000_000 };
+        };
         if waits_for.replace(missed) != Some(missed) {
-            planner.want(TASK, [missed], Lane::Demand, now);
+            planner.want_for_another(TASK, &[missed], Lane::Demand, now);
         }
         planner.next_requests(now);
         for action in planner.next_span_actions(now) {
-            let SpanAction::Read(read) = action else { continue };
+            let SpanAction::Read(mut read) = action else { continue };
+            read.is_from_storage = case.is_storage;
             let length = read.span.range.length;
             (requests, bytes) = (requests + 1, bytes + length);
             running.push((read, ms + case.round_trip_ms, length));
@@ -81,57 +88,37 @@ fn start(case: Case) -> Outcome {
 }
 
 #[test]
-fn the_wait_for_a_distant_registry_is_used_to_read_ahead() {
-    let (ahead, on_demand) = (start(DISTANT), start(Case { wants_rest: false, ..DISTANT }));
-    assert!(ahead.ms * 3 < on_demand.ms * 2, "{ahead:?} {on_demand:?}");
-    assert!(ahead.mb <= u64::from(PIECES * PIECE_BYTES) / 1_000_000, "{ahead:?}");
+fn a_start_without_a_trace_reads_the_blob_once_and_in_few_requests() {
+    let (streamed, on_demand) = (start(DISTANT), start(Case { wants_rest: false, ..DISTANT }));
+    assert!(streamed.ms * 3 < on_demand.ms * 2, "{streamed:?} {on_demand:?}");
+    let blob_bytes = u64::from(PIECES * PIECE_BYTES);
+    assert!(streamed.mb <= blob_bytes / 1_000_000, "{streamed:?}");
+    assert!(streamed.requests as u64 <= blob_bytes >> 20, "{streamed:?}");
 }
 
 #[test]
-fn guesses_go_on_between_misses_and_end_once_the_container_is_quiet() {
-    let (mut planner, mut now, mut running) = (planner(DISTANT), Moment::START, Vec::<SpanRead>::new());
-    // Each round trip ends all requests, and returns the number of new prefetches.
-    let mut round_trip = |miss: Option<u32>, pause: Duration| {
-        now += pause;
-        for read in running.drain(..) {
-            read.pieces.iter().for_each(|piece| planner.arrived(TASK, *piece, now));
-            planner.span_read(&read, &[], now);
-        }
-        miss.into_iter().for_each(|piece| planner.want(TASK, [piece], Lane::Demand, now));
-        planner.next_requests(now);
-        running.extend(planner.next_span_actions(now).into_iter().filter_map(|action| match action {
-            SpanAction::Read(read) => Some(read),
-            _ => None,
-        }));
-        running.iter().filter(|read| read.lane == Lane::Prefetch).count()
-    };
-    let trip = Duration::from_millis(DISTANT.round_trip_ms);
-    [1000, 3000, 5000].into_iter().for_each(|miss| _ = round_trip(Some(miss), trip));
-    assert!((0..4).all(|_| round_trip(None, trip) > 0));
-    assert_eq!(round_trip(None, Limits::default().quiet), 0);
+fn only_storage_gets_more_than_three_requests_at_once() {
+    for has_trace in [false, true] {
+        let [plain, storage] =
+            [false, true].map(|is_storage| start(Case { is_storage, has_trace, ..DISTANT }));
+        assert!(plain.most_at_once <= 3 && storage.most_at_once > 3, "{plain:?} {storage:?}");
+    }
 }
 
 #[test]
-fn a_slow_link_gets_no_guesses() {
-    let slow = Case { round_trip_ms: 1, mbit: 100, ..DISTANT };
-    assert_eq!(start(slow).mb, start(Case { wants_rest: false, ..slow }).mb);
-}
-
-#[test]
-fn a_trace_is_read_in_its_order() {
+fn a_trace_is_read_in_its_order_and_before_the_rest() {
     let mut planner = planner(Case { has_trace: true, ..DISTANT });
     planner.next_requests(Moment::START);
     let firsts = planner.next_span_actions(Moment::START).into_iter().filter_map(|action| match action {
         SpanAction::Read(read) => Some(read.pieces[0]),
         _ => None,
     });
-    assert_eq!(firsts.collect::<Vec<_>>(), reads()[..3]);
+    assert_eq!(firsts.collect::<Vec<_>>(), reads()[..2]);
 }
 
 #[test]
-fn a_trace_is_read_with_many_merged_requests_unless_the_link_is_slow() {
-    let distant = start(Case { has_trace: true, ..DISTANT });
-    let slow = start(Case { has_trace: true, round_trip_ms: 1, mbit: 100, ..DISTANT });
-    assert!(distant.requests < reads().len() / 2 && distant.ms < 50 * DISTANT.round_trip_ms, "{distant:?}");
-    assert!(slow.mb < 45, "the trace has 39 MB: {slow:?}");
+fn a_trace_is_read_with_many_merged_requests() {
+    let traced = start(Case { has_trace: true, ..DISTANT });
+    assert!(traced.requests < reads().len() / 2 && traced.ms < 50 * DISTANT.round_trip_ms, "{traced:?}");
+    assert!(traced.ms < start(DISTANT).ms, "{traced:?}");
 }

@@ -21,7 +21,7 @@ enum Event {
     OriginGives,
     OriginFails,
     DiskIsFull,
-    HostIsBusy,
+    Starts(u64),
     Nothing,
 }
 use Event::*;
@@ -60,7 +60,7 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
                 planner.span_read(&read, failed, now);
             }
             DiskIsFull => planner.lacks_room(TASK, now),
-            HostIsBusy => planner.note_busy_host(now),
+            Starts(seconds) => planner.note_starts(now + Duration::from_secs(*seconds)),
             Nothing => {}
         }
         let mut said: Vec<_> =
@@ -81,44 +81,35 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
 }
 
 #[test]
-fn a_read_takes_neighbours_of_its_blob_that_nobody_has() {
+fn a_miss_takes_the_part_of_its_block_that_nobody_has() {
     let script = [
-        (0, Reads(20), "read 19+3"),
-        (1, Wants(Lane::Demand, 21..22), ""),
-        (2, Reads(49), "read 47+3"),
-        (3, SeedHas(81), ""),
-        (4, Reads(80), "read 78+3"),
+        (0, Reads(21), "read 20+4"),
+        (1, Wants(Lane::Demand, 22..23), ""),
+        (2, Reads(49), "read 48+2"),
+        (3, SeedHas(80), ""),
+        (4, Reads(79), "read 78+2"),
     ];
     check(Supplier::Myself, &script);
 }
 
 #[test]
-fn the_rest_waits_for_quiet_and_a_reader_does_not_wait_for_the_rest() {
+fn the_rest_begins_at_once_and_leaves_room_for_misses_and_the_trace() {
     let script = [
-        (0, Wants(Lane::Background, 0..PIECES), ""),
-        (2000, Nothing, "read 0+8, read 8+8, read 16+8"),
-        (2100, Reads(70), "read 69+3"),
-        (3900, OriginGives, ""),
-        (3900, OriginGives, ""),
-        (3900, OriginGives, ""),
-        (3900, OriginGives, ""),
-        (4300, Nothing, ""),
-        (5900, Nothing, "read 24+24, read 48+2, read 50+19"),
+        (0, Wants(Lane::Background, 0..PIECES), "read 0+8, read 8+8"),
+        (10, Reads(70), "read 70+4"),
+        (20, Wants(Lane::Prefetch, 90..91), ""),
+        (1000, OriginGives, "read 90+4"),
+        (1000, OriginGives, "read 16+8"),
     ];
     check(Supplier::Myself, &script);
 }
 
 #[test]
-fn the_rest_is_paced_while_the_host_is_busy() {
+fn a_node_that_supplies_reads_the_rest_after_its_own_starts() {
     let script = [
+        (0, Starts(3), ""),
         (0, Wants(Lane::Background, 0..PIECES), ""),
-        (2000, HostIsBusy, "read 0+8, read 8+8, read 16+8"),
-        (2100, OriginGives, "read 24+26"),
-        (2200, OriginGives, "read 50+20"),
-        // The first 8 MB are used up.
-        (2500, HostIsBusy, ""),
-        (2600, OriginGives, ""),
-        (3200, Nothing, "read 70+9"),
+        (3000, Nothing, "read 0+8, read 8+8"),
     ];
     check(Supplier::Myself, &script);
 }
@@ -130,8 +121,8 @@ fn a_node_tells_its_supplier_and_reads_only_while_that_brings_nothing() {
         (100, Nothing, ""),
         (3900, Nothing, "tell 20+1"),
         (4000, Nothing, "complain"),
-        (9000, Nothing, "tell 20+1, read 19+3"),
-        (9010, Reads(40), "tell 40+1, read 39+3"),
+        (9000, Nothing, "tell 20+1, read 20+4"),
+        (9010, Reads(40), "tell 40+1, read 40+4"),
         (9020, SeedHas(90), ""),
         (9030, Reads(60), "tell 60+1"),
         (9040, SeedHas(60), "get 60+1"),
@@ -144,7 +135,7 @@ fn a_supplier_that_brings_all_but_one_piece_is_not_waited_for_for_ever() {
     let script = [
         (0, Reads(20), "tell 20+1"),
         (9900, SeedHas(1), "tell 20+1"),
-        (15_000, SeedHas(2), "tell 20+1, read 19+3"),
+        (15_000, SeedHas(2), "tell 20+1, read 20+4"),
     ];
     check(Supplier::Parent(SEED), &script);
 }
@@ -154,7 +145,7 @@ fn what_is_wanted_goes_with_the_lease() {
     let script = [
         (0, Reads(20), ""),
         (10, Lease(Supplier::Parent(SEED)), "tell 20+1"),
-        (20, Lease(Supplier::Myself), "read 19+3"),
+        (20, Lease(Supplier::Myself), "read 20+4"),
     ];
     check(Supplier::Nobody, &script);
 }
@@ -162,13 +153,13 @@ fn what_is_wanted_goes_with_the_lease() {
 #[test]
 fn what_the_origin_does_not_give_rests_and_keeps_no_other_reader() {
     let script = [
-        (0, Reads(20), "read 19+3"),
+        (0, Reads(20), "read 20+4"),
         (10, OriginFails, ""),
         (509, Nothing, ""),
-        (510, Nothing, "read 19+3"),
+        (510, Nothing, "read 20+4"),
         (520, OriginFails, ""),
-        (1510, Reads(60), "read 59+3"),
-        (1520, Nothing, "read 19+3"),
+        (1510, Reads(60), "read 58+4"),
+        (1520, Nothing, "read 20+4"),
     ];
     check(Supplier::Myself, &script);
 }
@@ -178,8 +169,8 @@ fn a_full_disk_reads_for_its_own_readers_only() {
     let script = [
         (0, DiskIsFull, ""),
         (10, Wants(Lane::Demand, 5..6), ""),
-        (20, Reads(20), "read 19+3"),
-        (500, Wants(Lane::Demand, 5..6), "read 4+3"),
+        (20, Reads(20), "read 20+4"),
+        (500, Wants(Lane::Demand, 5..6), "read 4+4"),
     ];
     check(Supplier::Myself, &script);
 }

@@ -48,7 +48,7 @@ pub use net::{BudgetTurns, Contact, HostStats, OriginStats, StreamedBody};
 pub use net::{parsed_json_bytes, read_bounded, redirect::keeps_credentials};
 pub use origin::ping::{Diagnosis, Place, Pong, Way};
 pub use origin::push::{Publisher, Push, Pushed};
-pub use origin::{Origin, passing::PassedOn, public::has_mirror, ranged_blob::RangedBlob};
+pub use origin::{Origin, parts::BlobPart, passing::PassedOn, public::has_mirror, ranged_blob::RangedBlob};
 pub use read::ranged::{BodyStream, Fetched, RangeUse, Run};
 pub use registry::credentials::{Environment, Login};
 pub use registry::grant::{PullAccess, PullToken};

@@ -23,29 +23,27 @@ struct Copying {
     last_turn: Vec<u32>,
     /// The moment from which it no longer yields to starts, unless it is urgent. Each turn without a start postpones it.
     yields_until: Option<Instant>,
-    /// The moment from which a busy host no longer slows it.
-    paced_until: Instant,
 }
 
 /// Runs for as long as the peer does.
 pub async fn run(services: Arc<Services>, store: Arc<Store>) {
-    let (dedup, mut line) = (services.engine.downloader.dedup(), VecDeque::<Copying>::new());
+    let downloader = &services.engine.downloader;
+    let (dedup, mut line) = (downloader.dedup(), VecDeque::<Copying>::new());
     loop {
         for (layer, urgency) in dedup.take_due() {
             let known =
                 line.iter().position(|known| known.layer.ptr_eq(&layer)).and_then(|at| line.remove(at));
             let later = Instant::now() + LONGEST_START;
-            let (last_turn, yields_until, paced_until) = known
-                .map_or((Vec::new(), Some(later), later), |it| {
-                    (it.last_turn, it.yields_until, it.paced_until)
-                });
+            let (last_turn, yields_until) =
+                known.map_or((Vec::new(), Some(later)), |it| (it.last_turn, it.yields_until));
             let yields_until = yields_until.filter(|_| urgency == Urgency::AfterStarts);
             let left = layer.upgrade().map(|layer| layer.with_duplicates()).unwrap_or_default();
             let left = left.into_iter().rev().collect();
-            line.push_back(Copying { layer, left, last_turn, yields_until, paced_until });
+            line.push_back(Copying { layer, left, last_turn, yields_until });
         }
         let began = Instant::now();
-        let turn_of = |it: &Copying| it.yields_until.map_or(began, |until| until.min(dedup.starts_end()));
+        let starts_end = began + downloader.starts_last();
+        let turn_of = |it: &Copying| it.yields_until.map_or(began, |until| until.min(starts_end));
         let Some(mut next) = line.iter().position(|it| turn_of(it) <= began).and_then(|at| line.remove(at))
         else {
             match line.iter().map(turn_of).min() {
@@ -55,7 +53,7 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             continue;
         };
         let Some(layer) = next.layer.upgrade().filter(|layer| store.holds(layer)) else { continue };
-        if dedup.starts_end() <= began {
+        if starts_end <= began {
             next.yields_until = next.yields_until.and(Some(began + LONGEST_START));
         }
         if next.last_turn.iter().any(|number| layer.awaits_disk(*number)) {
@@ -63,8 +61,6 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
             tokio::time::sleep(BUFFER_POLL).await;
             continue;
         }
-        let is_paced = |it: &Copying| it.yields_until.is_some() && began < it.paced_until;
-        let was_paced = is_paced(&next);
         // After a failure readers still find the chunks where they are.
         next.last_turn = next.left.split_off(next.left.len().saturating_sub(TURN_CHUNKS));
         if take(&store, &layer, next.last_turn.clone()).await {
@@ -75,10 +71,6 @@ pub async fn run(services: Arc<Services>, store: Arc<Store>) {
         }
         tokio::time::sleep(began.elapsed()).await;
         let _ = tokio::time::timeout(TRICKLE, store.disk_room()).await;
-        if was_paced && line.iter().all(is_paced) {
-            // A layer that becomes urgent does not wait for the end of this pause.
-            let _ = tokio::time::timeout(dedup.pause_after_turn(), dedup.more_due()).await;
-        }
     }
 }
 

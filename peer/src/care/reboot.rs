@@ -18,8 +18,7 @@ pub async fn verify_images(services: Arc<Services>, store: Arc<Store>) {
     let unverified = |task| store.peek(task).filter(|layer| layer.recheck().is_due());
     let with_time =
         |task| Some((unverified(task)?.device_file().metadata().and_then(|it| it.modified()).ok(), task));
-    let rest =
-        |worked: Duration| sleep((worked * VERIFY_RESTS_TIMES).max(downloader.dedup().pause_after_turn()));
+    let rest = |worked: Duration| sleep((worked * VERIFY_RESTS_TIMES).max(downloader.starts_last()));
     loop {
         sleep(COMPLETION_EVERY.max(services.origin_fallback_after * YIELDS_TIMES)).await;
         let mut due: BTreeSet<_> = completer.layers().into_iter().filter_map(with_time).collect();

@@ -57,6 +57,11 @@ impl Handler for LocalService {
             Some(request::Kind::PutDescriptor(put)) => self.park(put.name, descriptor),
             Some(request::Kind::TakeDescriptor(take)) => self.unpark(&take.name),
             Some(request::Kind::RecordTrace(trace)) => self.record(trace).await,
+            Some(request::Kind::NoteStarts(starts)) => {
+                let lasts = Duration::from_millis(starts.lasts_ms.into());
+                self.services.engine.downloader.note_starts(lasts).await;
+                done()
+            }
             Some(request::Kind::GetTrace(wanted)) => self.trace(&wanted.manifest_digest).await,
             Some(request::Kind::FetchImage(wanted)) => {
                 images::fetch(&self.services, &self.traces, wanted).await
@@ -140,7 +145,7 @@ impl LocalService {
                     let access = &self.services.engine.access;
                     let admitting = access.admit_cached(Cached::Stored(&ready), &layer, Requester::Owner);
                     match tokio::time::timeout_at(began + pull, admitting).await {
-                        Ok(Ok(())) => self.services.engine.cache.note_start(),
+                        Ok(Ok(())) => {}
                         Ok(Err(failure)) => return refuse(&failure),
                         Err(_) => return Answer::failure(Reason::Unsupplied, late),
                     }

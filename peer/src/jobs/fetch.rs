@@ -78,7 +78,7 @@ impl<'a> Fetch<'a> {
     /// Fails the `missing` parts if they do not fit.
     fn admit(&mut self, missing: &mut BTreeSet<u32>) {
         let tasks: Vec<_> = missing.iter().flat_map(|number| self.tasks_of(*number)).collect();
-        if let Err(refusal) = room::admit(&self.holdings.store, self.holdings.role, self.hold, &tasks) {
+        if let Err(refusal) = room::admit(&self.holdings.store, self.hold, &tasks) {
             self.fail(std::mem::take(missing), &refusal);
         }
     }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use d7y_image::{Chunk, Codec, LayerIndex, Spans, TrustError};
+use d7y_image::{Chunk, Codec, LayerIndex, LayerTrace, Spans, TrustError};
 use d7y_types::ByteRange;
 
 use crate::error::StoreError;
@@ -25,7 +25,7 @@ impl Layer {
 
     /// True where each chunk can be read from the origin by itself.
     pub fn has_spans(&self) -> bool {
-        self.has_spans && self.has_pack()
+        self.has_spans
     }
 
     /// Reads the index.
@@ -35,6 +35,12 @@ impl Layer {
             path: self.file("index"),
             problem: "it lacks the table that maps chunks to registry byte ranges",
         })
+    }
+
+    /// The trace that was published with the index. Reads the index.
+    pub fn published_trace(&self) -> LayerTrace {
+        let sealed = self.has_spans.then(|| self.sealed_index().ok()).flatten();
+        sealed.as_deref().map(LayerIndex::trace_in).unwrap_or_default()
     }
 
     /// Checks bytes of the device. The digests of a span stand in its frame: without that it counts as lost.

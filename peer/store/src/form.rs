@@ -121,7 +121,7 @@ impl Form {
 /// True when a task's frames are all on its device, so that it needs no pack.
 pub(crate) fn needs_no_pack(index: &LayerIndex, sealed: &[u8]) -> bool {
     index.chunks.iter().all(|chunk| matches!(chunk.codec, Codec::Raw | Codec::Zero))
-        && !LayerIndex::has_spans(sealed)
+        && !LayerIndex::has_spans_of_frames(sealed)
 }
 
 pub(crate) fn memory_file() -> io::Result<File> {

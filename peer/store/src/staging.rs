@@ -1,4 +1,3 @@
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -59,8 +58,6 @@ pub struct Staging {
     may_discard: AtomicBool,
     /// Proven pieces were cut off, so the origin is already sending some for the second time.
     has_lost_pieces: AtomicBool,
-    /// The chunks that the sender has left out.
-    skipped: Mutex<BTreeSet<u32>>,
 }
 
 /// The parts of a store that all its staged tasks share.
@@ -82,13 +79,8 @@ struct Pieces {
 /// The forms that are kept: nodes mount layers, seeds only pass frames on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
-    Frames,
-    FramesAndDevice,
-    /// A layer that is expected to be uncompressed. Its raw chunks are on the device alone, on seeds too. Its builder may have
-    /// compressed it after all, and those chunks are kept as usual.
-    LargeLayer {
-        is_mounted: bool,
-    },
+    /// Raw chunks are on the device alone, on seeds too. Compressed ones are in the pack, and on the device of a node.
+    Layer { is_mounted: bool },
     /// A file.
     Device,
     /// A small file.
@@ -115,7 +107,7 @@ impl Staging {
             let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
             file.map(without_atime).map_err(StoreError::io(path))
         };
-        staging.device = if keep == Keep::Frames { None } else { Some(Arc::new(create(DEVICE)?)) };
+        staging.device = Some(Arc::new(create(DEVICE)?));
         if keep == Keep::Device {
             let path = directory.join(REFERENCE);
             fs::write(&path, KeptReference::write(&staging.reference)).map_err(StoreError::io(path))?;
@@ -144,7 +136,6 @@ impl Staging {
             backlog: Backlog::new(&area.buffer),
             may_discard: AtomicBool::new(false),
             has_lost_pieces: AtomicBool::new(false),
-            skipped: Mutex::default(),
         }
     }
 
@@ -223,13 +214,6 @@ impl Staging {
         self.last().map_or(0, |last| last.device_range().end())
     }
 
-    pub(crate) fn skip(&self, chunk: Chunk) -> Result<u32, StoreError> {
-        self.append(chunk, |number| {
-            self.skipped.lock().insert(number);
-            Ok(())
-        })
-    }
-
     fn append(&self, chunk: Chunk, write: impl FnOnce(u32) -> io::Result<()>) -> Result<u32, StoreError> {
         // Whoever has said that it is small gets no more memory than that.
         if self.keep == Keep::Memory && chunk.device_range().end() > SMALL_FILE_BYTES {
@@ -306,7 +290,6 @@ impl Staging {
         self.backlog.cut(count as u32);
         self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
-        self.skipped.lock().split_off(&(count as u32));
         pieces.hashed.reset();
         pieces.proven = pieces.proven.min(count);
         if let Some(proven) = self.proven.as_ref().filter(|_| *recorded > count) {
@@ -351,7 +334,7 @@ impl Staging {
     }
 
     pub(crate) fn is_uncompressed(&self, chunk: &Chunk) -> bool {
-        matches!(self.keep, Keep::LargeLayer { .. }) && chunk.codec == Codec::Raw
+        matches!(self.keep, Keep::Layer { .. }) && chunk.codec == Codec::Raw
     }
 
     fn pack_for(&self, chunk: &Chunk) -> Option<&Arc<File>> {
@@ -359,8 +342,7 @@ impl Staging {
     }
 
     fn device_for(&self, chunk: &Chunk) -> Option<&Arc<File>> {
-        let is_frame_enough =
-            self.keep == Keep::LargeLayer { is_mounted: false } && chunk.codec != Codec::Raw;
+        let is_frame_enough = self.keep == Keep::Layer { is_mounted: false } && chunk.codec != Codec::Raw;
         self.device.as_ref().filter(|_| !is_frame_enough)
     }
 
@@ -372,7 +354,7 @@ impl Staging {
         self.len() == 0
     }
 
-    /// A staged piece and its frame, for peers that follow along. The frame of a skipped or discarded chunk is empty.
+    /// A staged piece and its frame, for peers that follow along. The frame of a discarded chunk is empty.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
         let (file, offset) = match self.pack_for(&chunk) {
@@ -380,10 +362,8 @@ impl Staging {
             None => (self.device.clone()?, chunk.device_range().offset),
         };
         let place = self.backlog.place(number);
-        let is_absent = matches!(place, Place::Nowhere) || self.skipped.lock().contains(&number);
-        let length = if is_absent { 0 } else { chunk.frame_bytes };
-        let is_compressible = length > 0 && self.is_uncompressed(&chunk);
-        Some((chunk, FrameLocation { file, place, offset, length, is_compressible }))
+        let length = if matches!(place, Place::Nowhere) { 0 } else { chunk.frame_bytes };
+        Some((chunk, FrameLocation { file, place, offset, length, is_compressible: false }))
     }
 
     /// The piece that holds this byte of a file, and its number, if it is proven.

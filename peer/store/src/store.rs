@@ -32,7 +32,6 @@ pub enum Recovered {
 pub struct Store {
     pub(crate) contents: Arc<Contents>,
     pub(crate) budget: Budget,
-    uncompressed_from_bytes: AtomicU64,
     boot: String,
     /// True when files of this file system can share blocks.
     clones: bool,
@@ -46,18 +45,10 @@ impl Store {
     /// stays on disk; a lack of descriptors or memory is no layer's fault and keeps the store from opening.
     pub fn open(options: StoreOptions) -> Result<Self, StoreError> {
         let contents = Arc::new(Contents::open(options)?);
-        let [uncompressed_from_bytes, reused_bytes, damaged_chunks] = Default::default();
+        let [reused_bytes, damaged_chunks] = Default::default();
         let (budget, clones) =
             (Budget::new(&contents), disk::can_clone(&contents.options.directory.join("staging")));
-        let store = Self {
-            contents,
-            budget,
-            uncompressed_from_bytes,
-            boot: disk::boot_id(),
-            clones,
-            reused_bytes,
-            damaged_chunks,
-        };
+        let store = Self { contents, budget, boot: disk::boot_id(), clones, reused_bytes, damaged_chunks };
         store.open_layers()?;
         Ok(store)
     }
@@ -160,6 +151,7 @@ impl Store {
         }
         // All of such a layer comes this way, and a seed unpacks only what is mounted there.
         if layer.has_spans()
+            && layer.has_pack()
             && forms.frame.is_some()
             && !self.contents.options.devices
             && !self.contents.is_mounted(layer.digest())
@@ -228,6 +220,11 @@ impl Store {
     /// The chunks that a task has in the form that this store is for: nodes mount the unpacked data, and seeds pass frames on.
     pub fn present<'a>(&self, layer: &'a Layer) -> &'a Bitmap {
         if self.keeps_devices() { layer.readable() } else { layer.shareable() }
+    }
+
+    /// The same for one piece, which may also wait for the disk.
+    pub fn has_piece(&self, layer: &Layer, number: u32) -> bool {
+        if self.keeps_devices() { layer.has_data(number) } else { layer.has_frame(number) }
     }
 
     /// True when the store's file system shares blocks between files.

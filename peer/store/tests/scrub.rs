@@ -265,7 +265,8 @@ fn a_chunk_without_a_frame_is_given_up_and_written_anew_in_its_place() {
 
 #[test]
 fn a_raw_frame_is_mended_from_its_data() {
-    let rig = Rig::new(noise().with_raw(&[0, 1, 3]), 4);
+    // One compressed chunk gives the layer a pack.
+    let rig = Rig::new(noise().with_raw(&[0, 1]), 4);
     flip(&rig.file("pack"), 5);
     let mut scrub = Scrub::begin(&rig.store, &rig.layer().unwrap()).unwrap();
     let look = scrub.check(0).unwrap();

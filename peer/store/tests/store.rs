@@ -5,7 +5,6 @@ mod buffered;
 mod fixture;
 mod model;
 mod padding;
-mod skipped;
 
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
@@ -291,7 +290,7 @@ fn an_index_is_kept_where_all_room_is_in_use() {
     let (chunk, frame, data) = (needed.index.chunks[0], &needed.frames[0], &needed.data[0]);
     let full = store.push(&staging, chunk, frame, data);
     assert!(matches!(full, Err(StoreError::Full(_))), "another peer has it: {full:?}");
-    store.push_needed(&d7y_store::Building::new(staging.clone()), chunk, frame, data).unwrap();
+    store.push_needed(&staging, chunk, frame, data).unwrap();
 }
 
 #[test]

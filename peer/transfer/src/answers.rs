@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::codec::{
     Coding, Header, Kind, MAX_BINDS, MAX_MESSAGE_BYTES, MAX_REQUEST_BYTES, ONE_CONNECTION, OTHER_ZONE,
-    PIECES_ONLY, SUPPLIED, TICKETS, WireError,
+    SUPPLIED, TICKETS, WireError,
 };
 use crate::compression::Chooser;
 use crate::haves::decode_runs;
@@ -249,8 +249,7 @@ impl OpenAnswers {
             Kind::Elsewhere => {
                 let address = std::str::from_utf8(&payload).ok().filter(|address| is_address(address));
                 let address = address.ok_or(WireError::Protocol("not an address"))?.to_owned();
-                let is_for_pieces = header.number == PIECES_ONLY;
-                Ok(Some(if is_for_pieces { Opened::PiecesAt(address) } else { Opened::Elsewhere(address) }))
+                Ok(Some(Opened::Elsewhere(address)))
             }
             // A frame that the parent's disk lost is skipped: the chunk is fetched later.
             Kind::Missing => Ok(None),

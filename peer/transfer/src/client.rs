@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_identity::{Component, Identity};
-use d7y_image::CHUNK_RECORD_BYTES;
 use d7y_types::{Caller, Lane, PackId};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -226,8 +225,6 @@ pub struct OpenStream {
     window: Window,
     asks_for_tickets: bool,
     silence: Duration,
-    /// The payload of the last frame, as it travelled.
-    wire_bytes: u32,
 }
 
 impl OpenStream {
@@ -270,7 +267,6 @@ impl OpenStream {
             window,
             asks_for_tickets,
             silence: Duration::MAX,
-            wire_bytes: 0,
         })
     }
 
@@ -305,11 +301,6 @@ impl OpenStream {
 
     pub fn peer_id(&self) -> &Arc<str> {
         &self.peer_id
-    }
-
-    /// The bytes in which the staged frame that [`Self::next`] has just returned travelled, without its record.
-    pub fn frame_wire_bytes(&self) -> usize {
-        (self.wire_bytes as usize).saturating_sub(CHUNK_RECORD_BYTES)
     }
 
     /// From now on [`Self::next`] also fails when not one byte comes for this long.
@@ -347,8 +338,6 @@ impl OpenStream {
                 break (header, payload);
             }
         };
-        self.wire_bytes = header.length;
-        let (header, payload) = decode(header, payload)?;
         if header.kind == Kind::Staged
             && let Some(bytes) = self.window.take(cost(&header), Instant::now())
         {

@@ -48,9 +48,6 @@ pub enum Purpose {
     BackToSource = 1,
 }
 
-/// The number of an Elsewhere after which the index still comes from here.
-pub(crate) const PIECES_ONLY: u32 = 1;
-
 impl Purpose {
     pub(crate) fn from_number(number: u32) -> Option<Self> {
         [Self::Index, Self::BackToSource].into_iter().find(|purpose| *purpose as u32 == number)

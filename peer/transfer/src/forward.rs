@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::codec::{
-    Coding, Header, Kind, MAX_MESSAGE_BYTES, ONE_CONNECTION, OTHER_ZONE, PART_BYTES, PIECES_ONLY, SUPPLIED,
-    TICKETS, WIDTH, WireError,
+    Header, Kind, MAX_MESSAGE_BYTES, ONE_CONNECTION, OTHER_ZONE, PART_BYTES, SUPPLIED, TICKETS, WIDTH,
+    WireError,
 };
 use crate::credit::cost;
 use crate::lanes::{Lanes, Stored};
@@ -27,20 +27,15 @@ const NO_TICKET: &str =
     "the layer or file is private, and needs proof of access to its origin (access.privateContent)";
 
 /// Passes everything on until the outcome. Pieces that have not been given credit by then are not sent.
-pub(crate) async fn forward(
-    mut feed: Feed,
-    coding: Coding,
-    lanes: &Lanes,
-    stall: Duration,
-) -> Result<(), WireError> {
+pub(crate) async fn forward(mut feed: Feed, lanes: &Lanes, stall: Duration) -> Result<(), WireError> {
     lanes.set_keeps_up(true);
     let status = async {
-        while send(next_status(&mut feed.status).await, coding, lanes, stall).await? {}
+        while send(next_status(&mut feed.status).await, lanes, stall).await? {}
         Ok(())
     };
     tokio::select! {
         ended = status => ended,
-        stalled = forward_pieces(&mut feed.pieces, &feed.rates, coding, lanes, stall) => stalled,
+        stalled = forward_pieces(&mut feed.pieces, &feed.rates, lanes, stall) => stalled,
     }
 }
 
@@ -48,7 +43,6 @@ pub(crate) async fn forward(
 async fn forward_pieces(
     pieces: &mut mpsc::Receiver<Opening>,
     rates: &Throttles,
-    coding: Coding,
     lanes: &Lanes,
     stall: Duration,
 ) -> Result<(), WireError> {
@@ -65,7 +59,7 @@ async fn forward_pieces(
             }
             rates.pay(frame.length as usize).await;
         }
-        if !send(piece, coding, lanes, stall).await? {
+        if !send(piece, lanes, stall).await? {
             break;
         }
     }
@@ -73,14 +67,13 @@ async fn forward_pieces(
 }
 
 /// False after the outcome, and when the connection is gone.
-async fn send(opening: Opening, coding: Coding, lanes: &Lanes, stall: Duration) -> Result<bool, WireError> {
+async fn send(opening: Opening, lanes: &Lanes, stall: Duration) -> Result<bool, WireError> {
     let say = async |kind, number, payload: &[u8]| {
         lanes.send(Lane::Demand, Header::new(kind, OPENED, number, payload.len()), payload).await
     };
     Ok(match opening {
         Opening::Staged { number, record, frame: region } => {
             let header = Header::new(Kind::Staged, OPENED, number, record.len() + region.length as usize);
-            let header = Header { coding: coding.of_answer(region.is_compressible), ..header };
             lanes.credit.spend(cost(&header), stall).await?;
             let prefix = Bytes::copy_from_slice(&record);
             let stored = Stored { header, prefix, region, request: 1, serving: None };
@@ -105,7 +98,6 @@ async fn send(opening: Opening, coding: Coding, lanes: &Lanes, stall: Duration) 
             let peers = serde_json::to_vec(&peers).expect("a list of names is plain data");
             say(Kind::Following, 0, &peers).await
         }
-        Opening::PiecesAt(address) => say(Kind::Elsewhere, PIECES_ONLY, address.as_bytes()).await,
         Opening::Index(sealed) => {
             send_index(lanes, &sealed).await;
             false

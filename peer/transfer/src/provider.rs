@@ -68,8 +68,6 @@ pub enum Opening<F = Region> {
     Index(Bytes),
     /// At this `host:port` a peer is being sent the same, and passes it on.
     Elsewhere(String),
-    /// The same, and the index comes from here.
-    PiecesAt(String),
     /// The task is private, and the Open had no ticket, or a wrong one. The last word, as a failure is.
     TicketWanted,
     Failed {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use d7y_types::{Caller, Content, Lane, PackId, Sha256Digest, TableHash, is_zone_name};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Coding, Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
+use crate::codec::{Header, Kind, Purpose, WireError, frame, numbers, numbers_for};
 use crate::ticket::Ticket;
 
 /// A task that is opened at another peer. The fields that are skipped travel in the header.
@@ -30,9 +30,6 @@ pub struct Open {
     /// The asker is to be sent no pieces ahead of the index.
     #[serde(default, skip_serializing_if = "is_default")]
     pub index_only: bool,
-    /// The asker accepts a layer's chunk as a record without a frame, so it can be sent some chunks ahead of the index and not others.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub takes_gaps: bool,
     /// The asker will request the layer's blob too, so a peer that reads the layer from its registry keeps a copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keep_blob: bool,
@@ -93,7 +90,6 @@ impl Open {
             relay: None,
             zone: None,
             index_only: false,
-            takes_gaps: false,
             keep_blob: false,
             from_blob: false,
             supplies: false,
@@ -114,9 +110,7 @@ impl Open {
 
     pub(crate) fn encode(&self) -> Bytes {
         let payload = serde_json::to_vec(self).expect("a reference is plain data");
-        let header = Header::new(Kind::Open, self.from, self.purpose as u32, payload.len());
-        // Uncompressed chunks are staged for followers only while the origin is slower than the builder, so the CPU time is there.
-        frame(Header { coding: Coding::Zstd, ..header }, &payload)
+        frame(Header::new(Kind::Open, self.from, self.purpose as u32, payload.len()), &payload)
     }
 }
 

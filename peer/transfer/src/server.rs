@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::cancelled::Cancellation;
-use crate::codec::{Coding, Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
+use crate::codec::{Header, Kind, MAX_BINDS, MAX_REQUEST_BYTES, WireError, read_frame};
 use crate::connection::{Hello, Undecided, read_hello, send_hello};
 use crate::forward::forward;
 use crate::haves::{HaveSender, send_have, send_holding};
@@ -280,7 +280,7 @@ impl<P: Provider> Connection<P> {
                     open.relay =
                         open.relay.and_then(|relay| advertised(&relay, Some(self.asker.party.address)).ok());
                     let feed = self.provider.open(*open, self.asker.clone());
-                    return self.open(feed, header.coding, reader).await;
+                    return self.open(feed, reader).await;
                 }
                 Request::Credit { .. } | Request::Supply => {
                     return Err(WireError::Protocol("a flow control frame before any open request"));
@@ -320,11 +320,11 @@ impl<P: Provider> Connection<P> {
     }
 
     /// Opens a task: all that this connection is for from now on.
-    async fn open(mut self, mut feed: Feed, coding: Coding, reader: &mut Reader) -> Result<(), WireError> {
+    async fn open(mut self, mut feed: Feed, reader: &mut Reader) -> Result<(), WireError> {
         let (under_way, supply) = (self.under_way.take(), Pending::default());
         let requests = feed.supply.take().expect("a feed is served once");
         let forwarding = async {
-            forward(feed, coding, &self.lanes, self.stall).await?;
+            forward(feed, &self.lanes, self.stall).await?;
             if let Some(under_way) = under_way {
                 self.lanes.mark(&under_way).await;
             }

@@ -1,21 +1,21 @@
 //! Where a layer can be read again from, without all that comes before: a reader who waits for the end of a large layer that no
 //! peer holds is not to wait for its beginning.
 //!
-//! They stand in the layer's index, one for about every 128 MiB of its tar. A gzip one takes some 12 KiB there, for the bytes to
+//! They stand in the layer's index, at most 64 of them. A gzip one takes some 12 KiB there, for the bytes to
 //! which those that follow may refer.
 
-use std::io::{self, BufRead, Read};
+use std::io;
 
-use crate::build::gzip::{Gzip, Inlet};
-use crate::frames::skippable;
+use crate::build::gzip::{Inlet, MOST_INLETS};
+use crate::frames::{skippable, skippable_frame};
 
-/// Uncompressed bytes from one to the next: decoded in half a second. The index of so much has 40 KiB or more, and a checkpoint
+/// The most uncompressed bytes from one to the next, in layers of up to 8 GiB: decoded in half a second. The index of so much has 40 KiB or more, and a checkpoint
 /// takes 12 to 32.
 pub(crate) const CHECKPOINT_EVERY: u64 = 128 << 20;
 /// So many places are noted from one checkpoint to the next.
 const PLACES: u64 = 128;
-/// As many as a layer has at most; they lie further apart then.
-const MOST: u64 = 64;
+/// The most that an index stores. Of more, it keeps evenly spaced ones.
+const MOST_STORED: usize = 64;
 /// Magic number of the zstd frame that has them, which decoders skip (RFC 8878, 3.1.2).
 const SKIPPABLE: u32 = 0x184d_2a58;
 /// What is decoded at most: 64 checkpoints, each with a window of 32 KiB.
@@ -29,8 +29,8 @@ pub struct Checkpoints(Vec<Checkpoint>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     /// Nothing where the blob is the tar itself.
-    inlet: Option<Inlet>,
-    place: Place,
+    pub(crate) inlet: Option<Inlet>,
+    pub(crate) place: Place,
 }
 
 /// Where in a tar a chunk begins, and nothing of the one before is open.
@@ -84,7 +84,7 @@ impl Places {
             }
             Inlets::Everywhere => {
                 let end = self.all.last().map_or(0, |place| place.tar_offset);
-                let every = self.every.max(end / MOST);
+                let every = self.every.max(end / MOST_INLETS as u64);
                 let places = (1..=end / every).filter_map(|number| first_from(number * every));
                 places.map(|place| Checkpoint { inlet: None, place }).collect()
             }
@@ -95,6 +95,9 @@ impl Places {
 }
 
 impl Checkpoint {
+    pub(crate) const BEGINNING: Self =
+        Self { inlet: None, place: Place { tar_offset: 0, chunk: 0, file: None } };
+
     /// Of the blob.
     pub fn blob_offset(&self) -> u64 {
         self.inlet.as_ref().map_or(self.place.tar_offset, |inlet| inlet.blob_offset)
@@ -104,23 +107,13 @@ impl Checkpoint {
     pub fn chunk(&self) -> u32 {
         self.place.chunk
     }
-
-    pub(crate) fn place(&self) -> Place {
-        self.place
-    }
-
-    /// The tar from its place on.
-    pub(crate) fn open<'r>(&self, mut blob: impl BufRead + 'r) -> io::Result<Box<dyn Read + 'r>> {
-        let Some(inlet) = &self.inlet else { return Ok(Box::new(blob)) };
-        blob.fill_buf()?;
-        let mut tar = Gzip::begin_at(blob, inlet)?;
-        let before = self.place.tar_offset - inlet.offset;
-        io::copy(&mut (&mut tar).take(before), &mut io::sink())?;
-        Ok(Box::new(tar))
-    }
 }
 
 impl Checkpoints {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Checkpoint> {
+        self.0.iter()
+    }
+
     /// The last one from which this chunk is made.
     pub fn before(&self, chunk: u32) -> Option<&Checkpoint> {
         self.0[..self.0.partition_point(|checkpoint| checkpoint.chunk() <= chunk)].last()
@@ -132,7 +125,8 @@ impl Checkpoints {
             return Ok(Vec::new());
         }
         let mut plain = Vec::new();
-        for Checkpoint { inlet, place } in &self.0 {
+        let step = self.0.len().div_ceil(MOST_STORED);
+        for Checkpoint { inlet, place } in self.iter().skip(step - 1).step_by(step) {
             let rest = place.file.unwrap_or(RestOfFile { bytes: 0, is_large: false });
             let numbers = [
                 place.tar_offset,
@@ -147,8 +141,7 @@ impl Checkpoints {
             numbers.iter().for_each(|number| plain.extend_from_slice(&number.to_le_bytes()));
             plain.extend_from_slice(inlet.as_ref().map_or(&[], |inlet| &inlet.window));
         }
-        let frame = zstd::bulk::compress(&plain, 9)?;
-        Ok([&SKIPPABLE.to_le_bytes(), &(frame.len() as u32).to_le_bytes(), &*frame].concat())
+        Ok(skippable_frame(SKIPPABLE, &zstd::bulk::compress(&plain, 9)?))
     }
 
     /// Those behind a zstd frame; none where there are none, or malformed ones.

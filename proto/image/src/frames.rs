@@ -21,3 +21,11 @@ pub(crate) fn skippable(frames: &[u8], magic: u32) -> Option<&[u8]> {
         rest = behind;
     }
 }
+
+/// The frame in which [`skippable`] finds this content. Empty content gets no frame.
+pub(crate) fn skippable_frame(magic: u32, content: &[u8]) -> Vec<u8> {
+    match content {
+        [] => Vec::new(),
+        _ => [&magic.to_le_bytes(), &(content.len() as u32).to_le_bytes(), content].concat(),
+    }
+}

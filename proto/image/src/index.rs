@@ -6,7 +6,7 @@
 //! | Offset | Size | Field |
 //! |---|---|---|
 //! | 0 | 8 | magic `D7YINDEX` |
-//! | 8 | 4 | version: 1, or 2 where a recipe needs it (`recipe`) |
+//! | 8 | 4 | version: 1, or 2 or 3 where a recipe needs it (`recipe`) |
 //! | 12 | 4 | number of chunks |
 //! | 16 | 32 | sha256 of the layer blob |
 //! | 48 | 32 | sha256 of the uncompressed tar |
@@ -16,99 +16,32 @@
 //! | 92 | 4 | bytes at the end of the device that are no content; 0 for a layer |
 //! | 96 | 40 × chunks | blocks u32; codec in the two highest bits, frame bytes in the others, u32; BLAKE3 32 |
 //! | | 8 × implied | EROFS nid of each directory that the tar only implied |
-//! | | | bootstrap, zstd; behind it, in frames to be skipped, samples, checkpoints and spans (`samples`, `checkpoints`, `spans`) |
+//! | | | bootstrap, zstd; behind it, in frames to be skipped, `samples`, `checkpoints`, `spans` or `segments`, and `trace` |
 //! | | 96 | Ed25519 public key and signature of all before; zero when unsigned (`trust`) |
 
 use std::ops::DerefMut;
 
-use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Sha256Digest};
+use d7y_types::{BLOCK_BYTES, ByteRange, Sha256Digest};
 
 use crate::checkpoints::Checkpoints;
+use crate::chunk::{CHUNK_RECORD_BYTES, Chunk};
+use crate::fields::Fields;
 use crate::recipe::{self, index_version};
 use crate::samples::Samples;
+use crate::segments;
 use crate::spans::Spans;
+use crate::trace::LayerTrace;
 use crate::trust::TRAILER_BYTES;
 
 const MAGIC: &[u8; 8] = b"D7YINDEX";
-const VERSIONS: [u32; 2] = [1, 2];
+const VERSIONS: [u32; 3] = [1, 2, 3];
 /// Size of what stands before the first chunk's record, in bytes.
 pub const INDEX_HEADER_BYTES: usize = 96;
-/// Size of a chunk's record, in bytes.
-pub const CHUNK_RECORD_BYTES: usize = 40;
-const FRAME_MASK: u32 = (1 << 30) - 1;
 
 /// An index larger than this is refused: 64 MiB of chunks describe about 100 GiB of 64 KiB chunks.
 pub const MAX_INDEX_BYTES: usize = 128 << 20;
 /// A decoded bootstrap larger than this is refused: 256 MiB hold about two million files.
 pub(crate) const MAX_BOOTSTRAP_BYTES: usize = 256 << 20;
-/// The largest chunk that carries data; a run of zeros may be longer. Bounds the memory of one fetch.
-pub const MAX_CHUNK_BYTES: u64 = 1 << 20;
-/// The same for a chunk of a seekable layer, and for its frame: Nydus has chunks of up to 16 MiB.
-pub const MAX_SPAN_BYTES: u64 = 17 << 20;
-
-/// How a frame in the pack encodes its chunk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Codec {
-    /// All zeros: no frame at all.
-    Zero = 0,
-    /// The bytes as they are: zstd did not make them smaller.
-    Raw = 1,
-    Zstd = 2,
-    /// A recipe, which is what the hash is of, and a span of a foreign blob ([`decode_span`](crate::decode_span)).
-    Span = 3,
-}
-
-/// A range of the device that is fetched, verified and cached as one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Chunk {
-    pub device_block: u32,
-    pub blocks: u32,
-    pub pack_offset: u64,
-    pub frame_bytes: u32,
-    pub codec: Codec,
-    /// Of the uncompressed bytes, padding to the block included. Zero chunks carry all zeros here.
-    pub hash: ChunkHash,
-}
-
-impl Chunk {
-    pub fn device_range(&self) -> ByteRange {
-        ByteRange::new(u64::from(self.device_block) * BLOCK_BYTES, u64::from(self.blocks) * BLOCK_BYTES)
-    }
-
-    /// The chunk's record in an index, which is also how it is announced while its layer is still being read.
-    pub fn encode(&self) -> [u8; CHUNK_RECORD_BYTES] {
-        let mut out = [0; CHUNK_RECORD_BYTES];
-        out[..4].copy_from_slice(&self.blocks.to_le_bytes());
-        out[4..8].copy_from_slice(&((self.codec as u32) << 30 | self.frame_bytes).to_le_bytes());
-        out[8..].copy_from_slice(&self.hash.0);
-        out
-    }
-
-    /// The chunk that follows `previous` in its layer. `None` when the record is malformed.
-    pub fn decode(record: &[u8; CHUNK_RECORD_BYTES], previous: Option<&Chunk>) -> Option<Self> {
-        let (words, _) = record.as_chunks::<4>();
-        let (blocks, packed) = (u32::from_le_bytes(words[0]), u32::from_le_bytes(words[1]));
-        let codec = match packed >> 30 {
-            0 => Codec::Zero,
-            1 => Codec::Raw,
-            2 => Codec::Zstd,
-            _ => Codec::Span,
-        };
-        let mut hash = ChunkHash([0; 32]);
-        hash.0.copy_from_slice(&record[8..]);
-        let device_block = previous.map_or(Some(0), |c| c.device_block.checked_add(c.blocks))?;
-        device_block.checked_add(blocks)?;
-        let pack_offset = previous.map_or(0, |c| c.pack_offset + u64::from(c.frame_bytes));
-        let frame_bytes = packed & FRAME_MASK;
-        let chunk = Self { device_block, blocks, pack_offset, frame_bytes, codec, hash };
-        well_formed(&chunk).then_some(chunk)
-    }
-
-    /// Uncompressed length in bytes.
-    pub fn bytes(&self) -> u64 {
-        u64::from(self.blocks) * BLOCK_BYTES
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LayerIndex {
@@ -129,13 +62,14 @@ pub struct LayerIndex {
     pub checkpoints: Checkpoints,
     /// Empty in an index that was decoded: few need them ([`Self::spans_in`]).
     pub spans: Spans,
+    pub trace: LayerTrace,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
     #[error("the layer index is truncated or has trailing bytes: {0}")]
     Length(&'static str),
-    #[error("the data is not a layer index of version 1 or 2")]
+    #[error("the data is not a layer index of version 1, 2 or 3")]
     Magic,
     #[error("the layer index exceeds a limit: {0}")]
     Limit(&'static str),
@@ -160,6 +94,7 @@ impl LayerIndex {
             samples,
             checkpoints,
             spans: Spans::default(),
+            trace: LayerTrace::default(),
         }
     }
 
@@ -196,6 +131,7 @@ impl LayerIndex {
         stored.extend(self.samples.encode());
         stored.extend(self.checkpoints.encode().map_err(IndexError::Bootstrap)?);
         stored.extend(self.spans.encode().map_err(IndexError::Bootstrap)?);
+        stored.extend(self.trace.encode());
         let size = |len: usize, what| u32::try_from(len).map_err(|_| IndexError::Limit(what));
         let mut out =
             Vec::with_capacity(INDEX_HEADER_BYTES + self.chunks.len() * CHUNK_RECORD_BYTES + stored.len());
@@ -251,14 +187,29 @@ impl LayerIndex {
         stored_in(sealed).map(Checkpoints::behind).unwrap_or_default()
     }
 
+    /// The same for the trace.
+    pub fn trace_in(sealed: &[u8]) -> LayerTrace {
+        let behind = |stored| LayerTrace::behind(stored, Fields(sealed).u32(12));
+        stored_in(sealed).map(behind).unwrap_or_default()
+    }
+
+    /// True if the index says where the registry has each chunk.
     pub fn has_spans(sealed: &[u8]) -> bool {
+        Self::has_spans_of_frames(sealed) || stored_in(sealed).is_some_and(segments::are_behind)
+    }
+
+    /// True if the registry has the chunks' frames, as in a foreign format or a published copy.
+    pub fn has_spans_of_frames(sealed: &[u8]) -> bool {
         stored_in(sealed).is_some_and(Spans::are_behind)
     }
 
     /// The span table in a sealed index; `None` without one, and where it is not that of the chunks.
     pub fn spans_in(sealed: &[u8]) -> Option<Spans> {
-        let chunks = Self::chunks_of(sealed).ok()?;
-        let spans = Spans::behind(stored_in(sealed)?, chunks.len())?;
+        let (chunks, stored) = (Self::chunks_of(sealed).ok()?, stored_in(sealed)?);
+        if let Some(segments) = segments::behind(stored, chunks.len() as u32) {
+            return Some(Spans::of_segments(Sha256Digest(Fields(sealed).array(16)), &chunks, segments));
+        }
+        let spans = Spans::behind(stored, chunks.len())?;
         let fits = chunks
             .iter()
             .zip(&spans.places)
@@ -311,11 +262,12 @@ impl LayerIndex {
             samples,
             checkpoints,
             spans: Spans::default(),
+            trace: LayerTrace::behind(stored, chunk_count as u32),
         })
     }
 }
 
-/// The bytes of a chunk of [`Codec::Span`], verified; `None` for a frame that is not the chunk's.
+/// The bytes of a chunk of [`Codec::Span`](crate::Codec::Span), verified; `None` for a frame that is not the chunk's.
 pub fn decode_span(chunk: &Chunk, frame: &[u8]) -> Option<Vec<u8>> {
     decode_span_in(chunk, frame, |bytes| vec![0; bytes])
 }
@@ -348,17 +300,6 @@ fn decode_chunks(input: &mut Input<'_>, count: usize) -> Result<Vec<Chunk>, Inde
     Ok(chunks)
 }
 
-fn well_formed(chunk: &Chunk) -> bool {
-    let frame = u64::from(chunk.frame_bytes);
-    chunk.blocks > 0
-        && match chunk.codec {
-            Codec::Zero => frame == 0 && chunk.hash.0 == [0; 32],
-            Codec::Span => frame > 0 && frame.max(chunk.bytes()) <= MAX_SPAN_BYTES,
-            Codec::Raw => frame == chunk.bytes() && chunk.bytes() <= MAX_CHUNK_BYTES,
-            Codec::Zstd => frame > 0 && frame < chunk.bytes() && chunk.bytes() <= MAX_CHUNK_BYTES,
-        }
-}
-
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -382,7 +323,9 @@ impl<'a> Input<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::chunk::Codec;
     use crate::samples::Sampler;
+    use d7y_types::ChunkHash;
 
     fn samples() -> Samples {
         let mut sampler = Sampler::default();
@@ -410,6 +353,7 @@ mod tests {
             samples: samples(),
             checkpoints: Checkpoints::default(),
             spans: Spans::default(),
+            trace: LayerTrace { chunks: vec![3, 0], start_ms: 700 },
         }
     }
 
@@ -421,7 +365,13 @@ mod tests {
 
     #[test]
     fn an_index_survives_its_encoding() {
-        let empty = LayerIndex { chunks: vec![], implied: vec![], bootstrap: vec![], ..index() };
+        let empty = LayerIndex {
+            chunks: vec![],
+            implied: vec![],
+            bootstrap: vec![],
+            trace: LayerTrace::default(),
+            ..index()
+        };
         for index in [index(), empty] {
             let sealed = sealed(&index);
             assert_eq!(LayerIndex::decode(&sealed).unwrap(), index);

@@ -7,7 +7,7 @@
 //! A recipe is a row of *members*, each decoded by itself: coding u8, bit u8, byte before u8, then u32 each: start in the span, bytes
 //! stored, bytes decoded, bytes of the window, number of slices; the window; the *slices*. A slice is: offset in what is decoded u32,
 //! bytes u32, offset in the chunk i32, algorithm u8, digest 32. What of a slice lies outside the chunk is hashed and dropped.
-//! A member without slices goes on in the next, whose slices count from the beginning of both.
+//! A member without slices goes on in the next, whose slices count from the beginning of both. Only stored indexes have those.
 
 use std::cell::{Cell, LazyCell};
 use std::io::{self, Read, Write};
@@ -68,14 +68,14 @@ pub(crate) struct Member {
 pub(crate) enum Algorithm {
     Blake3 = 0,
     Sha256 = 1,
+    /// Of all that the member decodes to, so the slices of a member have the same digest.
+    Blake3OfMember = 2,
 }
 
 /// Bytes of a file that have one digest: a chunk, in the words of the foreign formats.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Slice {
     pub member: Member,
-    /// The member in which it ends, where that is another.
-    pub next: Option<Box<Member>>,
     pub inner_offset: u32,
     pub bytes: u32,
     pub algorithm: Algorithm,
@@ -97,12 +97,6 @@ impl Member {
     }
 }
 
-impl Slice {
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
-        std::iter::once(&self.member).chain(self.next.as_deref())
-    }
-}
-
 impl Algorithm {
     pub fn numbered(number: u32) -> Option<Self> {
         [Self::Blake3, Self::Sha256].get(number as usize).copied()
@@ -110,7 +104,7 @@ impl Algorithm {
 
     pub fn digest(self, data: &[u8]) -> [u8; 32] {
         match self {
-            Self::Blake3 => blake3::hash(data).into(),
+            Self::Blake3 | Self::Blake3OfMember => blake3::hash(data).into(),
             Self::Sha256 => bytes_of(digest(&SHA256, data)),
         }
     }
@@ -203,12 +197,7 @@ pub(crate) fn encode(
 ) -> Option<(Vec<u8>, u64)> {
     let (mut out, mut work) = (Vec::new(), 0);
     for slices in slices.chunk_by(|(_, one), (_, next)| one.member == next.member) {
-        let mut last = &slices[0].1.member;
-        if let Some(next) = slices.iter().find_map(|(_, slice)| slice.next.as_deref()) {
-            work += last.encode(0, blob_offset, &mut out)?;
-            last = next;
-        }
-        work += last.encode(slices.len(), blob_offset, &mut out)?;
+        work += slices[0].1.member.encode(slices.len(), blob_offset, &mut out)?;
         for (at, slice) in slices {
             out.extend(slice.inner_offset.to_le_bytes());
             out.extend(slice.bytes.to_le_bytes());
@@ -221,16 +210,15 @@ pub(crate) fn encode(
     (work <= MAX_WORK_BYTES).then_some((out, work))
 }
 
-/// The lowest version of an index whose readers all follow the recipe: 2 has brought checkpoints and members without slices.
-pub(crate) fn index_version(mut recipe: &[u8]) -> u32 {
-    while let Some(member) = Fields::take(&mut recipe, MEMBER_BYTES) {
-        let (window, slices) = (member.u32(15) as usize, member.u32(19) as usize);
-        if slices == 0 || member.0[0] == Coding::Checkpoint as u8 {
-            return 2;
-        }
-        recipe = recipe.get(window + slices * SLICE_BYTES..).unwrap_or_default();
+/// The lowest version of an index whose readers all follow the recipe: 2 has brought checkpoints, and 3 the digests of members.
+pub(crate) fn index_version(recipe: &[u8]) -> u32 {
+    // The members of a recipe are of one format.
+    let Some(member) = Fields::within(recipe, 0, MEMBER_BYTES as u64) else { return 1 };
+    match recipe.get(MEMBER_BYTES + member.u32(15) as usize + 12) {
+        Some(algorithm) if *algorithm == Algorithm::Blake3OfMember as u8 => 3,
+        _ if member.0[0] == Coding::Checkpoint as u8 => 2,
+        _ => 1,
     }
-    1
 }
 
 /// Overwrites all of `data` with a chunk's bytes, from a frame whose recipe has the hash.
@@ -280,6 +268,7 @@ fn decode_members(wanted: ChunkHash, mut frame: &[u8], data: &mut [u8], decoded:
         kept = if member.u32(19) == 0 { decoded.len() } else { 0 };
         work = work.checked_sub(coding.hashed_bytes(stored.0.len() as u64))?;
         let of_member = LazyCell::new(|| Algorithm::Sha256.digest(stored.0));
+        let of_decoded = LazyCell::new(|| Algorithm::Blake3OfMember.digest(decoded));
         for _ in 0..member.u32(19) {
             let slice = Fields::take(rest, SLICE_BYTES)?;
             work = work.checked_sub(slice.u32(4).into())?;
@@ -290,6 +279,10 @@ fn decode_members(wanted: ChunkHash, mut frame: &[u8], data: &mut [u8], decoded:
             let found = match (coding, hashed) {
                 (_, Some(digest)) => digest,
                 (Coding::Checkpoint, _) => *of_member,
+                _ if slice.0[12] == Algorithm::Blake3OfMember as u8 && place.is_some() => {
+                    Algorithm::Blake3.digest(bytes)
+                }
+                _ if slice.0[12] == Algorithm::Blake3OfMember as u8 => *of_decoded,
                 _ => Algorithm::numbered(slice.0[12].into())?.digest(bytes),
             };
             if found != slice.array(13) {

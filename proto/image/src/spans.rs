@@ -2,14 +2,17 @@
 //!
 //! It stands in the index in a frame that zstd decoders skip, itself one zstd frame: the number of blobs (u32) and their digests, then
 //! for each chunk: offset u64, length u32, blob u16, whether it is to be prefetched u16, bytes of the recipe u32, the recipe.
+//!
+//! An ordinary layer with a published index stores [`segments`] instead. All chunks of a segment have the same span.
 
-use std::io::{self, Write};
-use std::ops::DerefMut;
+use std::io;
 
 use d7y_types::{ByteRange, Sha256Digest, Span};
 
+use crate::chunk::{Chunk, Codec};
 use crate::fields::Fields;
-use crate::frames::skippable;
+use crate::frames::{skippable, skippable_frame};
+use crate::segments::{self, Segment};
 
 const SKIPPABLE: u32 = 0x184d_2a5a;
 pub(crate) const SPAN_RECORD_BYTES: usize = 20;
@@ -26,12 +29,32 @@ pub struct Spans {
     /// Chunks that the image's author expects to be read at its start, ascending.
     pub prefetch: Vec<u32>,
     pub(crate) recipes: Vec<Box<[u8]>>,
+    pub(crate) segments: Vec<Segment>,
 }
 
 impl Spans {
     /// Of a pack that lies in these blobs: its spans are frames, and need no recipes.
     pub fn of_frames(blobs: Vec<Sha256Digest>, places: Vec<Span>) -> Self {
-        Self { blobs, recipes: vec![Box::default(); places.len()], places, prefetch: Vec::new() }
+        Self { blobs, recipes: vec![Box::default(); places.len()], places, ..Self::default() }
+    }
+
+    pub(crate) fn of_segments(blob: Sha256Digest, chunks: &[Chunk], segments: Vec<Segment>) -> Self {
+        let places = segments::chunks_of(&segments, chunks.len() as u32).flat_map(|(segment, numbers)| {
+            numbers.map(|number| match chunks[number as usize].codec {
+                Codec::Zero => Span::default(),
+                _ => Span { blob: 0, range: segment.range },
+            })
+        });
+        Self { blobs: vec![blob], places: places.collect(), segments, ..Self::default() }
+    }
+
+    /// The first of the chunks that are decoded together with this one.
+    pub fn unit_of(&self, chunk: u32) -> u32 {
+        self.segment_of(chunk).map_or(chunk, Segment::first_chunk)
+    }
+
+    pub(crate) fn segment_of(&self, chunk: u32) -> Option<&Segment> {
+        self.segments[..self.segments.partition_point(|segment| segment.first_chunk() <= chunk)].last()
     }
 
     pub(crate) fn are_behind(frames: &[u8]) -> bool {
@@ -40,30 +63,15 @@ impl Spans {
 
     /// The frame of a chunk, unverified, from the bytes of its blob that begin at `offset`. `None` where they do not cover it.
     pub fn frame(&self, chunk: u32, offset: u64, bytes: &[u8]) -> Option<Vec<u8>> {
-        self.frame_in(chunk, offset, bytes, |length| vec![0; length])
-    }
-
-    /// The same in a buffer that `allocate` returns for a length. Its earlier content does not matter.
-    pub fn frame_in<B: DerefMut<Target = [u8]>>(
-        &self,
-        chunk: u32,
-        offset: u64,
-        bytes: &[u8],
-        allocate: impl FnOnce(usize) -> B,
-    ) -> Option<B> {
         let (range, recipe) = (self.places.get(chunk as usize)?.range, self.recipes.get(chunk as usize)?);
         let stored = Fields::within(bytes, range.offset.checked_sub(offset)?, range.length)?;
         let length = (recipe.len() as u32).to_le_bytes();
-        let parts = [if recipe.is_empty() { &[] } else { &length[..] }, recipe, stored.0];
-        let mut frame = allocate(parts.iter().map(|part| part.len()).sum());
-        let mut rest = &mut *frame;
-        parts.iter().try_for_each(|part| rest.write_all(part)).ok()?;
-        Some(frame)
+        Some([if recipe.is_empty() { &[] } else { &length[..] }, recipe, stored.0].concat())
     }
 
     pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
-        if self.places.is_empty() {
-            return Ok(Vec::new());
+        if self.recipes.is_empty() {
+            return Ok(segments::encode(&self.segments));
         }
         let mut plain = (self.blobs.len() as u32).to_le_bytes().to_vec();
         self.blobs.iter().for_each(|blob| plain.extend(blob.0));
@@ -75,8 +83,7 @@ impl Spans {
             plain.extend((recipe.len() as u32).to_le_bytes());
             plain.extend_from_slice(recipe);
         }
-        let frame = zstd::bulk::compress(&plain, 1)?;
-        Ok([&SKIPPABLE.to_le_bytes(), &(frame.len() as u32).to_le_bytes(), &*frame].concat())
+        Ok(skippable_frame(SKIPPABLE, &zstd::bulk::compress(&plain, 1)?))
     }
 
     /// The table of so many chunks behind a zstd frame; `None` where there is none, or a malformed one.

@@ -83,7 +83,7 @@ fn estargz_chunks_overwrite_used_buffers_and_refuse_other_content() {
         let index = read_index(&right.1, read, &BuildOptions::default()).unwrap();
         let (mut device, mut refused, used) = (Vec::new(), 0, |length| vec![0xa5; length]);
         for (number, chunk) in (0..).zip(&index.chunks).filter(|(_, chunk)| chunk.codec == Codec::Span) {
-            let frame = index.spans.frame_in(number, 0, &right.0, used).unwrap();
+            let frame = index.spans.frame(number, 0, &right.0).unwrap();
             let data = decode_span_in(chunk, &frame, used).unwrap();
             assert!(decode_span(chunk, &frame).unwrap() == data, "{bytes}");
             assert!(decode_span(chunk, &frame[..frame.len() / 4]).is_none(), "{bytes}");

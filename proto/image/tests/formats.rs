@@ -88,53 +88,35 @@ fn assert_has_its_sums(built: &Built) {
 }
 
 #[test]
-fn nydus_v3_has_its_files_whichever_of_its_groups_are_compressed() {
+fn nydus_3_has_its_files_and_its_recorded_reads_as_the_trace() {
     let [tar, first, second] = ["v3.tar", "v3-0.blob", "v3-1.blob"].map(gunzipped);
     let index = of_nydus(&tar, &tar).unwrap();
-    assert_eq!(index.spans.blobs, [sha256(&first), sha256(&second)]);
+    assert_eq!(index.spans.blobs[..2], [sha256(&first), sha256(&second)]);
     assert_has_its_sums(&unpacked(&index, &[&first, &second]).unwrap());
     let tree = layer_tree(&index).unwrap();
     let root = tree.node(d7y_image::NodeId::ROOT);
     assert!(root.is_opaque() && root.xattrs.len() == 1, "{root:?}");
-    // The second blob anew, with each choice of its three groups stored. Chunks reach from each into the next.
-    let number = |at: usize| u32::from_le_bytes(tar[at..at + 4].try_into().unwrap()) as usize;
-    let table = last_place(&tar, b"LPBLMETA");
-    assert_eq!(number(table + 44), 3);
-    for choice in 0..8 {
-        let (mut tar, mut blob) = (tar.clone(), Vec::new());
-        for group in 0..3 {
-            let record = table + number(table + 32) + 40 * group;
-            let stored = &second[number(record + 8)..][..number(record + 20)];
-            let data = zstd::decode_all(stored).unwrap_or_else(|_| stored.into());
-            let stored =
-                if choice >> group & 1 == 1 { data } else { zstd::bulk::compress(&data, 1).unwrap() };
-            tar = patched(&tar, record + 8, &(blob.len() as u64).to_le_bytes());
-            tar = patched(&tar, record + 20, &(stored.len() as u32).to_le_bytes());
-            blob.extend(stored);
-        }
-        assert_has_its_sums(&unpacked(&of_nydus(&tar, &tar).unwrap(), &[&first, &blob]).unwrap());
-    }
+    let mut traced =
+        Vec::from_iter(index.trace.chunks.iter().map(|chunk| index.spans.places[*chunk as usize]));
+    traced.dedup();
+    assert!(
+        matches!(traced[..], [one, next] if one.blob == 1 && one.range.offset > 0 && next.blob == 0),
+        "{traced:?}"
+    );
 }
 
 #[test]
-fn nydus_v3_is_held_to_its_diff_id_and_its_blake3() {
+fn nydus_3_is_held_to_its_diff_id_and_its_blake3() {
     let [tar, first, second] = ["v3.tar", "v3-0.blob", "v3-1.blob"].map(gunzipped);
-    let table = last_place(&tar, b"LPBLMETA");
-    let forged = patched(&tar, table + 4096, b"another digest");
-    assert_eq!(of_nydus(&forged, &tar).err().unwrap().fault(), Fault::Content);
-    assert!(unpacked(&of_nydus(&forged, &forged).unwrap(), &[&first, &second]).is_none());
-    assert!(unpacked(&of_nydus(&tar, &tar).unwrap(), &[&patched(&first, 0, b"?"), &second]).is_none());
-    let faults: [(usize, &[u8], &str); 7] = [
-        (0, b"?", "lacks the chunk digests of a blob"),
-        (8, &[2], "another revision of Nydus v3 than revision 1"),
-        (12, &[1], "no BLAKE3"),
-        (12, &[7], "features that d7y does not know"),
-        (40, &[1], "a chunk without a digest"),
-        (40, &[0xff; 4], "malformed"),
-        (44, &[2], "malformed"),
-    ];
-    for (at, bytes, words) in faults {
-        let tar = patched(&tar, table + at, bytes);
+    let table = last_place(&tar, b"NDBLMETA");
+    let damaged = patched(&tar, table + 100, b"?");
+    assert_eq!(of_nydus(&damaged, &tar).err().unwrap().fault(), Fault::Content);
+    let index = of_nydus(&tar, &tar).unwrap();
+    // The first blob is one stored group, so only its digest shows a change, in whichever file.
+    for at in (0..index.spans.places[0].range.end() as usize).step_by(997) {
+        assert!(unpacked(&index, &[&patched(&first, at, &[!first[at]]), &second]).is_none(), "{at}");
+    }
+    for (tar, words) in [(damaged, "is damaged"), (patched(&tar, table, b"?"), "lacks the table of a blob")] {
         let error = of_nydus(&tar, &tar).expect_err(words);
         assert!(error.fault() == Fault::NotTaken && error.to_string().contains(words), "{words}: {error}");
     }
@@ -155,22 +137,12 @@ fn a_ztoc_gives_the_tree_of_its_tar_and_no_chunk_needs_two_spans() {
 }
 
 #[test]
-fn only_an_index_whose_recipes_older_peers_cannot_follow_has_version_2() {
+fn only_an_index_whose_recipes_older_peers_cannot_follow_has_a_later_version() {
     let [tar, ztoc, blob] = ["v3.tar", "soci.ztoc", "soci.blob"].map(gunzipped);
-    let table = [(of_rafs(BOOTSTRAP), 1), (of_nydus(&tar, &tar), 2), (of_ztoc(&ztoc, &blob), 2)];
+    let table = [(of_rafs(BOOTSTRAP), 1), (of_nydus(&tar, &tar), 3), (of_ztoc(&ztoc, &blob), 2)];
     for (index, version) in table {
         assert_eq!(index.unwrap().encode().unwrap()[8..12], [version, 0, 0, 0]);
     }
-}
-
-#[test]
-fn the_chunks_of_nydus_v3_take_at_most_twice_their_groups() {
-    let [tar, blob] = ["v3.tar", "v3-1.blob"].map(gunzipped);
-    let places = of_nydus(&tar, &tar).unwrap().spans.places;
-    let ranges = || places.iter().filter(|span| span.blob == 1).map(|span| span.range);
-    let (fetched, groups) =
-        (ranges().map(|range| range.length).sum::<u64>(), ranges().map(|range| range.end()).max().unwrap());
-    assert!(groups <= blob.len() as u64 && fetched <= 2 * groups, "{fetched} of {groups}");
 }
 
 #[test]
@@ -238,7 +210,7 @@ fn what_is_not_taken_is_said_by_name() {
         (of_toc(&(0..2000).map(far).collect(), 20_000).err(), "expands to far more"),
         (of_toc(&json!([{ "name": "a", "type": "dir", "xattrs": xattrs }]), 99).err(), "malformed"),
         (of_rafs(include_bytes!("foreign/encrypted.boot")).err(), "encrypted"),
-        (of_rafs(include_bytes!("foreign/files.erofs")).err(), "Nydus v3"),
+        (of_rafs(include_bytes!("foreign/files.erofs")).err(), "Nydus 3"),
         (of_rafs(&BOOTSTRAP[..9000]).err(), "malformed"),
         (of_erofs(compressed, compressed).err(), "without -z"),
         (of_toc(&json!([file(18 << 20)]), 99).err(), "larger than 16 MiB"),

@@ -8,6 +8,7 @@ mod formats;
 mod kernel;
 mod layer;
 mod mount;
+mod segments;
 mod tar;
 mod trees;
 mod umoci;

@@ -107,33 +107,26 @@ impl Read for Counted<'_> {
 struct Watching<'a> {
     read: &'a AtomicUsize,
     most_ahead: usize,
-    unflushed: usize,
 }
 
 impl ChunkSink for Watching<'_> {
     fn chunk(&mut self, number: u32, _: &Chunk, _: &[u8], _: &[u8]) -> io::Result<()> {
         let read = self.read.load(Ordering::Relaxed) / CHUNK_BYTES as usize;
         self.most_ahead = self.most_ahead.max(read.saturating_sub(number as usize));
-        self.unflushed += 1;
         Ok(())
-    }
-
-    fn flush(&mut self) {
-        self.unflushed = 0;
     }
 }
 
 #[test]
-fn slow_workers_stop_the_reader_and_the_last_chunk_is_flushed() {
+fn slow_workers_stop_the_reader() {
     let words = (0usize..).flat_map(|n| format!("{:x} ", n * n % 65_521).into_bytes());
     let archive = tar(&[Item::file("words", words.take(4 << 20).collect::<Vec<u8>>())]);
     let (read, spec) = (AtomicUsize::new(0), layer_ref(&archive, &archive, Compression::None));
-    let mut sink = Watching { read: &read, most_ahead: 0, unflushed: 0 };
+    let mut sink = Watching { read: &read, most_ahead: 0 };
     let options = BuildOptions { workers: 2, zstd_level: Some(9), ..BuildOptions::default() };
     build_layer(&spec, Counted(&archive, &read), &mut sink, &options).unwrap();
     // 24 at the workers, and six blocks of four chunks between the decoder and the parser.
     assert!(sink.most_ahead <= 48, "{} chunks", sink.most_ahead);
-    assert_eq!(sink.unflushed, 0);
 }
 
 #[test]

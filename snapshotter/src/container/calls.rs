@@ -97,6 +97,9 @@ impl Containers {
         let mounts = self.mounts_for_runtime(&chain, stack.await?, is_served).await?;
         if row.kind == Kind::Active {
             self.container_stands(&row.name, &row.parent, is_served);
+            if is_container(&row.name) {
+                self.prefetcher.note_container(&chain[1..]);
+            }
             // Only now is the runtime known. A guest has a page cache of its own.
             if is_container(&row.name) && self.guests.rootfs(row.id).is_none() {
                 self.prefetcher.warm_page_cache(Arc::clone(&row), mounted.lowers().to_vec());

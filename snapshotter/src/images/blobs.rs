@@ -7,7 +7,6 @@
 
 mod keeper;
 mod local;
-mod start;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

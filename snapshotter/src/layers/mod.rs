@@ -47,6 +47,7 @@ pub(crate) mod recorder;
 mod registry;
 mod session;
 pub(crate) mod slow_reads;
+pub(crate) mod starting;
 pub(crate) mod starts;
 mod table;
 mod tree;

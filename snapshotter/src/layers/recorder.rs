@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use d7y_proto::local::{RecordTrace, TraceRun};
 use d7y_types::Sha256Digest;
@@ -16,6 +17,8 @@ const MAX_RECORDINGS: usize = 128;
 const MAX_DONE: usize = 4096;
 /// The starts of one image that are recorded. The first may be an init container or a debug shell.
 const MAX_STARTS: u8 = 4;
+/// The last one in this many chunks do not count towards the length of a start, because a running server goes on reading a few.
+const LATE_PART: u64 = 20;
 
 /// The recordings that are going on.
 #[derive(Debug, Default)]
@@ -32,12 +35,15 @@ struct Recording {
     layers: HashMap<Sha256Digest, Vec<u64>>,
     runs: Vec<Run>,
     touched: u64,
+    began: Option<Instant>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Run {
     layer: Sha256Digest,
     chunks: Range<u32>,
+    /// When its last chunk was touched.
+    ended: Instant,
 }
 
 impl Recorder {
@@ -55,7 +61,7 @@ impl Recorder {
         true
     }
 
-    /// Whether the image has been recorded since this snapshotter started.
+    /// Whether a recording of the image has been taken since this snapshotter started.
     pub fn is_done(&self, manifest: Sha256Digest) -> bool {
         self.done.lock().contains_key(&manifest)
     }
@@ -77,7 +83,9 @@ impl Recorder {
 
     /// What has been recorded so far; nothing when nothing was touched.
     pub fn so_far(&self, manifest: Sha256Digest) -> Option<RecordTrace> {
-        self.recordings.lock().get(&manifest).and_then(|recording| recording.trace(manifest))
+        let trace = self.recordings.lock().get(&manifest)?.trace(manifest)?;
+        self.done.lock().entry(manifest).or_default();
+        Some(trace)
     }
 
     /// Ends a recording; nothing when nothing was touched.
@@ -96,14 +104,21 @@ impl Recorder {
 
 impl Recording {
     fn trace(&self, manifest: Sha256Digest) -> Option<RecordTrace> {
-        let run = |Run { layer, chunks }: &Run| TraceRun {
+        let run = |Run { layer, chunks, .. }: &Run| TraceRun {
             layer: layer.0.to_vec(),
             first_chunk: chunks.start,
             chunks: chunks.end - chunks.start,
         };
         let runs: Vec<_> = self.runs.iter().map(run).collect();
         let manifest_digest = manifest.0.to_vec();
-        (!runs.is_empty()).then_some(RecordTrace { manifest_digest, runs, layers: Vec::new() })
+        let mut later = 0;
+        let last = self.runs.iter().rfind(|run| {
+            later += run.chunks.len() as u64;
+            later * LATE_PART > self.touched
+        })?;
+        let start_ms = (last.ended - self.began?).as_millis();
+        let start_ms = u32::try_from(start_ms).unwrap_or(u32::MAX);
+        Some(RecordTrace { manifest_digest, runs, layers: Vec::new(), start_ms })
     }
 
     fn touch(&mut self, layer: Sha256Digest, chunks: Range<u32>) {
@@ -116,14 +131,17 @@ impl Recording {
             if seen[word] & bit != 0 {
                 continue;
             }
-            let full = self.runs.len() >= MAX_RUNS;
+            let (full, now) = (self.runs.len() >= MAX_RUNS, Instant::now());
             match self.runs.last_mut() {
-                Some(last) if last.layer == layer && last.chunks.end == chunk => last.chunks.end += 1,
+                Some(last) if last.layer == layer && last.chunks.end == chunk => {
+                    (last.chunks.end, last.ended) = (chunk + 1, now)
+                }
                 _ if full => return,
-                _ => self.runs.push(Run { layer, chunks: chunk..chunk + 1 }),
+                _ => self.runs.push(Run { layer, chunks: chunk..chunk + 1, ended: now }),
             }
             seen[word] |= bit;
             self.touched += 1;
+            self.began.get_or_insert(now);
         }
     }
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use crate::layers::Layers;
 use crate::layers::announce::Announcer;
 use crate::layers::recorder::Recorder;
+use crate::layers::starting::Starting;
 use crate::meta::Store;
 use crate::parts::Parts;
 use crate::place::Place;
@@ -28,6 +29,7 @@ pub struct Prefetcher {
     peer: LocalClient,
     announcer: Arc<Announcer>,
     recorder: Arc<Recorder>,
+    starting: Arc<Starting>,
     tasks: Tasks,
     trace_window: Duration,
     /// The manifests of the images that are being read into the page cache.
@@ -36,9 +38,22 @@ pub struct Prefetcher {
 
 impl Prefetcher {
     pub fn new(parts: &Parts<'_>) -> Self {
-        let Parts { config, store, place, snapshots, layers, peer, announcer, recorder, tasks, .. } =
-            parts.clone();
+        let Parts {
+            config, store, place, snapshots, layers, peer, announcer, recorder, starting, tasks, ..
+        } = parts.clone();
         let (trace_window, warming) = (config.trace.window.get(), Mutex::default());
-        Self { store, place, snapshots, layers, peer, announcer, recorder, tasks, trace_window, warming }
+        Self {
+            store,
+            place,
+            snapshots,
+            layers,
+            peer,
+            announcer,
+            recorder,
+            starting,
+            tasks,
+            trace_window,
+            warming,
+        }
     }
 }

@@ -51,6 +51,7 @@ impl Prefetcher {
     ) {
         // An older peer does not know the request.
         let Ok(trace) = self.peer.trace(manifest, TRACE_DEADLINE).await else { return };
+        self.starting.expect(manifest, Duration::from_millis(trace.start_ms.into()));
         if trace.runs.iter().map(|run| u64::from(run.chunks)).sum::<u64>() < MIN_CHUNKS {
             return;
         }

@@ -16,8 +16,6 @@ use crate::meta::{RemoteLayer, Snapshot, visible};
 /// A start that touches nothing new for this long is handed to the peer, so that the next node need not wait for the
 /// window's end.
 const TRACE_QUIET: Duration = Duration::from_secs(1);
-/// Quiet periods in a row after which the start is over: what comes later is the application's work.
-const TRACE_QUIET_PERIODS: u32 = 3;
 /// How long handing a trace to the peer may take.
 const TRACE_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -32,6 +30,13 @@ impl Prefetcher {
         match self.announcer.announce(top.manifest, &top.reference, &layers, None).await {
             Ok(announced) if announced.has_trace => Backing::Direct,
             _ => Backing::Served,
+        }
+    }
+
+    /// Notes that a container on this chain is about to run. `chain` has the topmost layer first.
+    pub fn note_container(&self, chain: &[Arc<Snapshot>]) {
+        if let Some((top, layers)) = image_of(chain) {
+            self.starting.note_container(top.manifest, layers.iter().map(LayerRef::task).collect());
         }
     }
 
@@ -63,20 +68,16 @@ impl Prefetcher {
         }
     }
 
-    /// Returns when the start is over: nothing new is touched any more, the container is gone, or the window ends.
-    /// Tells how many chunks the peer has been told of by then.
+    /// Hands the recording over at each pause, until the container is gone or the window ends. A server that loads its weights reads
+    /// more of its image afterwards. Returns the number of chunks that the peer has been told of.
     async fn watch_start(&self, key: &str, top: &RemoteLayer) -> u64 {
         let end = tokio::time::Instant::now() + self.trace_window;
-        let (mut before, mut quiet, mut handed_over) = (0, 0, 0);
-        while quiet < TRACE_QUIET_PERIODS && tokio::time::Instant::now() < end && self.store.get(key).is_ok()
-        {
+        let (mut before, mut handed_over) = (0, 0);
+        while tokio::time::Instant::now() < end && self.store.get(key).is_ok() {
             tokio::time::sleep(TRACE_QUIET).await;
             let touched = self.recorder.touched(top.manifest);
-            quiet = if touched == before && touched > 0 { quiet + 1 } else { 0 };
-            before = touched;
-            if quiet == 1
-                && let Some(trace) = self.recorder.so_far(top.manifest)
-            {
+            let has_paused = std::mem::replace(&mut before, touched) == touched && touched > handed_over;
+            if let Some(trace) = has_paused.then(|| self.recorder.so_far(top.manifest)).flatten() {
                 self.hand_over(trace, top).await;
                 handed_over = touched;
             }

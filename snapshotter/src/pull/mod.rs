@@ -15,6 +15,7 @@ use self::history::{Pulling, Pulls};
 use crate::error::{SnapshotError, blocking};
 use crate::images::Images;
 use crate::layers::announce::Announcer;
+use crate::layers::starting::Starting;
 use crate::layers::starts::{Starts, Step, What};
 use crate::meta::{Chained, MetaError, NewSnapshot, RemoteLayer, Snapshot, Store};
 use crate::metrics::{Metrics, PrepareOutcome};
@@ -96,6 +97,7 @@ pub struct Puller {
     images: Arc<Images>,
     reporter: Arc<Reporter>,
     starts: Arc<Starts>,
+    starting: Arc<Starting>,
     metrics: Metrics,
     prepare_wait: Duration,
     pulls: Pulls,
@@ -103,9 +105,21 @@ pub struct Puller {
 
 impl Puller {
     pub fn new(parts: &Parts<'_>, images: Arc<Images>, reporter: Arc<Reporter>) -> Self {
-        let Parts { config, store, peer, resolver, announcer, starts, metrics, .. } = parts.clone();
+        let Parts { config, store, peer, resolver, announcer, starts, starting, metrics, .. } = parts.clone();
         let (prepare_wait, pulls) = (config.prepare_wait.get(), Pulls::default());
-        Self { store, peer, resolver, announcer, images, reporter, starts, metrics, prepare_wait, pulls }
+        Self {
+            store,
+            peer,
+            resolver,
+            announcer,
+            images,
+            reporter,
+            starts,
+            starting,
+            metrics,
+            prepare_wait,
+            pulls,
+        }
     }
 
     /// Makes an image's layer lazy if the peer can supply it.
@@ -282,6 +296,9 @@ impl Puller {
         // The peer downloads every announced layer, also one that containerd has already unpacked.
         let is_coming = |one: &LayerRef| image.layers[position..].iter().flatten().any(|it| it == one);
         layers.retain(|one| is_coming(one) || self.store.lazy_layer(one.task()).is_some());
+        let note_pull =
+            || self.starting.note_pull(image.manifest, layers.iter().map(LayerRef::task).collect());
+        note_pull();
         let began = Instant::now();
         let announced =
             self.announcer.announce(image.manifest, &image.reference, &layers, namespace_of(key)).await;
@@ -290,6 +307,7 @@ impl Puller {
         let began = Instant::now();
         let opened = self.open(image, layer, pulling).await;
         self.note(image, Some(layer.task()), What::Index, began);
+        note_pull();
         opened.map_err(|error| refused(&error))
     }
 

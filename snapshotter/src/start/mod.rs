@@ -29,6 +29,7 @@ use crate::daemon::DAEMON;
 use crate::images::Images;
 use crate::images::blobs::{AwaitedBlobs, BlobKeeper, Blobs};
 use crate::layers::announce::Announcer;
+use crate::layers::starting::Starting;
 use crate::layers::{
     Connection, Disks, Driver, LayerFilesystem, Layers, LayersParts, List, Reader, Registry, earlier,
     id_mapped_mounts, probe_spacing,
@@ -99,25 +100,26 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
 }
 
 fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>, health: Health) {
-    let Parts { config, tasks, peer, layers, .. } = parts.clone();
+    let Parts { config, tasks, peer, layers, starting, .. } = parts.clone();
     supervise(&tasks, "peer watch", session::watch_peer(peer.clone(), config.peer.socket.clone()));
     supervise(&tasks, "peer link", session::follow_peer(peer.clone(), session.clone(), layers.clone()));
     session::watch_session(&tasks, session);
-    let informed = peer.clone();
+    let [informed, held_back] = [&peer; 2].map(LocalClient::clone);
+    supervise(&tasks, "running starts", async move { starting.run(&held_back).await });
     supervise(&tasks, "starts", async move { reporter.inform(informed, health).await });
     supervise(&tasks, "pins", async move { layers.pins().tell(&peer, List::Mounted).await });
 }
 
 /// Spawns the tasks that make images complete, at the peer and in containerd's content store, and that clean up after them.
 fn keep_images(parts: &Parts<'_>, images: &Arc<Images>, containers: &Arc<Containers>) -> Arc<AwaitedBlobs> {
-    let Parts { config, tasks, peer, store, layers, differ, .. } = parts.clone();
+    let Parts { config, tasks, peer, store, starting, differ, .. } = parts.clone();
     let ([listed, swept, stalled], containers) = ([images; 3].map(Arc::clone), Arc::clone(containers));
     supervise(&tasks, "layers of images", async move { listed.inform_peer().await });
     supervise(&tasks, "idle mounts", async move { tokio::join!(swept.sweep_idle(), swept.follow_peer()).0 });
     let Some((socket, differ)) = config.containerd.socket.as_ref().zip(differ) else { return Arc::default() };
     supervise(&tasks, "stale leases", async move { containers.end_stale_leases(&differ).await });
     supervise(&tasks, "local blobs", async move { stalled.offer_stalled().await });
-    let keeper = BlobKeeper::new(Blobs::new(socket, peer), config.containerd.clone(), store, layers);
+    let keeper = BlobKeeper::new(Blobs::new(socket, peer), config.containerd.clone(), store, starting);
     let awaited = keeper.awaited();
     supervise(&tasks, "blobs for containerd", keeper.run());
     awaited
@@ -166,6 +168,7 @@ async fn take_over<'a>(
         resolver: resolver(config).map(Arc::new),
         differ: config.containerd.socket.clone().map(Differ::new).map(Arc::new),
         guests: Arc::new(guests),
+        starting: Arc::new(Starting::new(Arc::clone(&layers))),
         peer,
         metrics,
         spans,

@@ -1,4 +1,4 @@
-//! SOCI and Nydus v3, whose tools the tests cannot install: images around what those made (`proto/image/tests/foreign`).
+//! SOCI and Nydus 3, whose tools the tests cannot install: images around what those made (`proto/image/tests/foreign`).
 
 use std::fs;
 use std::io::Read;
@@ -212,7 +212,7 @@ fn by_default_soci_images_are_ordinary_ones_that_share_a_layer_and_its_published
         says(&node, &one, "one", "3 d/1")?;
         says(&node, &two, "two", "3 d/1")?;
         let sent = cluster.registry.counter.total().since(&before).blobs[&digest(&blob)].body_bytes;
-        ensure!(sent < blob.len() as u64 / 10, "{sent} bytes");
+        ensure!(sent < blob.len() as u64 * 3 / 2, "the blob is read once for both images: {sent} bytes");
         ensure!(opened(&cluster, "published")? == 2);
         // Preheats name the layers as this does.
         let inspected = output(&mut d7y_image(lab, "inspect", &two.reference)?)?;
@@ -227,7 +227,7 @@ fn nydus_v3_runs_and_a_forged_bootstrap_is_not_taken_for_it() -> Result<()> {
         let (cluster, tar) = (Cluster::start(lab, UNLIMITED)?, fixture("v3.tar")?);
         let (author, node) = (Author::new(lab, &cluster)?, node(&cluster, lab, "node", &[], &[])?);
         let honest = author.nydus_v3("honest", &tar, digest(&tar))?;
-        let forged = author.nydus_v3("forged", &renamed(&tar, b"+link12345"), digest(&tar))?;
+        let forged = author.nydus_v3("forged", &renamed(&tar, b"+link...12345"), digest(&tar))?;
         fails_with(start(&node, &forged, "forged"), "do not trust the image")?;
         says(&node, &honest, "honest", "3 d/1")?;
         author.assert_is_read_on_demand(&honest, "nydus")

@@ -2,8 +2,6 @@
 
 use std::fs;
 use std::process::Command;
-use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use d7y_rig::client::{Client, Ctr, Nerdctl, Reference, Wanted};
@@ -12,15 +10,13 @@ use d7y_rig::command::{command, output, run};
 use d7y_rig::compare;
 use d7y_rig::convert::Converter;
 pub use d7y_rig::convert::d7y_image;
-use d7y_rig::counter::Answer;
 use d7y_rig::image::{Content, Image, LayerBlob, Layout, assemble, busybox};
 use d7y_rig::lab::Lab;
 use d7y_rig::node::Snapshotter;
 use serde_json::Value;
 
-use super::complete::not_found;
 use super::fixtures::digest;
-use crate::images::{Data, Files, STAY, everything, portable, with_media_type};
+use crate::images::{Data, STAY, everything, portable, with_media_type};
 use crate::stage::{UNLIMITED, in_lab, node, opened, options, push, skipped, start, start_with};
 use crate::tar::Tar;
 
@@ -280,51 +276,5 @@ fn native_erofs_layers_show_the_tree_that_the_kernel_shows() -> Result<()> {
         run(&mut node.ctr(&["images", "pull", "--plain-http", "--snapshotter=d7y", &image]))?;
         super::erofs::shows(&node, "d7y", &image, &compare::Tree::scan(&merged)?)?;
         run(&mut d7y_image(lab, "check", &wanted.reference)?)
-    })
-}
-
-#[test]
-fn a_published_index_makes_the_first_start_of_a_plain_image_lazy() -> Result<()> {
-    in_lab(|lab| {
-        let (data, mut cluster) = (Data::idle(lab, "data", 40, 1 << 20)?, Cluster::start(lab, UNLIMITED)?);
-        // Two trees of busybox may come out as the same layer, which has one index.
-        let base = busybox(lab, "stranger")?;
-        fs::write(base.join("stranger"), "no layer in common")?;
-        let stranger = assemble(lab, "stranger", &STAY, &[Content::Tree(&base)])?;
-        let (wanted, of_stranger) = (push(&cluster, &data.image)?, push(&cluster, &stranger)?);
-        fs::write(lab.dir().join("stranger.key"), "7".repeat(64))?;
-        let index = |image: &Wanted, key: &str| {
-            output(d7y_image(lab, "index", &image.reference)?.arg("--key").arg(lab.dir().join(key)))
-        };
-        index(&of_stranger, "stranger.key")?;
-        ensure!(index(&of_stranger, "index.key").is_err(), "another key's index was replaced");
-        ensure!(index(&wanted, "index.key")?.contains("pushed"));
-        ensure!(!index(&wanted, "index.key")?.contains("pushed"));
-        run(&mut d7y_image(lab, "check", &wanted.reference)?)?;
-        let published = format!("indexTrust.publishedAt=[{}]", cluster.registry.name());
-        cluster.seed.service.restart_with(lab, &options(&[&published]))?;
-        let node = node(&cluster, lab, "node", &["fetch.background=false"], &[])?;
-        // A seed fetches all in the background, as far as it gets: never file 11. Packs are pushed in parts of 16 MiB.
-        cluster.registry.counter.set_rule(Some(Arc::new(|asked| match asked.range() {
-            Some(range) if range.contains(&(23 << 19)) => Answer::Late(Duration::MAX),
-            _ => Answer::Pass,
-        })));
-        let (started, _) = start(&node, &wanted, "first")?;
-        let is_right = |number| {
-            anyhow::Ok(fs::read(started.rootfs.join(Files::name(number)))? == data.files().content(number))
-        };
-        ensure!(is_right(33)?);
-        let received = node.peer.received()?.total();
-        ensure!(received < data.image.blob_bytes() / 3, "{received} bytes");
-        start(&node, &of_stranger, "stranger")?;
-        ensure!(opened(&cluster, "published")? == 2);
-        // Somebody deletes the packs under the running container.
-        let layers = data.image.layers.clone();
-        cluster.registry.counter.set_rule(Some(Arc::new(move |asked| match &asked.blob {
-            Some(blob) if layers.iter().all(|(layer, _)| layer != blob) => not_found(),
-            _ => Answer::Pass,
-        })));
-        ensure!(is_right(11)?);
-        Ok(())
     })
 }

@@ -37,6 +37,7 @@ mod models;
 mod monitoring;
 mod origins;
 mod preheat;
+mod published;
 mod registries;
 mod requests;
 mod secrets;

@@ -102,7 +102,9 @@ pub fn local() -> Seeds {
             manifest_digest: digest.clone(),
             runs,
             layers: Vec::new(),
+            start_ms: 900,
         }),
+        request::Kind::NoteStarts(local::NoteStarts { lasts_ms: 750 }),
         request::Kind::PinLayers(local::PinLayers { digests: vec![digest.clone()] }),
         request::Kind::GetStatus(local::GetStatus::default()),
         request::Kind::ChangeLayers(local::ChangeLayers {
@@ -284,7 +286,7 @@ pub fn trace() -> Seeds {
     let run =
         |layer: u8, first_chunk, chunks| local::TraceRun { layer: vec![layer; 32], first_chunk, chunks };
     let runs = vec![run(7, 0, 2), run(8, 100, 70_000), run(9, 1, 1), run(7, u32::MAX, u32::MAX)];
-    vec![local::RecordTrace { manifest_digest: vec![1; 32], runs, layers: Vec::new() }.encode_to_vec()]
+    vec![local::RecordTrace { manifest_digest: vec![1; 32], runs, ..Default::default() }.encode_to_vec()]
 }
 
 pub fn proxy() -> Seeds {

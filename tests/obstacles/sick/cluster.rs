@@ -138,8 +138,8 @@ impl Peer {
     }
 
     pub fn rot_first_frame(&self, layer: &Layer) {
-        let pack = OpenOptions::new().write(true).open(self.stored(layer, "pack")).unwrap();
-        pack.write_all_at(&[0xa5; 32], 200).unwrap();
+        let device = OpenOptions::new().write(true).open(self.stored(layer, "device")).unwrap();
+        device.write_all_at(&[0xa5; 32], 200).unwrap();
     }
 
     /// The sum of a metric's samples, 0 when there is none.

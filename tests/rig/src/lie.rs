@@ -1,6 +1,6 @@
 //! A peer that says what it has and sends wrong bytes for all of it, without knowing: its frames are altered on its disk.
 //!
-//! Frames that it gets or mends meanwhile are altered within [`AGAIN`]. What it passes on while it still reads a layer is true.
+//! Frames that it gets or mends meanwhile are altered within [`AGAIN`].
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -55,6 +55,11 @@ impl Lie {
     }
 }
 
+/// The file in a layer's directory from which its chunks are uploaded. Containers read the same file unless the layer has a pack.
+pub fn frames_of(layer: &Path) -> PathBuf {
+    Some(layer.join("pack")).filter(|pack| pack.exists()).unwrap_or_else(|| layer.join("device"))
+}
+
 struct Forger {
     layers: PathBuf,
     /// By inode: a layer that is evicted and comes again is another one, and these stay open.
@@ -73,7 +78,7 @@ impl Forger {
     fn alter(&mut self) -> io::Result<()> {
         for layer in fs::read_dir(&self.layers)? {
             match self.alter_layer(&layer?.path()) {
-                // A file has no pack, and a layer may be evicted at any time.
+                // A layer may be evicted at any time.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
@@ -82,15 +87,19 @@ impl Forger {
     }
 
     fn alter_layer(&mut self, layer: &Path) -> io::Result<()> {
-        let file = File::options().read(true).write(true).open(layer.join("pack"))?;
-        let (inode, bits) = (file.metadata()?.ino(), fs::read(layer.join("pack.bits"))?);
+        let path = frames_of(layer);
+        let file = File::options().read(true).write(true).open(&path)?;
+        let (inode, bits) = (file.metadata()?.ino(), fs::read(path.with_extension("bits"))?);
         if let Some(pack) = self.packs.get_mut(&inode) {
             return pack.alter(&bits);
         }
         let chunks = LayerIndex::chunks_of(&fs::read(layer.join("index"))?).map_err(io::Error::other)?;
         let places = chunks.iter().map(|chunk| {
             let spare = u64::from(chunk.frame_bytes).checked_sub(size_of::<Word>() as u64)?;
-            Some(chunk.pack_offset + spare / 2)
+            Some(
+                if path.ends_with("pack") { chunk.pack_offset } else { chunk.device_range().offset }
+                    + spare / 2,
+            )
         });
         let pack = Pack { file, places: places.collect(), wrong: HashMap::new() };
         self.packs.entry(inode).or_insert(pack).alter(&bits)

@@ -131,7 +131,7 @@ mod tests {
             (had(0b1111), vec![run(8, 0, 4)], None),
             (Had::default(), vec![run(7, 0, 2)], Some((0.8, 0.0))),
         ] {
-            let trace = RecordTrace { layers: Vec::new(), manifest_digest: vec![1; 32], runs };
+            let trace = RecordTrace { manifest_digest: vec![1; 32], runs, ..RecordTrace::default() };
             let reads = reads.map(|(of_image, own)| Reads { of_image, own });
             assert_eq!(had.reads_of(&trace, &layers), reads, "{had:?} {trace:?}");
         }

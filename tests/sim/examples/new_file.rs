@@ -15,10 +15,10 @@ fn main() -> ExitCode {
         eprintln!("usage: new_file NODES...");
         return ExitCode::from(2);
     };
-    println!("| Nodes | Case | Line | Long line | Swarm |\n|---|---|---|---|---|");
+    println!("| Nodes | Case | Line | Swarm |\n|---|---|---|---|");
     for nodes in sizes {
         for (case, settings) in cases(nodes) {
-            let cells = [Spread::Line, Spread::LongLine, Spread::Swarm].map(|spread| {
+            let cells = [Spread::Line, Spread::Swarm].map(|spread| {
                 let report = run(&Settings { spread, ..settings.clone() });
                 let [median, last] =
                     [report.median, report.makespan].map(|time| report.bound.div_duration_f64(time));

@@ -87,8 +87,6 @@ pub struct Process {
     pub staged: u32,
     pub is_in_line: bool,
     pub relay: Box<Relay>,
-    /// The followers of a layer that get their places with its first piece.
-    pub unlined: Vec<usize>,
     pub feeds: Vec<Feed>,
     /// Its container has waited for a piece since then.
     pub reads_since: Option<Moment>,
@@ -153,7 +151,6 @@ impl Process {
             staged: 0,
             is_in_line: false,
             relay: Box::default(),
-            unlined: Vec::new(),
             feeds: Vec::new(),
             reads_since: None,
             awaited_since: None,

@@ -12,7 +12,7 @@ pub struct Settings {
     /// The schedulers run on the last nodes, and die with them.
     pub schedulers_on_peers: bool,
     pub sites: Sites,
-    /// Followers get pieces while the origin is still being read.
+    /// Followers of a download get its pieces while the origin is still being read.
     pub streams_ahead: bool,
     pub spread: Spread,
     /// The seeds have the task from the beginning; otherwise nobody has it.
@@ -53,8 +53,6 @@ pub struct Settings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
     Line,
-    /// A line that branches by the rule for layers.
-    LongLine,
     /// All peers have the table from the beginning, and the first seed announces each piece as it arrives.
     Swarm,
 }
@@ -136,8 +134,8 @@ impl Settings {
         }
     }
 
-    pub(crate) fn lines_up_as_layer(&self) -> bool {
-        self.reading == Reading::Container || self.spread == Spread::LongLine
+    pub(crate) fn lines_up(&self) -> bool {
+        self.streams_ahead && self.reading != Reading::Container
     }
 
     pub(crate) fn task_bytes(&self) -> u64 {

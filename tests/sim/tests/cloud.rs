@@ -11,6 +11,11 @@ fn download(settings: Settings) -> Settings {
     Settings { reading: Reading::Download, reads: settings.pieces, ..settings }
 }
 
+/// A new layer crosses two links one after the other, because nodes get no chunk before its index.
+fn for_container(settings: &Settings, share: f64) -> f64 {
+    if settings.is_seeded { share } else { share / 2.0 }
+}
+
 /// Checks the last node's share of its link, the origin's one copy, and the connections at the seed.
 fn check(settings: &Settings, least_share: f64) {
     let report = run(settings);
@@ -26,7 +31,7 @@ fn check(settings: &Settings, least_share: f64) {
 #[test]
 fn one_node_fills_its_link_from_the_seed_and_from_the_origin() {
     for settings in [Settings::cloud(1), cold(Settings::cloud(1))] {
-        check(&settings, 0.8);
+        check(&settings, for_container(&settings, 0.8));
         check(&download(settings), 0.8);
     }
 }
@@ -34,7 +39,7 @@ fn one_node_fills_its_link_from_the_seed_and_from_the_origin() {
 #[test]
 fn eight_nodes_fill_their_links() {
     for settings in [Settings::cloud(8), cold(Settings::cloud(8))] {
-        check(&settings, 0.7);
+        check(&settings, for_container(&settings, 0.7));
         check(&download(settings), 0.7);
     }
 }
@@ -44,7 +49,6 @@ fn a_thousand_nodes_fill_their_links_from_one_seed() {
     check(&Settings::cloud(d7y_skip::size(100, 1000)), 0.7);
 }
 
-/// A long line brings its last nodes about half of the task while the seed reads the origin. They fetch the rest afterwards.
 #[test]
 fn a_thousand_nodes_cost_the_origin_one_copy() {
     check(&cold(Settings::cloud(d7y_skip::size(100, 1000))), 0.4);

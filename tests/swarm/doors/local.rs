@@ -69,11 +69,7 @@ async fn what_is_malformed_is_refused_as_invalid() {
             ..Default::default()
         }),
         Kind::ReadBlob(ReadBlob::default()),
-        Kind::RecordTrace(RecordTrace {
-            layers: Vec::new(),
-            manifest_digest: short.clone(),
-            runs: Vec::new(),
-        }),
+        Kind::RecordTrace(RecordTrace { manifest_digest: short.clone(), ..RecordTrace::default() }),
         // Taken in part, the list would have the layers of images dropped.
         Kind::SetImageLayers(SetImageLayers { digests: vec![digest, short], layers: Vec::new() }),
         Kind::SetImageLayers(SetImageLayers { digests: Vec::new(), layers: vec![Layer::default()] }),

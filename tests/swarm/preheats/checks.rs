@@ -111,8 +111,7 @@ async fn removal_takes_layers_blobs_and_small_files_from_a_seed_unless_they_are_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kept_layer_on_a_seed_outlasts_the_release_that_has_the_same_chunks() {
     let site = Site::new().await;
-    let uncompressed = |config: &mut Config| config.store.uncompressed_from = d7y_chassis::ByteSize::bytes(1);
-    let _seed = site.join("seed", Role::Seed, uncompressed).await;
+    let _seed = site.join("seed", Role::Seed, |_: &mut Config| {}).await;
     let [old, new] = [0..8, 1..9].map(|files| TestLayer::numbered(files, 100_000).push(&site.registry));
     let (old, new) = (job("old", &[&old], &["seed"]), job("new", &[&new], &["seed"]));
     site.preheat(&old).await;

@@ -7,14 +7,14 @@ use super::*;
 const WAY_OUT: &str = "d7y preheat rm NAME";
 
 fn limited(config: &mut Config) {
-    config.store.limit = ByteSize::mib(3);
+    config.store.limit = ByteSize::bytes(1_600_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_preheat_is_refused_beside_another_until_that_is_released() {
     let site = Site::new().await;
     let node = site.join("node", Role::Node, limited).await;
-    // A node needs 2 MB for either.
+    // A node needs 1 MB for either.
     let (first, second) = (site.layer(10), site.layer(11));
     let running = job("running", &[&first], &["node"]);
     let assert_refused = async |name| {
@@ -40,7 +40,7 @@ async fn a_layer_that_expands_beyond_the_limit_fails_and_evicts_nothing() {
     let seed = site.join("seed", Role::Seed, |_| ()).await;
     let (kept, expanding) = (site.layer(10), TestLayer::with_zeros(45, 100_000).push(&site.registry));
     // By the size of its blob it would fit, so the store refuses it only during the download.
-    let limit = ByteSize::bytes(2 * (kept.size + expanding.size) + 200_000);
+    let limit = ByteSize::bytes(kept.size + expanding.size + 200_000);
     let node = site.join("node", Role::Node, |config| config.store.limit = limit).await;
     site.preheat(&job("kept", &[&kept], &["node"])).await;
     let errors = site.errors_of(&job("expanding", &[&expanding], &["node"])).await;

@@ -163,31 +163,26 @@ async fn bob_gets_nothing_without_a_right_ticket_also_after_a_restart() {
 async fn bob_gets_nothing_while_the_layer_is_read_for_the_first_time() {
     let (tenants, layer, reference) = Tenants::with_layer(120, 50_000).await;
     let bobs = FakeRegistry::start().await;
-    tenants.registry.then([Turn::Stall(reference.size as usize - 1000)]);
+    let end = tenants.registry.withhold(reference.size as usize - 1000..reference.size as usize);
     let seed = tenants.without_login("seed", &[], as_seed).await;
     let one = tenants.node("one", &[&seed]).await;
     // It differs from alice's by its port alone, and is open to all.
     let forged = layer.push(&bobs);
     layer.change(&bobs, &forged);
-    let tries = async {
-        one.wait_for_metric(FROM_SEED, 1.0).await;
-        let (bob, first_byte) = (Bob::called("bob"), key_of(&[&[0x1f]]));
-        for name in [reference.clone(), forged, LayerRef { size: 1, ..reference.clone() }] {
-            for (holder, key) in
-                [(&seed, None), (&seed, Some(first_byte)), (&one, None), (&one, Some(first_byte))]
-            {
-                assert!(!bob.gets_by_open(holder, &Open::new(&name), key).await, "{name:?}");
-            }
+    let (bob, first_byte) = (Bob::called("bob"), key_of(&[&[0x1f]]));
+    let names = [reference.clone(), forged, LayerRef { size: 1, ..reference.clone() }];
+    let try_at = async |holder: &Peer| {
+        for (name, key) in names.iter().flat_map(|name| [(name, None), (name, Some(first_byte))]) {
+            assert!(!bob.gets_by_open(holder, &Open::new(name), key).await, "{name:?}");
         }
     };
-    let reads = async {
-        one.client.open_layer(&reference, SOON).await.unwrap();
-        std::future::pending().await
+    let tries = async {
+        seed.wait_for_metric(FROM_ORIGIN, 1.0).await;
+        try_at(&seed).await;
+        // The node has nothing before the index, so it answers only then.
+        tokio::join!(try_at(&one), async { drop(end) });
     };
-    tokio::select! {
-        () = tries => {}
-        () = reads => {}
-    }
+    tokio::join!(tries, one.assert_reads(&reference, &layer));
 }
 
 /// Bob calls himself as the seed does when alice dials him, and as alice does when he dials the seed.

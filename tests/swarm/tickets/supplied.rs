@@ -107,8 +107,7 @@ async fn a_node_supplies_the_rest_when_its_lent_token_ends_before_the_seed_resum
     let seed = tenants.without_login("seed", &[], impatient).await;
     let node = tenants.node("one", &[&seed]).await;
     let end_tokens = async {
-        // The seed needs the token to check the node's ticket too.
-        node.wait_for_metric(FROM_SEED, 1.0).await;
+        seed.wait_for_metric(FROM_ORIGIN, f64::from(7 << 20)).await;
         tenants.registry.end_tokens();
         // The seed's response stays stalled, so it has to send another request.
         tenants.registry.always(Turn::Serve);

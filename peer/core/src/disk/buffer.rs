@@ -11,7 +11,7 @@ use d7y_types::Moment;
 use super::buffered::{BufferedPieces, Key, Piece, StoredBytes};
 use super::copies::StoredCopies;
 use super::writeback::{DirtyPages, FlushStep, Writeback};
-use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_LASTS, STARTS_LAST};
+use crate::policy::{BEHIND_BYTES, SAVING_LASTS, START_DIRTY_BYTES, STARTS_LAST};
 
 #[derive(Debug, Default)]
 pub struct BufferRules<P> {
@@ -21,7 +21,7 @@ pub struct BufferRules<P> {
     overflow_limit_bytes: u64,
     /// The first and the last read of the commands that are saving files.
     saving: Option<Range<Moment>>,
-    /// The first and the last layer of the pulls that are starting containers.
+    /// The beginning and the end of the starts that have followed each other without a pause.
     starting: Option<Range<Moment>>,
     writeback: Writeback<P>,
     /// Set by tests, in which the disk then takes nothing.
@@ -148,10 +148,16 @@ impl<P> BufferRules<P> {
         self.pieces.add_task(key).saved_at = Some(now);
     }
 
-    /// Notes that a pull has got a layer, so that a container is probably about to be created.
-    pub fn note_start(&mut self, now: Moment) {
-        let series = self.starting.take().filter(|starting| now < starting.end + START_LASTS);
-        self.starting = Some(series.map_or(now, |starting| starting.start)..now);
+    /// Notes that containers are starting until `end`.
+    pub fn note_starts(&mut self, end: Moment, now: Moment) {
+        let series = self.starting.take().filter(|starting| now < starting.end);
+        self.starting = Some(series.map_or(now, |starting| starting.start)..end);
+    }
+
+    /// True when a layer's chunk is to go to the page cache however far the disk is behind. A container reads it there directly.
+    pub fn passes_start_through(&self, now: Moment) -> bool {
+        let most_bytes = self.most_dirty_bytes().min(START_DIRTY_BYTES);
+        self.is_starting(now) && !self.is_frozen && self.writeback.dirty_bytes() < most_bytes
     }
 
     /// Notes a write to the page cache.
@@ -233,11 +239,15 @@ impl<P> BufferRules<P> {
         self.writeback.is_due(self.most_dirty_bytes()) || (self.pieces.stored_bytes > 0 && !self.is_frozen)
     }
 
-    /// True while the store leaves a slow disk alone, because each of a start's syncs would wait behind a step.
+    /// True while the store leaves the disk alone, because each of a start's syncs would wait behind a step. That is so unless the
+    /// disk is known to be fast.
     fn yields_to_start(&self, now: Moment) -> bool {
-        let lasts =
-            |starting: &Range<Moment>| now < (starting.end + START_LASTS).min(starting.start + STARTS_LAST);
-        self.starting.as_ref().is_some_and(lasts) && self.writeback.is_slow_for(0)
+        self.is_starting(now)
+            && (self.writeback.bytes_per_second().is_none() || self.writeback.is_slow_for(0))
+    }
+
+    fn is_starting(&self, now: Moment) -> bool {
+        self.starting.as_ref().is_some_and(|starting| now < starting.end.min(starting.start + STARTS_LAST))
     }
 
     fn saving_since(&self, now: Moment) -> Option<Moment> {
@@ -289,12 +299,24 @@ mod tests {
             (900e6, &[0], true),
         ] {
             let mut rules = after_a_stall(rate);
-            rules.note_dirty((), 256 << 20, NOW);
-            seconds_ago.iter().for_each(|seconds| rules.note_start(NOW - Duration::from_secs(*seconds)));
+            rules.note_dirty((), 256 << 20, Moment::START);
+            for at in seconds_ago.iter().map(|seconds| NOW - Duration::from_secs(*seconds)) {
+                rules.note_starts(at + Duration::from_secs(5), at);
+            }
             let work = [rules.is_flush_due(NOW), rules.next_to_write(true, NOW).is_some()];
             assert_eq!(work, [writes; 2], "{rate} {seconds_ago:?}");
             assert!(rules.has_work(), "the thread must stay to resume");
         }
+    }
+
+    #[test]
+    fn a_start_passes_the_buffer_until_too_much_is_dirty() {
+        let (mut rules, second) = (after_a_stall(125e6), Duration::from_secs(1));
+        assert!(rules.wants_pieces(NOW) && !rules.passes_start_through(NOW));
+        rules.note_starts(NOW + second, NOW);
+        assert!(rules.passes_start_through(NOW) && !rules.passes_start_through(NOW + second));
+        rules.note_dirty((), START_DIRTY_BYTES, NOW);
+        assert!(!rules.passes_start_through(NOW));
     }
 
     #[test]

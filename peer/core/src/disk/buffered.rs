@@ -19,14 +19,8 @@ pub struct Piece {
     pub frame: Option<Bytes>,
     pub data: Option<Bytes>,
     pub is_overflow: bool,
-    /// Present if both forms hold less than the raw chunk.
-    pub short: Option<Arc<dyn ShortForm>>,
-}
-
-/// The way to get a raw chunk back from the fewer bytes that wait for the disk in its place.
-pub trait ShortForm: std::fmt::Debug + Send + Sync {
-    fn raw_bytes(&self) -> u64;
-    fn restore(&self, short: &[u8]) -> Option<Bytes>;
+    /// The length of the raw chunk, if both forms hold it compressed.
+    pub raw_bytes: Option<u64>,
 }
 
 /// The place of a frame's bytes.
@@ -103,7 +97,7 @@ impl Piece {
     }
 
     fn stored_bytes(&self) -> u64 {
-        self.short.as_ref().map_or(self.bytes(), |short| short.raw_bytes())
+        self.raw_bytes.unwrap_or(self.bytes())
     }
 
     /// Its bytes in the buffer, and in the overflow.

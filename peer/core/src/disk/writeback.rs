@@ -82,6 +82,10 @@ impl<P> Writeback<P> {
         }
     }
 
+    pub fn dirty_bytes(&self) -> u64 {
+        self.dirty_bytes
+    }
+
     pub fn bytes_per_second(&self) -> Option<u64> {
         self.rate.is_measured().then(|| self.rate.bytes_per_second() as u64)
     }

@@ -37,14 +37,6 @@ pub struct ReadTerms {
     pub is_repeated: bool,
 }
 
-/// A peer's settings for the pieces of one task.
-#[derive(Debug, Clone, Copy)]
-pub struct FetchSettings {
-    /// All of a layer is fetched, not only the parts that are read.
-    pub fetches_all: bool,
-    pub is_rate_limited: bool,
-}
-
 impl Kind {
     /// The terms of a read that no plan or earlier reply restricts.
     pub fn read(self, role: Role) -> ReadTerms {
@@ -70,10 +62,10 @@ impl Kind {
         }
     }
 
-    /// True when a peer takes pieces from its parent before the table is known. A rate-limited task takes none. Neither does a layer
-    /// of which only the parts that are read are fetched, or whose pieces may mostly be here from another version of the image.
-    pub fn takes_pieces_early(self, settings: FetchSettings, may_have_most: impl FnOnce() -> bool) -> bool {
-        !settings.is_rate_limited && (!self.is_layer() || (settings.fetches_all && !may_have_most()))
+    /// True when a peer takes pieces from its parent before the table is known. Those of a layer are of no use until then, and
+    /// would take the CPU from its builder.
+    pub fn takes_pieces_early(self) -> bool {
+        !self.is_layer()
     }
 
     pub(crate) fn is_layer(self) -> bool {
@@ -102,22 +94,6 @@ mod tests {
         ] {
             let keeps = [Role::Seed, Role::Node].map(|role| kind.keeps_lease(role, failure));
             assert_eq!(keeps, [on_seed, on_node], "{kind:?}, {failure:?}");
-        }
-    }
-
-    #[test]
-    fn pieces_are_taken_early_only_when_all_are_needed() {
-        for (kind, fetches_all, is_rate_limited, may_have_most, takes) in [
-            (Kind::Layer, true, false, false, true),
-            (Kind::Layer, false, false, false, false),
-            (Kind::Layer, true, false, true, false),
-            (Kind::File, false, false, true, true),
-            (Kind::File, true, true, false, false),
-        ] {
-            assert_eq!(
-                kind.takes_pieces_early(FetchSettings { fetches_all, is_rate_limited }, || may_have_most),
-                takes
-            );
         }
     }
 }

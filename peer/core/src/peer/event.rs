@@ -24,8 +24,8 @@ pub enum Event {
     Seeds(Seeds),
     /// The answer to [`TakeStock`](crate::Action::TakeStock), with every task that the core knows.
     Stock(Vec<(TaskId, Stock)>),
-    /// Other processes need this host's CPU or disk. Repeated with each stock for as long as that is so.
-    HostBusy,
+    /// Containers are starting on this node until this moment.
+    StartsEnd(Moment),
     /// This peer's disk has fallen behind. `None` once it keeps up again.
     DiskBehind(Option<DiskBacklog>),
     /// These readers have given up.

@@ -147,7 +147,7 @@ impl Core {
                 waiting.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.go_on(id));
             }
             Event::Stock(stocks) => self.take_stock(stocks),
-            Event::HostBusy => self.planner.note_busy_host(now),
+            Event::StartsEnd(end) => self.planner.note_starts(end),
             Event::DiskBehind(backlog) => self.planner.set_disk_behind(backlog),
             Event::Left(readers) => self.readers_left(readers),
             Event::Link(link, event) => self.link_event(link, event),
@@ -228,12 +228,7 @@ impl Core {
             TaskEvent::Evicted => self.let_go(id),
             TaskEvent::Absent(pieces) => self.absent(id, &pieces),
             TaskEvent::Engaged => self.seek(id),
-            TaskEvent::Wanted(lane, pieces) => {
-                if lane == Lane::Prefetch {
-                    self.planner.expect_start(pieces.len(), now);
-                }
-                self.want(id, lane, pieces)
-            }
+            TaskEvent::Wanted(lane, pieces) => self.want(id, lane, pieces),
             TaskEvent::RestWanted => {
                 self.seek(id);
                 self.planner.want_rest(id, now);

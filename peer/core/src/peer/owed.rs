@@ -4,7 +4,7 @@
 use d7y_types::{Lane, Moment, TaskId};
 
 use super::Core;
-use crate::policy::{YIELDS_TIMES, YIELDS_TO_A_START_TIMES};
+use crate::policy::YIELDS_TIMES;
 
 /// The state of one such layer.
 #[derive(Debug)]
@@ -22,12 +22,7 @@ impl Core {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let owed = task.owed.get_or_insert(OwedLayer { since: now, promoted: None, next_renewal: now });
         let stands = now.since(task.last_piece) >= policy.patience;
-        let waited = now.since(owed.since);
-        let yields = waited < policy.patience * YIELDS_TO_A_START_TIMES
-            && self.planner.was_paced(policy.patience, now);
-        // During a start, the supplier of a seekable layer holds its rest back on purpose.
-        let is_stuck = stands && is_unheld && !(yields && self.planner.has_supplier(id));
-        let is_urgent = is_stuck || (!yields && waited >= policy.patience * YIELDS_TIMES);
+        let is_urgent = (stands && is_unheld) || now.since(owed.since) >= policy.patience * YIELDS_TIMES;
         let is_promoted_now = is_urgent && owed.promoted.is_none();
         if is_promoted_now {
             owed.promoted = Some(now);

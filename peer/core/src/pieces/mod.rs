@@ -1,6 +1,6 @@
 //! The planner's view of one task, and of one parent.
 
-pub(crate) mod background;
+mod blocks;
 pub(crate) mod bulk;
 pub(crate) mod crowd;
 pub(crate) mod hedge;
@@ -9,7 +9,6 @@ pub(crate) mod link_speed;
 pub(crate) mod owed;
 pub(crate) mod parent;
 pub(crate) mod runs;
-pub(crate) mod span_window;
 pub(crate) mod spans;
 pub(crate) mod state;
 pub(crate) mod streams;

@@ -10,11 +10,12 @@ use std::time::Duration;
 use d7y_types::{Lane, Moment, Span};
 use d7y_width::Meter;
 
+use crate::pieces::blocks::Blocks;
 use crate::pieces::unheld::Unheld;
 use crate::plan::{Lease, Parent, ParentId, Plan};
 use crate::policy::{
-    ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_GAP_BYTES, SPAN_TIME, SPANS_IDLE,
-    TELL_AGAIN, UNANSWERED, UNASKED_BYTES, UNASKED_TRIPS, doubling,
+    ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_TIME, SPANS_IDLE, TELL_AGAIN, UNANSWERED,
+    UNHELD, doubling,
 };
 
 /// The peer that reads a layer's spans for the cluster.
@@ -39,18 +40,9 @@ impl Supplier {
     }
 }
 
-/// The pieces from which the next read is chosen.
-#[derive(Clone, Copy)]
-pub(crate) struct SpanTerms<'a> {
-    pub lane: Lane,
-    pub unheld: &'a Unheld,
-    /// The most unwanted bytes that the read may take between two wanted pieces.
-    pub gap_bytes: u64,
-}
-
 #[derive(Debug)]
 pub(crate) struct SpanState {
-    places: Vec<Span>,
+    blocks: Blocks,
     policy: Policy,
     pub supplier: Supplier,
     /// The least urgent lane for which this peer reads although it is not the supplier.
@@ -60,9 +52,6 @@ pub(crate) struct SpanState {
     /// This peer's place among all that give up on the same supplier.
     lot: u64,
     has_complained: bool,
-    /// The last time that a reader waited, here or at a peer that has said so.
-    pub urgent: Moment,
-    pub last_miss: Option<u32>,
     /// Until the supplier is reminded of the layer, while nothing comes.
     reminder: Option<Rest>,
     /// After the disk has not taken a piece: only this peer's own readers gain by a read.
@@ -77,15 +66,14 @@ pub(crate) struct SpanState {
     advanced: (Moment, bool),
     reading: BTreeSet<u32>,
     pub reads: [usize; Lane::COUNT],
-    /// The bytes of the reads in the prefetch lane.
-    pub prefetching_bytes: u64,
+    /// The last response came from object storage or a CDN.
+    pub is_at_storage: bool,
     /// Of pieces that the origin did not give.
     rests: BTreeMap<u32, Rest>,
     /// Of all that no reader waits for, after any read that failed.
     bulk_rest: Option<Rest>,
-    /// The origin's recent responses, and the time of its quickest.
+    /// The rate of the origin's recent responses.
     pace: Meter,
-    quickest: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -106,15 +94,13 @@ impl SpanState {
         let (untold, waits, reading, reads, rests, pace) = Default::default();
         let (supplier, told, advanced) = (Supplier::Nobody, [now; Lane::COUNT], (now, false));
         Self {
-            places,
+            blocks: Blocks::new(places),
             policy,
             supplier,
             alone: None,
             active: now,
             lot,
             has_complained: false,
-            urgent: now,
-            last_miss: None,
             reminder: None,
             full: None,
             untold,
@@ -123,11 +109,10 @@ impl SpanState {
             advanced,
             reading,
             reads,
-            prefetching_bytes: 0,
+            is_at_storage: false,
             rests,
             bulk_rest: None,
             pace,
-            quickest: None,
         }
     }
 
@@ -189,7 +174,6 @@ impl SpanState {
             self.alone.take_if(|_| self.reading.is_empty() && now.since(self.active) >= SPANS_IDLE);
             return false;
         };
-        self.urgent = now;
         let stalls = waited.min(now.since(self.advanced.0)).checked_sub(self.policy.supplier_stalls());
         if stalls
             .max(waited.checked_sub(self.policy.patience))
@@ -224,23 +208,30 @@ impl SpanState {
         })
     }
 
-    pub fn is_reading(&self, piece: u32) -> bool {
-        self.reading.contains(&piece)
+    /// True if the layer is to get a read however many others have. Its first read shows the class of its server, and later ones
+    /// keep a slow registry from starving it.
+    pub fn is_overdue(&self, now: Moment) -> bool {
+        let is_new = self.pace.bytes_per_second() == 0.0;
+        self.reading.is_empty() && (is_new || now.since(self.active) >= SPANS_IDLE)
+    }
+
+    /// True just after the supplier has changed, or anything has come.
+    pub fn is_fresh(&self, now: Moment) -> bool {
+        self.advanced.1 || now.since(self.advanced.0) < UNHELD
     }
 
     pub fn may_read(&self, lane: Lane) -> bool {
         self.supplier == Supplier::Myself || self.alone.is_some_and(|least| lane <= least)
     }
 
-    /// Begins a read of the first of the pieces that are wanted in a lane, and of its neighbours in its blob. A reader's request
-    /// also takes what is `nowhere` and not wanted yet, more behind it than before it.
+    /// Begins a read of the block with the first piece that is wanted in a lane. It takes only pieces that are `nowhere`.
     pub fn begin(
         &mut self,
-        terms: SpanTerms<'_>,
+        lane: Lane,
+        unheld: &Unheld,
         nowhere: impl Fn(u32) -> bool,
         now: Moment,
     ) -> Option<(Span, Vec<u32>)> {
-        let (SpanTerms { lane, unheld, gap_bytes }, wanted) = (terms, terms.unheld.of(terms.lane));
         let is_over = |rest: Option<&Rest>| rest.is_none_or(|rest| rest.until <= now);
         if !self.may_read(lane)
             || (lane > Lane::Demand && (!is_over(self.bulk_rest.as_ref()) || self.is_full(now)))
@@ -251,36 +242,12 @@ impl SpanState {
         // One bad piece is not to stand before all others.
         let untried = unheld.in_order(lane).find(|piece| is_free(piece) && !self.rests.contains_key(piece));
         let first = untried.or_else(|| unheld.in_order(lane).find(is_free))?;
-        let way = self.quickest.unwrap_or_default();
-        let most = self.pace.bytes_in(SPAN_TIME.max(way * 4)).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
-        let unasked = self.pace.bytes_in(way * UNASKED_TRIPS).clamp(UNASKED_BYTES.start, UNASKED_BYTES.end);
-        let unasked = if lane == Lane::Demand { unasked } else { 0 };
-        let (mut span, mut pieces) = (self.places[first as usize], vec![first]);
-        let mut extend = |neighbours: &mut dyn Iterator<Item = u32>, unasked: u64| {
-            // The pieces of a gap are taken only if a wanted one follows.
-            let (mut reach, mut gap) = (span, Vec::new());
-            for piece in neighbours.filter(|piece| !self.places[*piece as usize].range.is_empty()) {
-                let next = self.places[piece as usize];
-                let follows = |joined: &Span| {
-                    joined.range.length <= reach.range.length + next.range.length + SPAN_GAP_BYTES
-                };
-                let joined = reach.join(next).filter(follows);
-                let Some(joined) = joined.filter(|_| nowhere(piece) && is_free(&piece)) else { break };
-                reach = joined;
-                gap.push(piece);
-                let limit = if wanted.contains(&piece) { most.max(unasked) } else { unasked };
-                if reach.range.length <= limit {
-                    span = reach;
-                    pieces.append(&mut gap);
-                } else if wanted.contains(&piece) || reach.range.length - span.range.length > gap_bytes {
-                    break;
-                }
-            }
-        };
-        extend(&mut (first + 1..self.places.len() as u32), unasked * 2 / 3);
-        extend(&mut (0..first).rev(), unasked);
+        let most_bytes = self.pace.bytes_in(SPAN_TIME).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
+        let is_wanted = |block| unheld.of(lane).range(block).next().is_some();
+        let (span, pieces) =
+            self.blocks.request(first, most_bytes, is_wanted, |piece| nowhere(piece) && is_free(&piece));
         self.reading.extend(&pieces);
-        (self.active, self.last_miss) = (now, (lane == Lane::Demand).then_some(first).or(self.last_miss));
+        self.active = now;
         self.reads[lane as usize] += 1;
         Some((span, pieces))
     }
@@ -299,7 +266,6 @@ impl SpanState {
     }
 
     pub fn delivered(&mut self, bytes: u64, took: Duration) {
-        self.quickest = Some(self.quickest.unwrap_or(took).min(took));
         self.pace.average(Meter::of(bytes, took), 8);
     }
 

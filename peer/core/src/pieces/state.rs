@@ -248,7 +248,7 @@ impl Pieces {
         let group =
             read.start - read.start % GROUP_PIECES..read.end.next_multiple_of(GROUP_PIECES).min(self.len());
         let is_cheap = |piece| self.weight(piece) <= GROUP_PIECE_BYTES && !self.is_nowhere(piece);
-        let is_large_layer = self.len() >= GROUPS_FROM_PIECES && self.spans.is_none();
+        let is_large_layer = self.len() >= GROUPS_FROM_PIECES;
         if is_large_layer && group.clone().all(is_cheap) { group } else { read.clone() }
     }
 
@@ -314,6 +314,11 @@ impl Pieces {
     /// True when a piece is neither here nor with any parent.
     pub fn is_nowhere(&self, piece: u32) -> bool {
         self.pieces.get(piece as usize) != Some(&PieceState::Present) && !self.is_held(piece)
+    }
+
+    /// True while a node that the scheduler names has not said what it holds.
+    pub fn awaits_nodes(&self) -> bool {
+        self.nodes.len() < self.named_nodes
     }
 
     pub fn has_bulk(&self) -> bool {

@@ -7,12 +7,10 @@ use d7y_types::{Lane, Moment, Role, TaskId};
 
 use self::choice::{Choice, Terms, choose};
 use crate::disk::disk_waits::DiskBacklog;
-use crate::pieces::background::Background;
 use crate::pieces::hedge::Hedge;
 use crate::pieces::link_speed::LinkSpeed;
 use crate::pieces::owed::Owed;
 use crate::pieces::parent::{Parent, guess};
-use crate::pieces::span_window::SpanWindow;
 use crate::pieces::state::{PieceState, Pieces};
 use crate::pieces::tasks::{TaskNumber, Tasks, interleave_demands};
 use crate::pieces::turn::Turn;
@@ -54,7 +52,8 @@ pub struct Planner {
     /// The number of pieces that were requested so far.
     requests: u64,
     last_urgent: Option<Moment>,
-    background: Background,
+    /// The background lane waits until then, because containers are starting (`docs/adr/0058`).
+    starts_end: Moment,
     last_preheat: Option<Moment>,
     hanging: BTreeSet<ParentId>,
     /// Parents that were late since any of them said a word, and since when.
@@ -68,7 +67,6 @@ pub struct Planner {
     /// The end of the next wait for relays.
     crowd_until: Option<Moment>,
     speed: LinkSpeed,
-    span_window: SpanWindow,
     hedge: Hedge,
     owed: Owed,
     disk: Option<DiskBacklog>,
@@ -89,7 +87,7 @@ impl Planner {
             asked: VecDeque::new(),
             requests: 0,
             last_urgent: None,
-            background: Background::default(),
+            starts_end: Moment::START,
             last_preheat: None,
             hanging: BTreeSet::new(),
             unanswered: None,
@@ -98,7 +96,6 @@ impl Planner {
             alone_until: None,
             crowd_until: None,
             speed: LinkSpeed::default(),
-            span_window: SpanWindow::default(),
             hedge: Hedge::default(),
             owed: Owed::default(),
             disk: None,
@@ -196,7 +193,6 @@ impl Planner {
                     self.queues[Lane::Prefetch as usize].push_back((id, piece));
                 }
             }
-            self.guess_around(id, &read);
         }
         if lane == Lane::Demand {
             interleave_demands(&mut self.queues[Lane::Demand as usize], id);
@@ -243,6 +239,11 @@ impl Planner {
     pub fn want_rest(&mut self, task: TaskId, now: Moment) {
         let len = self.tasks.get(task).map_or(0, Pieces::len);
         self.want(task, 0..len, Lane::Background, now);
+    }
+
+    /// Holds the background lane back until this moment.
+    pub fn note_starts(&mut self, end: Moment) {
+        self.starts_end = end;
     }
 
     /// A verified piece is on this node, from whomever.
@@ -358,8 +359,7 @@ impl Planner {
             self.alone_until.filter(|until| *until > now).map_or(Duration::MAX, |until| until.since(now));
         let stall = if self.parents.values().any(Parent::is_urgent) { STALL_LOOKS } else { Duration::MAX };
         let crowd = self.crowd_until.map_or(Duration::MAX, |until| until.since(now));
-        let paced = Some(self.background.resumes().since(now)).filter(|pause| !pause.is_zero());
-        let soon = paced.map_or(soon, |pause| pause.min(soon));
+        let soon = if now < self.starts_end { soon.min(self.starts_end.since(now)) } else { soon };
         soon.min(preheat).min(alone).min(stall).min(crowd).clamp(WAKE.start, WAKE.end)
     }
 
@@ -374,10 +374,12 @@ impl Planner {
         self.asked.push_back(((task, piece), now));
         let chosen = self.parents.get_mut(&parent).expect("chosen from this map");
         chosen.asked(lane, state.weight(piece), now);
-        if lane == Lane::Background {
-            self.background.spend(state.weight(piece), now);
-        }
         append(out, parent, key, lane, piece);
+    }
+
+    /// Whether background pieces may be requested, as far as containers are concerned.
+    fn is_quiet(&self, now: Moment) -> bool {
+        now >= self.starts_end && self.last_urgent.is_none_or(|at| now.since(at) >= self.limits.quiet)
     }
 
     fn terms(&self, lane: Lane, now: Moment) -> Terms {
@@ -467,12 +469,10 @@ fn append(out: &mut Vec<Request>, parent: ParentId, task: TaskId, lane: Lane, pi
     }
 }
 
-mod background;
 mod choice;
 mod crowd;
 mod disk;
 mod fairness;
-mod guess;
 mod stalled;
 pub(crate) mod supplied;
 mod trade;

@@ -1,13 +1,15 @@
-//! The planner's side of seekable layers (`spans`): what readers wait for is read first, the rest in what they leave.
+//! Plans the reads of layers whose index says where the registry has each piece (`docs/adr/0014`).
+//!
+//! The supplier reads each blob once, from the moment that the layer is opened: misses first, then the trace, then the rest in order.
 
 use std::collections::VecDeque;
 
 use d7y_types::{Lane, Moment, Span, TaskId};
 
 use super::{ParentId, Planner, Request};
-use crate::pieces::spans::{SpanState, SpanTerms, Supplier};
+use crate::pieces::spans::{SpanState, Supplier};
 use crate::pieces::tasks::TaskNumber;
-use crate::policy::{BULK_READS, DEMAND_READS, GAP_PART, MOST_LANE_READS, Policy, SPANS_IDLE};
+use crate::policy::{DEMAND_READS, PLAIN_READS, Policy, STORAGE_READS};
 
 /// One request to an origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub struct SpanRead {
     pub span: Span,
     /// The most urgent first; the span covers them all.
     pub pieces: Vec<u32>,
+    /// Set by the caller if the response came from object storage or a CDN.
+    pub is_from_storage: bool,
     id: TaskNumber,
     began: Moment,
 }
@@ -31,15 +35,8 @@ pub enum SpanAction {
     Complain(TaskId, ParentId),
 }
 
-/// The reads that are under way for all layers together.
-#[derive(Default)]
-struct SpanLoad {
-    reads: [usize; Lane::COUNT],
-    prefetching_bytes: u64,
-}
-
 impl Planner {
-    /// Makes a layer seekable; `places` has one for each piece. Its rest waits a moment: a container is about to start.
+    /// Makes a layer seekable; `places` has one for each piece.
     pub fn add_spans(&mut self, task: TaskId, places: Vec<Span>, policy: Policy, now: Moment) {
         if let Some((_, state)) =
             self.tasks.get_mut(task).filter(|(_, state)| state.pieces.len() == places.len())
@@ -103,12 +100,9 @@ impl Planner {
     /// To be asked after [`Self::next_requests`], which finds out what no parent holds.
     pub fn next_span_actions(&mut self, now: Moment) -> Vec<SpanAction> {
         let (ids, mut actions) = (self.tasks.ids_with_spans(), Vec::new());
-        let mut load = SpanLoad::default();
         for id in &ids {
             let Some((task, state)) = self.tasks.by_id(*id) else { continue };
             let Some(spans) = &mut state.spans else { continue };
-            load.reads.iter_mut().zip(spans.reads).for_each(|(all, own)| *all += own);
-            load.prefetching_bytes += spans.prefetching_bytes;
             let gives_up = spans.note_waits(state.unheld.of(Lane::Demand), now);
             let untold = Lane::ALL.into_iter().zip(spans.take_untold(&state.unheld, now));
             let Supplier::Parent(parent) = spans.supplier else { continue };
@@ -118,37 +112,11 @@ impl Planner {
                 untold.map(|(lane, pieces)| SpanAction::Tell(Request { parent, task, lane, pieces })),
             );
         }
-        let is_quiet = self.last_read().is_none_or(|at| now.since(at) >= self.limits.quiet);
-        let window_bytes = self.span_window.bytes(now);
         for lane in Lane::ALL {
-            let (least, most_bytes) = match lane {
-                Lane::Demand => (usize::MAX, 0),
-                Lane::Prefetch if load.reads[Lane::Demand as usize] > 0 => (0, window_bytes),
-                Lane::Prefetch => (BULK_READS, window_bytes),
-                Lane::Background if now < self.background.resumes() => (0, 0),
-                _ if is_quiet => (BULK_READS, 0),
-                _ => (0, 0),
-            };
             // Layers take turns, because a start reads all of them at once.
             let mut turns = VecDeque::from(ids.clone());
             while let Some(id) = turns.pop_front() {
-                let under_way = load.reads[lane as usize];
-                let has_room =
-                    under_way < least || (under_way < MOST_LANE_READS && load.prefetching_bytes < most_bytes);
-                let is_allowed = |spans: &SpanState| {
-                    let own = spans.reads[lane as usize];
-                    let is_due = lane < Lane::Background || now.since(spans.urgent) >= SPANS_IDLE;
-                    (has_room && (own < DEMAND_READS || lane == Lane::Prefetch))
-                        || (own == 0 && is_due && under_way < MOST_LANE_READS)
-                };
-                let Some(read) = self.begin_span(id, lane, is_allowed, now) else { continue };
-                load.reads[lane as usize] += 1;
-                match lane {
-                    Lane::Demand => self.guess_next(id, now),
-                    Lane::Prefetch => load.prefetching_bytes += read.span.range.length,
-                    Lane::Preheat => {}
-                    Lane::Background => self.background.spend(read.span.range.length, now),
-                }
+                let Some(read) = self.begin_span(id, lane, now) else { continue };
                 actions.push(SpanAction::Read(read));
                 turns.push_back(id);
             }
@@ -156,29 +124,31 @@ impl Planner {
         actions
     }
 
-    /// The last time that a reader waited, here or at a peer that this one supplies.
-    pub(super) fn last_read(&self) -> Option<Moment> {
-        let supplied = self.tasks.iter().filter_map(|state| Some(state.spans.as_ref()?.urgent));
-        supplied.max().max(self.last_urgent)
+    fn begin_span(&mut self, id: TaskNumber, lane: Lane, now: Moment) -> Option<SpanRead> {
+        let (task, state) = self.tasks.by_id(id)?;
+        let spans = state.spans.as_ref().filter(|_| !state.unheld.of(lane).is_empty())?;
+        let (own, is_at_storage, is_overdue) = (spans.reads, spans.is_at_storage, spans.is_overdue(now));
+        let has_room = match lane {
+            Lane::Demand => own[lane as usize] < DEMAND_READS,
+            // A supplier that takes over must not read what the nodes already have.
+            Lane::Background if state.awaits_nodes() && spans.is_fresh(now) => false,
+            _ if is_overdue => true,
+            _ if is_at_storage => self.reads_ahead(true) < STORAGE_READS[lane as usize],
+            _ => self.reads_ahead(false) < PLAIN_READS,
+        };
+        let (_, state) = self.tasks.by_id(id).filter(|_| has_room)?;
+        let mut spans = state.spans.take()?;
+        let begun = spans.begin(lane, &state.unheld, |piece| state.is_nowhere(piece), now);
+        state.spans = Some(spans);
+        let (span, pieces) = begun?;
+        Some(SpanRead { task, lane, span, pieces, is_from_storage: false, id, began: now })
     }
 
-    fn begin_span(
-        &mut self,
-        id: TaskNumber,
-        lane: Lane,
-        is_allowed: impl Fn(&SpanState) -> bool,
-        now: Moment,
-    ) -> Option<SpanRead> {
-        let (task, state) = self.tasks.by_id(id)?;
-        let mut spans = state.spans.take_if(|spans| is_allowed(spans))?;
-        let gap_bytes = if lane == Lane::Prefetch { self.span_window.bytes(now) / GAP_PART } else { 0 };
-        let terms = SpanTerms { lane, unheld: &state.unheld, gap_bytes };
-        let begun = spans.begin(terms, |piece| state.is_nowhere(piece), now);
-        if let Some((span, _)) = begun.as_ref().filter(|_| lane == Lane::Prefetch) {
-            spans.prefetching_bytes += span.range.length;
-        }
-        state.spans = Some(spans);
-        begun.map(|(span, pieces)| SpanRead { task, lane, span, pieces, id, began: now })
+    /// The running reads that are no misses, of all layers at storage or of all others.
+    fn reads_ahead(&self, is_at_storage: bool) -> usize {
+        let all = self.tasks.iter().filter_map(|state| state.spans.as_ref());
+        let alike = all.filter(|spans| spans.is_at_storage == is_at_storage);
+        alike.flat_map(|spans| &spans.reads[Lane::Prefetch as usize..]).sum()
     }
 
     /// A read has ended. Those of its pieces that have not `failed` have [`arrived`](Self::arrived) before.
@@ -187,13 +157,9 @@ impl Planner {
             return;
         };
         spans.end(read.lane, &read.pieces, failed, now);
-        if read.lane == Lane::Prefetch {
-            spans.prefetching_bytes -= read.span.range.length;
-        }
         if failed.is_empty() {
-            self.span_window.delivered(read.span.range.length, read.began, now);
+            spans.is_at_storage = read.is_from_storage;
             spans.delivered(read.span.range.length, now.since(read.began));
-            self.guess_next(read.id, now);
         }
     }
 }

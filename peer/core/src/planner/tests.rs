@@ -1,7 +1,6 @@
 mod background;
 mod fairness;
 mod groups;
-mod scans;
 
 use d7y_types::Sha256Digest;
 use d7y_types::rendezvous::NameHash;
@@ -102,7 +101,7 @@ fn demand_overtakes_prefetch_and_background() {
     assert_eq!(rig.asked(), [(SEED, Lane::Demand, vec![16]), (SEED, Lane::Prefetch, vec![15])]);
     rig.planner.arrived(TASK, first, rig.now);
     assert_eq!(rig.asked(), [], "background waits until it is quiet");
-    rig.planner.expect_start(3000, rig.now);
+    rig.planner.note_starts(rig.now + Duration::from_secs(3));
     rig.now += Limits::default().quiet;
     assert_eq!(rig.asked(), [], "and for the end of a start that reads only prefetched pieces");
     rig.now += Limits::default().quiet / 2;

@@ -7,10 +7,12 @@ use std::time::Duration;
 pub(crate) const BEHIND_BYTES: u64 = 32 << 20;
 /// The store's copies of saved files are not written until no command has read one for this long.
 pub const SAVING_LASTS: Duration = Duration::from_secs(2);
-/// A slow disk is left to a container's start for this long after each pulled layer. containerd and runc sync about 25 times in it.
-pub(crate) const START_LASTS: Duration = Duration::from_secs(5);
-/// Pulls that follow each other without a pause stop the store's writes for at most this long.
+/// Starts that follow each other without a pause stop the store's writes for at most this long. containerd and runc sync about 25 times
+/// in each.
 pub(crate) const STARTS_LAST: Duration = Duration::from_secs(15);
+/// Meanwhile the chunks of layers go to the page cache until this many bytes are dirty. A default cloud volume takes them in 8 s, for
+/// which a container's exit may wait.
+pub(crate) const START_DIRTY_BYTES: u64 = 1 << 30;
 /// A program counts as reading for this long after its last read or wait. Meanwhile its task gets more of the buffer, pieces come in
 /// order, and a seed spares it a slow disk.
 pub const READ_LASTS: Duration = Duration::from_secs(5);

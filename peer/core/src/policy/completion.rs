@@ -6,9 +6,6 @@ use std::time::Duration;
 /// Background work leaves a start alone for this many times `fetch.originFallbackAfter`, by default 30 s, which covers most starts.
 /// The rest of an image then moves to the lane of preheats, which gets a share of the link however busy containers are.
 pub const YIELDS_TIMES: u32 = 3;
-/// While a start keeps the host busy, that move waits for up to this many times as long, by default 50 s. The layer may get nothing
-/// meanwhile, so this must stay below [`AT_RISK_TIMES`].
-pub(crate) const YIELDS_TO_A_START_TIMES: u32 = 5;
 /// An image of which nothing has arrived for this many times as long, by default 60 s, is at risk even without a known cause.
 pub(crate) const AT_RISK_TIMES: u32 = 6;
 
@@ -37,16 +34,3 @@ pub const COPIED_PART: u64 = 4;
 
 /// The chunks that background work copies or hashes in one turn, usually 4 MiB. Layers take turns, so a large one holds up no other.
 pub const TURN_CHUNKS: usize = 64;
-/// Background work on this host continues at this rate, which takes about a twentieth of a core.
-const PACED_BYTES_PER_SECOND: f64 = 4_000_000.0;
-/// The same for downloads, whose bytes are compressed and cost about four times as much CPU.
-pub(crate) const PACED_DOWNLOAD_BYTES_PER_SECOND: f64 = 1_000_000.0;
-/// Paced downloads may run ahead by this time, so that small images become complete without delay.
-pub(crate) const PACED_BURST: Duration = Duration::from_secs(8);
-/// A report of a busy host counts for this long, which covers the next two reports.
-pub(crate) const BUSY_LASTS: Duration = Duration::from_millis(600);
-
-/// The time that paced background work takes for this many bytes.
-pub fn paced_time(bytes: u64) -> Duration {
-    Duration::from_secs_f64(bytes as f64 / PACED_BYTES_PER_SECOND)
-}

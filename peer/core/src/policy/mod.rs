@@ -165,26 +165,13 @@ pub const SHARED_FROM_BYTES: u64 = 1 << 20;
 /// And so is one that is larger than this part of the store, where its blob would lie beside it.
 pub const SHARED_PART: u64 = 8;
 
-/// The bytes that a parent may send of a layer before its table, by the blob's size. Frames are about as large as the blob; those of a
-/// layer that repeats itself across chunks are larger.
-pub fn most_staged_bytes(blob_bytes: u64) -> u64 {
-    blob_bytes.saturating_add(1 << 20).saturating_mul(32)
-}
-
-/// True when a builder that has run for `elapsed` has waited for the origin most of that time. Only then does it send chunks of an
-/// uncompressed layer ahead of the index. With a faster origin the index comes within seconds, and a node then fetches only what it reads.
+/// True when a builder that has run for `elapsed` has waited for the origin most of that time. More connections would then help.
 pub fn is_origin_the_limit(waited: Duration, elapsed: Duration) -> bool {
     elapsed >= Duration::from_millis(500) && waited * 2 >= elapsed
 }
 
 /// Windows count a chunk of an uncompressed layer as this many times smaller, as it usually is on the slow links where they matter.
 pub const LINK_COMPRESSION: u32 = 3;
-
-/// True when the blobs of its repository that a node knows are long enough to hold half of a new layer. The node then waits for the index, which
-/// says what it lacks, and takes nothing ahead of it. Small layers of the same image, which come first, do not keep it from that.
-pub fn may_have_most(blob_bytes: u64, known: impl Iterator<Item = u64>) -> bool {
-    known.fold(0, u64::saturating_add) > blob_bytes / 2
-}
 
 /// Refusals after which whoever reads the origin is believed: one alone may come from a peer that is being restarted.
 pub(crate) const REFUSALS: u32 = 2;
@@ -368,27 +355,26 @@ pub(crate) const MOUNTED_READ_LIMIT: Duration = Duration::from_secs(3600);
 /// A file whose opening has failed for a passing reason is opened anew so often for one reader.
 pub const REOPENINGS: u32 = 3;
 
-/// Requests to an origin at once for what readers of one layer wait for, and in each other lane for all layers together.
+/// The requests to a registry at once for the misses of one layer.
 pub(crate) const DEMAND_READS: usize = 8;
-pub(crate) const BULK_READS: usize = 3;
-/// One request is for what the origin delivers in this time, or in four round trips: a reader may have to wait behind it.
+/// A read ahead of the readers begins while all layers at storage have fewer than this many, by its lane. The rest of a blob leaves
+/// room for a trace, and both leave half of a host's connections to misses.
+pub(crate) const STORAGE_READS: [usize; Lane::COUNT] = [0, 16, 6, 6];
+/// The same for any other server, which gets three requests at once. One is left for misses.
+pub(crate) const PLAIN_READS: usize = 2;
+/// A blob is read in blocks of at least this size, which storage delivers in a fraction of a round trip.
+pub(crate) const SPAN_BLOCK_BYTES: u64 = 512 << 10;
+/// A request takes further blocks until it has what one connection delivers in this time: a reader may have to wait for its end.
 pub(crate) const SPAN_TIME: Duration = Duration::from_millis(250);
-/// And within these bounds. Registries count requests; an answer is held in memory.
-pub(crate) const SPAN_BYTES: Range<u64> = 1 << 20..8 << 20;
-/// So much between two pieces is read in vain rather than asking twice.
+/// And within these bounds. Registries count requests; a response is held in memory.
+pub(crate) const SPAN_BYTES: Range<u64> = 1 << 20..4 << 20;
+/// The most bytes between two pieces of one request, such as tar headers.
 pub(crate) const SPAN_GAP_BYTES: u64 = 32 << 10;
 /// The supplier is told again of what no reader waits for.
 pub(crate) const TELL_AGAIN: Duration = Duration::from_secs(10);
-/// A reader's request takes neighbours that nobody wants yet: what the origin delivers in so many round trips, within these bounds. About
-/// half of them are read soon. A start of Python that takes 1,100 requests and 65 MB without, takes 194 and 81 MB at 100 Mbit/s.
-pub(crate) const UNASKED_TRIPS: u32 = 8;
-pub(crate) const UNASKED_BYTES: Range<u64> = 384 << 10..1536 << 10;
-/// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, a silent supplier is reminded, a
-/// full disk is tried again, and the rest is read however busy other layers are.
+/// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, a silent supplier is reminded,
+/// and a full disk is tried again.
 pub(crate) const SPANS_IDLE: Duration = Duration::from_secs(30);
-/// A lane has up to this many requests if prefetches fill their window, or so that each layer has one and no slow registry starves the
-/// others. It leaves half of a registry's connections to readers.
-pub(crate) const MOST_LANE_READS: usize = 16;
 
 /// Pieces that wait for a parent's window and are passed over in one call. More would cost time on every arrival.
 pub(crate) const LOOK_PAST: usize = 8;

@@ -32,28 +32,6 @@ pub(crate) const FAST_LINK_LASTS: Duration = Duration::from_secs(30);
 /// More pending demands than this come from many readers: a single one has at most two reads of 1 MiB pending.
 pub(crate) const DEMAND_BACKLOG: usize = 32;
 
-/// The registry's rate is the best of this many recent requests.
-pub(crate) const WINDOW_SAMPLES: usize = 32;
-/// A longer request is slow because of the link's rate, and more requests beside it would only delay readers.
-pub(crate) const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
-/// The largest window. Responses are held in memory.
-pub(crate) const MOST_WINDOW_BYTES: u64 = 16 << 20;
-/// A prefetch also reads a gap of up to this part of the window between two of its pieces, and saves a request.
-pub(crate) const GAP_PART: u64 = 8;
-/// With a smaller window, requests are too cheap to guess what a container reads next.
-pub(crate) const GUESS_FROM_BYTES: u64 = 1 << 20;
-/// The pieces on each side of a miss among which that guess is made.
-pub(crate) const GUESS_LOOKS: usize = 4096;
-
-/// A container that misses a piece directly after this many bytes that it has, or soon will, is taken to scan the layer.
-pub(crate) const SCAN_FROM_BYTES: u64 = 512 << 10;
-/// The read-ahead of a scan holds what the parents deliver in this time, up to this many bytes. That covers a chunk of an eStargz layer from
-/// BuildKit, so that the seed verifies one while the node verifies another.
-pub(crate) const SCAN_TIME: Duration = Duration::from_millis(100);
-pub(crate) const MOST_SCAN_BYTES: u64 = 5 << 20;
-/// From a parent with this rate, 200 Mbit/s, a miss in a seekable layer also fetches what the parent has of its group.
-pub(crate) const HELD_GROUP_BYTES_PER_SECOND: f64 = 25_000_000.0;
-
 /// Reads of a file are sequential once this many bytes were read in a row.
 pub(crate) const SEQUENTIAL_BYTES: u64 = 256 << 10;
 /// A read continues a run if it starts this close to the run's end: the kernel sends its read-ahead as parallel requests. A mount has

@@ -1,8 +1,7 @@
-//! The line of followers that pass a task on to each other while it is still being read.
+//! The line of followers that pass a file on to each other while it is still being read.
 //!
 //! Its pieces come one after the other, and all who want it want the same ones. Sent to each of them, they would take the reader's link
-//! as often as there are nodes, and leave no room for what comes from the origin. So each is sent to the one who came before it: for all
-//! of a file, and of a layer for its pieces alone, because a container waits for the index.
+//! as often as there are nodes, and leave no room for what comes from the origin. So each is sent to the one who came before it.
 //!
 //! A line that is too long branches. A follower that sends to two others halves their rate, but at that rate each of them can send to
 //! two more. So any number of followers get half of the link's rate, as long as no peer sends to three.
@@ -33,8 +32,6 @@ pub struct Relay {
     last: Option<(LinePosition, u32)>,
     /// The followers behind which no second line begins yet.
     forks: BTreeSet<LinePosition>,
-    /// The followers of a layer, including those that wait for its first piece to be lined up.
-    layer_followers: u64,
     /// By their addresses.
     known: HashSet<Arc<str>>,
     zoned: zones::Lines,
@@ -49,7 +46,7 @@ impl Relay {
         self.zoned.reads_in(zone);
     }
 
-    /// Notes a follower's zone. Returns the time to wait before [`Self::of_file`] or [`Self::of_layer`], so that the line is sorted by zone.
+    /// Notes a follower's zone. Returns the time to wait before [`Self::of_file`], so that the line is sorted by zone.
     /// Call it again after that time, until it returns zero: other followers that come meanwhile lengthen the wait.
     ///
     /// Call it only once this peer has begun to read the origin or to follow a parent: followers often arrive before that is decided.
@@ -60,45 +57,22 @@ impl Relay {
         }
     }
 
-    /// True when this follower is lined up by its zone.
-    pub fn has_zone(&self, address: &str) -> bool {
-        self.zoned.has(address)
-    }
-
     /// The peer to which this one is sent for a file; nothing when it is served here.
     pub fn of_file(&mut self, asker: Newcomer<'_>, file_bytes: Option<u64>) -> Option<Arc<str>> {
         if self.zoned.has(asker.address) {
-            return self.zoned.line_up(asker.address, asker.has, LONGEST_LINE);
+            return self.zoned.line_up(asker.address, asker.has);
         }
         // The first branch begins at the reader. Otherwise the first follower alone would get all of the file, and all others would then
         // request the same pieces from it.
         if self.known.len() == LONGEST_LINE && self.may_line_up(asker, file_bytes) {
             self.last = None;
         }
-        self.line_up(asker, file_bytes, LONGEST_LINE)
+        self.line_up(asker, file_bytes)
     }
 
     /// The number of followers that have been given a place in a line.
     pub fn lined_up(&self) -> usize {
         self.known.len() + self.zoned.len()
-    }
-
-    /// Counts a follower of a layer when it arrives, so that [`Self::of_layer`] knows the number of all that came before the first piece.
-    pub fn count_layer_follower(&mut self) {
-        self.layer_followers += 1;
-    }
-
-    /// The peer that gives this one a layer's pieces before there is an index; nothing for the first, which has them from the reader.
-    ///
-    /// Each follower is a piece behind the one before it. So the line branches only if its end would get less than half of the layer.
-    pub fn of_layer(&mut self, asker: &str, layer_bytes: u64, piece_bytes: u32) -> Option<Arc<str>> {
-        if self.zoned.has(asker) {
-            self.zoned.serves_one = true;
-            return self.zoned.line_up(asker, 0, MOST_IN_LINE);
-        }
-        let is_crowd = self.layer_followers.saturating_mul(piece_bytes.into()) > layer_bytes / 2;
-        let longest = if is_crowd { LONGEST_LINE } else { MOST_IN_LINE };
-        self.line_up(Newcomer { address: asker, has: 0 }, Some(layer_bytes), longest)
     }
 
     /// False for a peer that comes again, because the other one did not serve it, or that has more than the last one had.
@@ -108,13 +82,13 @@ impl Relay {
         !(is_small || has_more || self.known.len() >= MOST_IN_LINE || self.known.contains(asker.address))
     }
 
-    /// Puts a peer at the end of the line, or begins a branch if that has `longest` followers. Returns the peer before it.
-    fn line_up(&mut self, asker: Newcomer<'_>, bytes: Option<u64>, longest: usize) -> Option<Arc<str>> {
+    /// Puts a peer at the end of the line, or begins a branch if that is full. Returns the peer before it.
+    fn line_up(&mut self, asker: Newcomer<'_>, bytes: Option<u64>) -> Option<Arc<str>> {
         if !self.may_line_up(asker, bytes) {
             return None;
         }
         let before = match self.last.take() {
-            Some(((depth, _), _)) if depth + 1 >= longest => self.forks.pop_first(),
+            Some(((depth, _), _)) if depth + 1 >= LONGEST_LINE => self.forks.pop_first(),
             last => last.map(|(place, _)| place),
         };
         let place: LinePosition = (before.as_ref().map_or(0, |(depth, _)| depth + 1), asker.address.into());
@@ -178,23 +152,6 @@ mod tests {
     }
 
     #[test]
-    fn a_layers_line_branches_only_if_its_end_would_get_less_than_half() {
-        for (followers, expected) in [(512, [1, 1, 512]), (513, [1, 2, 30])] {
-            let mut relay = Relay::default();
-            (0..followers).for_each(|_| relay.count_layer_follower());
-            assert_eq!(shape(followers, |address| relay.of_layer(address, 1 << 30, 1 << 20)), expected);
-        }
-    }
-
-    #[test]
-    fn a_layers_pieces_come_from_the_one_before() {
-        let mut relay = Relay::default();
-        let asked = ["one", "two", "two", "three"].map(|asker| relay.of_layer(asker, RELAYED_FROM_BYTES, 1));
-        assert_eq!(asked.each_ref().map(Option::as_deref), [None, Some("one"), None, Some("two")]);
-        assert_eq!(relay.of_layer("four", RELAYED_FROM_BYTES - 1, 1), None);
-    }
-
-    #[test]
     fn other_zones_wait_while_followers_keep_coming_but_not_for_ever() {
         let (mut relay, mut now) = (Relay::default(), Moment::START);
         relay.reads_in(Some("a".into()));
@@ -204,17 +161,6 @@ mod tests {
             now += Duration::from_millis(100);
         }
         assert!(relay.join("b1", "b", LARGE, now).is_zero());
-    }
-
-    #[test]
-    fn a_late_follower_of_the_readers_zone_gets_a_layers_pieces_too() {
-        let mut relay = Relay::default();
-        relay.reads_in(Some("a".into()));
-        let before = ["b1", "b2", "a1", "a2"].map(|asker| {
-            relay.join(asker, &asker[..1], LARGE, Moment::START);
-            relay.of_layer(asker, 1 << 30, 1)
-        });
-        assert_eq!(before.each_ref().map(Option::as_deref), [None, Some("b1"), Some("b2"), Some("a1")]);
     }
 
     #[test]

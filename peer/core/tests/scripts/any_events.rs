@@ -83,7 +83,9 @@ impl Run {
             2..=4 => Event::Stock(vec![(self.task(), self.stock())]),
             5 => Event::Left(self.waiting.pop_first().into_iter().collect()),
             6..=10 => Event::Link(self.link(), self.link_event()),
-            11 if self.below(4) == 0 => Event::HostBusy,
+            11 if self.below(4) == 0 => {
+                Event::StartsEnd(Moment::START + Duration::from_secs(self.below(100).into()))
+            }
             11..=14 => Event::Tick,
             15 if !self.reads.is_empty() => {
                 let read = self.reads.remove(0);

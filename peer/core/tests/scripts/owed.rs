@@ -26,10 +26,10 @@ fn owed_pieces_arrive_beside_a_container_that_never_stops_reading() {
 }
 
 #[test]
-fn owed_pieces_wait_for_a_long_start_on_a_busy_host_but_not_for_ever() {
-    let second = |second| format!("{0} ms me reads 3\n{0} ms me is busy\n", second * 1000);
-    let (first, rest): (String, String) = ((0..49).map(second).collect(), (49..60).map(second).collect());
-    play(&format!("{PULLED}\n{first} at most 0 times has all\n{rest} by 59000 ms has all"));
+fn owed_pieces_wait_for_a_stream_of_starts_but_not_for_ever() {
+    let second = |second| format!("{} ms me is starting\n", second * 1000);
+    let (first, rest): (String, String) = ((0..29).map(second).collect(), (29..40).map(second).collect());
+    play(&format!("{PULLED}\n{first} at most 0 times has all\n{rest} by 39000 ms has all"));
 }
 
 #[test]

@@ -209,7 +209,7 @@ impl Stage {
                 self.later(SOON, TaskEvent::RestWanted);
                 self.cue(SOON, Cue::Owed);
             }
-            ["is", "busy"] => self.feed(Event::HostBusy),
+            ["is", "starting"] => self.feed(Event::StartsEnd(self.now + Duration::from_secs(2))),
             ["has", "no", "room"] => self.is_full = true,
             ["has", "room"] => self.is_full = false,
             ["keeps", what] => self.is_broken = what == "nothing",

@@ -1,4 +1,4 @@
-//! Makes every image of this node complete, and reports the layers for which that is not happening.
+//! Makes every image of this node complete, or every layer that this seed has published, and reports the layers for which that is not happening.
 //!
 //! containerd was told that these layers are on the node. Their first download may end early: the disk was full, the peer restarted, or
 //! the seed and the registry were away. [`Completer`] therefore checks each incomplete layer every second. It opens a layer that has no index,
@@ -217,6 +217,10 @@ impl Completer {
 
     /// The incomplete layers, each with the part that the store has.
     fn missing(&self) -> Vec<(Content, Option<Arc<Layer>>)> {
+        if self.config.seed {
+            let owed = self.store.layers().into_iter().filter(|layer| self.is_owed_by_seed(layer));
+            return owed.map(|layer| (layer.reference().clone(), Some(layer))).collect();
+        }
         let layers = self.layers.lock();
         // `Store::layer` would count as a use, and keep the tables of idle layers in memory.
         let missing = layers.iter().filter_map(|(task, content)| match self.store.peek(*task) {
@@ -224,6 +228,14 @@ impl Completer {
             None => Some((content.clone()?, None)),
         });
         missing.collect()
+    }
+
+    /// A layer with spans is read by range when it is wanted, so its gaps cost the registry no further copy.
+    fn is_owed_by_seed(&self, layer: &Layer) -> bool {
+        !(layer.reference().is_verbatim() || layer.has_spans() || layer.is_writing())
+            && layer.lacks_frames()
+            && !self.downloader.is_rate_limited(layer)
+            && self.store.budget().could_keep(layer.device_bytes())
     }
 
     async fn fetch_rest(&self, layer: &Arc<Layer>, state: &mut Watched, shortage: Option<Shortage>) {
@@ -246,8 +258,8 @@ impl Completer {
         }
         downloader.fetcher().tell(task, TaskEvent::Owed).await;
         if let Some(failure) = downloader.fetcher().origin_failure(task, state.checked).await {
-            // The chunks that did arrive are kept.
-            state.completion.note_failure(failure.code, false, now);
+            // The chunks that did arrive are kept. No image waits for a seed, and it may have no login, so it soon pauses for long.
+            state.completion.note_failure(failure.code, self.config.seed, now);
             state.failure = Some(failure);
         }
         if state.completion.take_attempt(now) {
@@ -282,7 +294,8 @@ impl Completer {
         let is_unsupported = failure.is_some_and(|failure| failure.code == FailureCode::NotTaken);
         let cause = shortage.map(|shortage| StoreError::Full(shortage).to_string());
         let cause = cause.or(failure.map(|failure| failure.message.clone()));
-        let is_at_risk = self.is_enabled() && state.completion.is_at_risk(cause.is_some(), now);
+        let is_at_risk =
+            self.is_enabled() && !self.config.seed && state.completion.is_at_risk(cause.is_some(), now);
         let risk =
             is_at_risk.then(|| cause.unwrap_or_else(|| "no peer or registry sends its data".to_owned()));
         let repository = format!("{}/{}", content.host(), content.repository());

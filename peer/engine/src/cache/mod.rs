@@ -55,11 +55,6 @@ impl Cache {
         self.store.disk_state()
     }
 
-    /// Notes that a pull has got a layer, so that a slow disk is left to the container's start.
-    pub fn note_start(&self) {
-        self.store.note_start();
-    }
-
     pub fn usage(&self) -> Usage {
         self.store.usage()
     }

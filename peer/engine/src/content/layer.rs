@@ -30,12 +30,15 @@ use crate::stored::on_disk;
 const BYTES_PER_WORKER: u64 = 16 << 20;
 /// The memory of a worker's tables and buffers.
 const WORKER_BYTES: u64 = 2 << 20;
+/// A lost chunk is read again from the checkpoint before it, which costs about one in this many parts of its layer.
+const CHECKPOINTS: u64 = 16;
+const LEAST_CHECKPOINT_BYTES: u64 = 4 << 20;
 
 /// A build that came to its end: its error is the layer's or the reply's, not the origin's.
 pub(super) type Built<T> = Result<Result<T, BuildError>, OpenFailure>;
 
 impl OriginReads {
-    /// Builds index and pack of a layer that nobody in reach has, from one of at most `replies` replies of its origin.
+    /// Builds the index and the chunks of a layer that nobody in reach has, from one of at most `replies` replies of its origin.
     pub(super) async fn read_layer(
         &self,
         layer: &LayerRef,
@@ -95,7 +98,7 @@ impl OriginReads {
         fetcher: &Fetcher,
         copy: Stream,
     ) -> Result<(), OpenFailure> {
-        let Some(sink) = self.missing_sink(layer, fetcher, layer.chunk_count())? else { return Ok(()) };
+        let Some(sink) = self.missing_sink(layer, fetcher, 0..layer.chunk_count())? else { return Ok(()) };
         match self.read_reply_again(sink, name, copy).await? {
             (_, sink) if sink.other_chunks => Err(changed()),
             (Err(error), sink) if !sink.is_done => Err(failure::of_build(&error)),
@@ -111,18 +114,16 @@ impl OriginReads {
     ) -> Built<Arc<Layer>> {
         let staging = stage(&self.store, &layer.into()).await?;
         reporter.staging(&staging);
-        let is_uncompressed = self.store.keeps_uncompressed(layer.size);
         let (this, reference, reports) = (self.clone(), layer.clone(), reporter.clone());
         let stream = reporter.meter.waiting(opening).await?;
         reporter.supplied();
         if !matches!(stream, Stream::Peers(_)) {
             reporter.came(|| Provenance::Registry(layer.into()));
         }
-        let (options, _memory) = self.options_for(layer, is_uncompressed);
+        let (options, _memory) = self.options_for(layer, true);
         self.pump(layer.task(), stream, &reporter.meter, move |body| {
             let mut sink = StagingSink::new(this.store.clone(), staging.clone(), reports.clone());
             let is_the_limit = body.is_the_limit.clone();
-            sink.is_origin_the_limit = is_uncompressed.then(|| is_the_limit.clone());
             let index = match this.build(&reference, body, &mut sink, &options)? {
                 Ok(index) => index,
                 Err(error) => return Ok(Err(error)),
@@ -146,19 +147,22 @@ impl OriginReads {
         fetcher: &Fetcher,
         wanted: Range<u32>,
     ) -> Result<(), OpenFailure> {
-        let mut end = wanted.end;
-        if let Some(checkpoint) = checkpoint_before(layer, wanted.start).await? {
+        // The wanted part comes first, and then what is missing before it.
+        let (mut end, mut first) = (wanted.end, Some(wanted.start));
+        while let Some(chunk) = first
+            && let Some(checkpoint) = checkpoint_before(layer, chunk).await?
+        {
             let (from, chunk) = (checkpoint.blob_offset(), checkpoint.chunk());
-            match self.read_end_again(self.missing_sink(layer, fetcher, end)?, name, checkpoint).await {
-                Ok(()) => end = chunk,
-                Err(failure) => {
-                    let error = failure.message;
-                    tracing::warn!(layer = %layer.digest(), from, error, "failed to download a range of a layer; downloading the whole layer");
-                }
+            let sink = self.missing_sink(layer, fetcher, chunk..end)?;
+            if let Err(failure) = self.read_end_again(sink, name, checkpoint).await {
+                let error = failure.message;
+                tracing::warn!(layer = %layer.digest(), from, error, "failed to download a range of a layer; downloading the whole layer");
+                break;
             }
+            (end, first) = (chunk, (0..chunk).find(|number| !self.store.has_piece(layer, *number)));
         }
         for reply in 1.. {
-            let Some(sink) = self.missing_sink(layer, fetcher, end)? else { break };
+            let Some(sink) = self.missing_sink(layer, fetcher, 0..end)? else { break };
             let blob = self.open_reply(name, reply).await?.into();
             let (built, MissingSink { other_chunks, is_done, .. }) =
                 self.read_reply_again(sink, name, blob).await?;
@@ -207,15 +211,16 @@ impl OriginReads {
         self.pump(name.task(), blob.into(), &Meter::default(), work).await
     }
 
-    /// For what is missing before this chunk; nothing where nothing is.
+    /// A sink for the missing ones of these chunks, if there are any.
     fn missing_sink(
         &self,
         layer: &Arc<Layer>,
         fetcher: &Fetcher,
-        end: u32,
+        mut chunks: Range<u32>,
     ) -> Result<Option<MissingSink>, OpenFailure> {
-        let here = self.store.present(layer);
-        let Some(last) = (0..end).rfind(|number| !here.get(*number)) else { return Ok(None) };
+        let Some(last) = chunks.rfind(|number| !self.store.has_piece(layer, *number)) else {
+            return Ok(None);
+        };
         Ok(Some(MissingSink {
             last,
             layer: layer.clone(),
@@ -277,7 +282,12 @@ impl OriginReads {
             (layer.size / BYTES_PER_WORKER).min((memory.free_bytes() / WORKER_BYTES).saturating_sub(2));
         let (workers, zstd_level) =
             (options.workers.min(2 + more as usize), options.zstd_level.filter(|_| !is_uncompressed));
-        (BuildOptions { workers, zstd_level, ..options }, memory.reserve(workers as u64 * WORKER_BYTES))
+        let checkpoint_every =
+            (layer.size / CHECKPOINTS).clamp(LEAST_CHECKPOINT_BYTES, options.checkpoint_every);
+        (
+            BuildOptions { workers, zstd_level, checkpoint_every, ..options },
+            memory.reserve(workers as u64 * WORKER_BYTES),
+        )
     }
 
     fn build(

@@ -38,6 +38,7 @@ use d7y_image::LayerIndex;
 use d7y_origin::Origin;
 use d7y_store::{Layer, Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
+use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
 use crate::config::EngineParts;
@@ -180,39 +181,45 @@ impl OriginReads {
     }
 
     async fn shows(&self, there: &LayerRef, parts: &[(ByteRange, ChunkHash)]) -> Result<(), OpenFailure> {
+        try_join_all(parts.iter().map(|(range, hash)| self.shows_part(there, *range, hash))).await.map(drop)
+    }
+
+    async fn shows_part(
+        &self,
+        there: &LayerRef,
+        range: ByteRange,
+        hash: &ChunkHash,
+    ) -> Result<(), OpenFailure> {
         // The asker's own credentials may open it, or it finds out the same.
         let denied = |why: String| {
             let problem = format!("failed to verify that {} has the blob: {why}", there.registry);
             OpenFailure::new(FailureCode::Unauthorized, problem)
         };
-        for (range, hash) in parts {
-            let range =
-                ByteRange::new(range.offset, range.length.min(there.size.saturating_sub(range.offset)));
-            let own = async |origin: Origin| Ok(Stream::of(origin.read_part(there, range).await?));
-            let read = async { self.or_supplied(there, range, own).await?.into_vec().await };
-            let mut part = Box::pin(read).await.map_err(|error| {
-                let failure = failure::of_origin(&error);
-                match failure.code {
-                    FailureCode::Unavailable => failure,
-                    _ => denied(failure.message),
-                }
-            })?;
-            if hash.0 == [0; 32] {
-                part.retain(|byte| *byte != 0);
-                if part.is_empty() {
-                    continue;
-                }
+        let range = ByteRange::new(range.offset, range.length.min(there.size.saturating_sub(range.offset)));
+        let own = async |origin: Origin| Ok(Stream::of(origin.read_part(there, range).await?));
+        let read = async { self.or_supplied(there, range, own).await?.into_vec().await };
+        let mut part = Box::pin(read).await.map_err(|error| {
+            let failure = failure::of_origin(&error);
+            match failure.code {
+                FailureCode::Unavailable => failure,
+                _ => denied(failure.message),
             }
-            // The last piece of a file is padded.
-            let padded = part.len().next_multiple_of(BLOCK_BYTES as usize);
-            let is_whole = blake3::hash(&part).as_bytes() == &hash.0;
-            part.resize(padded, 0);
-            if !is_whole && blake3::hash(&part).as_bytes() != &hash.0 {
-                self.suppliers.note_wrong_bytes(there);
-                return Err(denied("the registry sent data that differs from the cached copy".to_owned()));
+        })?;
+        if hash.0 == [0; 32] {
+            part.retain(|byte| *byte != 0);
+            if part.is_empty() {
+                return Ok(());
             }
-            self.suppliers.note_verified(there);
         }
+        // The last piece of a file is padded.
+        let padded = part.len().next_multiple_of(BLOCK_BYTES as usize);
+        let is_whole = blake3::hash(&part).as_bytes() == &hash.0;
+        part.resize(padded, 0);
+        if !is_whole && blake3::hash(&part).as_bytes() != &hash.0 {
+            self.suppliers.note_wrong_bytes(there);
+            return Err(denied("the registry sent data that differs from the cached copy".to_owned()));
+        }
+        self.suppliers.note_verified(there);
         Ok(())
     }
 

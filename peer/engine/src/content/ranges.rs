@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use d7y_image::{BuildError, BuildOptions, LayerIndex, index_of_ztoc, read_index};
-use d7y_origin::{Origin, OriginError, ProtocolFault};
+use d7y_origin::{BlobPart, Origin, OriginError, ProtocolFault};
 use d7y_types::{ByteRange, Content, FailureCode, Format, LayerRef, Sha256Digest};
 use tokio::sync::{mpsc, oneshot};
 
@@ -25,8 +25,8 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    /// Unverified; counted, and paid for.
-    pub async fn read(
+    /// Reads a range through the registry, without verifying it.
+    async fn read(
         &self,
         layer: &LayerRef,
         blob: Sha256Digest,
@@ -43,26 +43,27 @@ impl Ranges {
         self.rates.back_to_source.pay(bytes.len()).await;
     }
 
-    /// The same from the first repository of its registry that gives it, of those that the task was asked for in.
+    /// Reads a range of data from the first repository that has it, of those in which the task was requested.
     pub async fn read_anywhere(
         &self,
         task: &Content,
         blob: Sha256Digest,
         range: ByteRange,
-    ) -> Result<Vec<u8>, OpenFailure> {
+    ) -> Result<BlobPart, OpenFailure> {
         let mut refused = None;
         for name in self.names.of(task).into_iter().filter(|name| names::is_same(&name.content, task)) {
             let Content::Layer(layer) = &name.content else { continue };
             let read = async {
-                let bytes =
-                    self.read(layer, blob, range).await.map_err(|error| failure::of_origin(&error))?;
-                self.check_place(layer).await.map(|()| bytes)
+                let part = self.origin.read_data(&LayerRef { digest: blob, ..layer.clone() }, range).await;
+                let part = part.map_err(|error| failure::of_origin(&error))?;
+                self.count(layer, &part.bytes).await;
+                self.check_place(layer).await.map(|()| part)
             };
             match read.await {
-                Ok(bytes) => {
+                Ok(part) => {
                     // The next read begins with this one.
                     self.names.note(&name.content, None);
-                    return Ok(bytes);
+                    return Ok(part);
                 }
                 Err(failure) => refused = refused.or(Some(failure)),
             }

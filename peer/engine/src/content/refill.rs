@@ -34,11 +34,6 @@ impl OriginReads {
     pub(super) fn refill(&self, file: &Arc<Layer>, fetcher: &Fetcher) -> Refill {
         Refill { reads: self.clone(), file: file.clone(), fetcher: fetcher.clone() }
     }
-
-    /// True for a discarded piece of a file that was not requested from the origin again yet.
-    pub(crate) fn awaits_refill(&self, file: &Layer, number: u32) -> bool {
-        file.reference().is_verbatim() && file.is_discarded(number) && !self.second_reads.has(file, number)
-    }
 }
 
 impl Refill {

@@ -14,7 +14,7 @@ use d7y_transfer::{Supplied, Supply, SupplyRequest};
 use d7y_types::{ByteRange, Content, FailureCode, LayerRef};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use futures_util::{TryFutureExt, TryStreamExt};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::timeout;
 
 use super::OriginReads;
@@ -142,6 +142,8 @@ struct Download {
     source: Option<Supplying>,
     /// The bytes that the nodes have reported as received twice.
     skipped: u64,
+    /// Held while a node sends a sample.
+    turn: Option<OwnedMutexGuard<()>>,
 }
 
 enum Supplying {
@@ -161,8 +163,16 @@ impl Download {
         let accepts_url = rest.length == layer.size;
         // The URL is another machine's choice.
         let reads = reads.named_by(Asker::Peer);
-        let mut this =
-            Self { reads, layer: layer.clone(), rest, obstacle, accepts_url, source: None, skipped: 0 };
+        let mut this = Self {
+            reads,
+            layer: layer.clone(),
+            rest,
+            obstacle,
+            accepts_url,
+            source: None,
+            skipped: 0,
+            turn: None,
+        };
         let first = this.next(Duration::ZERO).await?;
         this.obstacle = Obstacle::Earlier;
         let next = async |mut this: Self| {
@@ -188,6 +198,10 @@ impl Download {
                 let wanted = SupplyRequest { range: self.rest, accepts_url: self.accepts_url, skips_mirrors };
                 let node =
                     timeout(wait, self.reads.suppliers.wait_for(&self.layer, self.obstacle)).await.ok()?;
+                self.turn = None;
+                if !self.accepts_url && self.rest.length <= MAX_PART_BYTES {
+                    self.turn = Some(node.samples.clone().lock_owned().await);
+                }
                 let answer = node.supplier.request(wanted).await;
                 asked = Some(node.name.clone());
                 self.source = Some(Supplying::Node(node, answer));

@@ -42,6 +42,8 @@ pub struct Node {
     /// The name in its certificate.
     pub name: Arc<str>,
     pub supplier: Supplier,
+    /// A node ends its answer when it gets the next request, so samples take turns.
+    pub samples: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct SuppliedBlob {

@@ -8,11 +8,8 @@
 //! he may not read.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use d7y_image::CHUNK_BYTES;
-use d7y_peer_core::policy::{LONGEST_START, TURN_CHUNKS, paced_time, start_time};
-use d7y_pressure::Pressure;
 use d7y_store::{Layer, Store};
 use tokio::sync::{Mutex, Notify};
 
@@ -28,11 +25,6 @@ pub struct Dedup {
     /// Layers whose chunks are to be taken, each once.
     due: parking_lot::Mutex<Vec<(Weak<Layer>, Urgency)>>,
     is_due: Notify,
-    /// The expected end of the starts whose traces were replayed.
-    starts_end: parking_lot::Mutex<Instant>,
-    /// The last time that a container read or prefetched missing chunks.
-    last_read: parking_lot::Mutex<Option<Instant>>,
-    pressure: parking_lot::Mutex<Pressure>,
 }
 
 /// Whether copying a layer's chunks yields to containers that start.
@@ -44,31 +36,8 @@ pub enum Urgency {
 
 impl Dedup {
     pub(super) fn new(store: Arc<Store>, trust: Arc<Trust>, background: bool) -> Self {
-        let ((looking, due, is_due, last_read, pressure), starts_end) =
-            (Default::default(), Instant::now().into());
-        Self { store, trust, background, looking, due, is_due, starts_end, last_read, pressure }
-    }
-
-    /// Holds back the copies that nobody waits for, for a start that will read this many more chunks.
-    pub(crate) fn expect_start(&self, chunks: usize) {
-        let (mut end, now) = (self.starts_end.lock(), Instant::now());
-        *end = ((*end).max(now) + start_time(chunks)).min(now + LONGEST_START);
-        self.note_read();
-    }
-
-    pub(crate) fn note_read(&self) {
-        *self.last_read.lock() = Some(Instant::now());
-    }
-
-    /// The least pause after a turn of background work. It is paced as downloads are while a container may be starting on a busy host.
-    pub fn pause_after_turn(&self) -> Duration {
-        let may_start = self.last_read.lock().is_some_and(|at| at.elapsed() < LONGEST_START);
-        let bytes = TURN_CHUNKS as u64 * u64::from(CHUNK_BYTES);
-        if may_start && self.pressure.lock().is_high() { paced_time(bytes) } else { Duration::ZERO }
-    }
-
-    pub fn starts_end(&self) -> Instant {
-        *self.starts_end.lock()
+        let (looking, due, is_due) = Default::default();
+        Self { store, trust, background, looking, due, is_due }
     }
 
     /// Finds out what other layers hold of this one: once per layer, before anything of it is fetched.

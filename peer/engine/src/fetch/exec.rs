@@ -123,7 +123,7 @@ impl FetchLoop {
         let _ = waiter.reply.send(Ok(waiter.brought));
     }
 
-    /// Tells the core what nobody reports: readers that have left, a busy host, evictions, and the store's account of each task.
+    /// Tells the core what nobody reports: readers that have left, evictions, and the store's account of each task.
     fn take_stock(&mut self) {
         self.links.reap();
         while self.span_reads.try_join_next().is_some() {}
@@ -131,9 +131,6 @@ impl FetchLoop {
             self.waiters.extract_if(|_, waiter| waiter.reply.is_closed()).map(|(reader, _)| reader).collect();
         self.feed(Event::Left(left));
         self.poll_disk();
-        if self.pressure.is_high() {
-            self.feed(Event::HostBusy);
-        }
         // Their open files would keep their space.
         let evicted = self.entries.iter().filter(|(_, entry)| !self.context.store.holds(&entry.layer));
         let evicted: Vec<_> = evicted.map(|(task, _)| *task).collect();

@@ -16,7 +16,6 @@ use d7y_peer_core::policy::LINK_COMPRESSION;
 use d7y_peer_core::{
     Action, Bits, Core, Event, Headway, Layout, LinkEvent, Order, Parent, ReaderId, Seeds, TaskEvent,
 };
-use d7y_pressure::Pressure;
 use d7y_store::Layer;
 use d7y_types::{Caller, Lane, Moment, OpenFailure, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -48,7 +47,6 @@ struct FetchLoop {
     /// Requests to origins; they end with the loop.
     span_reads: JoinSet<()>,
     begin: Box<dyn Fn(Job) + Send>,
-    pressure: Pressure,
     file_readers: FileReaders,
 }
 
@@ -91,7 +89,6 @@ impl FetchLoop {
             commands: fetcher.commands(),
             span_reads: JoinSet::new(),
             begin: Box::new(begin),
-            pressure: Pressure::default(),
             file_readers: FileReaders::default(),
         }
     }

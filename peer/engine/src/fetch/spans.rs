@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use d7y_chassis::buffers::Buffer;
 use d7y_image::{Chunk, Spans};
+use d7y_origin::BlobPart;
 use d7y_peer_core::{SpanRead, TaskEvent};
 use d7y_store::{Layer, Store};
-use d7y_types::{FailureCode, Lane, OpenFailure, Role, TaskId};
+use d7y_types::{FailureCode, Lane, OpenFailure, TaskId};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 
 use super::handle::{Command, SpanCommand};
@@ -28,7 +29,10 @@ impl FetchLoop {
     pub(super) fn load_spans(&self, layer: &Arc<Layer>) {
         let (layer, commands) = (layer.clone(), self.commands.clone());
         self.context.workers.take(true, move || match layer.spans() {
-            Ok(table) => drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table(table)))),
+            Ok(mut table) => {
+                table.prefetch.splice(0..0, layer.published_trace().chunks);
+                drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table(table))));
+            }
             Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to load the table that maps the layer's chunks to registry byte ranges; its chunks can come only from other peers"),
         });
     }
@@ -37,9 +41,7 @@ impl FetchLoop {
         let Some(Entry { seekable, .. }) = self.entries.get_mut(&task) else { return };
         let event = match command {
             SpanCommand::Table(mut table) => {
-                let (places, mut prefetch) = (table.places.clone(), std::mem::take(&mut table.prefetch));
-                // A seed starts no container.
-                prefetch.retain(|_| self.context.role == Role::Node);
+                let (places, prefetch) = (table.places.clone(), std::mem::take(&mut table.prefetch));
                 seekable.table = Some(Arc::new(table));
                 TaskEvent::Spans { places, prefetch }
             }
@@ -55,7 +57,7 @@ impl FetchLoop {
         self.tell(task, event);
     }
 
-    pub(super) fn read_span(&mut self, read: SpanRead) {
+    pub(super) fn read_span(&mut self, mut read: SpanRead) {
         let Some(entry) = self.entries.get(&read.task) else { return };
         let Some(table) = entry.seekable.table.clone() else { return };
         let (ranges, workers) = (self.context.ranges.clone(), self.context.workers.clone());
@@ -71,7 +73,10 @@ impl FetchLoop {
             let blob = reply.table.blobs[usize::from(read.span.blob)];
             let bytes = ranges.read_anywhere(reply.layer.reference(), blob, read.span.range).await;
             match bytes {
-                Ok(bytes) => reply.settle(read, bytes, &workers),
+                Ok(BlobPart { bytes, is_from_storage }) => {
+                    read.is_from_storage = is_from_storage;
+                    reply.settle(read, bytes, &workers);
+                }
                 Err(failure) => {
                     workers.take(true, move || reply.end(read.pieces.clone(), read, Err(failure)))
                 }
@@ -96,20 +101,24 @@ struct Settling {
     read: SpanRead,
     bytes: Vec<u8>,
     /// The chunks that are not verified yet, or were rejected.
-    failed: Mutex<Vec<u32>>,
+    failed: Mutex<BTreeSet<u32>>,
 }
 
 impl Settling {
-    fn settle(self: Arc<Self>, number: u32) {
-        if self.reply.settle_chunk(number, self.read.span.range.offset, &self.bytes) {
-            self.failed.lock().retain(|other| *other != number);
-        }
+    fn settle(self: Arc<Self>, unit: u32) {
+        self.reply.table.decode_unit(unit, self.read.span.range.offset, &self.bytes, |number, frame| {
+            let is_requested = self.failed.lock().contains(&number);
+            if is_requested && self.reply.settle_chunk(number, frame) {
+                self.failed.lock().remove(&number);
+            }
+        });
         self.end_if_last();
     }
 
     fn end_if_last(self: Arc<Self>) {
         let Some(Self { reply, read, failed, .. }) = Arc::into_inner(self) else { return };
-        let (failed, blob) = (failed.into_inner(), reply.table.blobs[usize::from(read.span.blob)]);
+        let (failed, blob) =
+            (Vec::from_iter(failed.into_inner()), reply.table.blobs[usize::from(read.span.blob)]);
         let offset = read.span.range.offset;
         let problem = || {
             format!(
@@ -123,13 +132,15 @@ impl Settling {
 }
 
 impl Reply {
-    /// Hands each chunk of a range to the workers, the most urgent first.
+    /// Hands the chunks of a range to the workers, the most urgent first. Those of one segment are decoded together.
     fn settle(self, read: SpanRead, bytes: Vec<u8>, workers: &Workers) {
-        let (is_awaited, failed) = (read.lane == Lane::Demand, Mutex::new(read.pieces.clone()));
+        let (is_awaited, mut seen) = (read.lane <= Lane::Prefetch, BTreeSet::new());
+        let failed = Mutex::new(read.pieces.iter().copied().collect());
         let settling = Arc::new(Settling { reply: self, read, bytes, failed });
-        for &number in &settling.read.pieces {
+        let units = settling.read.pieces.iter().map(|number| settling.reply.table.unit_of(*number));
+        for unit in units.filter(|unit| seen.insert(*unit)) {
             let settling = settling.clone();
-            workers.take(is_awaited, move || settling.settle(number));
+            workers.take(is_awaited, move || settling.settle(unit));
         }
         // Ending blocks, so the runtime's thread must not be the one that does it.
         workers.take(is_awaited, move || settling.end_if_last());
@@ -142,9 +153,8 @@ impl Reply {
     }
 
     /// False for bytes that are not the chunk's.
-    fn settle_chunk(&self, number: u32, offset: u64, bytes: &[u8]) -> bool {
-        let frame = self.table.frame_in(number, offset, bytes, Buffer::new).unwrap_or_else(|| Buffer::new(0));
-        let outcome = pipeline::keep(&self.store, &self.layer, number, &self.chunks[number as usize], &frame);
+    fn settle_chunk(&self, number: u32, frame: &[u8]) -> bool {
+        let outcome = pipeline::keep(&self.store, &self.layer, number, &self.chunks[number as usize], frame);
         if matches!(outcome, Settled::Rejected) {
             self.metrics.rejected(Source::origin);
             return false;

@@ -1,4 +1,4 @@
-//! Opening a layer at another peer: chunks while it is still being read there, then its signed index.
+//! Opens content at another peer: a file's pieces while it is still being read there, then the signed index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
-use d7y_peer_core::policy::{self, LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
-use d7y_peer_core::{FetchSettings, Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
+use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
+use d7y_peer_core::{Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging};
 use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, ParentWidth, Supply};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
-use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
 use super::early::EarlyParent;
 use crate::access::Access;
@@ -23,7 +21,7 @@ use crate::decoding::Decoding;
 use crate::failure::{OpenFailure, chain, unreachable};
 use crate::fetch::Fetcher;
 use crate::metrics::Source;
-use crate::pipeline::staged::{Destination, Staged, Step};
+use crate::pipeline::staged::{Destination, Staged, Step, lie};
 use crate::progress::Provenance;
 use crate::progress::reporter::Reporter;
 
@@ -34,8 +32,6 @@ const SIGN_EVERY: Duration = Duration::from_millis(100);
 struct Following<'a> {
     task: TaskId,
     reporter: &'a Reporter,
-    /// The way to say who has the pieces; gone once that was said.
-    relay: Option<oneshot::Sender<String>>,
     /// The last sign of life that the core was told.
     told: Option<(Sign, Moment)>,
     silence: Silence,
@@ -46,8 +42,6 @@ pub struct Upstream {
     pub identity: Identity,
     pub width: ParentWidth,
     pub seeds: Arc<SeedBook>,
-    /// True when all of a task is fetched, not only the parts that are read.
-    pub background: bool,
     pub decoding: Decoding,
     pub fetcher: Fetcher,
     pub access: Arc<Access>,
@@ -108,9 +102,7 @@ impl Upstream {
             false => None,
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
-        let relay = self.relay(content, kind);
-        // What has come of a file is of use before the rest.
-        let index_only = relay.is_none() && !content.is_verbatim();
+        let (relay, index_only) = (self.relay(content, kind), !content.is_verbatim());
         // Where the line branches, the parent would otherwise send its second follower on to its first.
         let relay = relay.filter(|_| !reporter.is_placed_behind(&parent.address));
         let supplies = parent.seed && can_be_supplied(content);
@@ -132,7 +124,7 @@ impl Upstream {
             Some(staged) => staged,
             None => self.stage(parent, content, reporter).await?,
         };
-        let (from_relay, staging) = (staged.of_relay(), staged.staging.clone());
+        let staging = staged.staging.clone();
         if stream.sends_early_pieces() {
             let (reads, identity) = (self.reads.clone(), self.identity.clone());
             let early =
@@ -142,28 +134,15 @@ impl Upstream {
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
         let is_free = key.is_none() && stream.asks_for_tickets();
         reporter.came(|| provenance(content, key, &stream, staging.is_empty()));
-        let (name, named) = oneshot::channel();
-        let enough = CancellationToken::new();
-        let followed = async {
-            let following = Following {
-                task: content.task(),
-                reporter,
-                relay: Some(name),
-                told: None,
-                silence: Silence::new(parent.seed),
-            };
-            let supplying = self.supply(stream.supply(), content);
-            let sealed = tokio::select! {
-                sealed = self.follow(following, &mut stream, &mut staged) => sealed,
-                never = supplying => match never {},
-            };
-            // The next parent continues the same staging files, so no write may still be running.
-            let _ = staged.flush().await;
-            enough.cancel();
-            sealed
+        let following =
+            Following { task: content.task(), reporter, told: None, silence: Silence::new(parent.seed) };
+        let supplying = self.supply(stream.supply(), content);
+        let sealed = tokio::select! {
+            sealed = self.follow(following, &mut stream, &mut staged) => sealed,
+            never = supplying => match never {},
         };
-        let relay = self.connect_to_relay(named, staging.reference(), key);
-        let (sealed, ()) = tokio::join!(followed, self.take_pieces(relay, from_relay, reporter, &enough));
+        // The next parent continues the same staging files, so no write may still be running.
+        let _ = staged.flush().await;
         let sealed = sealed?;
         let ready = self.take(parent, content, staging, sealed.clone()).await?;
         if is_free && (content.is_blob() || content.is_anonymous_at_hub()) {
@@ -182,9 +161,9 @@ impl Upstream {
 
     async fn open_in_zone(&self, content: &Content) -> Open {
         let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
-        let (keep_blob, takes_gaps) = (self.wanted_blobs.has(content.task()), !content.is_verbatim());
+        let keep_blob = self.wanted_blobs.has(content.task());
         let from_blob = self.built_from_blobs.has(content.task());
-        Open { zone, keep_blob, from_blob, takes_gaps, ..Open::new(content) }
+        Open { zone, keep_blob, from_blob, ..Open::new(content) }
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.
@@ -198,18 +177,8 @@ impl Upstream {
 
     /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked.
     fn relay(&self, content: &Content, kind: Kind) -> Option<String> {
-        let may_have_most = || {
-            let layers = self.reads.store.layers();
-            let known = layers.iter().filter(|known| known.is_from_repository_of(content));
-            let of_image = known.map(|known| known.reference()).filter(|known| !known.is_verbatim());
-            policy::may_have_most(content.bytes().unwrap_or_default(), of_image.filter_map(Content::bytes))
-        };
         let is_rate_limited = self.reads.rates.portion(content.task()).is_some();
-        let takes_all = kind.takes_pieces_early(
-            FetchSettings { fetches_all: self.background, is_rate_limited },
-            may_have_most,
-        );
-        takes_all.then(|| self.seeds.own_address().to_owned())
+        (kind.takes_pieces_early() && !is_rate_limited).then(|| self.seeds.own_address().to_owned())
     }
 
     /// Listens to a parent until it sends the index.
@@ -222,21 +191,21 @@ impl Upstream {
         let id = stream.peer_id().clone();
         loop {
             let said = self.next_answer(&mut following, stream, staged).await?;
-            let Following { task, reporter, relay, silence, .. } = &mut following;
+            let Following { task, reporter, silence, .. } = &mut following;
             stream.limit_silence(match &said {
                 Opened::Following(chain) => silence.after_chain(!chain.is_empty()),
                 _ => silence.after_answer(),
             });
             match said {
-                Opened::Staged { .. } if relay.is_none() => {
-                    return Err(gives_up("another peer sent data that this peer did not request").into());
+                Opened::Staged { .. } if !staged.staging.reference().is_verbatim() => {
+                    return Err(lie("another peer sent data that this peer did not request").into());
                 }
                 Opened::Staged { number, record, frame } => {
                     reporter.receives_over(stream.width());
-                    let wire_bytes = stream.frame_wire_bytes();
-                    self.reads.rates.download.pay(wire_bytes).await;
-                    self.reads.rates.pay(staged.staging.reference().task(), wire_bytes as u64).await;
-                    if let Err(refusal) = staged.push(number, &record, frame, wire_bytes) {
+                    let bytes = frame.len();
+                    self.reads.rates.download.pay(bytes).await;
+                    self.reads.rates.pay(staged.staging.reference().task(), bytes as u64).await;
+                    if let Err(refusal) = staged.push(number, &record, frame) {
                         return Err(staged.flush().await.err().unwrap_or(refusal).into());
                     }
                 }
@@ -260,17 +229,6 @@ impl Upstream {
                 Opened::Following(chain) => reporter.follows(std::iter::once(id.to_string()).chain(chain)),
                 Opened::Seal { pieces, seal } => staged.prove(&self.reads.trust, pieces, seal),
                 Opened::Index(sealed) => return Ok(sealed),
-                // Another peer's pieces begin with the first.
-                Opened::PiecesAt(_) if !staged.staging.is_empty() => {
-                    return Err(gives_up(
-                        "the sending peer redirected to another peer in the middle of a download",
-                    )
-                    .into());
-                }
-                Opened::PiecesAt(address) => {
-                    // Whoever takes them has ended when it does not listen any more.
-                    let _ = relay.take().map(|relay| relay.send(address));
-                }
                 Opened::Elsewhere(address) => {
                     reporter.placed_behind(&address);
                     return Err(Refusal::Elsewhere(Parent { address: address.into(), seed: false }).into());
@@ -317,68 +275,6 @@ impl Upstream {
     /// Tells the core how the opening of a task goes.
     pub async fn tell(&self, task: TaskId, headway: Headway) {
         self.fetcher.tell(task, TaskEvent::Opening(headway)).await;
-    }
-
-    /// Waits until the parent names the peer that has a layer's pieces.
-    async fn connect_to_relay(
-        &self,
-        named: oneshot::Receiver<String>,
-        layer: &Content,
-        key: Option<AccessKey>,
-    ) -> Option<OpenStream> {
-        let relay = named.await.ok()?;
-        let open = self.open_in_zone(layer).await;
-        let mut stream =
-            OpenStream::connect_with(&*relay, &self.identity, &open, key, PARENT_GREETS).await.ok()?;
-        stream.widen(&self.width, relay);
-        Some(stream)
-    }
-
-    /// Takes a layer's pieces from a relay, until there are enough or it has no more. A fault of the relay costs only those pieces.
-    async fn take_pieces(
-        &self,
-        relay: impl Future<Output = Option<OpenStream>>,
-        mut staged: Staged,
-        reporter: &Reporter,
-        enough: &CancellationToken,
-    ) {
-        let Some(Some(mut stream)) = enough.run_until_cancelled(relay).await else { return };
-        enough.run_until_cancelled(self.receive_pieces(&mut stream, &mut staged, reporter)).await;
-        // No piece may be written while the staging files are committed.
-        let _ = staged.flush().await;
-    }
-
-    /// Ends when the relay has no more pieces, fails, or the store is full.
-    async fn receive_pieces(
-        &self,
-        stream: &mut OpenStream,
-        staged: &mut Staged,
-        reporter: &Reporter,
-    ) -> Option<()> {
-        while !staged.is_full() {
-            let answer = {
-                let mut receiving = std::pin::pin!(stream.next(SILENT_PARENT));
-                loop {
-                    if let Step::Received(answer) = staged.beside(&mut receiving).await.ok()? {
-                        break answer.ok()?;
-                    }
-                }
-            };
-            match answer {
-                Opened::Staged { number, record, frame } => {
-                    reporter.receives_over(stream.width());
-                    let wire_bytes = stream.frame_wire_bytes();
-                    self.reads.rates.download.pay(wire_bytes).await;
-                    staged.push(number, &record, frame, wire_bytes).ok()?;
-                }
-                Opened::OtherZone => staged.is_from_other_zone = true,
-                Opened::Index(_) | Opened::Failed { .. } | Opened::Elsewhere(_) | Opened::TicketWanted => {
-                    break;
-                }
-                _ => {}
-            }
-        }
-        Some(())
     }
 
     /// Takes a task's index from a parent, and with it what has been staged.

@@ -80,7 +80,6 @@ impl Opener {
         let upstream = Upstream {
             identity,
             seeds,
-            background: config.background,
             decoding: downloader.decoding().clone(),
             width: downloader.width().clone(),
             fetcher: downloader.fetcher().clone(),

@@ -2,61 +2,46 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_image::{Chunk, ChunkSink, Codec};
-use d7y_store::{Building, Layer, Staging, Store};
+use d7y_store::{Layer, Staging, Store};
 
 use super::keep_verified;
 use crate::fetch::Fetcher;
 use crate::progress::reporter::Reporter;
 
-/// While more chunks are under way, followers are woken once for this many.
-const REPORT_CHUNKS: u32 = 8;
-/// The same while they are sent no chunks, and only learn of the progress.
-const REPORT_WITHHELD_CHUNKS: u32 = 128;
+/// Followers are sent no chunks of a layer. They learn of its progress once for this many.
+const REPORT_CHUNKS: u32 = 128;
 
 /// Appends the chunks of a layer that has no index yet.
 pub struct StagingSink {
     store: Arc<Store>,
-    layer: Building,
+    staging: Arc<Staging>,
     reporter: Reporter,
     /// The number of chunks that are staged, and the number that followers know of.
     staged: u32,
     reported: u32,
-    /// Present for an uncompressed layer, whose chunks go to followers only while this is true.
-    pub is_origin_the_limit: Option<Arc<AtomicBool>>,
 }
 
 impl StagingSink {
     pub fn new(store: Arc<Store>, staging: Arc<Staging>, reporter: Reporter) -> Self {
-        let layer = Building::new(staging);
-        Self { store, layer, reporter, staged: 0, reported: 0, is_origin_the_limit: None }
+        Self { store, staging, reporter, staged: 0, reported: 0 }
     }
 }
 
 impl ChunkSink for StagingSink {
     fn wants_copies(&self) -> bool {
-        self.layer.staging.overflows()
+        self.staging.overflows()
     }
 
     fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
-        self.store.push_needed(&self.layer, *chunk, frame, data).map_err(io::Error::other)?;
+        self.store.push_needed(&self.staging, *chunk, frame, data).map_err(io::Error::other)?;
         self.staged = number + 1;
         if self.reported == 0 || self.staged - self.reported >= REPORT_CHUNKS {
-            self.flush();
-        }
-        Ok(())
-    }
-
-    fn flush(&mut self) {
-        let withholds = self.is_origin_the_limit.as_ref().is_some_and(|is| !is.load(Ordering::Relaxed));
-        let least = if withholds && self.reported > 0 { REPORT_WITHHELD_CHUNKS } else { 1 };
-        if self.staged - self.reported >= least {
             self.reported = self.staged;
-            self.reporter.withhold_chunks(withholds);
             self.reporter.staged(self.staged);
         }
+        Ok(())
     }
 }
 
@@ -98,7 +83,7 @@ impl ChunkSink for MissingSink {
             self.is_done = true;
             return Err(io::Error::other("stopped reading the origin, because all missing data has arrived"));
         }
-        if self.store.present(&self.layer).get(number) {
+        if self.store.has_piece(&self.layer, number) {
             return Ok(());
         }
         // The frame may differ in its compression; then only the uncompressed form is of use.

@@ -1,11 +1,10 @@
-//! Pieces of a task that come before its index.
+//! Pieces of a file that come before its index.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use d7y_image::{Chunk, Limits, MAX_CHUNK_BYTES, Seal};
-use d7y_peer_core::policy::most_staged_bytes;
 use d7y_peer_core::{Refusal, Sign};
 use d7y_store::{Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode};
@@ -24,7 +23,6 @@ pub struct Staged {
     /// The sender has said that it is in another zone.
     pub is_from_other_zone: bool,
     writer: Arc<Writer>,
-    workers: Workers,
     /// A piece results in the progress that it shows, and a signature in `None`.
     steps: Ordered<Option<Sign>, Refusal>,
     previous: Option<Chunk>,
@@ -67,14 +65,6 @@ impl Staged {
         Ok(Self { previous, next, ..Self::new(writer, to.workers) })
     }
 
-    /// The same pieces from another peer, which begins with the first.
-    pub fn of_relay(&self) -> Self {
-        let Writer { store, staging, reporter, metrics, .. } = &*self.writer;
-        let (store, staging, reporter) = (store.clone(), staging.clone(), reporter.clone());
-        let (metrics, is_full) = (metrics.clone(), AtomicBool::new(false));
-        Self::new(Writer { store, staging, reporter, metrics, source: Source::node, is_full }, &self.workers)
-    }
-
     fn new(writer: Writer, workers: &Workers) -> Self {
         let panicked = || {
             Refusal::Broken(OpenFailure::new(
@@ -83,28 +73,19 @@ impl Staged {
             ))
         };
         let (staging, steps) = (writer.staging.clone(), Ordered::new(workers, panicked));
-        let (writer, workers) = (Arc::new(writer), workers.clone());
-        Self { staging, is_from_other_zone: false, writer, workers, steps, previous: None, next: 0 }
-    }
-
-    /// Nothing more is kept.
-    pub fn is_full(&self) -> bool {
-        self.writer.is_full.load(Ordering::Relaxed)
+        let writer = Arc::new(writer);
+        Self { staging, is_from_other_zone: false, writer, steps, previous: None, next: 0 }
     }
 
     /// Waits for `receive`, or for an earlier piece to be written. `receive` is not polled while the byte budget is used up, or
-    /// the write buffer has no room for a file.
+    /// the write buffer has no room.
     pub async fn beside<T>(&mut self, receive: impl Future<Output = T>) -> Result<Step<T>, Refusal> {
         let (staging, received_bytes) =
             (&self.staging, self.previous.map_or(0, |last| last.device_range().end()));
-        let has_room = self.steps.has_room()
-            && (self.steps.is_empty()
-                || !staging.reference().is_verbatim()
-                || staging.may_run_ahead(received_bytes));
+        let has_room =
+            self.steps.has_room() && (self.steps.is_empty() || staging.may_run_ahead(received_bytes));
         let receive = async {
-            if staging.reference().is_verbatim() {
-                staging.room().await;
-            }
+            staging.room().await;
             receive.await
         };
         tokio::select! {
@@ -141,15 +122,9 @@ impl Staged {
     }
 
     /// Checks a chunk's record and queues the chunk. [`Self::beside`] or [`Self::flush`] returns the result.
-    pub fn push(
-        &mut self,
-        number: u32,
-        record: &[u8; 40],
-        frame: Bytes,
-        wire_bytes: usize,
-    ) -> Result<(), Refusal> {
+    pub fn push(&mut self, number: u32, record: &[u8; 40], frame: Bytes) -> Result<(), Refusal> {
         if self.is_from_other_zone {
-            self.writer.metrics.cross_zone_bytes.inc_by(wire_bytes as u64);
+            self.writer.metrics.cross_zone_bytes.inc_by(frame.len() as u64);
         }
         if number > self.next {
             // Its disk has lost one, or another peer left it in the middle of the file.
@@ -166,8 +141,7 @@ impl Staged {
         }
         let chunk = Chunk::decode(record, self.previous.as_ref())
             .ok_or_else(|| lie("another peer sent a malformed chunk record"))?;
-        // Of a layer one of zeros may be as long as its device; a file's are read into memory.
-        if self.staging.reference().is_verbatim() && chunk.bytes() > MAX_CHUNK_BYTES {
+        if chunk.bytes() > MAX_CHUNK_BYTES {
             return Err(lie("another peer sent a piece that exceeds the maximum size"));
         }
         if !may_be_staged(self.staging.reference(), &chunk) {
@@ -176,16 +150,10 @@ impl Staged {
         }
         (self.next, self.previous) = (number + 1, Some(chunk));
         let writer = self.writer.clone();
-        if frame.is_empty() && chunk.frame_bytes > 0 && !self.staging.reference().is_verbatim() {
-            // The record of a skipped chunk shows no progress: any peer can make one up.
-            let skip = move || writer.append(|store| store.skip(&writer.staging, chunk));
-            self.steps.submit(0, move || move || skip().map(|()| Some(Sign::Working)));
-            return Ok(());
-        }
-        let bytes = frame.len() + chunk.bytes().min(MAX_CHUNK_BYTES) as usize;
+        let bytes = frame.len() + chunk.bytes() as usize;
         self.steps.submit(bytes, move || {
             let data = verify(&chunk, &frame);
-            move || writer.write(chunk, &frame, data.as_deref(), wire_bytes as u64).map(Some)
+            move || writer.write(chunk, &frame, data.as_deref()).map(Some)
         });
         Ok(())
     }
@@ -194,10 +162,8 @@ impl Staged {
 /// True when a follower accepts a chunk this far into the content before the index. Without a bound, a parent could make up chunks that
 /// fit their own records for ever.
 pub fn may_be_staged(content: &Content, chunk: &Chunk) -> bool {
-    content.bytes().is_none_or(|bytes| match content.is_verbatim() {
-        true => chunk.device_range().end().div_ceil(BLOCK_BYTES) <= bytes.div_ceil(BLOCK_BYTES),
-        false => chunk.pack_offset <= most_staged_bytes(bytes),
-    })
+    let blocks = chunk.device_range().end().div_ceil(BLOCK_BYTES);
+    content.bytes().is_none_or(|bytes| blocks <= bytes.div_ceil(BLOCK_BYTES))
 }
 
 /// The result of [`Staged::beside`].
@@ -208,26 +174,14 @@ pub enum Step<T> {
 
 impl Writer {
     /// Appends a chunk whose `data` is `None` if it failed verification. A chunk of zeros shows no progress: any peer can make one up.
-    fn write(
-        &self,
-        chunk: Chunk,
-        frame: &[u8],
-        data: Option<&[u8]>,
-        wire_bytes: u64,
-    ) -> Result<Sign, Refusal> {
+    fn write(&self, chunk: Chunk, frame: &[u8], data: Option<&[u8]>) -> Result<Sign, Refusal> {
         let Some(data) = data else {
             self.metrics.rejected(self.source);
             return Err(lie("a parent peer sent a chunk that does not match its digest"));
         };
-        // Containers wait for a layer's index, which must not wait for the disk. The chunk is fetched again later.
-        let is_skipped =
-            chunk.frame_bytes > 0 && !self.staging.reference().is_verbatim() && !self.staging.has_room();
-        self.append(|store| match is_skipped {
-            true => store.skip(&self.staging, chunk),
-            false => store.push(&self.staging, chunk, frame, data),
-        })?;
-        self.metrics.received_chunk(self.source, wire_bytes);
-        self.metrics.tally.received(self.staging.reference().task(), self.source, wire_bytes);
+        self.append(|store| store.push(&self.staging, chunk, frame, data))?;
+        self.metrics.received_chunk(self.source, frame.len() as u64);
+        self.metrics.tally.received(self.staging.reference().task(), self.source, frame.len() as u64);
         Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
     }
 
@@ -259,6 +213,6 @@ fn verify(chunk: &Chunk, frame: &Bytes) -> Option<Bytes> {
     })
 }
 
-fn lie(problem: &str) -> Refusal {
+pub fn lie(problem: &str) -> Refusal {
     Refusal::Lied(OpenFailure::new(FailureCode::Internal, problem))
 }

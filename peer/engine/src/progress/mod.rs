@@ -7,16 +7,16 @@ pub(crate) mod early;
 pub(crate) mod meter;
 pub(crate) mod reporter;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use d7y_image::Seal;
 use d7y_peer_core::Relay;
 pub use d7y_peer_core::policy::WORKING_EVERY;
 use d7y_store::{Layer, Staging};
-use d7y_types::{ChunkHash, Content, FailureCode};
+use d7y_types::{Content, FailureCode};
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 
 use self::early::EarlyPieces;
 use self::meter::Meter;
@@ -43,16 +43,8 @@ pub struct Progress {
     pub staged_chunks: u32,
     /// Of a large file, if its source gives pieces before their turn.
     pub(crate) early: Option<Arc<EarlyPieces>>,
-    /// True while only predicted chunks are to be sent: the build is limited by CPU, and its followers start sooner if it ends sooner.
-    pub withholds_chunks: bool,
-    /// The hashes of the chunks that containers will probably read. The first follower that needs them looks them up.
-    pub predicted: Arc<OnceCell<HashSet<ChunkHash>>>,
     /// Of the staged chunks. Until it is known, a peer that asks for tickets gives them to nobody.
     pub provenance: Option<Arc<Provenance>>,
-    /// The place of the one follower that is sent the chunks of a layer as they are staged.
-    pub ahead: Ahead,
-    /// The same of those who pass them on: who stands first in their line.
-    pub head: Ahead,
     /// The line of followers that pass the task on to each other.
     pub relay: Arc<Mutex<Relay>>,
     /// The address of the peer that this one was last lined up behind.
@@ -83,20 +75,6 @@ pub enum Provenance {
     Unknown(Content),
 }
 
-/// One peer at a time gets a layer's chunks before there is an index: the others could use none of them, all would be sent the same, and
-/// the link would have no room left for what comes from the origin. With the index each fetches what the others do not have.
-#[derive(Debug, Clone, Default)]
-pub struct Ahead(Arc<tokio::sync::Mutex<()>>);
-
-/// The place of the one who gets them, until this is dropped.
-pub type Taken = tokio::sync::OwnedMutexGuard<()>;
-
-impl Ahead {
-    pub fn take(&self) -> Option<Taken> {
-        self.0.clone().try_lock_owned().ok()
-    }
-}
-
 impl Progress {
     /// Grows with the pieces that come here, or to a parent.
     pub fn headway(&self) -> u64 {
@@ -120,7 +98,6 @@ impl Progress {
 pub struct RunningOpening {
     pub content: Content,
     pub done_bytes: u64,
-    /// None while a layer's chunks come from a peer: their total is known only with the index.
     pub total_bytes: Option<u64>,
 }
 
@@ -128,11 +105,8 @@ impl RunningOpening {
     pub(crate) fn new(content: Content, progress: &Progress, meter: &Meter) -> Self {
         let last = progress.staging.as_ref().and_then(|staging| staging.last());
         let (read, total_bytes) = (meter.bytes(), content.bytes());
-        let (done_bytes, total_bytes) = match last {
-            Some(chunk) if content.is_verbatim() => (read.max(chunk.device_range().end()), total_bytes),
-            Some(_) if read == 0 => (progress.staged_bytes(), None),
-            _ => (read, total_bytes),
-        };
+        let staged = last.filter(|_| content.is_verbatim()).map_or(0, |chunk| chunk.device_range().end());
+        let done_bytes = read.max(staged);
         Self { content, done_bytes: done_bytes.min(total_bytes.unwrap_or(u64::MAX)), total_bytes }
     }
 }

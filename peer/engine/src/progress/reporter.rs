@@ -109,13 +109,7 @@ impl Reporter {
             progress.staging = Some(staging.clone());
             // Of a file that was begun before some are here already.
             progress.staged_chunks = staging.len();
-            (
-                progress.seals,
-                progress.early,
-                progress.is_full,
-                progress.provenance,
-                progress.withholds_chunks,
-            ) = Default::default();
+            (progress.seals, progress.early, progress.is_full, progress.provenance) = Default::default();
         });
     }
 
@@ -140,12 +134,6 @@ impl Reporter {
         self.progress.send_modify(|progress| {
             progress.staged_chunks = chunks;
             progress.signs += 1;
-        });
-    }
-
-    pub fn withhold_chunks(&self, withholds: bool) {
-        self.progress.send_if_modified(|progress| {
-            std::mem::replace(&mut progress.withholds_chunks, withholds) != withholds
         });
     }
 

@@ -1,23 +1,20 @@
-//! Sends another peer the chunks of a running opening as they are staged, and then the index.
+//! Sends another peer the progress of a running opening, the pieces of a file as they are staged, and then the index.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d7y_peer_core::policy::PREDICT_AFTER;
 use d7y_store::{Cursor, FrameLocation, Layer, Place, Staging};
 use d7y_transfer::{Feeder, FromMemory, Open, Opening, Region};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::line::LinePlace;
 use crate::access::pass::Pass;
 use crate::failure::{failed, stopping, unavailable};
 use crate::pipeline::staged::may_be_staged;
-use crate::progress::{Outcome, Progress, Taken, WORKING_EVERY};
+use crate::progress::{Outcome, Progress, WORKING_EVERY};
 use crate::stored::on_disk;
-use crate::traces::Predictor;
 
 /// A follower that takes none of a file's last pieces for this long gets the index instead. It is shorter than a parent may be silent.
 const REST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,17 +36,10 @@ pub struct Follower<'a> {
     queued: watch::Sender<()>,
     /// On a seed, a piece that was sent counts as read. A node keeps it for its own programs.
     sending_is_reading: bool,
-    /// Its place as the one that gets chunks of a layer before the index from here.
-    ahead: Option<Taken>,
     /// The address at which it passes them on, if it does.
     relay: Option<String>,
-    place: LinePlace,
-    /// It wants no chunks from here, or was told who gives them to it.
-    is_provided: bool,
-    /// The requesting peer accepts a record without its frame.
-    takes_gaps: bool,
-    predictor: Option<&'a Predictor>,
-    withheld_since: Option<Instant>,
+    /// It gets no pieces: it wants none, or the content is a layer.
+    is_index_only: bool,
     /// Signs of life that it has seen.
     signs: u64,
     /// The [`Progress::headway`] that it knows of.
@@ -81,13 +71,8 @@ impl<'a> Follower<'a> {
             cursor: None,
             queued: watch::Sender::new(()),
             sending_is_reading: false,
-            ahead: None,
             relay: open.relay.clone(),
-            place: LinePlace::Open,
-            is_provided: open.index_only,
-            takes_gaps: open.takes_gaps,
-            predictor: None,
-            withheld_since: None,
+            is_index_only: open.index_only || !open.content.is_verbatim(),
             signs: 0,
             known: 0,
             supplied: false,
@@ -97,18 +82,12 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Sends the requesting peer the predicted chunks while the other chunks are withheld.
-    pub fn predicting(self, predictor: &'a Predictor) -> Self {
-        Self { predictor: Some(predictor), ..self }
-    }
-
     pub fn on_seed(self, is_seed: bool) -> Self {
         Self { sending_is_reading: is_seed, ..self }
     }
 
     /// Passes staged chunks and signs of life on as they are made, until the index is known.
-    pub async fn follow(mut self, place: LinePlace, mut progress: watch::Receiver<Progress>) -> Opening {
-        self.place = place;
+    pub async fn follow(mut self, mut progress: watch::Receiver<Progress>) -> Opening {
         // At the pace of the signs themselves a look could just miss one, and the asker would hear nothing for twice as long.
         let mut every = tokio::time::interval(WORKING_EVERY / 2);
         loop {
@@ -148,10 +127,7 @@ impl<'a> Follower<'a> {
                 Ok(may_have) => may_have,
                 Err(refusal) => return refusal,
             };
-            self.predict(&now).await;
-            if let Some(file) =
-                now.staging.as_ref().filter(|it| it.reference().is_verbatim() && !self.is_provided)
-            {
+            if let Some(file) = now.staging.as_ref().filter(|_| !self.is_index_only) {
                 self.cursor.get_or_insert_with(|| file.cursor(self.sent).into());
                 // The peer that reads the origin may still have the piece. If it has not, the follower waits there for the index.
                 if !now.reads_origin()
@@ -225,17 +201,6 @@ impl<'a> Follower<'a> {
         closing.run_until_cancelled(sending).await;
     }
 
-    async fn predict(&mut self, now: &Progress) {
-        self.withheld_since = now.withholds_chunks.then(|| self.withheld_since.unwrap_or_else(Instant::now));
-        if self.withheld_since.is_some_and(|since| since.elapsed() >= PREDICT_AFTER)
-            && self.takes_gaps
-            && !self.is_provided
-            && let (Some(predictor), Some(staging)) = (self.predictor, &now.staging)
-        {
-            now.predicted.get_or_init(|| predictor.hashes(staging.reference())).await;
-        }
-    }
-
     fn next_staged(&mut self, now: &Progress) -> Option<Opening> {
         if let Some((&pieces, &seal)) = now.seals.lock().range(..=self.sent).next_back()
             && pieces > self.sealed
@@ -243,20 +208,8 @@ impl<'a> Follower<'a> {
             self.sealed = pieces;
             return Some(Opening::Seal { pieces, seal });
         }
-        let predicted = now.predicted.get().filter(|hashes| self.takes_gaps && !hashes.is_empty());
-        let is_withheld = now.withholds_chunks && predicted.is_none();
-        let is_due = self.sent < now.staged_chunks && !self.is_provided && !is_withheld;
-        let staging = now.staging.as_ref().filter(|_| is_due)?;
-        // What has come of a file is of use before the rest.
-        if !staging.reference().is_verbatim() && self.ahead.is_none() {
-            let bytes = staging.reference().bytes().unwrap_or_default();
-            let before;
-            (self.ahead, before) = self.place.at_first_piece(self.relay.as_deref(), bytes, now);
-            if self.ahead.is_none() {
-                self.is_provided = before.is_some();
-                return before.map(|relay| Opening::PiecesAt(relay.to_string()));
-            }
-        }
+        let staging =
+            now.staging.as_ref().filter(|_| self.sent < now.staged_chunks && !self.is_index_only)?;
         if !Arc::ptr_eq(self.staging.get_or_insert_with(|| staging.clone()), staging) {
             return None;
         }
@@ -264,13 +217,8 @@ impl<'a> Follower<'a> {
         let (chunk, location) =
             staging.chunk(number).filter(|(chunk, _)| may_be_staged(staging.reference(), chunk))?;
         let mut frame = region(location);
-        if let Some(predicted) = predicted.filter(|_| now.withholds_chunks) {
-            // The builder has no CPU time to spare for compression.
-            frame.is_compressible = false;
-            frame.length = if predicted.contains(&chunk.hash) { frame.length } else { 0 };
-        }
-        // A relay may have gaps itself.
-        if frame.length < chunk.frame_bytes && (!self.takes_gaps || staging.reference().is_verbatim()) {
+        // The piece was discarded.
+        if frame.length < chunk.frame_bytes {
             return None;
         }
         self.sent += 1;

@@ -1,7 +1,7 @@
 //! Answers other peers. `peer/transfer` speaks the piece protocol, and calls [`Uploads`] for each request.
 //!
 //! A request for stored pieces is answered from the store. A request to open content goes to the `Opener`. While that opening runs, the
-//! asker gets a place in the `line` of relays, and a `Follower` sends it the staged chunks and at last the index.
+//! asker gets a place in the `line` of relays, and a `Follower` sends it a file's staged pieces and at last the index.
 
 mod early;
 mod follower;
@@ -30,7 +30,6 @@ use tokio::sync::watch;
 
 use self::early::EarlyRequest;
 use self::follower::{Follower, region};
-use self::line::LinePlace;
 use self::origin_request::OriginRequest;
 use crate::access::Access;
 use crate::access::pass::Pass;
@@ -44,7 +43,6 @@ use crate::metrics::Metrics;
 use crate::open::Opener;
 use crate::progress::{self, Outcome, Progress};
 use crate::rates::Rates;
-use crate::traces::Predictor;
 use crate::trust::Trust;
 
 #[derive(Clone)]
@@ -60,7 +58,6 @@ pub struct Uploads {
     access: Arc<Access>,
     opener: Arc<Opener>,
     downloader: Arc<Downloader>,
-    predictor: Predictor,
     cold: Arc<ColdReads>,
     /// Tasks for which a background task is already doing what another peer has requested: an origin read, or engaging the layer.
     promised: Arc<Mutex<HashSet<TaskId>>>,
@@ -73,12 +70,11 @@ impl Uploads {
         spans: Spans,
         opener: &Arc<Opener>,
     ) -> Arc<Self> {
-        let EngineParts { config, identity, trust, metrics, rates, tasks, cluster, .. } = parts.clone();
+        let EngineParts { config, identity, trust, metrics, rates, tasks, .. } = parts.clone();
         let (access, downloader) = opener.parts();
         let (peer_id, store, opener, promised) =
             (identity.name().clone(), reads.store.clone(), opener.clone(), Arc::default());
         Arc::new(Self {
-            predictor: Predictor::new(store.clone(), cluster),
             cold: ColdReads::new(reads, &tasks, &parts.seeds, &peer_id),
             config,
             peer_id,
@@ -158,8 +154,8 @@ impl Uploads {
             }
             (Ok(progress::Open::Following(progress)), Purpose::Index) => {
                 match line::join(self.downloader.fetcher(), &open, &progress, send).await {
-                    LinePlace::Elsewhere(relay) => Opening::Elsewhere(relay.to_string()),
-                    place => follower.predicting(&self.predictor).follow(place, progress).await,
+                    Some(relay) => Opening::Elsewhere(relay.to_string()),
+                    None => follower.follow(progress).await,
                 }
             }
             (Ok(progress::Open::Following(progress)), Purpose::BackToSource) => {
@@ -224,7 +220,7 @@ impl Provider for Uploads {
                 let name = asker.party.name.clone().unwrap_or_else(|| asker.peer_id.clone());
                 suppliers.offer(
                     &open.content,
-                    Node { name, supplier: send.supplier() },
+                    Node { name, supplier: send.supplier(), samples: Arc::default() },
                     open.grant.is_some(),
                 );
             }

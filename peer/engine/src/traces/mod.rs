@@ -3,11 +3,9 @@
 //!
 //! [`Traces`] keeps one for each image, to which later starts add, and the latest one of each repository. A new release replays its
 //! repository's trace: directly in unchanged layers, and by file path in changed ones (`paths`). Each layer is replayed as soon as
-//! it has its index. The `shelf` holds traces on disk, and the schedulers hold them for the cluster. Before a layer has its index,
-//! a seed finds the traced chunks in it by their hashes (`predicted`).
+//! it has its index. The `shelf` holds traces on disk, and the schedulers hold them for the cluster. A published index may bring a trace too.
 
 mod paths;
-mod predicted;
 mod runs;
 mod shelf;
 
@@ -33,7 +31,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::paths::FilePart;
-pub(crate) use self::predicted::Predictor;
 pub use self::runs::{MAX_TRACE_CHUNKS, chunks_of};
 use self::runs::{Placed, ReadOrder, in_order, joined, runs_of, thinned};
 use self::shelf::Shelf;
@@ -99,7 +96,7 @@ impl Traces {
         layers: Vec<LayerRef>,
         opens: Vec<(TaskId, Open)>,
     ) -> bool {
-        let (this, own) = (self.clone(), self.find(manifest).await);
+        let (this, own) = (self.clone(), chunks_of(&self.find(manifest).await));
         let image = Image { layers: layers.clone(), ..Image::default() };
         let predicting = image.prediction_end.clone().drop_guard();
         self.images.lock().put(manifest, image);
@@ -113,24 +110,36 @@ impl Traces {
         has_trace
     }
 
-    /// The chunks that the snapshotter reads into the page cache: the image's own trace and most of the prediction.
+    /// The chunks that the snapshotter reads into the page cache: the image's own trace or else the published one, and most of the
+    /// prediction.
     pub async fn of_image(&self, manifest: Sha256Digest) -> RecordTrace {
         let end = self.change(manifest, |image| image.prediction_end.clone());
         let predicted = OptionFuture::from(end.map(|end| timeout(PREDICTION_ENDS, end.cancelled_owned())));
-        let (own, _) = join(self.find(manifest), predicted).await;
-        let cached = self.change(manifest, |image| chunks_of(&image.cached)).unwrap_or_default();
-        RecordTrace { runs: runs_of(&joined(&own, &cached)), ..RecordTrace::default() }
+        let known = join(self.find(manifest), self.published(manifest));
+        let ((mut own, published), _) = join(known, predicted).await;
+        let (chunks, more) = (chunks_of(&own), chunks_of(&published));
+        if is_poor(&chunks, more.len()) {
+            own = RecordTrace { runs: runs_of(&joined(&chunks, &more)), ..published };
+        }
+        let cached = self.change(manifest, |image| image.cached.clone()).unwrap_or_default();
+        let runs = runs_of(&joined(&chunks_of(&own), &chunks_of(&cached)));
+        RecordTrace { runs, start_ms: own.start_ms.max(cached.start_ms), ..RecordTrace::default() }
     }
 
     /// Adds the reads of a start to the image's trace, and makes that the latest one of its repository.
     pub async fn record(&self, manifest: Sha256Digest, start: &RecordTrace) -> io::Result<()> {
         let known = self.find(manifest).await;
+        // A start whose reads were prefetched seems shorter than it is.
+        let (start_ms, known) = (known.start_ms.max(start.start_ms), chunks_of(&known));
         let all = joined(&known, &chunks_of(start));
         let has_grown = (all.len() - known.len()) * MIN_GAIN >= known.len().max(1);
         if has_grown {
             let manifest_digest = manifest.0.to_vec();
-            self.publish(manifest, &RecordTrace { manifest_digest, runs: runs_of(&all), layers: Vec::new() })
-                .await?;
+            self.publish(
+                manifest,
+                &RecordTrace { manifest_digest, runs: runs_of(&all), layers: Vec::new(), start_ms },
+            )
+            .await?;
         }
         let image = self.change(manifest, |image| Image {
             is_latest: std::mem::replace(&mut image.is_latest, true),
@@ -145,8 +154,23 @@ impl Traces {
         let predicted = chunks_of(&predicted);
         let all = if is_poor(&all, predicted.len()) { joined(&predicted, &all) } else { all };
         let layers = layers.iter().map(layer_to_wire).collect();
-        let latest = RecordTrace { manifest_digest: Vec::new(), runs: runs_of(&all), layers };
+        let latest = RecordTrace { manifest_digest: Vec::new(), runs: runs_of(&all), layers, start_ms };
         self.publish(repository_trace_key(top), &latest).await
+    }
+
+    /// The traces that came with the indexes of an image's open layers, the bottom one first.
+    async fn published(&self, manifest: Sha256Digest) -> RecordTrace {
+        let (layers, store) = (self.change(manifest, |image| image.layers.clone()), self.store.clone());
+        let read = move || {
+            let (mut chunks, mut start_ms) = (ReadOrder::new(), 0);
+            for layer in layers.iter().flatten().filter_map(|layer| store.peek(layer.task())) {
+                let trace = layer.published_trace();
+                chunks.extend(trace.chunks.into_iter().map(|number| (layer.digest(), number)));
+                start_ms = trace.start_ms.max(start_ms);
+            }
+            RecordTrace { runs: runs_of(&chunks), start_ms, ..RecordTrace::default() }
+        };
+        tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
 
     /// Prefetches the chunks of each layer when it has opened.
@@ -178,6 +202,7 @@ impl Traces {
         if !is_poor(own, chunks.len()) {
             return;
         }
+        self.change(manifest, |image| image.cached.start_ms = latest.start_ms);
         let is_new = |task: TaskId| before.iter().all(|layer| layer.task() != task);
         let add = |placed: &mut Placed, more: &Placed| {
             placed.extend(more);
@@ -264,12 +289,12 @@ impl Traces {
     }
 
     /// From this node's disk, else from the cluster.
-    async fn find(&self, manifest: Sha256Digest) -> ReadOrder {
+    async fn find(&self, manifest: Sha256Digest) -> RecordTrace {
         let trace = match self.on_disk(manifest).await {
             Some(trace) => Some(trace),
             None => self.in_cluster(manifest).await,
         };
-        trace.as_ref().map(chunks_of).unwrap_or_default()
+        trace.unwrap_or_default()
     }
 
     async fn on_disk(&self, key: Sha256Digest) -> Option<RecordTrace> {

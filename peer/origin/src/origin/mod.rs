@@ -1,6 +1,7 @@
 //! [`Origin`] builds the clients from the configuration, and offers the operations on registries.
 
 mod faults;
+pub mod parts;
 pub mod passing;
 pub mod ping;
 pub mod public;
@@ -11,15 +12,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d7y_memory::MemoryBudget;
-use d7y_types::{ByteRange, Expense, LayerRef, Sha256Digest};
-use http::StatusCode;
+use d7y_types::{Expense, LayerRef, Sha256Digest};
 
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
-use crate::error::{OriginError, ProtocolFault};
+use crate::error::OriginError;
 use crate::net::addresses::Reach;
-use crate::net::{
-    BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, Want, content_range,
-};
+use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, Want};
 use crate::registry::authorization::MAX_LIFE;
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
@@ -120,8 +118,7 @@ impl Origin {
             proxies,
             max_retry_after: config.retry.max_retry_after.get(),
         });
-        let fetcher =
-            Arc::new(Fetcher { transport: transport.clone(), tokens: Tokens::new(transport, store) });
+        let fetcher = Arc::new(Fetcher::new(transport.clone(), Tokens::new(transport, store)));
         let (registries, retry) = (Arc::new(registries), config.retry);
         Ok(Self {
             fetcher,
@@ -262,55 +259,12 @@ impl Origin {
         route.run(&layer.repository, head).await.map(drop)
     }
 
-    /// Some bytes of a blob, unverified, of a registry that gives parts.
-    ///
-    /// # Errors
-    /// As [`Self::open_blob`].
-    pub async fn read_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
-        self.read_part_of(layer, part, None).await
-    }
-
-    /// The same, where the registry says that the blob is as long as `layer` has it. This proves access to a private blob, so
-    /// the peer logs in first where it knows the host's challenge.
-    ///
-    /// # Errors
-    /// As [`Self::open_blob`].
-    pub async fn read_sized_part(&self, layer: &LayerRef, part: ByteRange) -> Result<Vec<u8>, OriginError> {
-        self.read_part_of(layer, part, Some(layer.size)).await
-    }
-
-    async fn read_part_of(
-        &self,
-        layer: &LayerRef,
-        part: ByteRange,
-        total: Option<u64>,
-    ) -> Result<Vec<u8>, OriginError> {
-        let route = self.route(&layer.registry, &layer.repository, Capability::Pull).await?;
-        let read = async |target: Target<'_>, patience: &mut _| {
-            let blob = ObjectAsk { object: Object::Blob(layer.digest), want: Want::Part(part) };
-            if total.is_some() {
-                self.fetcher.tokens.log_in_early(target, patience).await;
-            }
-            let reply = self.fetcher.get(target, blob, patience).await?;
-            let given = content_range(&reply.headers)
-                .filter(|range| total.is_none() || range.total == total)
-                .map(|range| (range.first, range.last));
-            let is_part = given == Some((part.offset, part.end().saturating_sub(1)))
-                || (reply.status == StatusCode::OK && part == ByteRange::new(0, layer.size));
-            match is_part {
-                true => reply.body.read_document(part.length as usize, patience).await,
-                false => Err(OriginError::Protocol { host: reply.host, fault: ProtocolFault::IgnoresRange }),
-            }
-        };
-        route.run(&layer.repository, read).await
-    }
-
     /// The same origin with a login for one registry that comes before what is configured. Connections are shared,
     /// tokens are not.
     pub fn logged_in(&self, registry: &str, login: Login) -> Self {
         let transport = self.fetcher.transport.clone();
         let tokens = self.fetcher.tokens.with(registry, login);
-        Self { fetcher: Arc::new(Fetcher { transport, tokens }), ..self.clone() }
+        Self { fetcher: Arc::new(Fetcher::new(transport, tokens)), ..self.clone() }
     }
 
     /// Takes a login that is for one repository only. It comes before what is configured, until the registry refuses it, and is tried

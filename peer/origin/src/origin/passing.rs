@@ -31,7 +31,7 @@ impl Origin {
     pub fn for_visitor(&self, registry: &str, login: Option<Login>) -> Self {
         let (transport, tokens) =
             (self.fetcher.transport.clone(), self.fetcher.tokens.for_visitor(registry, login));
-        Self { fetcher: Fetcher { transport, tokens }.into(), ..self.clone() }
+        Self { fetcher: Fetcher::new(transport, tokens).into(), ..self.clone() }
     }
 
     /// The same origin for somebody who has another answer at hand: it asks once more at most.

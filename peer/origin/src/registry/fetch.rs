@@ -14,6 +14,7 @@ use crate::registry::authorization::Authorization;
 use crate::registry::certs::Capability;
 use crate::registry::challenge::Challenge;
 use crate::registry::grant::PullAccess;
+use crate::registry::locations::Locations;
 use crate::registry::refusal::refusal;
 use crate::registry::token::{Target, Tokens};
 
@@ -67,9 +68,14 @@ pub(crate) struct ObjectAsk<'a> {
 pub(crate) struct Fetcher {
     pub transport: Arc<Transport>,
     pub tokens: Tokens,
+    pub locations: Locations,
 }
 
 impl Fetcher {
+    pub fn new(transport: Arc<Transport>, tokens: Tokens) -> Self {
+        Self { transport, tokens, locations: Locations::default() }
+    }
+
     /// A reply with status 200 or 206, and for [`Want::Head`] any redirect.
     pub async fn get(
         &self,

@@ -11,6 +11,7 @@ pub mod endpoints;
 pub mod fetch;
 pub mod grant;
 pub mod helper;
+mod locations;
 pub mod logged_in;
 pub mod refusal;
 pub mod route;

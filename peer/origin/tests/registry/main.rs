@@ -12,6 +12,7 @@ mod grant;
 mod hub;
 mod image;
 mod logins;
+mod parts;
 mod proxies;
 mod public;
 mod published;

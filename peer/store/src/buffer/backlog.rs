@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::flush::DirtyRange;
 use super::state::{PieceFiles, Rules, WriteBuffer, WriteTarget};
 use crate::room::Kept;
+use crate::verify::decompress;
 
 /// A shorter piece would waste too much of a pooled buffer.
 const POOLED_FROM_BYTES: usize = 256 << 10;
@@ -70,6 +71,10 @@ impl Backlog {
             let _ = timeout(TRICKLE / 4, self.buffer.wait_until(|state| state.has_room(self.key, 0, now())))
                 .await;
         }
+    }
+
+    pub fn passes_start_through(&self) -> bool {
+        self.buffer.read(|state| state.passes_start_through(now()))
     }
 
     pub fn overflows(&self) -> bool {
@@ -180,12 +185,12 @@ impl StoredBytes for Kept {
     }
 }
 
-/// The piece with its forms as they are written. `None` if the earlier layer that had it is damaged.
+/// The piece with its forms as they are written. `None` if it does not decompress.
 pub(crate) fn expand(piece: &Piece) -> Option<Piece> {
-    let Some((form, short)) = piece.short.as_ref().zip(piece.frame.as_ref()) else {
+    let Some((bytes, frame)) = piece.raw_bytes.zip(piece.frame.as_ref()) else {
         return Some(piece.clone());
     };
-    let raw = Some(form.restore(short)?);
+    let raw = Some(decompress(frame, bytes as usize).ok()?.freeze());
     Some(Piece { data: piece.data.as_ref().and(raw.clone()), frame: raw, ..Piece::default() })
 }
 

@@ -2,7 +2,7 @@
 
 use d7y_chassis::clock::now;
 use d7y_peer_core::{DiskLag, DiskState};
-use d7y_types::TaskId;
+use d7y_types::{Moment, TaskId};
 use tokio::sync::watch;
 
 use crate::store::Store;
@@ -34,9 +34,9 @@ impl Store {
         })
     }
 
-    /// Notes that a pull has got a layer, so that a slow disk is left to the container's start.
-    pub fn note_start(&self) {
-        self.contents.buffer.rules.lock().note_start(now());
+    /// Notes that containers are starting until `end`, so that the disk is left to them.
+    pub fn note_starts(&self, end: Moment) {
+        self.contents.buffer.rules.lock().note_starts(end, now());
     }
 
     /// Notes that a command writes its own copy of a file now. The store's copy would take half of a shared disk from it.

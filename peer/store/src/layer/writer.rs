@@ -31,6 +31,7 @@ impl ChunkWriter<'_> {
             && (frame.is_none() || layer.shareable().get(number));
         let is_buffered = !is_written
             && is_worth_buffering(&layer.reference, layer.content_bytes)
+            && (layer.reference.is_verbatim() || !layer.backlog.passes_start_through())
             && layer.backlog.offer(number, || piece_of(frame, data), may_discard, Some(&layer.kept));
         if !is_buffered {
             self.write_forms(number, frame, data)?;

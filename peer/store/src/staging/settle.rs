@@ -38,7 +38,7 @@ impl Staging {
                 numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
             Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)
         };
-        if matches!(self.keep, Keep::LargeLayer { .. }) && needs_no_pack(index, sealed) {
+        if matches!(self.keep, Keep::Layer { .. }) && needs_no_pack(index, sealed) {
             remove_if_exists(self.directory.join(PACK)).map_err(path())?;
         } else if let Some(pack) = &self.pack {
             for chunk in confirmed.iter().filter(|chunk| self.is_uncompressed(chunk)) {

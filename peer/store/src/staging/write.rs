@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use d7y_image::{Chunk, Codec};
 
 use super::{Keep, Staging};
@@ -41,9 +42,9 @@ impl Staging {
         received_bytes <= staged_bytes || self.backlog.has_room_after(received_bytes - staged_bytes)
     }
 
-    /// True unless a staged piece is skipped, buffered or discarded.
+    /// True unless a staged piece is buffered or discarded.
     pub fn is_written(&self, number: u32) -> bool {
-        !self.skipped.lock().contains(&number) && matches!(self.backlog.place(number), Place::File)
+        matches!(self.backlog.place(number), Place::File)
     }
 
     pub(crate) fn shared(self) -> Arc<Self> {
@@ -54,7 +55,15 @@ impl Staging {
 
     /// True while the chunks of a seed's layer do not fit into the buffer. Raw ones should then come with a compressed copy.
     pub fn overflows(&self) -> bool {
-        matches!(self.keep, Keep::Frames | Keep::LargeLayer { is_mounted: false }) && self.backlog.overflows()
+        matches!(self.keep, Keep::Layer { is_mounted: false }) && self.backlog.overflows()
+    }
+
+    /// The form in which a builder's chunk waits, if the layer overflows. A raw chunk's `frame` may be a compressed copy.
+    pub(crate) fn overflow(&self, chunk: &Chunk, frame: &[u8]) -> Option<Piece> {
+        let held = self.overflows().then(|| Bytes::copy_from_slice(frame))?;
+        let raw_bytes = (held.len() < chunk.frame_bytes as usize).then(|| chunk.bytes());
+        let data = self.is_uncompressed(chunk).then(|| held.clone());
+        Some(Piece { data, frame: Some(held), is_overflow: true, raw_bytes })
     }
 
     pub(crate) fn push(

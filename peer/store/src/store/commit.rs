@@ -12,32 +12,22 @@ use crate::disk;
 use crate::error::StoreError;
 use crate::files::Unfinished;
 use crate::layer::Layer;
-use crate::overflow::Building;
 use crate::segment::{Record, SMALL_FILE_BYTES};
 use crate::staging::{Keep, Staging};
 
+/// A smaller copy of a blob displaces little from the page cache.
+const UNCACHED_FROM_BYTES: u64 = 64 << 20;
+
 impl Store {
-    /// Sets the blob size from which layers are kept without compression. 0, as at first, means never.
-    pub fn set_uncompressed_from(&self, blob_bytes: u64) {
-        self.uncompressed_from_bytes.store(blob_bytes, Ordering::Relaxed);
-    }
-
-    /// True when a layer with a blob of this size is to be built without compression. It is then stored once, without a pack.
-    pub fn keeps_uncompressed(&self, blob_bytes: u64) -> bool {
-        (1..=blob_bytes).contains(&self.uncompressed_from_bytes.load(Ordering::Relaxed))
-    }
-
     /// An estimate of the bytes of a task's frames, before its index is known. Layers usually expand to three times their blob.
     pub fn expected_bytes(&self, content: &Content) -> Option<u64> {
-        let bytes = content.bytes()?;
-        let expands = !content.is_verbatim() && !content.is_seekable() && self.keeps_uncompressed(bytes);
-        Some(if expands { bytes.saturating_mul(3) } else { bytes })
+        let expands = !content.is_verbatim() && !content.is_seekable();
+        content.bytes().map(|bytes| bytes.saturating_mul(if expands { 3 } else { 1 }))
     }
 
-    /// The least space that a task will take on a node, before its index is known. A small layer is kept both compressed and unpacked.
+    /// The least space that a task will take on a node, before its index is known. A seekable layer is kept both compressed and unpacked.
     pub fn least_bytes(&self, content: &Content) -> u64 {
-        let bytes = content.bytes().unwrap_or(0).saturating_mul(if content.is_verbatim() { 1 } else { 2 });
-        bytes.max(self.expected_bytes(content).unwrap_or(0))
+        self.expected_bytes(content).unwrap_or(0).saturating_mul(if content.is_seekable() { 2 } else { 1 })
     }
 
     /// Room for a task whose index is still to come. Of a file that was begun before, what is proven is there already.
@@ -59,7 +49,7 @@ impl Store {
     /// waits for room in the write buffer.
     pub fn stage_uncached(&self, staging: &Staging) {
         staging.backlog.bypass();
-        if staging.reference().bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) {
+        if staging.reference().bytes().is_some_and(|bytes| bytes >= UNCACHED_FROM_BYTES) {
             staging.backlog.uncache();
         }
     }
@@ -78,13 +68,7 @@ impl Store {
                 Staging::create(directory, content, Keep::Device, self.contents.staging_area())
             }));
         }
-        let keep = match self.contents.options.devices {
-            is_mounted if content.bytes().is_some_and(|bytes| self.keeps_uncompressed(bytes)) => {
-                Keep::LargeLayer { is_mounted }
-            }
-            true => Keep::FramesAndDevice,
-            false => Keep::Frames,
-        };
+        let keep = Keep::Layer { is_mounted: self.contents.options.devices };
         let staging = Staging::create(
             self.contents.staging_path(&task.to_hex()),
             content,
@@ -108,25 +92,17 @@ impl Store {
         self.contents.noted(staging.push(chunk, frame, data, None))
     }
 
-    /// Adds the next chunk of a layer without its data, which is missing after the commit. Its space is counted already.
-    pub fn skip(&self, staging: &Staging, chunk: Chunk) -> Result<u32, StoreError> {
-        let reference = staging.reference();
-        self.budget.make_room_for(staging.cost_of(&chunk), reference, reference.task())?;
-        self.contents.noted(staging.skip(chunk))
-    }
-
     /// As [`Self::push`], for a layer that a container waits for and that no other peer has. If nothing can be evicted, the store
     /// exceeds its limit for as long as the disk has free space. A raw chunk's `frame` may be a compressed copy.
     pub fn push_needed(
         &self,
-        layer: &Building,
+        staging: &Staging,
         chunk: Chunk,
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        let staging = &layer.staging;
         self.budget.make_needed_room(staging.cost_of(&chunk), staging.reference().task())?;
-        let overflow = layer.overflow(self, chunk, frame);
+        let overflow = staging.overflow(&chunk, frame);
         let frame = if chunk.codec == Codec::Raw { data } else { frame };
         self.contents.noted(staging.push(chunk, frame, data, overflow))
     }

@@ -1,10 +1,10 @@
-//! Large layers, which are stored once and without a pack.
+//! Layers with raw chunks, which are stored once and without a pack.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use d7y_store::{Building, FrameLocation, Layer, Store};
+use d7y_store::{FrameLocation, Layer, Store};
 
 use crate::fixture::{CHUNK_BYTES, Fixture, commit, layer_of, options};
 
@@ -14,10 +14,8 @@ fn layer(name: u8, raw: &[usize]) -> Fixture {
     layer_of(name, data.to_vec(), 3).with_raw(raw)
 }
 
-fn open(directory: &Path, devices: bool, uncompressed_from: u64) -> Store {
-    let store = Store::open(options(directory, 1 << 30, devices)).unwrap();
-    store.set_uncompressed_from(uncompressed_from);
-    store
+fn open(directory: &Path, devices: bool) -> Store {
+    Store::open(options(directory, 1 << 30, devices)).unwrap()
 }
 
 fn bytes_at(place: &FrameLocation) -> Vec<u8> {
@@ -31,14 +29,13 @@ fn frames(layer: &Layer) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn all_frames_are_served_whatever_the_table_the_role_and_the_setting() {
+fn all_frames_are_served_whatever_the_table_and_the_role() {
     let tables: [&[usize]; 4] = [&[0, 3, 4], &[0, 4], &[3], &[]];
-    let settings = [(true, 1000), (false, 1000), (true, 1001), (false, 0)];
-    for (raw, (devices, from)) in tables.into_iter().flat_map(|raw| settings.map(|setting| (raw, setting))) {
+    for (raw, devices) in tables.into_iter().flat_map(|raw| [(raw, true), (raw, false)]) {
         for staged in [0, 4, 5] {
             let (directory, fixture) = (tempfile::tempdir().unwrap(), layer(1, raw));
-            let case = format!("raw {raw:?}, devices {devices}, from {from}, staged {staged}");
-            let store = open(directory.path(), devices, from);
+            let case = format!("raw {raw:?}, devices {devices}, staged {staged}");
+            let store = open(directory.path(), devices);
             let layer = commit(&store, &fixture, staged);
             for n in (staged..5).filter(|n| !fixture.data[*n].is_empty()) {
                 store.keep(&layer, n as u32, &fixture.frames[n], &fixture.data[n]).unwrap();
@@ -46,10 +43,9 @@ fn all_frames_are_served_whatever_the_table_the_role_and_the_setting() {
             let kept_bytes = store.usage().kept_bytes;
             drop((layer, store));
 
-            // The setting of the next start does not matter.
-            let store = open(directory.path(), devices, 0);
+            let store = open(directory.path(), devices);
             let layer = store.layer(fixture.reference.digest).unwrap();
-            let is_uncompressed = raw.len() == 3 && from == 1000;
+            let is_uncompressed = raw.len() == 3;
             assert_eq!(layer.is_uncompressed(), is_uncompressed, "{case}");
             assert_eq!(layer.paths().device.with_file_name("pack").exists(), !is_uncompressed, "{case}");
             assert!(frames(&layer) == fixture.frames, "{case}");
@@ -63,7 +59,7 @@ fn all_frames_are_served_whatever_the_table_the_role_and_the_setting() {
 fn a_new_version_takes_its_chunks_from_the_old_one() {
     for (old, devices) in [(&[0, 3, 4][..], true), (&[0, 3, 4], false), (&[], true)] {
         let directory = tempfile::tempdir().unwrap();
-        let (store, new) = (open(directory.path(), devices, 1), layer(2, &[0, 3, 4]));
+        let (store, new) = (open(directory.path(), devices), layer(2, &[0, 3, 4]));
         commit(&store, &layer(1, old), 5);
         let layer = commit(&store, &new, 0);
         assert_eq!(store.find_duplicates(&layer).unwrap(), 3);
@@ -76,7 +72,6 @@ fn a_new_version_takes_its_chunks_from_the_old_one() {
 fn build(store: &Store, fixture: &Fixture, compresses: bool) -> Arc<Layer> {
     store.freeze_disk(Some(CHUNK_BYTES as u64));
     let staging = store.stage(&fixture.reference).unwrap();
-    let building = Building::new(staging.clone());
     for (n, chunk) in fixture.index.chunks.iter().enumerate() {
         let compressed = zstd::bulk::compress(&fixture.data[n], 1).unwrap();
         let frame = if compresses && staging.overflows() && chunk.frame_bytes > 0 {
@@ -84,7 +79,7 @@ fn build(store: &Store, fixture: &Fixture, compresses: bool) -> Arc<Layer> {
         } else {
             &fixture.frames[n]
         };
-        store.push_needed(&building, *chunk, frame, &fixture.data[n]).unwrap();
+        store.push_needed(&staging, *chunk, frame, &fixture.data[n]).unwrap();
         assert!(
             bytes_at(&staging.chunk(n as u32).unwrap().1) == fixture.frames[n],
             "a follower gets chunk {n}"
@@ -105,15 +100,10 @@ fn rebuilt(raw: &[usize]) -> Fixture {
 }
 
 #[test]
-fn a_seed_keeps_its_overflow_compressed_or_as_references_to_an_earlier_layer() {
-    // The second limit is too small for a layer to rely on the earlier one.
-    for (limit_bytes, compresses, whole_chunks) in
-        [(1 << 30, false, 2), (1 << 30, true, 1), (10 * CHUNK_BYTES as u64, false, 3)]
-    {
+fn a_seed_keeps_its_overflow_compressed() {
+    for (compresses, whole_chunks) in [(true, 1), (false, 3)] {
         let (directory, new) = (tempfile::tempdir().unwrap(), rebuilt(&[0, 3, 4]));
-        let store = Store::open(options(directory.path(), limit_bytes, false)).unwrap();
-        store.set_uncompressed_from(1);
-        commit(&store, &layer(1, &[0, 3, 4]), 5);
+        let store = open(directory.path(), false);
         let layer = build(&store, &new, compresses);
         assert_eq!(store.disk_state().buffered_bytes / CHUNK_BYTES as u64, whole_chunks);
         assert_eq!((layer.shareable().to_bytes(), layer.offered()), (vec![0b00110], vec![0b11111]));
@@ -126,28 +116,16 @@ fn a_seed_keeps_its_overflow_compressed_or_as_references_to_an_earlier_layer() {
 }
 
 #[test]
-fn a_reference_to_a_damaged_chunk_is_discarded_and_never_wrong() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), false, 1);
-    let old = commit(&store, &layer(1, &[0, 3, 4]), 5);
-    let layer = build(&store, &rebuilt(&[0, 3, 4]), true);
-    old.device_file().write_all_at(b"damage", 0).unwrap();
-    assert!(layer.frame(4).unwrap().in_memory().is_err());
-    thaw(&store, &layer);
-    assert!(layer.is_discarded(4) && layer.offered() == [0b01111]);
-}
-
-#[test]
 fn a_node_has_no_overflow() {
     let directory = tempfile::tempdir().unwrap();
-    let layer = build(&open(directory.path(), true, 1), &rebuilt(&[0, 3, 4]), true);
+    let layer = build(&open(directory.path(), true), &rebuilt(&[0, 3, 4]), true);
     assert_eq!(layer.readable().to_bytes(), [0b11110]);
 }
 
 #[test]
 fn damage_that_another_layer_finds_is_left_for_the_scrub_to_repair() {
     let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path(), true, 1);
+    let store = open(directory.path(), true);
     let old = commit(&store, &layer(1, &[0, 3, 4]), 5);
     let new = commit(&store, &layer(2, &[0]), 0);
     old.device_file().write_all_at(b"damage", 0).unwrap();
@@ -158,9 +136,6 @@ fn damage_that_another_layer_finds_is_left_for_the_scrub_to_repair() {
 
 #[test]
 fn room_is_estimated_for_the_uncompressed_size() {
-    for (from, expected) in [(1000, 3000), (1001, 1000), (0, 1000)] {
-        let directory = tempfile::tempdir().unwrap();
-        let store = open(directory.path(), false, from);
-        assert_eq!(store.expected_bytes(&layer(1, &[]).reference.into()), Some(expected));
-    }
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(open(directory.path(), false).expected_bytes(&layer(1, &[]).reference.into()), Some(3000));
 }

@@ -165,10 +165,7 @@ fn the_limit_gives_way_to_a_layer_that_somebody_waits_for_but_idle_tasks_do_firs
     finish(&store, &idle);
     store.budget().set_limit(PIECE_BYTES);
     let (staging, Piece { chunk, frame, data }) = (store.stage(&layer.content).unwrap(), &layer.pieces[0]);
-    assert_eq!(
-        store.push_needed(&d7y_store::Building::new(staging.clone()), *chunk, frame, data).unwrap(),
-        0
-    );
+    assert_eq!(store.push_needed(&staging, *chunk, frame, data).unwrap(), 0);
     assert_eq!(store.usage().kept_bytes, (frame.len() + data.len()) as u64);
     let refused = Piece::after(&layer.pieces, &layer.content, 2).push(&store, &staging);
     assert!(matches!(refused, Err(StoreError::Full(Shortage::Limit))), "{refused:?}");

@@ -2,18 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use d7y_transfer::{Event, Lane, Opened, Opening};
+use d7y_transfer::{Event, Lane};
 use tokio::io::AsyncWriteExt;
 
-use crate::fake::{FRAME_BYTES, PACK, PATIENCE, serving};
+use crate::fake::{FRAME_BYTES, PACK, serving};
 use crate::raw;
 use crate::wires::{Over, on_both_wires};
 
-on_both_wires!(
-    only_compressible_frames_shrink_on_the_wire,
-    a_client_that_does_not_ask_gets_the_stored_frame,
-    staged_chunks_use_credit_by_their_decoded_length,
-);
+on_both_wires!(only_compressible_frames_shrink_on_the_wire, a_client_that_does_not_ask_gets_the_stored_frame,);
 
 fn content(number: u32) -> Vec<u8> {
     let mut content = vec![0; FRAME_BYTES as usize];
@@ -51,18 +47,4 @@ async fn a_client_that_does_not_ask_gets_the_stored_frame(over: Over) {
         answer = raw::read(&mut wire).await;
     }
     assert!(answer.kind == raw::FRAME && answer.payload == content(2));
-}
-
-/// Many times the first credit: a client that granted only the compressed bytes would stall.
-async fn staged_chunks_use_credit_by_their_decoded_length(over: Over) {
-    let (fake, server) = serving(over, 64).await;
-    fake.is_compressible.store(true, Ordering::Relaxed);
-    let openings = fake.will_open();
-    let mut stream = server.open().await;
-    for number in 0..64 {
-        let sent = [number as u8; 40];
-        openings.send(Opening::Staged { number, record: sent, frame: fake.region(number) }).await.unwrap();
-        let Opened::Staged { record, frame, .. } = stream.next(PATIENCE).await.unwrap() else { panic!() };
-        assert!(record == sent && frame == content(number) && stream.frame_wire_bytes() < 100);
-    }
 }

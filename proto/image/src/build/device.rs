@@ -2,16 +2,52 @@
 
 use d7y_types::BLOCK_BYTES;
 
-use super::encode::{Encoder, Job};
+use super::encode::Job;
 use super::{BuildError, BuildOptions, LARGE_FILE_BYTES, Limit};
 
 /// Blocks have numbers of 32 bits.
 const MAX_DEVICE_BYTES: u64 = BLOCK_BYTES << 32;
 
+/// Takes the chunks that a [`Device`] cuts, in their order.
+pub(super) trait CutChunks {
+    /// The number of the next chunk.
+    fn next(&self) -> u32;
+    /// An empty buffer, used before if there is one.
+    fn buffer(&mut self) -> Vec<u8>;
+    fn submit(&mut self, job: Job) -> Result<(), BuildError>;
+}
+
+/// Passes each chunk that has data to a function, on the caller's thread.
+pub(super) struct InPlace<F> {
+    pub next: u32,
+    pub spare: Vec<u8>,
+    pub take: F,
+}
+
+impl<F: FnMut(u32, &[u8])> CutChunks for InPlace<F> {
+    fn next(&self) -> u32 {
+        self.next
+    }
+
+    fn buffer(&mut self) -> Vec<u8> {
+        self.spare.clear();
+        std::mem::take(&mut self.spare)
+    }
+
+    fn submit(&mut self, job: Job) -> Result<(), BuildError> {
+        if !job.data.is_empty() {
+            (self.take)(self.next, &job.data);
+            self.spare = job.data;
+        }
+        self.next = self.next.checked_add(1).ok_or(BuildError::Limit(Limit::Chunks(u32::MAX)))?;
+        Ok(())
+    }
+}
+
 /// The device as far as it is written. Files lie one after another, each from a block boundary; a file longer
 /// than a chunk has chunks of its own, shorter neighbours share one.
 pub(super) struct Device<'e> {
-    encoder: &'e mut Encoder,
+    encoder: &'e mut dyn CutChunks,
     options: &'e BuildOptions,
     /// Where `pending` begins, in blocks.
     block: u64,
@@ -27,7 +63,7 @@ pub(super) struct Device<'e> {
 }
 
 impl<'e> Device<'e> {
-    pub(super) fn new(encoder: &'e mut Encoder, options: &'e BuildOptions) -> Self {
+    pub(super) fn new(encoder: &'e mut dyn CutChunks, options: &'e BuildOptions) -> Self {
         let pending = encoder.buffer();
         let chunk_bytes = options.chunk_bytes as usize;
         Self { encoder, options, block: 0, pending, filled: 0, zero_blocks: 0, chunk_bytes, alone: false }

@@ -12,8 +12,9 @@ use std::thread;
 use d7y_types::ChunkHash;
 use zstd::bulk::Compressor;
 
+use super::device::CutChunks;
 use super::{BuildError, BuildOptions, ChunkSink, Limit};
-use crate::index::{Chunk, Codec};
+use crate::chunk::{Chunk, Codec};
 
 /// Chunks that may be under way, in addition to two for each worker. A reader that reaches the bound sleeps until half
 /// of them are done, so it is woken once for many chunks.
@@ -73,19 +74,17 @@ pub(super) fn run<T>(
     Ok((filled?, output.into_inner().unwrap_or_else(PoisonError::into_inner).chunks))
 }
 
-impl Encoder {
-    /// The number of the next chunk.
-    pub(super) fn next(&self) -> u32 {
+impl CutChunks for Encoder {
+    fn next(&self) -> u32 {
         self.next
     }
 
-    /// An empty buffer, used before if there is one.
-    pub(super) fn buffer(&self) -> Vec<u8> {
+    fn buffer(&mut self) -> Vec<u8> {
         lock(&self.queue.state).spare_data.pop().unwrap_or_default()
     }
 
     /// Queues a chunk, and waits while the workers have enough to do.
-    pub(super) fn submit(&mut self, job: Job) -> Result<(), BuildError> {
+    fn submit(&mut self, job: Job) -> Result<(), BuildError> {
         if self.next >= self.limit {
             return Err(BuildError::Limit(Limit::Chunks(self.limit)));
         }
@@ -208,7 +207,7 @@ impl Queue {
             if under_way == self.most_chunks / 2 {
                 self.has_room.notify_one();
             }
-            let wants_copies = lock(output).push(&encoded, under_way)?;
+            let wants_copies = lock(output).push(&encoded)?;
             self.wants_copies.store(wants_copies, Ordering::Relaxed);
             state = lock(&self.state);
             // A run of zeros came without a buffer.
@@ -248,8 +247,8 @@ struct Output<'s, S> {
 }
 
 impl<S: ChunkSink> Output<'_, S> {
-    /// `following` is the number of later chunks that are already under way. Returns [`ChunkSink::wants_copies`].
-    fn push(&mut self, encoded: &Encoded, following: usize) -> std::io::Result<bool> {
+    /// Returns [`ChunkSink::wants_copies`].
+    fn push(&mut self, encoded: &Encoded) -> std::io::Result<bool> {
         let Encoded { job: Job { device_block, blocks, ref data }, codec, hash, is_compressed, ref frame } =
             *encoded;
         let frame = if is_compressed { frame } else { data };
@@ -260,9 +259,6 @@ impl<S: ChunkSink> Output<'_, S> {
         let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
         self.sink.chunk(self.before.chunks + self.chunks.len() as u32, &chunk, frame, data)?;
         self.chunks.push(chunk);
-        if following == 0 {
-            self.sink.flush();
-        }
         Ok(self.sink.wants_copies())
     }
 }

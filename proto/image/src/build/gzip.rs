@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 use zlib_rs::{Inflate, InflateFlush, Status};
 
 /// As far back as deflate refers.
-pub(super) const WINDOW_BYTES: usize = 32 << 10;
+pub(crate) const WINDOW_BYTES: usize = 32 << 10;
 /// Of the decoder: with a gzip header (16 more than the window's bits), and without any.
 const WITH_HEADER: (bool, u8) = (true, 16 + 15);
 const RAW: (bool, u8) = (false, 15);
@@ -19,7 +19,7 @@ const TRAILER_BYTES: usize = 8;
 const PROBE_BYTES: usize = 1 << 10;
 const PROOF_BYTES: usize = 64;
 /// Inlets of one blob, with 32 KiB of memory each. Of more, every second one goes, and they lie twice as far apart.
-pub(super) const MOST_INLETS: usize = 64;
+pub(crate) const MOST_INLETS: usize = 4096;
 
 /// Where reading can begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +31,32 @@ pub(crate) struct Inlet {
     pub offset: u64,
     /// The uncompressed bytes before.
     pub window: Vec<u8>,
+}
+
+impl Inlet {
+    /// The same with zeros for the bytes of the window that `input` never refers to, so that it compresses several times better.
+    ///
+    /// Only the first 32 KiB of output can refer to the window. They are decoded with windows whose bytes hold their own position.
+    pub fn without_unused_bytes(&self, input: &[u8]) -> Self {
+        let decode = |mark: fn(usize) -> u8| {
+            let marked = Self { window: (0..self.window.len()).map(mark).collect(), ..*self };
+            let mut out = Vec::new();
+            // The output before an error is all that a reader can get.
+            let _ =
+                Gzip::begin_at(input, &marked).map(|it| it.take(WINDOW_BYTES as u64).read_to_end(&mut out));
+            out
+        };
+        let (low, inverted) = (decode(|at| at as u8), decode(|at| !at as u8));
+        let mut window = vec![0; self.window.len()];
+        for ((low, inverted), high) in low.into_iter().zip(inverted).zip(decode(|at| (at >> 8) as u8)) {
+            // A literal is the same with every window.
+            if low != inverted {
+                let at = usize::from(u16::from_le_bytes([low, high]));
+                window[at] = self.window[at];
+            }
+        }
+        Self { window, ..*self }
+    }
 }
 
 pub(crate) struct Gzip<R> {
@@ -349,9 +375,28 @@ mod tests {
 
     #[test]
     fn inlets_are_few_however_long_the_stream_is() {
-        let blob = member(&text(8_000_000), 6);
-        let (_, inlets) = read(Gzip::new(&*blob, 50_000), 1 << 16).unwrap();
-        assert!((MOST_INLETS / 2..=MOST_INLETS).contains(&inlets.len()), "{}", inlets.len());
+        let inlet = |offset| Inlet { blob_offset: 0, bit: 0, offset, window: Vec::new() };
+        let mut finder = Finder { every: 1, ..Finder::default() };
+        for offset in 0..5 * MOST_INLETS as u64 {
+            finder.found.push(inlet(offset));
+            finder.thin_out();
+        }
+        assert!((MOST_INLETS / 2..=MOST_INLETS).contains(&finder.found.len()) && finder.every > 1);
+    }
+
+    #[test]
+    fn a_window_without_its_unused_bytes_decodes_the_same() {
+        let text = text(1_000_000);
+        let blob = member(&text, 6);
+        let (_, inlets) = read(Gzip::new(&*blob, EVERY), 1 << 16).unwrap();
+        assert!(inlets.len() > 3);
+        for inlet in inlets {
+            let rest = &blob[inlet.blob_offset as usize..];
+            let sparse = inlet.without_unused_bytes(rest);
+            assert!(sparse.window.iter().filter(|byte| **byte == 0).count() > WINDOW_BYTES / 4);
+            let (decoded, _) = read(Gzip::begin_at(rest, &sparse).unwrap(), 1 << 16).unwrap();
+            assert!(decoded == text[inlet.offset as usize..], "from {}", inlet.offset);
+        }
     }
 
     #[test]

@@ -11,20 +11,24 @@ mod encode;
 mod erofs;
 pub(crate) mod gzip;
 pub(crate) mod inflate;
+mod resume;
+mod segments;
 mod source;
 
+pub use resume::rebuild_layer;
 pub(crate) use source::compression_of;
 
-use std::io::{BufReader, Read};
+use std::io::Read;
 
 use d7y_types::{LayerRef, Sha256Digest};
 
 use crate::bootstrap::{WriteError, write_bootstrap};
-use crate::checkpoints::{CHECKPOINT_EVERY, Checkpoint, Inlets, Place, Places, RestOfFile};
-use crate::index::{Chunk, LayerIndex, MAX_BOOTSTRAP_BYTES, MAX_CHUNK_BYTES};
+use crate::checkpoints::{CHECKPOINT_EVERY, Inlets, Place, Places, RestOfFile};
+use crate::chunk::{Chunk, MAX_CHUNK_BYTES};
+use crate::index::{LayerIndex, MAX_BOOTSTRAP_BYTES};
 use crate::layer::{LayerBuilder, LayerError, TreeLimits};
 use crate::samples::Samples;
-use crate::tar::{Entry, EntryKind, Extent, FoundFile, MAX_PATH_BYTES, RECORD, TarError, TarReader};
+use crate::tar::{Entry, EntryKind, Extent, FoundFile, MAX_PATH_BYTES, TarError, TarReader};
 use crate::tree::{NodeKind, Tree};
 use device::Device;
 use encode::Before;
@@ -56,10 +60,6 @@ pub trait ChunkSink: Send {
     fn wants_copies(&self) -> bool {
         false
     }
-
-    /// Called after a chunk when no later one is under way, as when the source pauses or ends. A sink that announces
-    /// chunks in batches announces the rest here.
-    fn flush(&mut self) {}
 }
 
 #[derive(Debug, Clone)]
@@ -259,51 +259,6 @@ pub fn build_layer(
     })?;
     let ((tree, places), inlets, samples) = read;
     Ok(LayerIndex { samples, checkpoints: places.join(inlets), ..assemble(spec, &tree, chunks)? })
-}
-
-/// Makes chunks of a layer again, from a checkpoint on; `chunks` are those of its index, and `blob` begins at
-/// [`Checkpoint::blob_offset`]. Nothing is known of these bytes but what the sink finds their chunks to be.
-pub fn rebuild_layer(
-    checkpoint: &Checkpoint,
-    chunks: &[Chunk],
-    blob: impl Read,
-    sink: &mut impl ChunkSink,
-    options: &BuildOptions,
-) -> Result<(), BuildError> {
-    let number = checkpoint.chunk();
-    let (Some(first), Some(last)) = (chunks.get(number as usize), chunks.last()) else { return Ok(()) };
-    // Beside its files a tar has headers, 1 KiB or more for each.
-    let device_bytes = last.device_range().end() - first.device_range().offset;
-    let most_bytes = 2 * device_bytes + (u64::from(options.limits.entries) << 10);
-    let most_bytes = most_bytes.min(options.limits.uncompressed_bytes);
-    let before = Before { chunks: number, pack_bytes: first.pack_offset };
-    let rebuilt = encode::run(sink, options, before, |encoder| {
-        let device = Device::new(encoder, options).at(first.device_block);
-        let blob = BufReader::with_capacity(READ_BYTES, blob);
-        let tar = checkpoint.open(blob).map_err(BuildError::Decompress)?.take(most_bytes);
-        read_from_place(checkpoint.place(), tar, device).map_err(|stop| stop.into_error(0))
-    });
-    rebuilt.map(drop)
-}
-
-fn read_from_place(place: Place, mut tar: impl Read, mut device: Device<'_>) -> Result<(), Stop> {
-    if let Some(RestOfFile { bytes, is_large }) = place.file {
-        let io = |error| Stop::Tar(TarError::Io(error));
-        device.go_on(is_large);
-        let mut left = bytes;
-        while left > 0 {
-            let room = device.room(left);
-            left -= room.len() as u64;
-            tar.read_exact(room).map_err(io)?;
-            device.filled().map_err(Stop::Build)?;
-        }
-        device.end_file().map_err(Stop::Build)?;
-        let padding = (place.tar_offset + bytes).wrapping_neg() % RECORD as u64;
-        std::io::copy(&mut (&mut tar).take(padding), &mut std::io::sink()).map_err(io)?;
-    }
-    let mut tar = TarReader::new(BufReader::with_capacity(READ_BYTES, tar));
-    read_entries(&mut tar, &mut device, &mut Places::new(u64::MAX), |_, _| Ok(()))?;
-    device.finish().map_err(Stop::Build)
 }
 
 fn check_options(options: &BuildOptions) -> Result<(), BuildError> {

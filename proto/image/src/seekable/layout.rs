@@ -5,7 +5,7 @@ use std::io;
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Sha256Digest, Span};
 
 use crate::build::{BuildError, CHUNK_BYTES, Limit, Limits};
-use crate::index::{Chunk, Codec, MAX_SPAN_BYTES};
+use crate::chunk::{Chunk, Codec, MAX_SPAN_BYTES};
 use crate::recipe::{self, Slice};
 use crate::spans::{MAX_TABLE_BYTES, SPAN_RECORD_BYTES, Spans};
 
@@ -142,7 +142,7 @@ impl<'a> Layout<'a> {
         let slices = &self.open[..self.open.partition_point(|(at, _)| *at < end)];
         if let Some(last) = slices.last() {
             let data_end = end_of(last).next_multiple_of(BLOCK_BYTES).min(end);
-            let mut spans = slices.iter().flat_map(|(_, slice)| slice.members()).map(|member| member.span);
+            let mut spans = slices.iter().map(|(_, slice)| slice.member.span);
             let span = spans.try_fold(last.1.member.span, Span::join).ok_or(TOO_LARGE)?;
             let (recipe, work) = recipe::encode(slices, start, span.range.offset).ok_or(TOO_LARGE)?;
             let left = (self.work_bytes + (data_end - start) * WORK_PER_BYTE).checked_sub(work);

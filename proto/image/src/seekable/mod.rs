@@ -36,7 +36,7 @@ pub fn read_index(
     match spec.format {
         Format::NydusBootstrap => match rafs::unwrap(spec, read, options)? {
             (image, tables) if tables.is_empty() => index_of_rafs(spec, &image, read, options),
-            (image, tables) => nydus_v3::index(spec, &image, &tables, options),
+            (image, tables) => nydus_v3::index(spec, &image, tables, options),
         },
         _ => index_of_toc(spec, &toc::read(spec, read)?, options),
     }

@@ -5,9 +5,9 @@
 use std::collections::{HashMap, HashSet};
 
 use d7y_types::{BLOCK_BYTES, ByteRange, LayerRef, Sha256Digest};
+use nydus_format::blob::{BlobMetadata, BlobMetadataHeader};
 
 use super::layout::{File, Layout, MAX_SLICES, ReadRange, read_metadata};
-use super::nydus_v3;
 use super::rafs_blob::{BLOB_BYTES, Blob, CHUNK_INFO_BYTES, MALFORMED};
 use crate::bootstrap::{COMPAT_RAFS_V6, FileExtent, Foreign, RAFS_SUPER_OFFSET, read_foreign};
 use crate::build::{BuildError, BuildOptions, Limit, assemble, read_files_of};
@@ -30,15 +30,13 @@ pub(super) type Slices = HashMap<(u8, u64), Slice>;
 pub(super) struct Tables<'a> {
     pub blobs: Vec<Sha256Digest>,
     pub slices: Slices,
-    /// The last chunk of a file is filled up to a multiple of this.
-    pub padding_bytes: u64,
     /// A chunk of so many zeros is not fetched.
     pub zeros_bytes: u32,
     /// Numbers of inodes.
     pub prefetch: &'a [u8],
 }
 
-/// The bootstrap in a layer, and the tables of blobs that stand beside one of Nydus v3; proven by the layer's digest and diff id.
+/// The bootstrap in a layer, and the tables of blobs that stand beside one of Nydus 3; proven by the layer's digest and diff id.
 pub(super) fn unwrap(
     spec: &LayerRef,
     read: ReadRange<'_>,
@@ -46,14 +44,14 @@ pub(super) fn unwrap(
 ) -> Result<(Vec<u8>, Vec<FoundFile>), BuildError> {
     let blob = read_metadata(read, spec.digest, ByteRange::new(0, spec.size))?;
     let is_wanted =
-        |name: &[u8]| name == RAFS_BOOTSTRAP.as_bytes() || name.ends_with(nydus_v3::TABLE_SUFFIX.as_bytes());
+        |name: &[u8]| name == RAFS_BOOTSTRAP.as_bytes() || name.ends_with(BlobMetadata::SUFFIX.as_bytes());
     let mut files = read_files_of(spec, &*blob, is_wanted, MAX_BOOTSTRAP_BYTES as u64, options)?;
     let at =
         files.iter().position(|(name, _)| name == RAFS_BOOTSTRAP.as_bytes()).ok_or(BuildError::Metadata(
             "it is labelled as a Nydus bootstrap, but image/image.boot is missing or larger than 256 MiB",
         ))?;
     let (_, image) = files.remove(at);
-    files.retain(|(_, content)| content.starts_with(nydus_v3::TABLE_MAGIC));
+    files.retain(|(_, content)| BlobMetadataHeader::has_magic(content));
     Ok((image, files))
 }
 
@@ -73,7 +71,6 @@ pub fn index_of_rafs(
     let tables = Tables {
         blobs: blobs.iter().map(|blob| blob.digest).collect(),
         slices: slices(&blobs, table(24, head.u64(32))?, read)?,
-        padding_bytes: 1,
         zeros_bytes: head.u32(20),
         prefetch: table(40, head.u32(48).into())?,
     };
@@ -99,11 +96,12 @@ pub(super) fn index_of_tables(
     let mut left = MAX_SLICES;
     for (extents, nodes) in files {
         let mut file = file(&extents, tables, &mut left)?;
-        file.slices.retain(|(_, slice)| slice.digest != zeros[slice.algorithm as usize]);
+        file.slices.retain(|(_, slice)| zeros.get(slice.algorithm as usize) != Some(&slice.digest));
         file.is_prefetched = nodes.iter().any(|node| prefetched.contains(node));
         tree.place(&nodes, layout.add(&file)?);
     }
-    tree.node_mut(NodeId::ROOT).xattrs.retain(|(name, _)| name != nydus_v3::PREFETCH_XATTR);
+    // These are notes for Nydus's own daemon.
+    tree.node_mut(NodeId::ROOT).xattrs.retain(|(name, _)| !name.starts_with(b"trusted.nydus."));
     tree.nodes.iter_mut().for_each(escape_xattrs);
     tree.node_mut(NodeId::ROOT).set_xattr(OPAQUE_XATTR, b"y");
     let (chunks, spans) = layout.finish()?;
@@ -118,7 +116,7 @@ fn extended_superblock(image: &[u8]) -> Result<Fields<'_>, BuildError> {
     let head = Fields::within(image, RAFS_SUPER_OFFSET as u64, 256).ok_or(MALFORMED)?;
     if Fields(image).u32(1024 + 8) & COMPAT_RAFS_V6 == 0 {
         return refuse(
-            "its bootstrap is neither RAFS version 6 nor revision 1 of Nydus v3 with the tables of its blobs; run the image that it was converted from",
+            "its bootstrap is neither RAFS version 6 nor Nydus 3 with the compressor zstd, lz4 or none; run the image that it was converted from",
         );
     }
     if head.u64(0) & TARFS != 0 {
@@ -157,9 +155,7 @@ fn file<'a>(
         while let Some((device, offset)) = extent.place.filter(|_| done < extent.bytes) {
             let slice = tables.slices.get(&(device, offset + done));
             let slice = slice.ok_or(BuildError::Metadata("its bootstrap has a chunk without a digest"))?;
-            let room =
-                (extent.bytes - done).checked_next_multiple_of(tables.padding_bytes).ok_or(MALFORMED)?;
-            if !(1..=room).contains(&slice.bytes.into()) || !done.is_multiple_of(BLOCK_BYTES) {
+            if !(1..=extent.bytes - done).contains(&slice.bytes.into()) || !done.is_multiple_of(BLOCK_BYTES) {
                 return Err(MALFORMED);
             }
             *left = left.checked_sub(1).ok_or(BuildError::Limit(Limit::Chunks(MAX_SLICES as u32)))?;

@@ -124,7 +124,7 @@ impl<'a> Blob<'a> {
     pub fn slice(&self, info: Fields<'_>, contexts: &Contexts) -> Option<Slice> {
         let (algorithm, digest, bytes) = (self.algorithm, info.array(0), info.u32(44));
         let member = self.member(info.u64(48), info.u32(40), bytes);
-        let mut slice = Slice { member, next: None, inner_offset: 0, bytes, algorithm, digest };
+        let mut slice = Slice { member, inner_offset: 0, bytes, algorithm, digest };
         if self.has(ZRAN | BATCH) {
             let entry =
                 Fields::within(&contexts.entries, u64::from(info.u32(72)) * ENTRY_BYTES, ENTRY_BYTES)?;

@@ -189,7 +189,6 @@ fn slices(file: &[TocEntry], members: &BTreeMap<u64, Member>) -> Result<Vec<(u64
         let digest = part.chunk_digest.or(part.digest.filter(|_| file.len() == 1));
         let slice = Slice {
             member: members[&part.offset].clone(),
-            next: None,
             inner_offset: part.inner_offset,
             bytes: bytes.and_then(|bytes| bytes.try_into().ok()).ok_or(TOO_LARGE)?,
             algorithm: Algorithm::Sha256,

@@ -106,7 +106,6 @@ fn slices(stretches: &[Stretch], offset: u64, size: u64) -> Option<Vec<(u64, Sli
         let inner_offset = (offset + done).checked_add(WINDOW_BYTES)?.checked_sub(stretch.range.offset)?;
         let slice = Slice {
             member: stretch.member.clone(),
-            next: None,
             inner_offset: inner_offset.try_into().ok()?,
             bytes: (end - done).try_into().ok()?,
             algorithm: Algorithm::Sha256,

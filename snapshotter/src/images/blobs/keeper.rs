@@ -21,11 +21,11 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
 
-use super::{Blobs, BlobsError, Wanted, start};
+use super::{Blobs, BlobsError, Wanted};
 use crate::config::ContainerdConfig;
 use crate::containerd::differ::Lease;
 use crate::error::UnpackError;
-use crate::layers::Layers;
+use crate::layers::starting::Starting;
 use crate::meta::Store;
 use crate::status::chain;
 
@@ -54,7 +54,7 @@ pub struct BlobKeeper {
     blobs: Blobs,
     config: ContainerdConfig,
     store: Arc<Store>,
-    layers: Arc<Layers>,
+    starting: Arc<Starting>,
     small: Semaphore,
     large: Semaphore,
     awaited: Arc<AwaitedBlobs>,
@@ -90,10 +90,10 @@ impl AwaitedBlobs {
 type ImageKey = (String, String, Option<(i64, i32)>);
 
 impl BlobKeeper {
-    pub fn new(blobs: Blobs, config: ContainerdConfig, store: Arc<Store>, layers: Arc<Layers>) -> Self {
+    pub fn new(blobs: Blobs, config: ContainerdConfig, store: Arc<Store>, starting: Arc<Starting>) -> Self {
         let blobs = Blobs { keep_free_bytes: KEEP_FREE_BYTES, ..blobs };
         let (small, large) = (Semaphore::new(SMALL_AT_ONCE), Semaphore::new(LARGE_AT_ONCE));
-        Self { blobs, config, store, layers, small, large, awaited: Arc::default() }
+        Self { blobs, config, store, starting, small, large, awaited: Arc::default() }
     }
 
     pub fn awaited(&self) -> Arc<AwaitedBlobs> {
@@ -271,8 +271,7 @@ impl BlobKeeper {
             // `fetch` reports the failure.
             let _ = self.index_of(layer).await;
         }
-        let read_bytes = || layers.iter().map(|(_, layer)| self.layers.read_bytes(layer.task())).sum::<u64>();
-        start::end(layers.iter().map(|(_, layer)| layer.size).sum(), read_bytes).await;
+        future::join_all(layers.iter().map(|(_, layer)| self.starting.end_for(layer.task()))).await;
     }
 
     /// Waits for a layer's index. The peer that builds it keeps the blob, so an earlier request could cost the registry a second download.

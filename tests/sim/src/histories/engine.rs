@@ -1,6 +1,7 @@
 //! A model of a node's engine for one file. It carries out the core's actions, as `peer/engine/src/fetch` does.
 
 use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
 
 use d7y_peer_core::{
     Action, Arrival, Bits, Consent, Core, DiskBacklog, DiskLag, DiskState, Errand, Event, Layout, LinkEvent,
@@ -72,7 +73,7 @@ impl Node {
             }
             Fault::Memory(bytes) => self.store.rules.set_limit(bytes, now),
             Fault::DiskRate(rate) => self.store.disk_rate = rate,
-            Fault::Start => self.store.rules.note_start(now),
+            Fault::Start => self.store.rules.note_starts(now + Duration::from_secs(5), now),
             Fault::Gone(code) => {
                 self.gone.get_or_insert(code);
                 self.from_seed.clear();

@@ -3,13 +3,10 @@
 //! Chunks of three layers arrive, the disk takes some, and other programs take and free memory. [`play_overflow`] checks these promises:
 //!
 //! - A chunk is taken exactly while it fits into half of the available memory, and the overflow never keeps more than two thirds.
-//! - Nothing is discarded unless other programs have taken memory, and a reference to an earlier layer never is.
+//! - Nothing is discarded unless other programs have taken memory.
 //! - Each chunk is written, discarded or waiting, and the buffer stays free for other downloads.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-use d7y_peer_core::{BufferRules, OfferedPiece, Piece, Place, ShortForm};
+use d7y_peer_core::{BufferRules, OfferedPiece, Piece};
 use d7y_types::Moment;
 
 use super::store::bytes_of;
@@ -22,17 +19,12 @@ const LAYERS: u64 = 3;
 /// A file that is downloaded beside the layers.
 const OTHER_TASK: u64 = LAYERS;
 
-/// The rules never restore a chunk.
-#[derive(Debug)]
-struct Shortened;
-
 #[derive(Default)]
 struct Seed {
     rules: BufferRules<()>,
     /// The memory that was free at the last measurement, and that the overflow had then.
     available_bytes: u64,
     unwritten_bytes: u64,
-    references: Vec<(u64, u32)>,
 }
 
 /// Returns the bytes that were discarded.
@@ -48,7 +40,6 @@ pub fn play_overflow(seed: u64) -> Result<u64, &'static str> {
         match draws.below(20) {
             0 => seed.measure(scaled(draws, least_free, 1e9) as u64)?,
             1..5 => seed.write(),
-            5..8 => seed.offer(draws.below(LAYERS), number, 0)?,
             _ => seed.offer(draws.below(LAYERS), number, 1 + draws.below(PIECE_BYTES))?,
         }
         seed.check()?;
@@ -73,11 +64,10 @@ impl Seed {
         let fits = self.overflow_bytes() + length <= self.available_bytes / 2;
         let form = Some(bytes_of(number).slice(..length as usize));
         let piece =
-            Piece { frame: form.clone(), data: form, is_overflow: true, short: Some(Arc::new(Shortened)) };
+            Piece { frame: form.clone(), data: form, is_overflow: true, raw_bytes: Some(PIECE_BYTES) };
         let is_taken =
             self.rules.offer(OfferedPiece { key, number, piece, may_discard: false, layer: None }, NOW);
         self.unwritten_bytes += PIECE_BYTES * u64::from(is_taken);
-        self.references.extend((is_taken && length == 0).then_some((key, number)));
         ensure(is_taken == fits, "a chunk was taken beyond the limit, or refused within it")
     }
 
@@ -90,10 +80,6 @@ impl Seed {
 
     fn check(&self) -> Result<(), &'static str> {
         let (rules, pieces) = (&self.rules, &self.rules.pieces);
-        let is_lost = |(key, number): &(u64, u32)| {
-            pieces.task(*key).is_none_or(|task| matches!(task.place(*number), Place::Nowhere))
-        };
-        ensure(!self.references.iter().any(is_lost), "a reference was discarded")?;
         ensure(
             pieces.stored_bytes + pieces.discarded_bytes() == self.unwritten_bytes,
             "a chunk is not counted",
@@ -103,16 +89,6 @@ impl Seed {
             rules.memory_bytes() == 0 && rules.has_room(OTHER_TASK, PIECE_BYTES, NOW),
             "another download waits",
         )
-    }
-}
-
-impl ShortForm for Shortened {
-    fn raw_bytes(&self) -> u64 {
-        PIECE_BYTES
-    }
-
-    fn restore(&self, _: &[u8]) -> Option<Bytes> {
-        None
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pieces ahead of the table: the line of followers behind the peer that reads the origin.
+//! A file's pieces ahead of its table: the line of followers behind the peer that reads the origin.
 //!
 //! Followers are lined up by the peer core's [`Relay`](d7y_peer_core::Relay). A line is not repaired: when a peer in it fails, those
 //! behind it fetch the rest after the table.
@@ -18,18 +18,10 @@ const WINDOW: usize = 2;
 
 impl Swarm {
     pub(super) fn join_line(&mut self, reader: usize, asker: usize) {
-        if !self.settings.streams_ahead || self.peers[asker].process.is_in_line {
+        if !self.settings.lines_up() || self.peers[asker].process.is_in_line {
             return;
         }
         self.peers[asker].process.is_in_line = true;
-        let has_zone = self.peers[asker].process.core.zone(TASK).is_some();
-        let process = &mut self.peers[reader].process;
-        if self.settings.lines_up_as_layer() {
-            process.relay.count_layer_follower();
-            if process.staged == 0 && !has_zone {
-                return process.unlined.push(asker);
-            }
-        }
         self.to(reader, Duration::ZERO, Task::LineUp(asker));
     }
 
@@ -41,10 +33,7 @@ impl Swarm {
         if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
             return self.to(reader, wait, Task::LineUp(child));
         }
-        let before = match self.settings.lines_up_as_layer() {
-            true => relay.of_layer(&address, bytes, self.settings.piece_bytes),
-            false => relay.of_file(Newcomer { address: &address, has: 0 }, Some(bytes)),
-        };
+        let before = relay.of_file(Newcomer { address: &address, has: 0 }, Some(bytes));
         let parent = before.map_or(reader, |address| address.parse().expect("addresses are numbers"));
         let pipe = self.network.pipe(parent, child);
         self.peers[parent].process.feeds.push(Feed { child, pipe, next: 0 });
@@ -57,7 +46,6 @@ impl Swarm {
     pub(super) fn stage(&mut self, peer: usize, piece: u32) {
         let process = &mut self.peers[peer].process;
         process.staged += u32::from(piece == process.staged);
-        std::mem::take(&mut process.unlined).into_iter().for_each(|child| self.line_up(peer, child));
         self.pass_on(peer);
     }
 

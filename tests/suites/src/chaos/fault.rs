@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::site::Process;
 use d7y_rig::dice::Dice;
+use d7y_rig::lie::frames_of;
 
 /// The longest time until a killed process is started again: systemd's `RestartSec` for what serves reads is 100 ms.
 const DOWN: Duration = Duration::from_millis(500);
@@ -57,7 +58,9 @@ impl Fault {
             // On one machine with the node's peer.
             (Self::Drip | Self::Partition, Process::Snapshotter | Process::Containerd) => false,
             (Self::Drip | Self::Partition, _) => true,
-            (Self::Corrupt | Self::Lie | Self::Full, _) => matches!(process, Process::Peer | Process::Seed),
+            // A node's containers read the same file that it uploads from, and only its scrub would find the damage.
+            (Self::Corrupt | Self::Lie, _) => process == Process::Seed,
+            (Self::Full, _) => matches!(process, Process::Peer | Process::Seed),
             // Go's programs ask the kernel for the time, past libfaketime.
             (Self::Clock, _) => !matches!(process, Process::Containerd | Process::Registry),
         }
@@ -94,7 +97,7 @@ impl fmt::Display for Fault {
 /// The disk's; a layer that is evicted meanwhile is none.
 pub fn corrupt(store: &Path, dice: &mut Dice) -> io::Result<()> {
     for layer in fs::read_dir(store.join("layers"))? {
-        let file = match File::options().read(true).write(true).open(layer?.path().join("pack")) {
+        let file = match File::options().read(true).write(true).open(frames_of(&layer?.path())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             opened => opened?,
         };
@@ -115,12 +118,12 @@ mod tests {
     #[test]
     fn one_byte_of_each_layer_changes() {
         let store = tempfile::tempdir().unwrap();
-        let packs = ["a", "b"].map(|layer| store.path().join("layers").join(layer).join("pack"));
+        let packs = ["a/pack", "b/device"].map(|file| store.path().join("layers").join(file));
         for pack in &packs {
             fs::create_dir_all(pack.parent().unwrap()).unwrap();
             fs::write(pack, [7; 100]).unwrap();
         }
-        fs::create_dir(store.path().join("layers/of-a-file")).unwrap();
+        fs::create_dir(store.path().join("layers/evicted")).unwrap();
         corrupt(store.path(), &mut Dice::new(1)).unwrap();
         for pack in &packs {
             let content = fs::read(pack).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! Each format has a lab of its own: layers of several formats have one diff id, and a node that had one would not look at the next.
 //!
-//! Every file is compared with what umoci, containerd or nydusd produce. SOCI and Nydus v3 use the stored files in
+//! Every file is compared with what umoci, containerd or nydusd produce. SOCI and Nydus 3 use the stored files in
 //! `proto/image/tests/foreign`.
 
 mod corpus;

@@ -1,14 +1,20 @@
 //! Prepares an image for a lazy start: converts it with nerdctl, or publishes its indexes.
 
 use std::path::Path;
-use std::time::Instant;
+use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use d7y_rig::client::{Client, Ctr};
+use d7y_rig::cluster::{Cluster, Extra};
 use d7y_rig::command::{command, run, tail};
 use d7y_rig::convert::{Converter, d7y_image};
+use d7y_rig::host::Link;
 use d7y_rig::image::Image;
 use d7y_rig::lab::Lab;
 use d7y_rig::registry::Registry;
+
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub struct Prepared {
     pub image: Image,
@@ -47,11 +53,35 @@ pub fn convert(lab: &Lab, image: &Image, how: &str, layout: &Path) -> Result<Pre
 
 /// Runs `d7y image index`, and writes the image and its indexes to `layout`.
 pub fn index(lab: &Lab, image: &Image, layout: &Path) -> Result<Prepared> {
-    let (registry, key) = (Registry::start(lab)?, lab.dir().join("publisher.key"));
+    let registry = Registry::start(lab)?;
     let reference = registry.offer(image, "app")?.reference;
-    std::fs::write(&key, "7".repeat(64))?;
+    publish(lab, &registry, image, (Instant::now(), d7y_image(lab, "index", &reference)?), layout)
+}
+
+/// The same with `--trace`, on a node that runs the image until its first output. That run is timed too.
+pub fn index_with_trace(lab: &Lab, image: &Image, layout: &Path) -> Result<Prepared> {
+    let cluster = Cluster::start(lab, Link(None))?;
+    let (node, wanted) =
+        (cluster.node(lab, "ci", Link(None), &Extra::default())?, cluster.registry.offer(image, "app")?);
     let began = Instant::now();
-    let indexed = d7y_image(lab, "index", &reference)?.arg("--key").arg(key).output()?;
+    let container = Ctr.start(&node.node, &wanted, "ci")?;
+    container.first_output(RUN_TIMEOUT)?;
+    container.end();
+    let mut d7y = d7y_image(lab, "index", &wanted.reference)?;
+    d7y.arg("--trace").env("D7Y_PEER__LOCAL__SOCKET", node.peer.socket());
+    publish(lab, &cluster.registry, image, (began, d7y), layout)
+}
+
+fn publish(
+    lab: &Lab,
+    registry: &Registry,
+    image: &Image,
+    (began, mut d7y): (Instant, Command),
+    layout: &Path,
+) -> Result<Prepared> {
+    let key = lab.dir().join("publisher.key");
+    std::fs::write(&key, "7".repeat(64))?;
+    let indexed = d7y.arg("--key").arg(key).output()?;
     let (seconds, said) = (began.elapsed().as_secs_f64(), String::from_utf8_lossy(&indexed.stderr));
     ensure!(indexed.status.success(), "d7y image index failed: {}", tail(&said));
     let public_key = said.split_once("publicKeys: [\"").and_then(|(_, rest)| rest.split('"').next());

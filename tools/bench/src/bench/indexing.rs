@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use d7y_image::{BuildOptions, Chunk, ChunkSink, build_layer};
-use d7y_store::{Building, Store, StoreOptions};
+use d7y_store::{Staging, Store, StoreOptions};
 use d7y_types::LayerRef;
 use flate2::bufread::MultiGzDecoder;
 use ring::digest::{self, SHA256};
@@ -64,15 +64,14 @@ struct Cost {
 }
 
 /// Stores chunks as a seed does.
-struct Sink(Store, Building);
+struct Sink(Store, std::sync::Arc<Staging>);
 
 impl Sink {
     fn new(directory: &Path, layer: &LayerRef) -> Result<Self> {
         let options = StoreOptions { directory: directory.into(), limit_bytes: u64::MAX, devices: false };
         let store = Store::open(options)?;
-        store.set_uncompressed_from(1);
-        let building = Building::new(store.stage(layer)?);
-        Ok(Self(store, building))
+        let staging = store.stage(layer)?;
+        Ok(Self(store, staging))
     }
 }
 

@@ -7,6 +7,7 @@ mod listing;
 mod publish;
 mod registry;
 mod source;
+mod trace;
 mod view;
 
 use std::io;
@@ -22,11 +23,12 @@ use d7y_origin::image::{Image, ImageName, Platform};
 use crate::node_peer::NodePeer;
 use crate::status;
 use convert::TargetFormat;
-use publish::Existing;
+use publish::{Existing, Publication};
 use registry::Registry;
+use trace::Trace;
 use view::{View, Viewed, each_layer};
 
-/// For one part of a pack: enough at 500 kbit/s.
+/// For 16 MiB of an index or a copy: enough at 500 kbit/s.
 const UPLOAD: Duration = Duration::from_secs(300);
 /// For a converted layer: enough for 2 GiB at 10 Mbit/s, or 20 GiB at 100.
 const LAYER_UPLOAD: Duration = Duration::from_secs(1800);
@@ -64,8 +66,8 @@ enum Command {
     Tree(Viewed),
     /// Download a whole image, verify every digest, and compare each table of contents with its tar; unpacks into $TMPDIR
     Check(Viewed),
-    /// Push an index and a seekable copy of each layer of an image, so that even its first start downloads only the data that it reads.
-    /// The image is unchanged, but needs about twice the space in its registry
+    /// Push an index of each layer of an image, so that even its first start does not wait for the whole download.
+    /// The image is unchanged. Saves one layer at a time in $TMPDIR
     Index {
         #[command(flatten)]
         image: Named,
@@ -75,6 +77,9 @@ enum Command {
         /// Replace existing indexes
         #[arg(long)]
         force: bool,
+        /// Add the access trace that d7y has recorded while the image ran on this host. A first start then prefetches those reads
+        #[arg(long)]
+        trace: bool,
     },
 }
 
@@ -107,8 +112,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         Command::Inspect { image, output } => image.show(View::Formats(*output)),
         Command::Tree(image) => image.show(View::Files),
         Command::Check(image) => image.show(View::Verdicts),
-        Command::Index { image, key, force } => {
-            index(image, key, if *force { Existing::Replace } else { Existing::Keep })
+        Command::Index { image, key, force, trace } => {
+            index(image, key, if *force { Existing::Replace } else { Existing::Keep }, *trace)
         }
     };
     let is_unread = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
@@ -124,7 +129,7 @@ fn convert(named: &Named, target: &ImageName, format: TargetFormat) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
+fn index(named: &Named, key: &Path, existing: Existing, adds_trace: bool) -> Result<ExitCode> {
     let no_key = || {
         format!(
             "cannot read a signing key from {}; pass one with --key (generate it with `openssl rand -hex 32`)",
@@ -134,7 +139,11 @@ fn index(named: &Named, key: &Path, existing: Existing) -> Result<ExitCode> {
     let signer =
         IndexSigner::from_hex(&std::fs::read_to_string(key).with_context(no_key)?).with_context(no_key)?;
     let (registry, image) = named.open_to_push(UPLOAD)?;
-    let code = each_layer(&image.layers, |layer| publish::publish(&registry, layer, &signer, existing));
+    let trace = adds_trace.then(|| registry.runtime.block_on(Trace::recorded(&named.peer, image.manifest)));
+    let (trace, publication) =
+        (trace.transpose()?, Publication { registry: &registry, signer: &signer, existing });
+    let publish = |layer: &_| publication.publish(layer, trace.as_ref().map(|trace| trace.of_layer(layer)));
+    let code = each_layer(&image.layers, publish);
     if code == ExitCode::SUCCESS {
         let public_key = hex::encode(signer.public_key());
         eprintln!(

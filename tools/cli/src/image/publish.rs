@@ -1,19 +1,25 @@
 //! `d7y image index`: does once, where an image is built, what a seed does when it is first asked for a layer.
+//!
+//! The index says which ranges of the layer's own blob hold each chunk. Only a layer that cannot be read in ranges also gets a [`Pack`].
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufWriter, Seek};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use d7y_command::table::amount;
-use d7y_image::{BuildOptions, Chunk, ChunkSink, IndexSigner, LayerIndex, Spans};
+use d7y_image::{
+    BuildOptions, Checkpoints, Chunk, ChunkSink, IndexSigner, LayerIndex, LayerTrace, SEGMENT_BYTES, Spans,
+};
 use d7y_origin::image::Pushed;
-use d7y_types::{ByteRange, LayerRef, Span};
+use d7y_types::{ByteRange, Format, LayerRef, Span};
 
 use super::registry::Registry;
-use super::source::Source;
+use super::source::{Device, Source, build};
 
-/// Of one blob of the pack. It is held in memory, and sent again whole after a failure.
+/// Of one blob of a copy. It is held in memory, and sent again whole after a failure.
 const PART_BYTES: usize = 16 << 20;
 const NOT_PUSHED: &str = "cannot push to the image's repository";
+const NO_FILE: &str = "cannot save the layer in $TMPDIR";
 
 /// What is to become of an index that a layer has already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,43 +28,101 @@ pub enum Existing {
     Replace,
 }
 
-/// Says what was done.
-pub fn publish(
-    registry: &Registry,
-    layer: &LayerRef,
-    signer: &IndexSigner,
-    existing: Existing,
-) -> Result<String> {
-    if layer.format.is_seekable() {
-        let own = registry
-            .metadata(layer)?
-            .map_err(|why| anyhow!("{why}; index the image that it was converted from"));
-        return own.map(|_| "needs no index: it has its own metadata".into());
-    }
-    let Registry { origin, runtime } = registry;
-    if let Some((index, key)) = registry.published(layer).filter(|_| existing == Existing::Keep) {
-        ensure!(
-            key == hex::encode(signer.public_key()),
-            "the layer's published index is signed by the key {key}; --force replaces it, which also affects clusters that trust only that key"
-        );
-        let probe = |digest| runtime.block_on(origin.probe(&LayerRef { digest, ..layer.clone() }));
-        if index.spans.blobs.iter().all(|blob| probe(*blob).is_ok()) {
-            return Ok("is already indexed".into());
-        }
-    }
-    let mut pack = Pack { registry, layer, part: Vec::new(), pushed: Vec::new(), places: Vec::new() };
-    let index = registry.build(layer, &mut pack, &BuildOptions::default())?;
-    if index.pack_bytes() == 0 {
-        return Ok("has no data".into());
-    }
-    pack.push()?;
-    let (pack_bytes, blobs) = (index.pack_bytes(), pack.pushed.iter().map(|part| part.digest).collect());
-    let sealed = signer.seal(&LayerIndex { spans: Spans::of_frames(blobs, pack.places), ..index })?;
-    let [index, copy] = [sealed.len() as u64, pack_bytes].map(amount);
-    runtime.block_on(origin.publisher().publish(layer, sealed, &pack.pushed)).context(NOT_PUSHED)?;
-    Ok(format!("pushed an index of {index} and a seekable copy of {copy}"))
+pub struct Publication<'a> {
+    pub registry: &'a Registry,
+    pub signer: &'a IndexSigner,
+    pub existing: Existing,
 }
 
+impl Publication<'_> {
+    /// Returns a description of what was done. Without a `trace`, an existing index keeps its own.
+    pub fn publish(&self, layer: &LayerRef, trace: Option<LayerTrace>) -> Result<String> {
+        if layer.format.is_seekable() {
+            let own = self.registry.metadata(layer)?;
+            let own = own.map_err(|why| anyhow!("{why}; index the image that it was converted from"));
+            return own.map(|_| "needs no index: it has its own metadata".into());
+        }
+        let known = self.existing_index(layer)?;
+        let has_trace =
+            |index: &LayerIndex| trace.as_ref().is_none_or(|trace| trace.chunks == index.trace.chunks);
+        let (mut index, copy) = match known {
+            Some((index, _)) if has_trace(&index) => return Ok("is already indexed".into()),
+            Some(known) => known,
+            None => self.build(layer)?,
+        };
+        if index.pack_bytes() == 0 {
+            return Ok("has no data".into());
+        }
+        index.trace = trace.unwrap_or_default();
+        index.trace.chunks.retain(|chunk| (*chunk as usize) < index.chunks.len());
+        let (sealed, Registry { origin, runtime }) = (self.signer.seal(&index)?, self.registry);
+        let mut done = format!("pushed an index of {}", amount(sealed.len() as u64));
+        runtime.block_on(origin.publisher().publish(layer, sealed, &copy)).context(NOT_PUSHED)?;
+        if !index.trace.chunks.is_empty() {
+            let bytes = index.trace.chunks.iter().map(|chunk| index.chunks[*chunk as usize].bytes()).sum();
+            done += &format!(" with a trace that reads {}", amount(bytes));
+        }
+        if !copy.is_empty() {
+            let bytes = amount(copy.iter().map(|part| part.bytes).sum());
+            done += &format!(", and a copy of {bytes}; a layer with gzip usually needs none");
+        }
+        Ok(done)
+    }
+
+    /// The layer's index with the parts of its copy, if it is to be kept and none of those is missing.
+    fn existing_index(&self, layer: &LayerRef) -> Result<Option<(LayerIndex, Vec<Pushed>)>> {
+        let Some((index, key)) = self.registry.published(layer).filter(|_| self.existing == Existing::Keep)
+        else {
+            return Ok(None);
+        };
+        ensure!(
+            key == hex::encode(self.signer.public_key()),
+            "the layer's published index is signed by the key {key}; --force replaces it, which also affects clusters that trust only that key"
+        );
+        let mut copy = Vec::from_iter(index.spans.blobs.iter().map(|&digest| Pushed { digest, bytes: 0 }));
+        for Span { blob, range } in &index.spans.places {
+            let part = &mut copy[usize::from(*blob)];
+            part.bytes = part.bytes.max(range.end());
+        }
+        copy.retain(|part| part.digest != layer.digest);
+        let Registry { origin, runtime } = self.registry;
+        let is_there = |&Pushed { digest, .. }| {
+            runtime.block_on(origin.probe(&LayerRef { digest, ..layer.clone() })).is_ok()
+        };
+        Ok(copy.iter().all(is_there).then_some((index, copy)))
+    }
+
+    fn build(&self, layer: &LayerRef) -> Result<(LayerIndex, Vec<Pushed>)> {
+        let mut blob = self.download(layer)?;
+        if layer.format == Format::Tar {
+            let options =
+                BuildOptions { zstd_level: None, checkpoint_every: SEGMENT_BYTES, ..Default::default() };
+            let index = build(layer, &blob, &mut Device(None), &options)?;
+            if let Some(spans) = Spans::of_blob(&index, &blob, options.workers).context(NO_FILE)? {
+                return Ok((LayerIndex { spans, checkpoints: Checkpoints::default(), ..index }, Vec::new()));
+            }
+            blob.rewind().context(NO_FILE)?;
+        }
+        let mut copy =
+            Pack { registry: self.registry, layer, part: Vec::new(), pushed: Vec::new(), places: Vec::new() };
+        let index = build(layer, &blob, &mut copy, &BuildOptions::default())?;
+        if index.pack_bytes() > 0 {
+            copy.push()?;
+        }
+        let blobs = copy.pushed.iter().map(|part| part.digest).collect();
+        Ok((LayerIndex { spans: Spans::of_frames(blobs, copy.places), ..index }, copy.pushed))
+    }
+
+    fn download(&self, layer: &LayerRef) -> Result<File> {
+        let mut file = BufWriter::new(tempfile::tempfile().context(NO_FILE)?);
+        io::copy(&mut self.registry.whole(layer)?, &mut file)
+            .context("cannot download the layer to $TMPDIR")?;
+        let mut file = file.into_inner().context(NO_FILE)?;
+        file.rewind().context(NO_FILE).map(|()| file)
+    }
+}
+
+/// The layer's chunks, each compressed by itself.
 struct Pack<'a> {
     registry: &'a Registry,
     layer: &'a LayerRef,

@@ -1,10 +1,11 @@
 //! Layers from wherever they lie, for the blocking parsers that the peer has too.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use d7y_image::{
     BuildError, BuildOptions, Chunk, ChunkSink, Codec, Fault, LayerIndex, build_erofs_layer, build_layer,
     index_of_ztoc, read_index,
@@ -57,20 +58,8 @@ pub trait Source {
 
     fn read_whole(&self, layer: &LayerRef, device: Option<&File>) -> Result<LayerIndex> {
         // Nobody keeps the frames.
-        self.build(layer, &mut Device(device), &BuildOptions { zstd_level: None, ..BuildOptions::default() })
-    }
-
-    fn build(
-        &self,
-        layer: &LayerRef,
-        sink: &mut impl ChunkSink,
-        options: &BuildOptions,
-    ) -> Result<LayerIndex> {
-        let blob = self.whole(layer)?;
-        Ok(match layer.format {
-            Format::Erofs => build_erofs_layer(layer, blob, &tempfile::tempfile()?, sink, options)?,
-            _ => build_layer(layer, blob, sink, options)?,
-        })
+        let options = BuildOptions { zstd_level: None, ..BuildOptions::default() };
+        build(layer, self.whole(layer)?, &mut Device(device), &options)
     }
 
     /// Verifies every chunk.
@@ -84,25 +73,42 @@ pub trait Source {
                 run.iter().fold(run[0].1, |all, (_, span)| all.join(*span).unwrap_or(all));
             let blob = index.spans.blobs[usize::from(blob)];
             let bytes = self.range(layer, blob, range).with_context(|| format!("blob {blob}"))?;
-            for ((number, chunk), span) in run {
-                let data = index
-                    .spans
-                    .frame(*number, range.offset, &bytes)
-                    .and_then(|frame| d7y_store::decode_chunk(chunk, &frame).ok());
-                let data = data.with_context(|| {
-                    format!(
-                        "the chunk at byte {} of blob {blob} does not match its digest",
-                        span.range.offset
-                    )
-                })?;
-                Device(device).chunk(*number, chunk, &[], &data)?;
+            let mut lacking: BTreeMap<_, _> =
+                run.iter().map(|((number, chunk), _)| (*number, *chunk)).collect();
+            let mut written = Ok(());
+            for unit in BTreeSet::from_iter(lacking.keys().map(|number| index.spans.unit_of(*number))) {
+                index.spans.decode_unit(unit, range.offset, &bytes, |number, frame| {
+                    let Some(&chunk) = lacking.get(&number).filter(|_| written.is_ok()) else { return };
+                    if let Ok(data) = d7y_store::decode_chunk(chunk, frame) {
+                        written = Device(device).chunk(number, chunk, &[], &data);
+                        lacking.remove(&number);
+                    }
+                });
+            }
+            written?;
+            if let Some(number) = lacking.keys().next() {
+                let offset = index.spans.places[*number as usize].range.offset;
+                bail!("the chunk at byte {offset} of blob {blob} does not match its digest");
             }
         }
         Ok(())
     }
 }
 
-struct Device<'a>(Option<&'a File>);
+pub fn build(
+    layer: &LayerRef,
+    blob: impl Read,
+    sink: &mut impl ChunkSink,
+    options: &BuildOptions,
+) -> Result<LayerIndex> {
+    Ok(match layer.format {
+        Format::Erofs => build_erofs_layer(layer, blob, &tempfile::tempfile()?, sink, options)?,
+        _ => build_layer(layer, blob, sink, options)?,
+    })
+}
+
+/// Writes the chunks to their places in a file, if there is one.
+pub struct Device<'a>(pub Option<&'a File>);
 
 impl ChunkSink for Device<'_> {
     fn chunk(&mut self, _: u32, chunk: &Chunk, _: &[u8], data: &[u8]) -> io::Result<()> {

@@ -1,5 +1,6 @@
 //! `d7y image inspect`, `tree` and `check`: of an image in its registry, or of one layer in a file.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -108,7 +109,7 @@ fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCo
         let stored =
             |chunk: &u32| index.as_ref().map_or(0, |index| index.spans.places[*chunk as usize].range.length);
         let chunks = index.as_ref().map(|index| index.chunks.len() as u32);
-        let prefetch: u64 = index.iter().flat_map(|index| &index.spans.prefetch).map(stored).sum();
+        let prefetch = index.as_ref().map_or(0, prefetch_bytes);
         let elsewhere = chunks.filter(|_| layer.format == Format::NydusBootstrap).unwrap_or(0);
         let size = layer.size + (0..elsewhere).map(|chunk| stored(&chunk)).sum::<u64>();
         let (digest, format) = (layer.digest.to_string(), layer.format.to_string());
@@ -132,6 +133,18 @@ fn inspect(source: &impl Source, shown: &Shown, output: Output) -> Result<ExitCo
     let manifest = shown.manifest.map(|digest| format!("{digest}\n")).unwrap_or_default();
     let text = format!("{}\n{manifest}\n{}", shown.name, table.text());
     output.print(&json!({ "manifest": shown.manifest, "layers": layers }), &text).map(|()| ExitCode::SUCCESS)
+}
+
+/// The bytes of the registry that hold the chunks of the layer's trace and prefetch list.
+fn prefetch_bytes(index: &LayerIndex) -> u64 {
+    let units = index
+        .trace
+        .chunks
+        .iter()
+        .chain(&index.spans.prefetch)
+        .map(|chunk| (index.spans.unit_of(*chunk), *chunk));
+    let units: BTreeMap<u32, u32> = units.collect();
+    units.values().map(|chunk| index.spans.places[*chunk as usize].range.length).sum()
 }
 
 fn tree(source: &impl Source, shown: &Shown) -> Result<ExitCode> {
@@ -203,8 +216,8 @@ fn check_whole<S: Source>(source: &S, layer: &LayerRef, why: &str) -> Result<Str
         is_same,
         "the layer's published index lists different files than the layer; `d7y image index --force` replaces it"
     );
-    source
-        .read_spans(layer, &index, None)
-        .context("the compressed data that was published with the layer's index is corrupt; `d7y image index --force` pushes it again")?;
-    Ok(format!("{verdict}, and so are its published index and pack"))
+    source.read_spans(layer, &index, None).context(
+        "the layer's published index or copy is corrupt; `d7y image index --force` pushes it again",
+    )?;
+    Ok(format!("{verdict}, and so is its published index"))
 }

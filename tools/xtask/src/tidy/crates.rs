@@ -13,7 +13,6 @@ const USES: &[(&str, &[&str])] = &[
     ("proto/identity", &["chassis"]),
     ("proto", &["identity", "types"]),
     ("proto/chassis", &["types"]),
-    ("proto/pressure", &[]),
     ("proto/volume", &[]),
     ("proto/image", &["types"]),
     ("proto/kubernetes", &["chassis", "identity"]),
@@ -34,7 +33,6 @@ const USES: &[(&str, &[&str])] = &[
             "memory",
             "origin",
             "peer-core",
-            "pressure",
             "proto",
             "store",
             "transfer",
@@ -45,7 +43,7 @@ const USES: &[(&str, &[&str])] = &[
     ("manager/core", &["types"]),
     ("manager/db", &["types"]),
     ("proto/manager-client", &["chassis", "identity", "proto", "types"]),
-    ("snapshotter", &["chassis", "fuse", "image", "peer-client", "pressure", "proto", "types", "volume"]),
+    ("snapshotter", &["chassis", "fuse", "image", "peer-client", "proto", "types", "volume"]),
     (
         "peer",
         &[

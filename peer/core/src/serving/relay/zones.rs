@@ -15,8 +15,6 @@ use crate::policy::{LINE_GATHERS, LINE_STEP, LONGEST_LINE, MOST_IN_LINE};
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     is_reader: bool,
-    /// Only the first follower is served here, as is the case for a layer.
-    pub serves_one: bool,
     own_zone: Option<Arc<str>>,
     began: Option<Moment>,
     gathers_until: Moment,
@@ -81,13 +79,13 @@ impl Lines {
         })
     }
 
-    /// The peer that serves this follower, or nothing when it is served here. A line has at most `longest` followers.
-    pub fn line_up(&mut self, address: &str, has: u32, longest: usize) -> Option<Arc<str>> {
+    /// The peer that serves this follower, or nothing when it is served here.
+    pub fn line_up(&mut self, address: &str, has: u32) -> Option<Arc<str>> {
         let follower = self.followers.get_mut(address).filter(|_| self.is_reader)?;
         follower.times = follower.times.saturating_add(1);
         let (zone, times) = (follower.zone.clone(), follower.times);
         let before = match times {
-            1 => self.append(address.into(), &zone, longest),
+            1 => self.append(address.into(), &zone),
             2 => self.skip_one(address),
             _ => None,
         };
@@ -101,19 +99,19 @@ impl Lines {
         before
     }
 
-    fn append(&mut self, address: Arc<str>, zone: &Arc<str>, longest: usize) -> Option<Arc<str>> {
+    fn append(&mut self, address: Arc<str>, zone: &Arc<str>) -> Option<Arc<str>> {
         let fits = |before: &Arc<str>, longest: usize| self.followers[before].depth + 1 < longest;
         let line = self.zones.get_mut(zone)?;
         let Some(before) = line.last.replace(address.clone()) else {
             // Half of the length is left for the zone's own followers.
-            let before = self.last.replace(address).filter(|before| fits(before, longest / 2));
-            return before.filter(|_| self.serves_one || self.own_zone.as_ref() != Some(zone));
+            let before = self.last.replace(address).filter(|before| fits(before, LONGEST_LINE / 2));
+            return before.filter(|_| self.own_zone.as_ref() != Some(zone));
         };
         if self.last.as_ref() == Some(&before) {
             self.last = Some(address);
         }
         // A full line branches in the same zone.
-        if fits(&before, longest) { Some(before) } else { line.forks.pop_first().map(|(_, fork)| fork) }
+        if fits(&before, LONGEST_LINE) { Some(before) } else { line.forks.pop_first().map(|(_, fork)| fork) }
     }
 
     /// A follower comes again because the peer before it has failed. It takes that peer's place.

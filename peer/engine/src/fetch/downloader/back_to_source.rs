@@ -51,17 +51,16 @@ impl Downloader {
             Work::Errand(Errand::TakeSlot) => return self.take_slot(layer).await,
             Work::Errand(Errand::Recheck) => return self.find_damage(&layer).await,
             Work::Read { slot: _slot, pieces } => {
-                let contact = Contact::default();
+                let (contact, has) =
+                    (Contact::default(), |number: &u32| self.store.has_piece(&layer, *number));
+                let lacked = Vec::from_iter((0..layer.chunk_count()).filter(|number| !has(number)));
                 match self.read_again(&layer, pieces, &contact).await {
                     Err(failure) if contact.is_unreachable() => TaskEvent::OriginUnreachable(failure),
                     outcome => {
                         // The core backs off after a read that leaves pieces missing. Buffered ones are not, and a piece that was
                         // discarded during the read is no sign that another read would fail.
-                        let has = if self.config.seed { Layer::has_frame } else { Layer::has_data };
-                        let is_here =
-                            |number| has(&layer, number) || self.origin_reads.awaits_refill(&layer, number);
                         let stock = stock(&layer, role);
-                        let is_whole = stock.is_whole || (0..layer.chunk_count()).all(is_here);
+                        let is_whole = stock.is_whole || lacked.iter().all(has);
                         TaskEvent::OriginRead(outcome, Stock { is_whole, ..stock })
                     }
                 }

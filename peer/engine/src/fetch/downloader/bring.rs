@@ -43,7 +43,6 @@ impl Downloader {
     ) -> Result<Brought, FetchError> {
         let _awake = self.wake(layer).await?;
         let chunks = layer.chunks_in(range).map_err(unreadable)?;
-        self.dedup.note_read();
         self.bring_to_reader(layer, chunks.collect(), ReadKind::Pieces, caller).await
     }
 
@@ -109,8 +108,7 @@ impl Downloader {
             }
             let fetch = Box::pin(self.fetch_missing(layer, lane));
             // A download that is slow on purpose would keep its turn for hours.
-            let is_slowed =
-                lane == Lane::Background || self.origin_reads.rates.portion(layer.digest()).is_some();
+            let is_slowed = lane == Lane::Background || self.is_rate_limited(layer);
             let brought = match is_refill && !is_slowed && layer.reference().is_verbatim() {
                 true => self.refills.run(fetch, || layer.readable().count()).await?,
                 false => fetch.await?,
@@ -216,7 +214,6 @@ impl Downloader {
         if chunks.is_empty() {
             return;
         }
-        self.dedup.expect_start(chunks.len());
         self.tasks.background("prefetch", async move {
             this.fetcher.send(Command::Prefetch(chunks.clone())).await;
             // The loop leaves out the chunks that another layer has.

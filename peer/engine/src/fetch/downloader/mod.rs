@@ -14,12 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_chassis::tasks::Tasks;
+use d7y_peer_core::Event;
+use d7y_peer_core::policy::LONGEST_START;
 use d7y_store::{Layer, Store};
 use d7y_transfer::{HaveReader, ParentWidth};
-use d7y_types::{Lane, PackId};
+use d7y_types::{Lane, Moment, PackId};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::access::Access;
+use crate::clock;
 use crate::config::{EngineConfig, EngineParts};
 use crate::content::OriginReads;
 use crate::decoding::Decoding;
@@ -41,6 +45,7 @@ pub struct Downloader {
     rechecker: Rechecker,
     dedup: Dedup,
     refills: refills::RefillTurns,
+    starts_end: Mutex<Moment>,
 }
 
 impl Downloader {
@@ -81,6 +86,7 @@ impl Downloader {
             origin_reads: reads.clone(),
             decoding: Decoding::default(),
             refills: refills::RefillTurns::default(),
+            starts_end: Mutex::default(),
             fetcher: fetcher.clone(),
             config,
             store,
@@ -99,9 +105,25 @@ impl Downloader {
             return;
         }
         self.dedup.look(layer).await;
-        // A task with a rate limit is fetched only where it is read.
-        let background = self.config.background && self.origin_reads.rates.portion(layer.digest()).is_none();
-        self.fetcher.engage(layer.clone(), background).await;
+        self.fetcher.engage(layer.clone(), self.config.background && !self.is_rate_limited(layer)).await;
+    }
+
+    /// A task with a rate limit is fetched only where it is read.
+    pub(crate) fn is_rate_limited(&self, layer: &Layer) -> bool {
+        self.origin_reads.rates.portion(layer.digest()).is_some()
+    }
+
+    /// Holds background downloads, copies and flushes back, because the snapshotter says that containers are starting for this long.
+    pub async fn note_starts(&self, lasts: Duration) {
+        let end = clock::now() + lasts.min(LONGEST_START);
+        *self.starts_end.lock() = end;
+        self.store.note_starts(end);
+        self.fetcher.feed(Event::StartsEnd(end)).await;
+    }
+
+    /// The time for which containers are still starting. The snapshotter may extend it.
+    pub fn starts_last(&self) -> Duration {
+        self.starts_end.lock().since(clock::now())
     }
 
     /// Whether the fetch loop works on the layer.

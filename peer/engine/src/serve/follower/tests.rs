@@ -3,7 +3,7 @@ use d7y_types::{FailureCode, Sha256Digest};
 
 use super::*;
 use crate::failure::OpenFailure;
-use crate::testing::{CHUNK_BYTES, TestStore};
+use crate::testing::TestStore;
 
 fn layer() -> d7y_types::LayerRef {
     d7y_types::LayerRef {
@@ -29,7 +29,7 @@ async fn followed(progress: watch::Receiver<Progress>, asker: &str) -> (usize, O
         }
     };
     let outcome = tokio::select! {
-        outcome = tokio::time::timeout(WORKING_EVERY * 60, follower.follow(LinePlace::Open, progress)) => outcome.ok(),
+        outcome = tokio::time::timeout(WORKING_EVERY * 60, follower.follow(progress)) => outcome.ok(),
         () = count => unreachable!(),
     };
     (signs, outcome)
@@ -65,8 +65,8 @@ async fn a_follower_without_credit_is_given_the_outcome() {
     }
     reporter.borrow().seals.lock().insert(1, [0; 96]);
     let open = Open { from: 1, ..Open::new(layer()) };
-    let following = Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new())
-        .follow(LinePlace::Open, progress);
+    let following =
+        Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new()).follow(progress);
     let mut following = std::pin::pin!(following);
     assert!(tokio::time::timeout(WORKING_EVERY, &mut following).await.is_err());
     let failure = OpenFailure::new(FailureCode::NotFound, "no");
@@ -85,38 +85,15 @@ async fn nobody_follows_a_peer_that_follows_it() {
 }
 
 #[test]
-fn only_predicted_chunks_are_sent_while_the_others_are_withheld() {
-    const WHOLE: u32 = CHUNK_BYTES as u32;
+fn no_chunk_of_a_layer_is_sent_before_its_index() {
     let store = TestStore::new();
-    let chunks = store.commit(7).chunks().unwrap();
-    for (withholds_chunks, predicted, has_gap, takes_gaps, expected) in [
-        (true, &[1][..], false, true, &[0, WHOLE][..]),
-        (true, &[1], false, false, &[]),
-        (true, &[], false, true, &[]),
-        (false, &[1], false, true, &[WHOLE, WHOLE]),
-        // A relay that was not sent the first chunk.
-        (false, &[], true, true, &[0, WHOLE]),
-        (false, &[], true, false, &[]),
-    ] {
-        let staging = store.store.stage(layer()).unwrap();
-        let push = |number: u32| {
-            store.store.push(&staging, chunks[number as usize], &store.data(number), &store.data(number))
-        };
-        if has_gap { store.store.skip(&staging, chunks[0]) } else { push(0) }.unwrap();
-        push(1).unwrap();
-        let now =
-            Progress { staging: Some(staging), staged_chunks: 2, withholds_chunks, ..Progress::default() };
-        now.predicted.set(predicted.iter().map(|number: &usize| chunks[*number].hash).collect()).unwrap();
-        let ((send, _feed), open) = (Feed::channel(), Open { takes_gaps, ..Open::new(layer()) });
-        let mut follower = Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new());
-        let lengths = std::iter::from_fn(|| match follower.next_staged(&now)? {
-            Opening::Staged { frame, .. } => Some(frame.length),
-            other => panic!("{other:?}"),
-        });
-        assert_eq!(
-            lengths.collect::<Vec<_>>(),
-            expected,
-            "{withholds_chunks} {predicted:?} {has_gap} {takes_gaps}"
-        );
-    }
+    let (chunk, data) = (store.commit(7).chunks().unwrap()[0], store.data(0));
+    let staging = store.store.stage(layer()).unwrap();
+    store.store.push(&staging, chunk, &data, &data).unwrap();
+    let now = Progress { staging: Some(staging), staged_chunks: 1, ..Progress::default() };
+    // A peer of 0.5.0 offers to relay them.
+    let ((send, _feed), open) =
+        (Feed::channel(), Open { relay: Some("node:1".into()), ..Open::new(layer()) });
+    let mut follower = Follower::new(&open, "node".into(), Pass::Member, &send, CancellationToken::new());
+    assert!(follower.next_staged(&now).is_none());
 }

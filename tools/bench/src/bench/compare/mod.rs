@@ -151,7 +151,10 @@ fn prepare(
         let mut first = None;
         for _ in 0..rounds {
             let release = first.insert(original[0].in_form(stock, form)?);
-            let added = release.tags().skip(usize::from(form == Form::Indexed)).map(Image::blob_bytes);
+            let added = release
+                .tags()
+                .skip(usize::from(matches!(form, Form::Indexed | Form::Traced)))
+                .map(Image::blob_bytes);
             let values = [(SECONDS, release.prepared.seconds), (MEGABYTES, added.sum::<u64>() as f64 / 1e6)];
             figures.add(preparation(row), &values)?;
         }

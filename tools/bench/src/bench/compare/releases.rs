@@ -20,6 +20,8 @@ pub enum Form {
     NydusListed,
     /// After `d7y image index`.
     Indexed,
+    /// After `d7y image index --trace`.
+    Traced,
 }
 
 pub struct Release {
@@ -58,6 +60,7 @@ impl Release {
                 forms::convert(lab, image, &nydus::conversion(lab, Some(&list))?, &layout)
             }
             Form::Indexed => forms::index(lab, image, &layout),
+            Form::Traced => forms::index_with_trace(lab, image, &layout),
         })?;
         let prepared = Prepared { image: Image { tag, ..prepared.image }, ..prepared };
         Ok(Self { prepared, output: self.output.clone() })

@@ -30,6 +30,8 @@ pub enum System {
     D7y,
     /// The same after `d7y image index`
     D7yIndexed,
+    /// The same with the trace of a run in CI
+    D7yTraced,
     /// d7y on the image that was converted for Nydus
     D7yConverted,
     /// aria2 downloads the model from the origin, with 16 connections for each shard
@@ -72,6 +74,7 @@ impl System {
             Self::NydusAlone | Self::D7yConverted => Some(Form::Nydus),
             Self::NydusListed | Self::NydusListedShared => Some(Form::NydusListed),
             Self::D7yIndexed => Some(Form::Indexed),
+            Self::D7yTraced => Some(Form::Traced),
             Self::Aria2 | Self::Dfget | Self::D7yGet | Self::Aria2Memory | Self::D7yMount => None,
         }
     }
@@ -96,7 +99,15 @@ impl System {
     }
 
     pub fn is_d7y(self) -> bool {
-        matches!(self, Self::D7y | Self::D7yIndexed | Self::D7yConverted | Self::D7yGet | Self::D7yMount)
+        matches!(
+            self,
+            Self::D7y
+                | Self::D7yIndexed
+                | Self::D7yTraced
+                | Self::D7yConverted
+                | Self::D7yGet
+                | Self::D7yMount
+        )
     }
 
     /// The name of a row of the samples. A system without a seed has the same row for both states.

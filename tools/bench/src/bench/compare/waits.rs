@@ -20,12 +20,18 @@ pub struct Contest {
     column: &'static str,
 }
 
-pub const CONTESTS: [Contest; 4] = [
+pub const CONTESTS: [Contest; 5] = [
     // A new node has the first start's trace, so Nydus may have its prefetch list.
     Contest {
         title: "New node: added wait",
         own: (System::D7y, Work::NewNode),
-        is_rival: |system| !system.is_d7y() && matches!(system.form(), Some(Form::Nydus | Form::NydusListed)),
+        is_rival: is_nydus,
+        column: ADDED,
+    },
+    Contest {
+        title: "Indexed in CI with a trace: added wait",
+        own: (System::D7yTraced, Work::Image),
+        is_rival: is_nydus,
         column: ADDED,
     },
     Contest {
@@ -47,6 +53,10 @@ pub const CONTESTS: [Contest; 4] = [
         column: SECONDS,
     },
 ];
+
+fn is_nydus(system: System) -> bool {
+    !system.is_d7y() && matches!(system.form(), Some(Form::Nydus | Form::NydusListed))
+}
 
 fn is_nydus_without_list(system: System) -> bool {
     !system.is_d7y() && system.form() == Some(Form::Nydus)
@@ -128,6 +138,7 @@ mod tests {
                 (System::D7y, Work::Image, 6.0),
                 (System::D7y, Work::NewNode, 1.5),
                 (System::D7yIndexed, Work::Image, 4.0),
+                (System::D7yTraced, Work::Image, 2.0),
             ] {
                 samples.add(system.row(work, Seed::Cold), &[(SECONDS, seconds * slowness)]);
             }
@@ -152,7 +163,13 @@ mod tests {
         let (listed, alone) = (System::NydusListed, System::NydusAlone);
         assert_eq!(
             results,
-            [Some((listed, 0.25)), Some((alone, 0.75)), Some((System::Containerd, 0.75)), None]
+            [
+                Some((listed, 0.25)),
+                Some((listed, 0.5)),
+                Some((alone, 0.75)),
+                Some((System::Containerd, 0.75)),
+                None
+            ]
         );
     }
 }

@@ -23,6 +23,7 @@ fn name(system: System) -> &'static str {
         System::NydusListed => "Nydus, prefetch list",
         System::D7y => "d7y",
         System::D7yIndexed => "d7y, indexed in CI",
+        System::D7yTraced => "d7y, indexed in CI with a trace",
         System::D7yConverted => "d7y on the Nydus image",
         System::Aria2 => "aria2",
         System::Dfget => "dfget",

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::bench::figures::Samples;
 
 /// d7y's rows, and the rows that are the fastest rival of one of them in the full tables.
-const FASTEST: &str = "containerd,nydus-alone-with-prefetch,nydus-listed,d7y,d7y-indexed,d7y-converted";
+const FASTEST: &str =
+    "containerd,nydus-alone-with-prefetch,nydus-listed,d7y,d7y-indexed,d7y-traced,d7y-converted";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Section {
@@ -73,11 +74,11 @@ impl Section {
             Self::Service => "compare --image service",
             Self::Jvm => {
                 "compare --image jvm --systems containerd-default,containerd,nydus,nydus-on-demand,\
-                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed"
+                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed,d7y-traced"
             }
             Self::Cuda => {
                 "compare --image cuda --systems containerd-default,containerd,nydus,nydus-on-demand,\
-                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed"
+                 nydus-listed-shared,nydus-alone-with-prefetch,nydus-alone,nydus-listed,d7y,d7y-indexed,d7y-traced"
             }
             Self::ManyNodes => {
                 "compare --seed cold --systems containerd,nydus,nydus-listed-shared,nydus-alone-with-prefetch,\

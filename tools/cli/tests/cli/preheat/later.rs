@@ -103,8 +103,8 @@ async fn a_preheat_does_not_evict_a_pinned_one() {
     let site = Site::alone().await;
     site.add_scheduler("").await;
     let mut node = site.node_config("", "small");
-    // A node keeps each of these layers in 2 to 4 MiB.
-    node.store.limit = serde_json::from_value(json!("5900KiB")).unwrap();
+    // A node keeps each of these layers in 2 MiB.
+    node.store.limit = serde_json::from_value(json!("3500KiB")).unwrap();
     d7y_peer::start(node, tasks()).await.unwrap();
     site.check(&[&pinned, &other, "--scope", "all-peers"], 1, &["Not preheated: "]);
     // The failed request keeps nothing, whichever image it has brought.

@@ -1,0 +1,148 @@
+//! Indexes that `d7y image index` has published beside ordinary images.
+
+use std::fs;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use d7y_rig::client::{Client, Ctr, Wanted};
+use d7y_rig::cluster::{Cluster, D7yNode};
+use d7y_rig::command::{command, output, run};
+use d7y_rig::convert::d7y_image;
+use d7y_rig::counter::Answer;
+use d7y_rig::image::{Content, Image, assemble, busybox};
+use d7y_rig::lab::Lab;
+
+use super::complete::not_found;
+use super::formats::copy_image;
+use crate::images::{Data, Files, STAY};
+use crate::stage::{UNLIMITED, fails_with, in_lab, node, opened, options, push, start, wait_until};
+
+const FILES: Files = Files { count: 40, bytes: 1 << 20, series: 0 };
+
+/// The rig's fast gzip is one deflate block, which has no segments. The usual tools write many.
+fn image(lab: &Lab, script: &str, compression: &str) -> Result<Image> {
+    let data = Data::make(lab, "data", &format!("{script}; exec sleep 600"), FILES)?;
+    let layout = lab.dir().join(compression);
+    let places = [&data.image.layout, &layout].map(|place| format!("oci:{}:data", place.display()));
+    let plain = format!("dir:{}", lab.dir().join("plain").display());
+    run(&mut command("skopeo", ["copy", "--quiet", "--dest-decompress", &places[0], &plain]))?;
+    run(&mut command(
+        "skopeo",
+        ["copy", "--quiet", "--dest-compress-format", compression, &plain, &places[1]],
+    ))?;
+    Image::open(&layout, "data")
+}
+
+fn index(lab: &Lab, image: &Wanted, key: &str) -> Result<Command> {
+    let mut d7y = d7y_image(lab, "index", &image.reference)?;
+    d7y.arg("--key").arg(lab.dir().join(key));
+    Ok(d7y)
+}
+
+/// Has the seed use published indexes, and adds a node that fetches only what is read. The registry never sends file 11.
+fn lazy_node(lab: &Lab, cluster: &mut Cluster) -> Result<D7yNode> {
+    let published = format!("indexTrust.publishedAt=[{}]", cluster.registry.name());
+    cluster.seed.service.restart_with(lab, &options(&[&published]))?;
+    cluster.registry.counter.set_rule(Some(Arc::new(|asked| match asked.range() {
+        Some(range) if range.contains(&(23 << 19)) => Answer::Late(Duration::MAX),
+        _ => Answer::Pass,
+    })));
+    node(cluster, lab, "node", &["fetch.background=false"], &[])
+}
+
+#[test]
+fn a_published_index_makes_the_first_start_of_a_plain_image_lazy() -> Result<()> {
+    in_lab(|lab| {
+        let (image, mut cluster) = (image(lab, "echo up", "gzip")?, Cluster::start(lab, UNLIMITED)?);
+        // Two trees of busybox may come out as the same layer, which has one index.
+        let base = busybox(lab, "stranger")?;
+        fs::write(base.join("stranger"), "no layer in common")?;
+        let stranger = assemble(lab, "stranger", &STAY, &[Content::Tree(&base)])?;
+        let (wanted, of_stranger) = (push(&cluster, &image)?, push(&cluster, &stranger)?);
+        fs::write(lab.dir().join("stranger.key"), "7".repeat(64))?;
+        run(&mut index(lab, &of_stranger, "stranger.key")?)?;
+        ensure!(
+            run(&mut index(lab, &of_stranger, "index.key")?).is_err(),
+            "another key's index was replaced"
+        );
+        let said = output(&mut index(lab, &wanted, "index.key")?)?;
+        ensure!(said.contains("pushed") && !said.contains("copy"), "{said}");
+        ensure!(!output(&mut index(lab, &wanted, "index.key")?)?.contains("pushed"));
+        run(&mut d7y_image(lab, "check", &wanted.reference)?)?;
+
+        let node = lazy_node(lab, &mut cluster)?;
+        let (started, _) = start(&node, &wanted, "first")?;
+        ensure!(fs::read(started.rootfs.join(Files::name(33)))? == FILES.content(33));
+        let received = node.peer.received()?.total();
+        ensure!(received < image.blob_bytes() / 3, "{received} bytes");
+        start(&node, &of_stranger, "stranger")?;
+        ensure!(opened(&cluster, "published")? == 2);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_trace_from_ci_is_prefetched_by_a_cluster_that_has_never_run_the_image() -> Result<()> {
+    in_lab(|ci| {
+        let image = image(ci, "cat /data/003[345] >/dev/null; echo up", "gzip")?;
+        let of_ci = Cluster::start(ci, UNLIMITED)?;
+        let (built, runner) = (push(&of_ci, &image)?, node(&of_ci, ci, "runner", &[], &[])?);
+        let with_trace = || {
+            output(
+                index(ci, &built, "index.key")?
+                    .arg("--trace")
+                    .env("D7Y_PEER__LOCAL__SOCKET", runner.peer.socket()),
+            )
+        };
+        fails_with(with_trace(), "has no access trace")?;
+        run(&mut index(ci, &built, "index.key")?)?;
+        start(&runner, &built, "test")?.0.end();
+        wait_until("the trace is published", || {
+            Ok(with_trace().is_ok_and(|said| said.contains("trace that reads")))
+        })?;
+
+        Lab::run(|lab| {
+            fs::copy(ci.dir().join("index.key"), lab.dir().join("index.key"))?;
+            let mut cluster = Cluster::start(lab, UNLIMITED)?;
+            let wanted = push(&cluster, &image)?;
+            for (layer, _) in &image.layers {
+                let (repository, tag) = (&wanted.reference.repository, layer.replace("sha256:", "d7y-"));
+                let [from, to] = [&of_ci, &cluster]
+                    .map(|it| format!("docker://{}/{repository}:{tag}", it.registry.uncounted()));
+                copy_image(&from, &to)?;
+            }
+            let node = lazy_node(lab, &mut cluster)?;
+            Ctr.pull(&node.node, &wanted)?;
+            wait_until("the traced files are on the node", || Ok(node.peer.received()?.total() > 3 << 20))?;
+            start(&node, &wanted, "first")?;
+            let received = node.peer.received()?.total();
+            ensure!(received < image.blob_bytes() / 3, "{received} bytes");
+            Ok(())
+        })
+    })
+}
+
+/// 0.5.0 has published such a copy of every layer, in the same format.
+#[test]
+fn a_large_zstd_layer_gets_a_copy_and_survives_its_deletion() -> Result<()> {
+    in_lab(|lab| {
+        let (image, mut cluster) = (image(lab, "echo up", "zstd")?, Cluster::start(lab, UNLIMITED)?);
+        let wanted = push(&cluster, &image)?;
+        let said = output(&mut index(lab, &wanted, "index.key")?)?;
+        ensure!(said.matches("pushed").count() == 2 && said.matches("a copy of").count() == 1, "{said}");
+
+        let node = lazy_node(lab, &mut cluster)?;
+        let (started, _) = start(&node, &wanted, "first")?;
+        let is_right =
+            |number| anyhow::Ok(fs::read(started.rootfs.join(Files::name(number)))? == FILES.content(number));
+        ensure!(is_right(33)? && opened(&cluster, "published")? == 2);
+        cluster.registry.counter.set_rule(Some(Arc::new(move |asked| match &asked.blob {
+            Some(blob) if image.layers.iter().all(|(layer, _)| layer != blob) => not_found(),
+            _ => Answer::Pass,
+        })));
+        ensure!(is_right(11)?);
+        Ok(())
+    })
+}
