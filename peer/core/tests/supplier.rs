@@ -22,6 +22,7 @@ enum Event {
     OriginFails,
     DiskIsFull,
     Starts(u64),
+    Trace(u32),
     Nothing,
 }
 use Event::*;
@@ -61,6 +62,7 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
             }
             DiskIsFull => planner.lacks_room(TASK, now),
             Starts(seconds) => planner.note_starts(now + Duration::from_secs(*seconds)),
+            Trace(piece) => planner.want_trace(TASK, &[*piece], now),
             Nothing => {}
         }
         let mut said: Vec<_> =
@@ -100,6 +102,17 @@ fn the_rest_begins_at_once_and_leaves_room_for_misses_and_the_trace() {
         (20, Wants(Lane::Prefetch, 90..91), ""),
         (1000, OriginGives, "read 90+4"),
         (1000, OriginGives, "read 16+8"),
+    ];
+    check(Supplier::Myself, &script);
+}
+
+#[test]
+fn the_rest_waits_for_a_moment_behind_a_published_trace() {
+    let script = [
+        (0, Trace(90), "read 90+4"),
+        (0, Wants(Lane::Background, 0..PIECES), ""),
+        (1000, OriginGives, ""),
+        (2000, Nothing, "read 0+8, read 8+8"),
     ];
     check(Supplier::Myself, &script);
 }

@@ -1,4 +1,4 @@
-//! Layers that this node's images still lack. They begin in the background lane, which waits for idle moments, drops pieces that the disk
+//! Layers that this node's images or this seed still lack. They begin in the background lane, which waits for idle moments, drops pieces that the disk
 //! refuses and never reads the origin. Here those pieces are wanted again, and moved to the lane of preheats when waiting no longer helps.
 
 use d7y_types::{Lane, Moment, TaskId};

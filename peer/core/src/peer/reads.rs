@@ -23,8 +23,7 @@ impl Core {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let before = std::mem::replace(&mut task.spans, SpanTable::Here);
         self.planner.add_spans(id, places, self.policy, self.now);
-        // No container here has asked for these, so the rest does not wait for quiet.
-        self.planner.want_for_another(id, &prefetch, Lane::Prefetch, self.now);
+        self.planner.want_trace(id, &prefetch, self.now);
         if before == SpanTable::Awaited {
             self.planner.read_alone(id, self.now);
         }

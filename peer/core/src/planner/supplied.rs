@@ -89,6 +89,15 @@ impl Planner {
         self.queues[lane as usize].extend(new.map(|piece| (id, *piece)));
     }
 
+    /// Wants the pieces that a layer's index names for the start. A start then needs nothing else, so the rest of all layers leaves it
+    /// the processors for a moment.
+    pub fn want_trace(&mut self, task: TaskId, pieces: &[u32], now: Moment) {
+        self.want_for_another(task, pieces, Lane::Prefetch, now);
+        if !pieces.is_empty() {
+            self.rest_begins = now + self.limits.quiet;
+        }
+    }
+
     /// True while the pieces of a task that no parent holds are on their way from its origin.
     pub fn is_supplied(&self, task: TaskId, now: Moment) -> bool {
         self.tasks
@@ -130,6 +139,7 @@ impl Planner {
         let (own, is_at_storage, is_overdue) = (spans.reads, spans.is_at_storage, spans.is_overdue(now));
         let has_room = match lane {
             Lane::Demand => own[lane as usize] < DEMAND_READS,
+            Lane::Background if now < self.rest_begins => false,
             // A supplier that takes over must not read what the nodes already have.
             Lane::Background if state.awaits_nodes() && spans.is_fresh(now) => false,
             _ if is_overdue => true,
