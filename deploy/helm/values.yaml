@@ -102,7 +102,7 @@ seed:
   # docs/how-to/sizing.md explains the replicas, the volume and the resources.
   replicas: 1
   # The cache uses 90 % of the volume, unless `config` sets store.limit.
-  # Large layers take about three times their size in the registry.
+  # Layers take about three times their size in the registry.
   # Without persistence, the cache is on the node's disk and is limited to 10 GiB unless `config` sets store.limit.
   # Data that has left the page cache is served at the volume's rate. For models, choose a `persistence.storageClass`
   # that is as fast as the link, or put store.directory on a local NVMe with `extraVolumes`.

@@ -378,7 +378,9 @@ async fn many_questions_for_a_layer_that_a_seed_is_opening_are_one_promise() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seed_completes_a_published_layer_from_a_peer_or_else_from_the_origin() {
     for has_peer in [true, false] {
-        let (cluster, registry, layer, reference) = Cluster::impatient().with_layer(40, 50_000).await;
+        let (cluster, registry, layer) =
+            (Cluster::impatient(), FakeRegistry::start().await, TestLayer::plain(10));
+        let reference = layer.push(&registry);
         let seed = cluster.seed_of(&reference).await;
         let other = cluster.start("other", Role::Seed, &[&seed]).await;
         other.assert_reads(&reference, &layer).await;
@@ -386,13 +388,15 @@ async fn a_seed_completes_a_published_layer_from_a_peer_or_else_from_the_origin(
         seed.stop().await;
         let whole = std::fs::read(&path).unwrap();
         // The file has its bits twice.
-        for at in [1, 1 + whole.len() as u64 / 2] {
+        for at in [whole.len() as u64 / 2 - 2, whole.len() as u64 - 2] {
             File::options().write(true).open(&path).unwrap().write_all_at(&[0, 0], at).unwrap();
         }
         let requests = blob_requests(&registry);
         let parents = if has_peer { vec![&other] } else { Vec::new() };
-        let _seed = cluster.start("seed", Role::Seed, &parents).await;
+        let seed = cluster.start("seed", Role::Seed, &parents).await;
         until("the layer is complete", async || std::fs::read(&path).unwrap() == whole).await;
         assert_eq!(blob_requests(&registry) == requests, has_peer);
+        let read = seed.metric(FROM_ORIGIN).await;
+        assert!(read < reference.size as f64 * 0.75, "{read} bytes for the last few chunks");
     }
 }

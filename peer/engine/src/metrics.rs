@@ -135,7 +135,7 @@ metrics! {
     pub rejected_chunks: Family<BySource, Counter>,
     /// Chunks that a container waited for and that were requested from a second peer because the first stalled
     pub hedged_chunks: Counter,
-    /// Layers of this node's images that are not fully downloaded yet
+    /// Layers of this node's images, or on this seed, that are not fully downloaded yet
     pub incomplete_image_layers: Gauge,
     /// Incomplete layers of this node's images whose download is stuck. `d7y status` names the cause
     pub image_layers_at_risk: Gauge,

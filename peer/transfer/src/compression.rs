@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_chassis::buffers::Buffer;
-use d7y_image::{CHUNK_RECORD_BYTES, MAX_CHUNK_BYTES, decompress_into};
+use d7y_image::{MAX_CHUNK_BYTES, decompress_into};
 use d7y_width::Meter;
 use tokio::time::Instant;
 use zstd::bulk::Compressor;
@@ -46,23 +46,19 @@ pub(crate) fn compress(data: &[u8], out: &mut [u8]) -> Option<usize> {
 
 /// Returns a frame as it was before the server compressed it, with the length of that in its header.
 pub(crate) fn decode(header: Header, payload: Bytes) -> Result<(Header, Bytes), WireError> {
-    let prefix_bytes = match (header.coding, header.kind) {
-        (Coding::Zstd, Kind::Frame) => 0,
-        (Coding::Zstd, Kind::Staged) => CHUNK_RECORD_BYTES,
-        _ => return Ok((header, payload)),
-    };
-    let decoded = decode_after(&payload, prefix_bytes)
-        .ok_or(WireError::Protocol("a compressed chunk that does not decode"))?;
+    if (header.coding, header.kind) != (Coding::Zstd, Kind::Frame) {
+        return Ok((header, payload));
+    }
+    let decoded =
+        decompress(&payload).ok_or(WireError::Protocol("a compressed chunk that does not decode"))?;
     Ok((Header { length: decoded.len() as u32, ..header }, decoded))
 }
 
-fn decode_after(payload: &[u8], prefix_bytes: usize) -> Option<Bytes> {
-    let (prefix, frame) = payload.split_at_checked(prefix_bytes)?;
+fn decompress(frame: &[u8]) -> Option<Bytes> {
     let bytes = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
     let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_CHUNK_BYTES as usize)?;
-    let mut decoded = Buffer::new(prefix_bytes + bytes);
-    decoded[..prefix_bytes].copy_from_slice(prefix);
-    (decompress_into(frame, &mut decoded[prefix_bytes..]).ok()? == bytes).then(|| decoded.freeze())
+    let mut decoded = Buffer::new(bytes);
+    (decompress_into(frame, &mut decoded).ok()? == bytes).then(|| decoded.freeze())
 }
 
 /// Decides for one connection whether to ask for compressed chunks.
@@ -222,13 +218,10 @@ mod tests {
         let bytes = compress(&data, &mut frame).unwrap();
         frame.truncate(bytes);
         assert_eq!(decoded(Kind::Frame, &frame).unwrap(), (9000, data.clone().into()));
-        let record = [1; CHUNK_RECORD_BYTES];
-        let staged = decoded(Kind::Staged, &[&record, &*frame].concat()).unwrap();
-        assert_eq!(staged, (9040, [&record, &*data].concat().into()));
 
         let oversized = zstd::bulk::compress(&vec![7; MAX_CHUNK_BYTES as usize + 1], 1).unwrap();
         for bad in [&frame[..bytes - 1], &oversized, &frame.repeat(2), b"", b"no zstd"] {
-            assert!(decoded(Kind::Frame, bad).is_err() && decoded(Kind::Staged, bad).is_err());
+            assert!(decoded(Kind::Frame, bad).is_err());
         }
         assert_eq!(compress(b"short", &mut [0; 5]), None);
     }

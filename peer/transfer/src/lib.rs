@@ -19,7 +19,7 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets, and its other bits are the server's number for the connection (0: no other may join it) |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `takesGaps: true` that a Staged may lack its frame, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record (only to a server that numbers its connections), a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record (only to a server that numbers its connections), a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
@@ -28,7 +28,7 @@
 //! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
 //! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range, or none as a sign of life (only to a server that numbers its connections); 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
 //! | 10 Join | both | see below. `number` 1 asks to join the connection that `stream` numbers, with a proof of 32 bytes, or accepts that. `number` 0, empty, asks to leave, or refuses or ends the join |
-//! | 16 Staged | server | 40-byte chunk record, then the frame: a chunk of a layer that is still being read. A chunk that the server skips has only its record |
+//! | 16 Staged | server | 40-byte chunk record, then the frame: a piece of a file that is still being read |
 //! | 17 Index | server | a part of the sealed index |
 //! | 18 IndexEnd | server | empty: the index is whole |
 //! | 19 Failed | server | UTF-8 sentence of at most 4 KiB; `number` is a [`FailureCode`]; with `stream` 1 the task is private, and the Open had no ticket for it |
@@ -39,16 +39,16 @@
 //! | 24 Working | server | empty: whoever reads the opened layer from its origin is still at it. With `number` 2, only to a client that named its `zone`: the server is in another zone |
 //! | 25 Following | server | JSON array of peer ids, at most 16 KiB: of whom the server receives the opened layer itself, of whom that peer does, and so on; replaces what it said before |
 //! | 26 Seal | server | public key and Ed25519 signature, 32 and 64 bytes: the records of the first `number` staged pieces are what the origin has |
-//! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame, unless `number` is 1: then that peer has the pieces, and the index comes from here. Only to a client that named its `relay` |
+//! | 27 Elsewhere | server | `host:port` of a peer that is being sent the same and passes it on: the client asks there first, and here again should that fail. The last frame. Only to a client that named its `relay` |
 //! | 28 SupplyWanted | server | offset and length, u64 each, of a range of the opened layer's blob, which the server cannot read at the registry. `stream` numbers the request, which replaces the one before; a length of 0 only cancels that. With `number` 1 a URL will do. Only to a client that `supplies`, which answers only a certified seed. `number` 2 asks for bytes that the client reads from the registry itself, past its mirrors |
 //! | 29 Batch | server | empty: the next `stream` bytes of frames on this connection are batch `number`, counted from 0 |
 //!
 //! A Holding without bits says that the layer is unknown, or known with another chunk table; the client may bind the same stream again. A later Holding
 //! replaces the first: the server sends one when it has more haves than the connection takes. Of a pack that is bound to several streams, haves come on the newest.
 //!
-//! Coding (`docs/adr/0041`): a client puts 2 in an Open, Get or GetFor to ask for compression of chunks that are stored uncompressed. In
-//! a Staged or Frame, 0 means a frame that is always sent as stored, 1 a raw chunk that was not asked for with compression, 2 a raw chunk
-//! as one zstd frame with a content size of at most 1 MiB, and 3 a raw chunk that zstd did not shrink. Credit counts the decoded length.
+//! Coding (`docs/adr/0041`): a client puts 2 in a Get or GetFor to ask for compression of chunks that are stored uncompressed. In
+//! a Frame, 0 means a frame that is always sent as stored, 1 a raw chunk that was not asked for with compression, 2 a raw chunk
+//! as one zstd frame with a content size of at most 1 MiB, and 3 a raw chunk that zstd did not shrink.
 //! Release 7c55f28 sends 0 and ignores the byte.
 //!
 //! Tickets (`docs/adr/0023`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a

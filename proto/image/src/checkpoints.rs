@@ -6,7 +6,7 @@
 
 use std::io;
 
-use crate::build::gzip::{Inlet, MOST_INLETS};
+use crate::build::gzip::{Inlet, most_inlets};
 use crate::frames::{skippable, skippable_frame};
 
 /// The most uncompressed bytes from one to the next, in layers of up to 8 GiB: decoded in half a second. The index of so much has 40 KiB or more, and a checkpoint
@@ -84,7 +84,7 @@ impl Places {
             }
             Inlets::Everywhere => {
                 let end = self.all.last().map_or(0, |place| place.tar_offset);
-                let every = self.every.max(end / MOST_INLETS as u64);
+                let every = self.every.max(end / most_inlets(self.every) as u64);
                 let places = (1..=end / every).filter_map(|number| first_from(number * every));
                 places.map(|place| Checkpoint { inlet: None, place }).collect()
             }

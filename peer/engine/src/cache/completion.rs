@@ -230,10 +230,12 @@ impl Completer {
         missing.collect()
     }
 
-    /// A layer with spans is read by range when it is wanted, so its gaps cost the registry no further copy.
+    /// A layer with spans is read by range when it is wanted, so its gaps cost the registry no further copy. The compressed frames
+    /// of an older layer may come out differently when they are rebuilt, and would then be downloaded again and again.
     fn is_owed_by_seed(&self, layer: &Layer) -> bool {
-        !(layer.reference().is_verbatim() || layer.has_spans() || layer.is_writing())
-            && layer.lacks_frames()
+        layer.is_uncompressed()
+            && !(layer.has_spans() || layer.is_writing())
+            && layer.missing_chunks() > 0
             && !self.downloader.is_rate_limited(layer)
             && self.store.budget().could_keep(layer.device_bytes())
     }

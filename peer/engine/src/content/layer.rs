@@ -148,7 +148,8 @@ impl OriginReads {
         wanted: Range<u32>,
     ) -> Result<(), OpenFailure> {
         // The wanted part comes first, and then what is missing before it.
-        let (mut end, mut first) = (wanted.end, Some(wanted.start));
+        let is_missing = |number: &u32| !self.store.has_piece(layer, *number);
+        let (mut end, mut first) = (wanted.end, wanted.clone().chain(0..wanted.start).find(is_missing));
         while let Some(chunk) = first
             && let Some(checkpoint) = checkpoint_before(layer, chunk).await?
         {
@@ -159,7 +160,7 @@ impl OriginReads {
                 tracing::warn!(layer = %layer.digest(), from, error, "failed to download a range of a layer; downloading the whole layer");
                 break;
             }
-            (end, first) = (chunk, (0..chunk).find(|number| !self.store.has_piece(layer, *number)));
+            (end, first) = (chunk, (0..chunk).find(is_missing));
         }
         for reply in 1.. {
             let Some(sink) = self.missing_sink(layer, fetcher, 0..end)? else { break };

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use d7y_image::{Chunk, ChunkSink, Codec};
 use d7y_store::{Layer, Staging, Store};
@@ -10,22 +11,20 @@ use super::keep_verified;
 use crate::fetch::Fetcher;
 use crate::progress::reporter::Reporter;
 
-/// Followers are sent no chunks of a layer. They learn of its progress once for this many.
-const REPORT_CHUNKS: u32 = 128;
+/// Followers are sent no chunks of a layer. They learn of its progress at this interval.
+const REPORT_EVERY: Duration = Duration::from_millis(100);
 
 /// Appends the chunks of a layer that has no index yet.
 pub struct StagingSink {
     store: Arc<Store>,
     staging: Arc<Staging>,
     reporter: Reporter,
-    /// The number of chunks that are staged, and the number that followers know of.
-    staged: u32,
-    reported: u32,
+    reported: Option<Instant>,
 }
 
 impl StagingSink {
     pub fn new(store: Arc<Store>, staging: Arc<Staging>, reporter: Reporter) -> Self {
-        Self { store, staging, reporter, staged: 0, reported: 0 }
+        Self { store, staging, reporter, reported: None }
     }
 }
 
@@ -36,10 +35,9 @@ impl ChunkSink for StagingSink {
 
     fn chunk(&mut self, number: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> io::Result<()> {
         self.store.push_needed(&self.staging, *chunk, frame, data).map_err(io::Error::other)?;
-        self.staged = number + 1;
-        if self.reported == 0 || self.staged - self.reported >= REPORT_CHUNKS {
-            self.reported = self.staged;
-            self.reporter.staged(self.staged);
+        if self.reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+            self.reported = Some(Instant::now());
+            self.reporter.staged(number + 1);
         }
         Ok(())
     }

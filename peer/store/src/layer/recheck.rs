@@ -21,11 +21,6 @@ impl Layer {
         self.chunk_count().saturating_sub(self.device.bits.count() + self.device.claims.count())
     }
 
-    /// True when a frame is missing. As above, those of an earlier boot count as present.
-    pub fn lacks_frames(&self) -> bool {
-        self.frames().bits.count() + self.frames().claims.count() < self.chunk_count()
-    }
-
     /// The number of chunks that an earlier boot wrote to the device, and that are not hashed yet.
     pub fn unverified_chunks(&self) -> u32 {
         self.device.claims.count()

@@ -18,8 +18,12 @@ const TRAILER_BYTES: usize = 8;
 /// which less has come yet is no inlet, so where they are depends on how the stream came.
 const PROBE_BYTES: usize = 1 << 10;
 const PROOF_BYTES: usize = 64;
-/// Inlets of one blob, with 32 KiB of memory each. Of more, every second one goes, and they lie twice as far apart.
-pub(crate) const MOST_INLETS: usize = 4096;
+
+/// The inlets of one blob, with 32 KiB of memory each, if they are wanted `every` so many bytes. Of more, every second one goes, and they
+/// lie twice as far apart. Only the short segments of `d7y image index` need many.
+pub(crate) fn most_inlets(every: u64) -> usize {
+    if every < 1 << 20 { 4096 } else { 64 }
+}
 
 /// Where reading can begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +77,12 @@ pub(crate) struct Gzip<R> {
 impl<R: BufRead> Gzip<R> {
     /// Notes an inlet about every so many uncompressed bytes.
     pub fn new(input: R, inlets_every: u64) -> Self {
-        let finder = Finder { every: inlets_every, next: inlets_every, ..Finder::default() };
+        let finder = Finder {
+            every: inlets_every,
+            next: inlets_every,
+            most: most_inlets(inlets_every),
+            ..Finder::default()
+        };
         Self { input, member: None, is_begun_late: false, to_skip: 0, taken: 0, finder }
     }
 
@@ -218,6 +227,7 @@ impl Bits {
 #[derive(Default)]
 struct Finder {
     every: u64,
+    most: usize,
     /// From this uncompressed byte on the next one is due.
     next: u64,
     made: u64,
@@ -269,7 +279,7 @@ impl Finder {
     }
 
     fn thin_out(&mut self) {
-        if self.found.len() > MOST_INLETS {
+        if self.found.len() > self.most {
             let mut number = 0;
             self.found.retain(|_| {
                 number += 1;
@@ -376,12 +386,12 @@ mod tests {
     #[test]
     fn inlets_are_few_however_long_the_stream_is() {
         let inlet = |offset| Inlet { blob_offset: 0, bit: 0, offset, window: Vec::new() };
-        let mut finder = Finder { every: 1, ..Finder::default() };
-        for offset in 0..5 * MOST_INLETS as u64 {
+        let mut finder = Finder { every: 1, most: 64, ..Finder::default() };
+        for offset in 0..320 {
             finder.found.push(inlet(offset));
             finder.thin_out();
         }
-        assert!((MOST_INLETS / 2..=MOST_INLETS).contains(&finder.found.len()) && finder.every > 1);
+        assert!((32..=64).contains(&finder.found.len()) && finder.every > 1);
     }
 
     #[test]

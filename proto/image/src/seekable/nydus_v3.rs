@@ -93,15 +93,22 @@ fn member_of(blob: u16, table: &BlobMetadata, group: &Group) -> Member {
 
 /// The chunks of the recorded groups, in the order in which those were read. `places` has the span of each chunk.
 fn trace_of(tables: &[&BlobMetadata], places: &[Span]) -> LayerTrace {
-    let copies = tables.iter().flat_map(|table| table.chunk_groups()).filter_map(|group| group.redirect());
+    let copies = tables
+        .iter()
+        .flat_map(|table| table.chunk_groups())
+        .filter_map(|group| group.redirect())
+        .take(MAX_SLICES);
     let recorded = copies.filter_map(|copy| {
         let blob = copy.source_blob_index().checked_sub(1)?;
         let group = tables.get(usize::from(blob))?.chunk_group(copy.source_chunk_group_index() as usize)?;
         Some((blob, group.compressed_offset()))
     });
-    let ranks: BTreeMap<_, _> = recorded.zip(0..).collect();
+    let mut ranks = BTreeMap::new();
+    for (group, rank) in recorded.zip(0_u32..) {
+        ranks.entry(group).or_insert(rank);
+    }
     let rank = |Span { blob, range }: &Span| {
-        ranks.range((*blob, range.offset)..(*blob, range.end())).map(|(_, rank): (_, &u32)| *rank).min()
+        ranks.range((*blob, range.offset)..(*blob, range.end())).map(|(_, rank)| *rank).min()
     };
     let mut chunks =
         Vec::from_iter((0..).zip(places).filter_map(|(chunk, place)| Some((rank(place)?, chunk))));

@@ -9,7 +9,7 @@ use super::deflate::{Decoder, Piece, Stop};
 use super::guess::Guess;
 use super::page::{Loan, MARKER, Page};
 use super::{Feed, Sizes};
-use crate::build::gzip::{Inlet, MOST_INLETS, WINDOW_BYTES, corrupt};
+use crate::build::gzip::{Inlet, WINDOW_BYTES, corrupt, most_inlets};
 
 /// Flags of a member's header.
 const HAS_CRC: u32 = 2;
@@ -198,6 +198,7 @@ struct Output {
     crc: u32,
     inlets: Vec<Inlet>,
     inlets_every: u64,
+    most_inlets: usize,
     next_inlet: u64,
 }
 
@@ -211,6 +212,7 @@ impl Output {
             crc: 0,
             inlets: Vec::new(),
             inlets_every,
+            most_inlets: most_inlets(inlets_every),
             next_inlet: inlets_every.max(WINDOW_BYTES as u64),
         }
     }
@@ -253,7 +255,7 @@ impl Output {
         let window = [&self.window[newest.len()..], newest].concat();
         self.inlets.push(Inlet { blob_offset: bit / 8, bit: (bit % 8) as u8, offset, window });
         self.next_inlet = offset.saturating_add(self.inlets_every);
-        if self.inlets.len() > MOST_INLETS {
+        if self.inlets.len() > self.most_inlets {
             self.inlets = self.inlets.drain(..).skip(1).step_by(2).collect();
             self.inlets_every = self.inlets_every.saturating_mul(2);
         }
