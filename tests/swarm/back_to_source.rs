@@ -400,3 +400,24 @@ async fn a_seed_completes_a_published_layer_from_a_peer_or_else_from_the_origin(
         assert!(read < reference.size as f64 * 0.75, "{read} bytes for the last few chunks");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_goes_back_to_source_leaves_out_what_its_parent_has() {
+    const MIB: u64 = 1 << 20;
+    let (cluster, registry, layer) = (Cluster::new(), FakeRegistry::start().await, TestLayer::plain(14));
+    let reference = layer.push(&registry);
+    let seed = cluster.seed_of(&reference).await;
+    let (parent, node) = (
+        cluster.start_with("parent", &[&seed], lazy).await,
+        cluster.start_with("node", &[&seed], lazy).await,
+    );
+    open_at([&parent, &node], &reference).await;
+    parent.client.ensure_range(reference.digest, ByteRange::new(0, 9 * MIB), SOON).await.unwrap();
+    node.stop().await;
+    seed.crash().await;
+    let node = cluster.start_with("node", &[&parent], lazy).await;
+    node.client.ensure_range(reference.digest, ByteRange::new(13 * MIB, MIB), SOON).await.unwrap();
+    node.wait_for_tasks("back to source", 0).await;
+    let read = total([&parent, &node], FROM_ORIGIN).await;
+    assert!(read < reference.size as f64 * 0.7, "{read} of {}", reference.size);
+}

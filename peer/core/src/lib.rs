@@ -38,7 +38,7 @@ pub use origin::fallback::{Await, Delivery, Detour, Detours, Fallback, PeerFailu
 pub use origin::handover::{Intake, Offer};
 pub use origin::kind::{Kind, ReadTerms};
 pub use peer::Core;
-pub use peer::action::{Action, Charge, Errand, Fault, Order};
+pub use peer::action::{Action, Charge, Errand, Fault, Order, Reread};
 pub use peer::event::{Arrival, Consent, Event, Headway, Layout, LinkEvent, SessionState, Stock, TaskEvent};
 pub use peer::opening::{Opening, Refusal, Sign, Step};
 pub use peer::readers::ReaderId;

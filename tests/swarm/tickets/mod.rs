@@ -171,16 +171,23 @@ async fn bob_gets_nothing_while_the_layer_is_read_for_the_first_time() {
     layer.change(&bobs, &forged);
     let (bob, first_byte) = (Bob::called("bob"), key_of(&[&[0x1f]]));
     let names = [reference.clone(), forged, LayerRef { size: 1, ..reference.clone() }];
-    let try_at = async |holder: &Peer| {
-        for (name, key) in names.iter().flat_map(|name| [(name, None), (name, Some(first_byte))]) {
+    let try_at = async |holder: &Peer, key| {
+        for name in &names {
             assert!(!bob.gets_by_open(holder, &Open::new(name), key).await, "{name:?}");
         }
     };
     let tries = async {
         seed.wait_for_metric(FROM_ORIGIN, 1.0).await;
-        try_at(&seed).await;
-        // The node has nothing before the index, so it answers only then.
-        tokio::join!(try_at(&one), async { drop(end) });
+        // A peer may leave the verdict to the index, so the download has to end meanwhile.
+        let wrong = Some(first_byte);
+        let release = async { drop(end) };
+        tokio::join!(
+            try_at(&seed, None),
+            try_at(&seed, wrong),
+            try_at(&one, None),
+            try_at(&one, wrong),
+            release
+        );
     };
     tokio::join!(tries, one.assert_reads(&reference, &layer));
 }

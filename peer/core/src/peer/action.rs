@@ -59,8 +59,17 @@ pub enum Action {
     Errand(TaskId, Errand),
     /// Tells the scheduler that this peer cannot read the task for others, so that another one gets the lease.
     Resign(TaskId),
-    /// Reads the origin again in the slot that was just taken, these pieces first. Without this the slot is given back.
-    ReadOrigin(TaskId, Range<u32>),
+    /// Reads the origin again in the slot that was just taken. Without this the slot is given back.
+    ReadOrigin(TaskId, Reread),
+}
+
+/// The pieces for which an origin is read again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reread {
+    /// These come first, and then the missing ones before them.
+    pub wanted: Range<u32>,
+    /// Parents have all pieces outside of these.
+    pub needed: Range<u32>,
 }
 
 /// The matter of an accusation, the lesser one first.

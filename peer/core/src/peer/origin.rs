@@ -11,7 +11,7 @@ use super::{Core, Task};
 use crate::jobs::preheat::Standstill;
 use crate::origin::act::{Act, Holders, act, is_alone};
 use crate::origin::back_to_source::{End, Reason};
-use crate::peer::action::{Action, Errand};
+use crate::peer::action::{Action, Errand, Reread};
 use crate::peer::directory::Inquiry;
 use crate::peer::event::{Consent, Layout, Stock};
 use crate::plan::{Lease, Parent};
@@ -276,7 +276,11 @@ impl Core {
         };
         let last = (0..len).rev().take_while(|_| is_asked).find(is_needed);
         let wanted = self.first_wanted(id).unwrap_or(0)..last.map_or(len, |last| last + 1);
-        self.actions.push(Action::ReadOrigin(id, wanted));
+        // Parents of which nothing is asked are not silent.
+        let mut nowhere = (0..len).filter(|piece| self.planner.is_nowhere(id, *piece));
+        let first = nowhere.next().filter(|_| do_parents_send || (!is_asked && !self.planner.is_asking(id)));
+        let needed = first.map_or(0..len, |first| first..nowhere.next_back().unwrap_or(first) + 1);
+        self.actions.push(Action::ReadOrigin(id, Reread { wanted, needed }));
         enter(
             &mut self.runs,
             id,

@@ -314,6 +314,11 @@ impl Planner {
         self.tasks.get(task).is_some_and(|task| task.is_nowhere(piece))
     }
 
+    /// True while a parent owes a piece of the task.
+    pub fn is_asking(&self, task: TaskId) -> bool {
+        self.tasks.get(task).is_some_and(|task| task.pieces.contains(&PieceState::InFlight))
+    }
+
     /// True when a piece is wanted and no parent holds it.
     pub fn is_unheld(&self, task: TaskId, piece: u32) -> bool {
         self.tasks.get(task).is_some_and(|task| task.is_unheld(piece))

@@ -242,7 +242,9 @@ impl Run {
                 assert!(self.waiting.remove(&reader), "{reader:?} is answered twice, or has left");
             }
             Action::ReadSpan(read) => self.reads.push(read),
-            Action::ReadOrigin(_, pieces) => assert!(pieces.end <= PIECES, "{pieces:?}"),
+            Action::ReadOrigin(_, pieces) => {
+                assert!(pieces.wanted.end.max(pieces.needed.end) <= PIECES, "{pieces:?}")
+            }
             _ => {}
         }
     }

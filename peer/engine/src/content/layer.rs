@@ -10,6 +10,7 @@ use d7y_image::{
 };
 use d7y_memory::Reserved;
 use d7y_origin::{BlobStream, Origin, RangedBlob};
+use d7y_peer_core::Reread;
 use d7y_peer_core::policy::REPLIES;
 use d7y_store::{Layer, Scratch};
 use d7y_types::{ByteRange, FailureCode, Format, LayerRef};
@@ -145,11 +146,12 @@ impl OriginReads {
         layer: &Arc<Layer>,
         name: &LayerRef,
         fetcher: &Fetcher,
-        wanted: Range<u32>,
+        Reread { wanted, needed }: Reread,
     ) -> Result<(), OpenFailure> {
         // The wanted part comes first, and then what is missing before it.
-        let is_missing = |number: &u32| !self.store.has_piece(layer, *number);
-        let (mut end, mut first) = (wanted.end, wanted.clone().chain(0..wanted.start).find(is_missing));
+        let is_missing = |number: &u32| needed.contains(number) && !self.store.has_piece(layer, *number);
+        let mut end = wanted.end.min(needed.end);
+        let mut first = wanted.clone().chain(0..wanted.start).find(is_missing);
         while let Some(chunk) = first
             && let Some(checkpoint) = checkpoint_before(layer, chunk).await?
         {
@@ -163,7 +165,7 @@ impl OriginReads {
             (end, first) = (chunk, (0..chunk).find(is_missing));
         }
         for reply in 1.. {
-            let Some(sink) = self.missing_sink(layer, fetcher, 0..end)? else { break };
+            let Some(sink) = self.missing_sink(layer, fetcher, needed.start..end)? else { break };
             let blob = self.open_reply(name, reply).await?.into();
             let (built, MissingSink { other_chunks, is_done, .. }) =
                 self.read_reply_again(sink, name, blob).await?;

@@ -29,13 +29,13 @@ pub use body::{IsAlive, Parts};
 pub use local::{FINGERPRINT, is_guarded, is_local, plain_file};
 pub use recent::RecentTasks;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use d7y_image::LayerIndex;
 use d7y_origin::Origin;
+use d7y_peer_core::Reread;
 use d7y_store::{Layer, Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, ByteRange, ChunkHash, Content, FailureCode, LayerRef};
 use futures_util::future::try_join_all;
@@ -230,12 +230,12 @@ impl OriginReads {
         task: &Arc<Layer>,
         name: &Name,
         fetcher: &Fetcher,
-        wanted: Range<u32>,
+        pieces: Reread,
     ) -> Result<(), OpenFailure> {
         self.metrics.origin_refills.inc();
         match &name.content {
-            Content::Layer(layer) => self.read_layer_again(task, layer, fetcher, wanted).await,
-            Content::File(file) => self.refill(task, fetcher).read(file, &name.access, wanted).await,
+            Content::Layer(layer) => self.read_layer_again(task, layer, fetcher, pieces).await,
+            Content::File(file) => self.refill(task, fetcher).read(file, &name.access, pieces.wanted).await,
         }
     }
 }

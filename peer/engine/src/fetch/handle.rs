@@ -1,12 +1,11 @@
 //! The way to the loop, and the jobs that it hands out.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_image::Spans;
-use d7y_peer_core::{Errand, Event, Kind, Order, Parent, ParentId, SpanRead, TaskEvent};
+use d7y_peer_core::{Errand, Event, Kind, Order, Parent, ParentId, Reread, SpanRead, TaskEvent};
 use d7y_store::{Layer, StoreError};
 use d7y_transfer::Client;
 use d7y_types::{Caller, FailureCode, Lane, Moment, OpenFailure, TaskId};
@@ -70,10 +69,10 @@ pub struct Job {
 
 pub enum Work {
     Errand(Errand),
-    /// Reads the origin again, these pieces first.
+    /// Reads the origin again.
     Read {
         slot: Slot,
-        pieces: Range<u32>,
+        pieces: Reread,
     },
 }
 

@@ -250,7 +250,7 @@ impl Node {
             Action::Errand(_, Errand::TakeSlot) => {
                 self.tell(TaskEvent::Slot { has_waited: false, stock: self.stock() })
             }
-            Action::ReadOrigin(_, wanted) => {
+            Action::ReadOrigin(_, d7y_peer_core::Reread { wanted, .. }) => {
                 let pieces = wanted.clone().chain(0..wanted.start);
                 self.from_origin = Some(pieces.filter(|piece| !self.store.has(*piece)).collect());
             }

@@ -94,7 +94,7 @@ impl Swarm {
             // The first seed is reading all pieces already.
             Action::ReadOrigin(..) if self.settings.spread == Spread::Swarm => {}
             // A stream has no other beginning.
-            Action::ReadOrigin(_, pieces) => self.expect_piece(peer, LATENCY, 0..pieces.end, 1),
+            Action::ReadOrigin(_, pieces) => self.expect_piece(peer, LATENCY, 0..pieces.wanted.end, 1),
             Action::Resign(_) => self.resign(peer),
             Action::Refuse(..) => self.fail_client(peer),
             Action::Blame(..) | Action::Errand(_, Errand::Recheck) => {}

@@ -55,7 +55,7 @@ impl Stage {
             Action::LetGo(_) => self.say("lets go"),
             Action::Reply(reply) => self.say(if reply.is_ok() { "agrees" } else { "declines" }),
             Action::Errand(_, errand) => self.run(errand),
-            Action::ReadOrigin(_, pieces) => self.read_origin(pieces),
+            Action::ReadOrigin(_, pieces) => self.read_origin(pieces.wanted),
             Action::Tell(wanted) => {
                 self.say(format!("tells {} of {}", self.links[&wanted.parent], wanted.pieces[0]))
             }

@@ -1,10 +1,9 @@
 //! The core's errands for tasks that no peer holds whole: another peer is asked to read the origin, or this one does.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use d7y_origin::Contact;
-use d7y_peer_core::{Consent, Errand, Parent, Stock, TaskEvent};
+use d7y_peer_core::{Consent, Errand, Parent, Reread, Stock, TaskEvent};
 use d7y_store::{Layer, Scrub, StoreError};
 
 use super::Downloader;
@@ -53,7 +52,7 @@ impl Downloader {
             Work::Read { slot: _slot, pieces } => {
                 let (contact, has) =
                     (Contact::default(), |number: &u32| self.store.has_piece(&layer, *number));
-                let lacked = Vec::from_iter((0..layer.chunk_count()).filter(|number| !has(number)));
+                let lacked = Vec::from_iter(pieces.needed.clone().filter(|number| !has(number)));
                 match self.read_again(&layer, pieces, &contact).await {
                     Err(failure) if contact.is_unreachable() => TaskEvent::OriginUnreachable(failure),
                     outcome => {
@@ -114,7 +113,7 @@ impl Downloader {
     async fn read_again(
         &self,
         layer: &Arc<Layer>,
-        pieces: Range<u32>,
+        pieces: Reread,
         contact: &Contact,
     ) -> Result<(), OpenFailure> {
         let (_under_way, task) = (self.tasks.shutdown().delay_stop(), layer.digest());
