@@ -412,7 +412,9 @@ async fn a_node_that_goes_back_to_source_leaves_out_what_its_parent_has() {
         cluster.start_with("node", &[&seed], lazy).await,
     );
     open_at([&parent, &node], &reference).await;
-    parent.client.ensure_range(reference.digest, ByteRange::new(0, 9 * MIB), SOON).await.unwrap();
+    for at in 0..9 {
+        parent.client.ensure_range(reference.digest, ByteRange::new(at * MIB, MIB), SOON).await.unwrap();
+    }
     node.stop().await;
     seed.crash().await;
     let node = cluster.start_with("node", &[&parent], lazy).await;

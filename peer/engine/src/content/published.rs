@@ -25,7 +25,12 @@ impl OriginReads {
 
     async fn take_published(&self, layer: &LayerRef) -> Result<Option<Arc<Layer>>, OpenFailure> {
         let found = self.origin.published_index(layer, MAX_INDEX_BYTES as u64).await;
-        let Some(sealed) = found.map_err(|error| failure::of_origin(&error))? else { return Ok(None) };
+        let sealed = match found.map_err(|error| failure::of_origin(&error)) {
+            Ok(Some(sealed)) => sealed,
+            // A seed without a login is refused the layer too, and looks again with a node's token.
+            Ok(None) | Err(OpenFailure { code: FailureCode::Unauthorized, .. }) => return Ok(None),
+            Err(failure) => return Err(failure),
+        };
         self.metrics.received(Source::origin, sealed.len() as u64);
         let (trust, store) = (self.trust.clone(), self.store.clone());
         let (index, sealed) = on_disk(move || trust.adopt(&sealed)).await?;
