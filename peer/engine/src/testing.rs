@@ -19,7 +19,7 @@ impl TestStore {
     /// Has room for one layer.
     pub fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let limit_bytes = 3 * CHUNK_BYTES as u64;
+        let limit_bytes = 4 * CHUNK_BYTES as u64;
         let options = StoreOptions { directory: directory.path().to_owned(), limit_bytes, devices: true };
         Self { store: Arc::new(Store::open(options).unwrap()), _directory: directory }
     }
