@@ -60,6 +60,8 @@ impl FetchLoop {
     pub(super) fn read_span(&mut self, mut read: SpanRead) {
         let Some(entry) = self.entries.get(&read.task) else { return };
         let Some(table) = entry.seekable.table.clone() else { return };
+        let (offset, bytes) = (read.span.range.offset, read.span.range.length);
+        tracing::debug!(layer = %read.task, lane = ?read.lane, offset, bytes, "reading a range of a layer from the origin");
         let (ranges, workers) = (self.context.ranges.clone(), self.context.workers.clone());
         let reply = Reply {
             layer: entry.layer.clone(),
