@@ -30,14 +30,22 @@ fn host_memory(root: &Path) -> Option<Memory> {
 }
 
 /// This process's cgroup and its ancestors, in version 1 or 2. In a container, only the mount's root may exist.
+///
+/// Unwritten pages count as used. The kernel frees them only at the disk's rate, and stops every allocation until then.
 fn cgroup_memories(root: &Path) -> Vec<Memory> {
     let (own, mut found) = (read_to_string(root.join("proc/self/cgroup")).unwrap_or_default(), Vec::new());
     for (controllers, path) in own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
         let (mount, limits, used) = match controllers {
-            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"][..], ["anon", "shmem"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], ["total_rss", "total_shmem"])
-            }
+            "" => (
+                "sys/fs/cgroup",
+                &["memory.max", "memory.high"][..],
+                ["anon", "shmem", "file_dirty", "file_writeback"],
+            ),
+            _ if controllers.split(',').any(|name| name == "memory") => (
+                "sys/fs/cgroup/memory",
+                &["memory.limit_in_bytes"][..],
+                ["total_rss", "total_shmem", "total_dirty", "total_writeback"],
+            ),
             _ => continue,
         };
         found.extend(Path::new(path.trim_start_matches('/')).ancestors().filter_map(|group| {
@@ -99,7 +107,7 @@ mod tests {
         let v1_in_a_container = [
             ("proc/self/cgroup", "5:cpu,cpuacct:/other\n4:memory:/kubepods/peer\n0::/\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1073741824\n"),
-            ("sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 968884224\ntotal_shmem 0\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 868884224\ntotal_dirty 100000000\n"),
         ];
         assert_eq!(limit(50_000, 0, &v1_in_a_container), 25);
     }
