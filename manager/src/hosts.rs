@@ -27,6 +27,7 @@ const ROLES: [(&str, &[Component]); 3] = [
 ];
 /// The longest life of a token.
 const MAX_TOKEN_LIFE: Duration = Duration::from_secs(366 * 24 * 3600);
+const ALL_CLUSTERS: &str = "*";
 const NAMES: &str = "a host name must have 1 to 253 letters, digits, dots, dashes or underscores";
 
 /// The door for hosts, and the gRPC service for their operator.
@@ -55,6 +56,8 @@ enum Refusal {
 #[derive(Debug)]
 pub(crate) struct TokenTerms {
     pub roles: Vec<String>,
+    /// A cluster's name, or [`ALL_CLUSTERS`].
+    pub cluster: Option<String>,
     pub name: Option<String>,
     pub uses: u32,
     pub life: Duration,
@@ -97,10 +100,11 @@ impl Registrar for Hosts {
 impl Hosts {
     /// The audit record is the caller's to write.
     pub async fn issue_token(&self, terms: TokenTerms) -> Result<(join_token::Model, JoinToken), Unissued> {
-        let TokenTerms { roles, name, uses, life } = terms;
+        let TokenTerms { roles, cluster, name, uses, life } = terms;
         if let Some(fault) = fault_of_token(&roles, name.as_deref(), uses, life) {
             return Err(Unissued::Terms(fault));
         }
+        let cluster = self.cluster_of_token(cluster).await?;
         let authority = self.0.identity.authorities().first().copied().ok_or(IdentityError::NoAuthority)?;
         let (token, now) = (JoinToken::generate(authority), self.0.clock.wall());
         let roles: Vec<_> =
@@ -109,12 +113,30 @@ impl Hosts {
             id: 0,
             hash: token_hash(&token.secret()),
             roles: roles.join(","),
+            cluster,
             name,
             uses_left: uses.into(),
             created_at: now.0,
             expires_at: now.plus(life).0,
         };
         Ok((self.0.db.add_join_token(row).await?, token))
+    }
+
+    /// A host that chooses its cluster gets that cluster's private preheats, so a token allows that only if it is asked to.
+    async fn cluster_of_token(&self, asked: Option<String>) -> Result<Option<String>, Unissued> {
+        self.0.db.default_cluster(self.0.clock.wall()).await?;
+        let clusters = self.0.db.clusters().await?;
+        match (asked, &clusters[..]) {
+            (Some(name), _) if name == ALL_CLUSTERS => Ok(None),
+            (Some(name), _) if clusters.iter().any(|cluster| cluster.name == name) => Ok(Some(name)),
+            (Some(_), _) => {
+                Err(Unissued::Terms("there is no such cluster; `d7y cluster list` shows their names"))
+            }
+            (None, [only]) => Ok(Some(only.name.clone())),
+            (None, _) => Err(Unissued::Terms(
+                "the manager has several clusters; name the token's cluster (--cluster), or * to let its hosts join any",
+            )),
+        }
     }
 
     /// None when no host of this name is left to revoke. The audit record is the caller's to write.
@@ -171,8 +193,11 @@ impl Hosts {
         let components: Vec<_> = ROLES.iter().filter(is_given).flat_map(|role| role.1).copied().collect();
         Ok(manager.identity.issue(
             application.key,
-            &host.name,
-            &components,
+            d7y_identity::HostTerms {
+                name: &host.name,
+                components: &components,
+                cluster: host.cluster.as_deref(),
+            },
             millis(life.start.0)..millis(life.end.0),
         )?)
     }
@@ -253,8 +278,8 @@ impl hosts_server::Hosts for Hosts {
         request: Request<wire::TokenRequest>,
     ) -> Result<Response<wire::Token>, Status> {
         let by = operator(&request)?;
-        let wire::TokenRequest { roles, name, uses, life_ms } = request.into_inner();
-        let terms = TokenTerms { roles, name, uses, life: Duration::from_millis(life_ms) };
+        let wire::TokenRequest { roles, cluster, name, uses, life_ms } = request.into_inner();
+        let terms = TokenTerms { roles, cluster, name, uses, life: Duration::from_millis(life_ms) };
         let (row, token) = self.issue_token(terms).await.map_err(|error| match error {
             Unissued::Terms(fault) => Status::invalid_argument(fault),
             Unissued::Identity(error) => Status::failed_precondition(error.to_string()),
@@ -308,7 +333,7 @@ pub(crate) fn audited_host(host: &host::Model) -> Value {
 
 pub(crate) fn audited_token(row: &join_token::Model) -> Value {
     let life_ms = row.expires_at - row.created_at;
-    json!({ "id": row.id, "roles": row.roles, "name": row.name, "uses": row.uses_left, "life_ms": life_ms })
+    json!({ "id": row.id, "roles": row.roles, "cluster": row.cluster, "name": row.name, "uses": row.uses_left, "life_ms": life_ms })
 }
 
 fn fault_of_token(roles: &[String], name: Option<&str>, uses: u32, life: Duration) -> Option<&'static str> {
@@ -329,6 +354,7 @@ fn token_view(row: join_token::Model) -> wire::Token {
         id: row.id,
         token: String::new(),
         roles: row.roles.split(',').map(str::to_owned).collect(),
+        cluster: row.cluster,
         name: row.name,
         uses_left: u32::try_from(row.uses_left).unwrap_or_default(),
         expires_ms: millis(row.expires_at),
@@ -339,6 +365,7 @@ fn host_view(row: host::Model) -> wire::Host {
     wire::Host {
         name: row.name,
         roles: row.roles.split(',').map(str::to_owned).collect(),
+        cluster: row.cluster,
         token_id: row.token_id,
         joined_ms: millis(row.created_at),
         expires_ms: millis(row.expires_at),

@@ -79,13 +79,16 @@ impl manager_server::Manager for Members {
         &self,
         request: Request<wire::DiscoverRequest>,
     ) -> Result<Response<wire::Discovery>, Status> {
-        let seen = d7y_identity::caller(&request).and_then(|caller| caller.address).map(|from| from.ip());
+        let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
+        let seen = caller.address.map(|from| from.ip());
         let asked = request.into_inner();
         let roster = self.manager.roster().await.map_err(|error| unavailable(&error))?;
         let cluster = match asked.whereabouts.clone().filter(|_| asked.cluster.is_empty()) {
             Some(wire::Whereabouts { ip, idc, location }) => {
                 let hostname = asked.peer_id.chars().take(MAX_NAME_BYTES).collect();
-                self.search(&roster, &Whereabouts { ip: ip.parse().ok().or(seen), hostname, idc, location })
+                let node = Whereabouts { ip: ip.parse().ok().or(seen), hostname, idc, location };
+                let own = || roster.clusters().iter().find(|cluster| caller.may_join(&cluster.name));
+                self.search(&roster, &node).filter(|best| caller.may_join(&best.name)).or_else(own)
             }
             None => roster.cluster(&asked.cluster),
         };
@@ -93,6 +96,7 @@ impl manager_server::Manager for Members {
             Some(cluster) => cluster.clone(),
             None => self.cluster(&asked.cluster).await?,
         };
+        admit_to(&cluster, &caller)?;
         let [schedulers, seeds] =
             [Kind::Scheduler, Kind::Seed].map(|kind| roster.addresses(cluster.id, kind));
         let refresh_ms = millis(self.manager.config.discovery.refresh.get());
@@ -174,6 +178,7 @@ impl Members {
             ));
         }
         let cluster = self.cluster(&register.cluster).await?;
+        admit_to(&cluster, caller)?;
         let seen = caller.address.map(|address| address.ip());
         let address = advertised(&register.address, seen).map_err(|error| {
             Status::invalid_argument(format!("the scheduler or seed registered an invalid address: {error}"))
@@ -266,6 +271,16 @@ impl Members {
             "{unknown}; create it with POST /api/v1/clusters, or correct manager.cluster"
         )))
     }
+}
+
+pub(crate) fn admit_to(cluster: &cluster::Model, caller: &Caller) -> Result<(), Status> {
+    caller.may_join(&cluster.name).then_some(()).ok_or_else(|| {
+        let name = &cluster.name;
+        Status::permission_denied(format!(
+            "this host has joined with a token for another cluster than {name}; \
+             correct manager.cluster, or join with a token from `d7y cluster join-token --cluster {name}`"
+        ))
+    })
 }
 
 pub(crate) fn name(name: String) -> Result<String, Status> {

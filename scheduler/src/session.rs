@@ -32,6 +32,9 @@ const MAX_UNANNOUNCED: usize = 4096;
 /// Relayed complaints that one peer may send in three heartbeat intervals; the rest is dropped. Each may cost a look at every peer.
 const MAX_RELAYED: u32 = 16;
 
+/// The manager's name for the cluster of a scheduler that names none.
+const DEFAULT_CLUSTER: &str = "default";
+
 /// The session service.
 #[derive(Debug, Clone)]
 pub(crate) struct Sessions {
@@ -40,6 +43,8 @@ pub(crate) struct Sessions {
     heartbeat: Duration,
     /// The name by which peers rank this scheduler. The first configuration sets it.
     name: Arc<OnceLock<String>>,
+    /// Its cluster at the manager, if it has one. The first configuration sets it.
+    cluster: Arc<OnceLock<Option<String>>>,
     unannounced: Arc<Semaphore>,
     /// The switch `schedule`.
     schedules: watch::Sender<bool>,
@@ -90,13 +95,16 @@ struct Arrival {
 impl Sessions {
     pub fn new(hub: Arc<Hub>, tasks: Tasks, heartbeat: Duration) -> Self {
         let (unannounced, schedules) = (Arc::new(Semaphore::new(MAX_UNANNOUNCED)), watch::Sender::new(true));
-        Self { hub, tasks, heartbeat, name: Arc::default(), unannounced, schedules }
+        Self { hub, tasks, heartbeat, name: Arc::default(), cluster: Arc::default(), unannounced, schedules }
     }
 
     /// Takes over the keys that can change while the scheduler runs.
     pub fn set(&self, config: &Config) {
         self.name
             .get_or_init(|| config.name_or_host_name().unwrap_or_else(|_| self.hub.incarnation().to_owned()));
+        let cluster =
+            Some(config.manager.cluster.as_str()).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_CLUSTER);
+        self.cluster.get_or_init(|| config.manager.is_set().then(|| cluster.to_owned()));
         self.hub.set_join_delay(config.join_delay.get());
         self.hub.set_budgets(config.origin_budgets.iter().map(Into::into).collect());
         if config.schedule && !*self.schedules.borrow() {
@@ -157,6 +165,9 @@ impl Sessions {
         }
         if !arrival.caller.may_be_named(info.id.as_str()) {
             return Err(SessionEnd::OtherName);
+        }
+        if self.cluster.get().and_then(Option::as_ref).is_some_and(|own| !arrival.caller.may_join(own)) {
+            return Err(SessionEnd::OtherCluster);
         }
         let (id, role, address) = (info.id.clone(), info.role, info.address.clone());
         let heartbeat_interval_ms = u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX);

@@ -23,6 +23,8 @@ pub(crate) enum SessionEnd {
     Denied(Component),
     #[error("the name in the peer's certificate differs from the name that it announces")]
     OtherName,
+    #[error("the peer has joined with a token for another cluster than this scheduler's")]
+    OtherCluster,
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("received nothing from the peer for {0:?} (three heartbeat intervals)")]
@@ -64,7 +66,7 @@ impl SessionEnd {
             Self::Broken(_) => "broken",
             Self::NoAnnounce(_) => "no_announce",
             Self::Malformed(_) => "malformed",
-            Self::Denied(_) | Self::OtherName => "denied",
+            Self::Denied(_) | Self::OtherName | Self::OtherCluster => "denied",
             Self::Refused(_) | Self::SwitchedOff => "refused",
             Self::Silent(_) => "silent",
             Self::NotReading => "not_reading",
@@ -85,7 +87,7 @@ impl SessionEnd {
             Self::Broken(_) => Status::cancelled(text),
             Self::NoAnnounce(_) | Self::Malformed(_) => Status::invalid_argument(text),
             Self::Denied(component) => component.denied(),
-            Self::OtherName => Status::permission_denied(text),
+            Self::OtherName | Self::OtherCluster => Status::permission_denied(text),
             Self::Refused(_) | Self::NotReading => Status::resource_exhausted(text),
             Self::SwitchedOff => Status::failed_precondition(text),
             Self::Silent(_) => Status::deadline_exceeded(text),

@@ -23,8 +23,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::SOON;
 use crate::daemon::{Manager, Scheduler};
+use crate::doors::scripted;
 use crate::layer::TestLayer;
 use crate::liars::{Session, announce};
+use crate::managed::LOGIN;
 use crate::rig::{Cluster, Peer, SEED_KEY, any, until, wait_for_metric_at};
 use crate::rights::{register, session};
 
@@ -61,7 +63,7 @@ pub async fn to(address: SocketAddr, me: &Identity, component: Component) -> Cha
 }
 
 pub fn token_for(role: &str) -> TokenRequest {
-    TokenRequest { roles: vec![role.to_owned()], name: None, uses: 1, life_ms: 3_600_000 }
+    TokenRequest { roles: vec![role.to_owned()], cluster: None, name: None, uses: 1, life_ms: 3_600_000 }
 }
 
 impl Site {
@@ -390,4 +392,34 @@ async fn the_secret_is_changed_on_the_managers_host_and_the_others_follow() {
         assert!(site.is_heard(&node).await);
     }
     assert!(!site.is_heard(&stale).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_stays_in_the_cluster_of_its_token() {
+    let site = Site::new(HOUR, Duration::ZERO).await;
+    site.join("scheduler", "scheduler").await;
+    site.join("first", "node").await;
+    let headers = format!("Host: d7y\nAuthorization: Basic {LOGIN}\nContent-Type: application/json");
+    let create = format!("POST /api/v1/clusters\n{headers}\n\n{}", r#"{"name": "east"}"#);
+    assert_eq!(scripted::ask(site.manager.rest, &create).await.status(), 200);
+    let for_cluster = |name: &str| TokenRequest { cluster: Some(name.into()), ..token_for("node") };
+    for refused in [token_for("node"), for_cluster("west")] {
+        assert!(site.operator().await.make_token(refused).await.is_err());
+    }
+    for (host, cluster) in [("eastern", "east"), ("any", "*")] {
+        site.join_with(&site.token(for_cluster(cluster)).await, host, HostKey::generate()).await.unwrap();
+    }
+    let scheduler = site.scheduler().await;
+    for (host, expected) in [("first", [true, false]), ("eastern", [false, true]), ("any", [true, true])] {
+        let me = site.identity(host, &[Component::Peer]);
+        for (cluster, is_admitted) in ["default", "east"].into_iter().zip(expected) {
+            let manager =
+                d7y_manager_client::ManagerConfig { cluster: cluster.into(), ..site.manager.section() };
+            let told = d7y_manager_client::ask(&Asking::new(&manager, &me, "")).await;
+            assert_eq!(told.is_ok(), is_admitted, "{host} asks for {cluster}");
+        }
+        let channel = to(scheduler.address, &me, Component::Scheduler).await;
+        let opened = session(channel, host, wire::Role::Node).await;
+        assert_eq!(opened.is_ok(), expected[0], "{host} at the scheduler of the default cluster");
+    }
 }

@@ -24,7 +24,7 @@ use crate::layer::TestLayer;
 use crate::rig::{Cluster, Peer, any, in_cluster, loopback_origin, member, wait_for_metric_at};
 
 /// `root:` and the password of [`Manager`], in Base64.
-const LOGIN: &str = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
+pub const LOGIN: &str = "cm9vdDpjb3JyZWN0IGhvcnNlIGJhdHRlcnk=";
 /// Leases, reconnects and retries add up; a test that waits this long has failed.
 const PATIENCE: Duration = Duration::from_secs(90);
 

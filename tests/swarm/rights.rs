@@ -77,8 +77,14 @@ async fn join(directory: &Path, ports: &Ports) {
     let (key, now) =
         (HostKey::generate(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1000);
     let all = [Component::Seed, Component::Peer, Component::Scheduler];
-    let membership =
-        manager.issue(key.public(), "expired", &all, now - 7_200_000..now - 3_600_000).unwrap().membership;
+    let membership = manager
+        .issue(
+            key.public(),
+            d7y_identity::HostTerms { name: "expired", components: &all, cluster: None },
+            now - 7_200_000..now - 3_600_000,
+        )
+        .unwrap()
+        .membership;
     let file =
         ClusterFile { secrets: Vec::new(), host: Some(Host { key, membership }), index_keys: Vec::new() };
     std::fs::write(directory.join("expired"), file.expose()).unwrap();

@@ -128,6 +128,7 @@ export const zh = {
   "New join token": "新建加入令牌",
   "Number of hosts": "主机数量",
   "Valid for": "有效期",
+  "With *, a host can join any cluster, and gets its private preheats.": "填 * 时，主机可以加入任意集群，并获得其私有预热内容。",
   "Only for reinstalling one host. The host that has this name now will be revoked.":
     "仅用于重装的单台主机：当前使用该名称的主机将被吊销。",
   Settings: "设置",

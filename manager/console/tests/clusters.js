@@ -77,7 +77,7 @@ export async function keepHosts({ page, dialog, role, see, row, follow, press, s
   await press("Revoke", row("node-9"));
   await press("Revoke", dialog);
   await row("node-9").waitFor({ state: "hidden" });
-  await elsewhere(page, "POST", "join-tokens", { roles: ["seed"], uses: 4242 });
+  await elsewhere(page, "POST", "join-tokens", { roles: ["seed"], cluster: "*", uses: 4242 });
   await row("4242").waitFor(BY_AN_EVENT);
   await visit("hosts");
   await follow("Settings");

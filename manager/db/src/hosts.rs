@@ -98,7 +98,8 @@ impl Database {
         if is_taken && token.name.is_none() {
             return Ok(Err(Unadmitted::Taken(name.to_owned())));
         }
-        let admitted = replace(&transaction, name, key, (token.id, &token.roles), life).await?;
+        let admitted =
+            replace(&transaction, name, key, (token.id, &token.roles, token.cluster.clone()), life).await?;
         let uses_left = Set(token.uses_left - 1);
         join_token::ActiveModel { uses_left, ..token.into_active_model() }.update(&transaction).await?;
         transaction.commit().await?;
@@ -119,7 +120,7 @@ impl Database {
         if member.is_some() || holder.is_some_and(|holder| holder.roles != NODE_ROLE) {
             return Ok(Err(Unadmitted::NotANode(name.to_owned())));
         }
-        let admitted = replace(&transaction, name, key, (KUBERNETES, NODE_ROLE), life).await?;
+        let admitted = replace(&transaction, name, key, (KUBERNETES, NODE_ROLE, None), life).await?;
         transaction.commit().await?;
         Ok(Ok(admitted))
     }
@@ -207,7 +208,7 @@ async fn replace(
     on: &impl ConnectionTrait,
     name: &str,
     key: &str,
-    (token_id, roles): (i64, &str),
+    (token_id, roles, cluster): (i64, &str, Option<String>),
     life: Range<Timestamp>,
 ) -> Result<host::Model, DbErr> {
     let now = life.start;
@@ -221,6 +222,7 @@ async fn replace(
         name: Set(name.to_owned()),
         key: Set(key.to_owned()),
         roles: Set(roles.to_owned()),
+        cluster: Set(cluster),
         token_id: Set(token_id),
         created_at: Set(now.0),
         expires_at: Set(life.end.0),

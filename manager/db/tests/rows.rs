@@ -382,6 +382,7 @@ async fn a_name_is_free_once_its_host_is_gone_and_whoever_is_revoked_is_told_of(
             id: 0,
             hash,
             roles,
+            cluster: None,
             name: None,
             uses_left: 9,
             created_at: T.0,

@@ -69,6 +69,7 @@ impl warm_ups_server::WarmUps for WarmUps {
         let cluster =
             self.0.db.cluster_named(&name(asked.cluster)?).await.map_err(|error| unavailable(&error))?;
         let cluster = cluster.ok_or_else(|| Status::not_found("there is no such cluster"))?;
+        crate::members::admit_to(&cluster, &caller)?;
         let node = warm_up::Model {
             cluster_id: cluster.id,
             peer: name(asked.peer_id)?,

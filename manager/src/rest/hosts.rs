@@ -30,6 +30,8 @@ pub(super) struct JoinedHost {
     name: String,
     /// Comma-separated roles: `node`, `seed` or `scheduler`.
     roles: String,
+    /// The only cluster that the host may join. Null if it may join all.
+    cluster: Option<String>,
     /// Id of the token that the host joined with.
     token_id: i64,
     created_at: String,
@@ -45,6 +47,8 @@ pub(super) struct JoinTokenView {
     id: i64,
     /// Comma-separated roles: `node`, `seed` or `scheduler`.
     roles: String,
+    /// The only cluster that its hosts may join. Null if they may join all.
+    cluster: Option<String>,
     /// The name assigned to the host that uses this token.
     name: Option<String>,
     uses_left: i64,
@@ -61,6 +65,8 @@ pub(super) struct NewJoinToken {
     /// Roles that joining hosts may have: node, seed, scheduler. Default: node.
     #[schemars(length(min = 1), inner(pattern("^(node|seed|scheduler)$")))]
     roles: Option<Vec<String>>,
+    /// Name of the only cluster that joining hosts may be in, or * for all. Required if there are several clusters.
+    cluster: Option<String>,
     /// Name to assign to the single host that uses this token. An existing host with that name is then revoked.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,253}$"))]
     name: Option<String>,
@@ -88,6 +94,7 @@ pub(super) async fn list(State(app): State<App>, listing: Listing<JoinedHost>) -
         id: row.id,
         name: row.name,
         roles: row.roles,
+        cluster: row.cluster,
         token_id: row.token_id,
         created_at: time(row.created_at),
         expired_at: time(row.expires_at),
@@ -112,6 +119,7 @@ pub(super) async fn create_token(
 ) -> Changed<Json<JoinTokenView>> {
     let terms = TokenTerms {
         roles: new.roles.unwrap_or_else(|| vec!["node".to_owned()]),
+        cluster: new.cluster,
         name: new.name,
         uses: new.uses.unwrap_or(1),
         life: new.ttl.map_or(DEFAULT_TOKEN_LIFE, HumanDuration::get),
@@ -140,6 +148,7 @@ impl From<join_token::Model> for JoinTokenView {
         Self {
             id: row.id,
             roles: row.roles,
+            cluster: row.cluster,
             name: row.name,
             uses_left: row.uses_left,
             created_at: time(row.created_at),

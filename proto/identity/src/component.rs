@@ -5,6 +5,7 @@ use crate::host_key::PublicKey;
 
 /// The trust domain of the SPIFFE ids that d7y makes. Of others any is taken: their authority says who belongs.
 const TRUST_DOMAIN: &str = "d7y.internal";
+const CLUSTER_DOMAIN: &str = ".cluster.d7y.internal";
 /// A DNS name's limit, as of peer ids.
 const MAX_NAME_BYTES: usize = 253;
 
@@ -50,6 +51,21 @@ pub fn is_host_name(name: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) && !matches!(name, "." | "..")
 }
 
+/// What a certificate is to say of a host.
+#[derive(Debug, Clone, Copy)]
+pub struct HostTerms<'a> {
+    pub name: &'a str,
+    pub components: &'a [Component],
+    /// The only cluster of the manager that it may join.
+    pub cluster: Option<&'a str>,
+}
+
+/// The DNS name that binds a certificate to a cluster. It has a hash, because a cluster's name need not be a DNS label.
+pub(crate) fn cluster_name(cluster: &str) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, cluster.as_bytes());
+    format!("{}{CLUSTER_DOMAIN}", hex::encode(&hash.as_ref()[..24]))
+}
+
 /// The holder of a certificate, as that describes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Holder {
@@ -57,6 +73,8 @@ pub(crate) struct Holder {
     /// The only name under which it is heard, where the certificate has one.
     pub name: Option<String>,
     pub key: Option<PublicKey>,
+    /// The [`cluster_name`] of the only cluster that it may join, where the certificate has one.
+    pub cluster: Option<String>,
 }
 
 impl Holder {
@@ -71,6 +89,10 @@ impl Holder {
         Self {
             components: Component::ALL.into_iter().filter(is_named).collect(),
             name: name.flatten().map(str::to_owned),
+            cluster: certificate
+                .valid_dns_names()
+                .find(|name| name.ends_with(CLUSTER_DOMAIN))
+                .map(str::to_owned),
             key: PublicKey::of_info(&certificate.subject_public_key_info()),
         }
     }

@@ -85,6 +85,12 @@ impl Caller {
         self.name().is_none_or(|shown| shown == name)
     }
 
+    /// True unless its certificate is for another cluster of the manager.
+    pub fn may_join(&self, cluster: &str) -> bool {
+        let shown = self.shown.as_ref().and_then(|shown| shown.cluster.as_ref());
+        shown.is_none_or(|shown| *shown == crate::component::cluster_name(cluster))
+    }
+
     /// The name in its certificate, where that has one.
     pub fn name(&self) -> Option<&str> {
         self.shown.as_ref()?.name.as_deref()

@@ -35,7 +35,7 @@ mod verifier;
 mod web;
 
 pub use cluster_file::{ClusterFile, Host, IndexKey};
-pub use component::{Component, is_host_name};
+pub use component::{Component, HostTerms, is_host_name};
 pub use config::ClusterConfig;
 pub use d7y_chassis::quotas::{Party, Quota, Quotas, Share};
 pub use grpc::{caller, channel, incoming, incoming_with_door, lazy_channel, only};

@@ -8,7 +8,7 @@ use rcgen::{
 use ring::hmac;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::component::Component;
+use crate::component::{Component, HostTerms, cluster_name};
 use crate::host_key::{HostKey, PublicKey, SecretError, bytes};
 
 /// What the authority's key is derived for: another use of the same secret takes another text.
@@ -83,11 +83,13 @@ impl ClusterSecret {
     pub(crate) fn certify(
         &self,
         key: PublicKey,
-        host: &str,
-        components: &[Component],
+        HostTerms { name: host, components, cluster }: HostTerms<'_>,
         until: Duration,
     ) -> Result<CertificateDer<'static>, rcgen::Error> {
         let mut params = member(components)?;
+        if let Some(cluster) = cluster {
+            params.subject_alt_names.push(SanType::DnsName(cluster_name(cluster).try_into()?));
+        }
         let id = components.first().ok_or(rcgen::Error::InvalidNameType)?.spiffe_id(host);
         params.subject_alt_names.push(SanType::URI(id.try_into()?));
         params.not_after = date_time_ymd(1970, 1, 1) + until.min(LAST_DATE);

@@ -105,13 +105,20 @@ function JoinTokens() {
 }
 
 function NewJoinToken() {
-  const make = async ({ role, uses, ttl, name }: Fields) => {
+  const make = async ({ role, cluster, uses, ttl, name }: Fields) => {
     const terms = { roles: role.split(","), uses: Number(uses), ttl, name: name.trim() || undefined };
-    return (await change<{ token: string }>("POST", "join-tokens", terms)).token;
+    return (await change<{ token: string }>("POST", "join-tokens", { ...terms, cluster: cluster.trim() })).token;
   };
   return (
     <Ask label={t("New join token")} verb={t("Create")} submit={make}>
       <NativeSelect name="role" label={t("Role")} data={["node", "seed", "scheduler", "seed,scheduler"]} data-autofocus />
+      <TextInput
+        name="cluster"
+        label={t("Cluster")}
+        description={t("With *, a host can join any cluster, and gets its private preheats.")}
+        defaultValue="default"
+        required
+      />
       <TextInput name="uses" type="number" min={1} label={t("Number of hosts")} defaultValue={1} required />
       <TextInput name="ttl" label={t("Valid for")} description={t("Such as {0}", "2h, 7d")} defaultValue="1h" required />
       <TextInput

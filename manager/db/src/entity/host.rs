@@ -13,6 +13,8 @@ pub struct Model {
     pub key: String,
     /// Those of its token, with commas between them.
     pub roles: String,
+    /// The name of the only cluster that it may join, from its token.
+    pub cluster: Option<String>,
     /// 0 for a Kubernetes Node, which joins with a service account token.
     pub token_id: i64,
     pub created_at: i64,

@@ -11,6 +11,8 @@ pub struct Model {
     pub hash: String,
     /// What its hosts may be, with commas between them.
     pub roles: String,
+    /// The name of the only cluster that its hosts may join.
+    pub cluster: Option<String>,
     /// The one name that it gives, which it takes from a host that has it.
     pub name: Option<String>,
     pub uses_left: i64,

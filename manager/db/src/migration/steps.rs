@@ -15,7 +15,7 @@ pub(super) type Up = for<'a> fn(
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<(), DbErr>> + Send + 'a>>;
 
 /// The database records each step by its name.
-pub(super) const STEPS: [(&str, Up); 10] = [
+pub(super) const STEPS: [(&str, Up); 11] = [
     ("0001_first", |manager| Box::pin(first(manager))),
     ("0002_settings_and_users", |manager| Box::pin(settings_and_users(manager))),
     ("0003_tokens_of_tokens", |manager| Box::pin(tokens_of_tokens(manager))),
@@ -26,6 +26,7 @@ pub(super) const STEPS: [(&str, Up); 10] = [
     ("0008_preheats", |manager| Box::pin(preheats(manager))),
     ("0009_replicas", |manager| Box::pin(replicas(manager))),
     ("0010_switches", |manager| Box::pin(switches(manager))),
+    ("0011_clusters_of_hosts", |manager| Box::pin(clusters_of_hosts(manager))),
 ];
 
 const TOKENS: &str = "personal_access_token";
@@ -215,6 +216,12 @@ async fn replicas(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
 /// A cluster's switch `schedule`.
 async fn switches(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
     add(manager, "cluster", boolean("schedule").default(true).take()).await
+}
+
+/// Earlier tokens and hosts may still join all clusters.
+async fn clusters_of_hosts(manager: &SchemaManager<'_>) -> Result<(), DbErr> {
+    add(manager, "join_token", text_null("cluster")).await?;
+    add(manager, "host", text_null("cluster")).await
 }
 
 fn table(name: &'static str, columns: impl IntoIterator<Item = ColumnDef>) -> TableCreateStatement {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Identity;
 use crate::cluster_file::ClusterFile;
-use crate::component::Component;
+use crate::component::HostTerms;
 use crate::host_key::PublicKey;
 use crate::join::{Admission, Application, JoinError, apply};
 use crate::keys::{IdentityError, Proof};
@@ -58,17 +58,16 @@ impl Identity {
     pub fn issue(
         &self,
         key: PublicKey,
-        name: &str,
-        components: &[Component],
+        host: HostTerms<'_>,
         life_ms: Range<u64>,
     ) -> Result<Admission, IdentityError> {
         let file = self.cluster_file().ok_or(IdentityError::NoAuthority)?;
         let secret = file.secrets.first().ok_or(IdentityError::NoAuthority)?;
-        let certificate = secret.certify(key, name, components, Duration::from_millis(life_ms.end));
+        let certificate = secret.certify(key, host, Duration::from_millis(life_ms.end));
         let certificate =
             certificate.map_err(|error| IdentityError::Certificate(std::io::Error::other(error)))?;
         let membership = Membership {
-            name: name.to_owned(),
+            name: host.name.to_owned(),
             certificate: hex::encode(certificate),
             issuer: secret.public(),
             issued_ms: life_ms.start,

@@ -18,7 +18,11 @@ struct Lax {
 impl Registrar for Lax {
     fn decide(&self, application: Application, _: IpAddr) -> BoxFuture<'_, Result<Admission, String>> {
         self.asked.fetch_add(1, Ordering::Relaxed);
-        let issued = self.identity.issue(application.key, &application.name, &[Component::Peer], 1..2);
+        let issued = self.identity.issue(
+            application.key,
+            crate::HostTerms { name: &application.name, components: &[Component::Peer], cluster: None },
+            1..2,
+        );
         Box::pin(async { issued.map_err(|error| error.to_string()) })
     }
 }

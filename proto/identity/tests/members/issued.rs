@@ -17,7 +17,11 @@ fn in_days(days: i64) -> u64 {
 fn joined(days: i64) -> (Host, HostKey) {
     let (key, directory) = (HostKey::generate(), tempfile::tempdir().unwrap());
     let life = in_days(days - 1)..in_days(days);
-    let issued = host(&[1], false).identity.issue(key.public(), "joined", &[Component::Scheduler], life);
+    let issued = host(&[1], false).identity.issue(
+        key.public(),
+        d7y_identity::HostTerms { name: "joined", components: &[Component::Scheduler], cluster: None },
+        life,
+    );
     let own = d7y_identity::Host { key: key.clone(), membership: issued.unwrap().membership };
     let secret_file = directory.path().join("cluster.secret");
     let file = ClusterFile { secrets: Vec::new(), host: Some(own), index_keys: Vec::new() };

@@ -37,6 +37,10 @@ pub struct TokenArgs {
     /// Role that joining hosts may have. Can be repeated
     #[arg(long, value_parser = ["node", "seed", "scheduler"], default_value = "node")]
     role: Vec<String>,
+    /// The only cluster that joining hosts may be in, or '*' to let their settings and the clusters' scopes choose. Required if the
+    /// manager has several clusters
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
     /// Lifetime of the token. Hosts that have joined stay after it expires
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     ttl: Duration,
@@ -64,13 +68,19 @@ pub struct RevokeArgs {
 
 pub fn make_token(args: &TokenArgs) -> Result<ExitCode> {
     let life_ms = u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX);
-    let request =
-        TokenRequest { roles: args.role.clone(), name: args.name.clone(), uses: args.uses, life_ms };
+    let request = TokenRequest {
+        roles: args.role.clone(),
+        cluster: args.cluster.clone(),
+        name: args.name.clone(),
+        uses: args.uses,
+        life_ms,
+    };
     let made = args.at.ask(async |client| client.make_token(request).await)?;
     let (id, uses, until) = (made.id, made.uses_left, time(made.expires_ms));
     let hosts = if uses == 1 { "host" } else { "hosts" };
+    let cluster = made.cluster.map_or_else(|| "any cluster".to_owned(), |name| format!("the cluster {name}"));
     eprintln!(
-        "Token {id} is valid for {uses} {hosts} until {until}, and is shown only once. On each host, run this with the token below:"
+        "Token {id} is valid for {uses} {hosts} of {cluster} until {until}, and is shown only once. On each host, run this with the token below:"
     );
     eprintln!("  d7y setup {} --manager {} --token TOKEN", made.roles.join(" "), args.at.public_address()?);
     println!("{}", made.token);
