@@ -45,7 +45,7 @@ registryCA: ""
 
 # An upgrade cannot simply change these values or a `volumeSize`; see the guide.
 persistence:
-  # `auto` gives the manager and the seeds volumes, unless `helm install` finds no default StorageClass.
+  # `auto` gives the manager and the seeds volumes. Without a StorageClass, `helm install` fails unless the manager has a database server.
   enabled: auto
   # Default: the cluster's default StorageClass. In a cloud, that often moves only 125 MB/s.
   storageClass: ""

@@ -20,6 +20,7 @@ step "helm install d7y CHART -n d7y --create-namespace"
 drop_ins=/run/systemd/system/d7y-snapshotter.service.d
 cluster on n2 mkdir -p $drop_ins
 printf '[Service]\nEnvironment=D7Y_SNAPSHOTTER__DRIVER=erofs\n' | cluster on n2 tee $drop_ins/erofs.conf >/dev/null
+fails 'no default StorageClass' release install --set persistence.enabled=auto
 release install
 rolled_out
 for node in n1 n2; do is "$(condition $node status)" = True; done

@@ -57,7 +57,12 @@ publish_from() {
 }
 
 # release install|upgrade [FLAG...]
-release() { helm "$1" d7y "$CHART" -n d7y --create-namespace --timeout "${TIMEOUT}s" "${@:2}" >"$LAB/log/helm"; }
+# Without a StorageClass, an installation has no volumes unless a flag says otherwise.
+release() {
+    local volumes=()
+    [[ $1 != install || $* == *persistence* || $(kubectl get storageclass -o name) ]] || volumes=(--set persistence.enabled=false)
+    helm "$1" d7y "$CHART" -n d7y --create-namespace --timeout "${TIMEOUT}s" "${volumes[@]}" "${@:2}" >"$LAB/log/helm"
+}
 
 rolled_out() {
     local workload

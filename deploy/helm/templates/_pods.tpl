@@ -162,6 +162,9 @@ readinessProbe:
     {{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
       {{- if eq (dig "metadata" "annotations" "storageclass.kubernetes.io/is-default-class" "" .) "true" }}{{ $found = "true" }}{{ end }}
     {{- end }}
+    {{- if and (not $found) (not .Values.gossip.enabled) (not .Values.manager.database.existingSecret) }}
+      {{- fail "the cluster has no default StorageClass, so the manager would lose its users, tokens and settings with its pod; set persistence.storageClass, or accept that with persistence.enabled=false" }}
+    {{- end }}
     {{- $found }}
   {{- end }}
 {{- end }}
