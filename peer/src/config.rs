@@ -251,6 +251,9 @@ pub struct FetchConfig {
     /// Fixed number of connections over which a layer above 16 MiB is downloaded, 1 to 16. With more than 1, every registry gets ranges
     /// unless `origin.parallelRanges` forbids that. Default: object storage gets up to 64 while they raise the rate, and other servers one.
     pub layer_connections: Option<u8>,
+    /// While an HTTP origin is unreachable or answers 408, 429 or 5xx, give `d7y get` the node's last copy of a public file, with a warning.
+    /// The file may have been changed or deleted since.
+    pub serve_outdated_files: bool,
 }
 
 impl StoreConfig {
@@ -318,6 +321,7 @@ impl Default for FetchConfig {
             origin_fallback_after: HumanDuration::from_secs(10),
             zstd_level: 3,
             layer_connections: None,
+            serve_outdated_files: false,
         }
     }
 }

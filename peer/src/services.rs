@@ -14,6 +14,7 @@ use d7y_peer_engine::rates::Rates;
 use d7y_peer_engine::trust::Trust;
 use d7y_peer_engine::{Engine, EngineParts};
 
+use crate::config::Config;
 use crate::overview::Overview;
 use crate::profile::Profile;
 
@@ -29,10 +30,12 @@ pub struct Services {
     pub tasks: Tasks,
     /// How long a read waits for the swarm before it goes to the origin.
     pub origin_fallback_after: Duration,
+    pub serves_outdated_files: bool,
 }
 
 impl Services {
-    pub fn new(engine: Engine, parts: EngineParts, profile: Profile) -> Arc<Self> {
+    pub fn new(engine: Engine, parts: EngineParts, config: &Config) -> Arc<Self> {
+        let (profile, serves_outdated_files) = (config.profile(), config.fetch.serve_outdated_files);
         let EngineParts { config, origin, trust, cluster, metrics, rates, tasks, .. } = parts;
         let (overview, origin_fallback_after) = (Overview::default(), config.origin_fallback_after);
         Arc::new(Self {
@@ -46,6 +49,7 @@ impl Services {
             rates,
             tasks,
             origin_fallback_after,
+            serves_outdated_files,
         })
     }
 }

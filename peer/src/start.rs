@@ -135,7 +135,7 @@ async fn bind_and_spawn(config: Config, tasks: Tasks) -> anyhow::Result<Running>
         tasks: tasks.clone(),
     };
     let (engine, fetch_loop) = Engine::new(&store, &parts, spans.clone());
-    let services = Services::new(engine, parts, config.profile());
+    let services = Services::new(engine, parts, &config);
     let reloadable = Reloadable::new(&services, &store, &config);
     let running = Running {
         transfer: address,

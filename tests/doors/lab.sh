@@ -25,6 +25,8 @@ http {
     $(printf '%s_temp_path temp;' client_body proxy fastcgi uwsgi scgi)
     server {
         listen 80; listen 8000; listen 127.0.0.1:443 ssl http2; ssl_certificate origin.crt; ssl_certificate_key origin.key; root www;
+        # Without a date, an ETag is a version by itself, as at an object store.
+        add_header Last-Modified '';
         location = /ping { access_log off; return 204; }
         ${1:-}
     }

@@ -16,7 +16,7 @@ repository org/open 2 $((33 << 20)); repository org/gated 2 3000000; repository 
 mkdir repos/org/huge && truncate -s 300M repos/org/huge/model.bin
 start_hub
 publish
-values=(--set "node.peer.hub.endpoint=$HUB_URL,node.peer.store.limit=256MiB")
+values=(--set "node.peer.hub.endpoint=$HUB_URL,node.peer.store.limit=256MiB,origin.registries[0].host=$HUB_HOST,origin.registries[1].host=origin.default.svc")
 release install "${values[@]}"
 rolled_out
 await_swarm n1

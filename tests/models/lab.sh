@@ -73,10 +73,10 @@ hurry() { sed -i /^rates/d "$1.yaml" && kill -HUP "${PID[$1]}"; }
 # received PEER origin|seed|node
 received() { curl -s "127.0.0.1:${PORT[$1]}02/metrics" | awk -v name="d7y_peer_received_bytes_total{source=\"$2\"}" '$1 == name {n = $2} END {print n ? n : 0}'; }
 
-# nginx with www/, and www/signed/weights as the large file of both hubs.
+# nginx with www/, and www/signed/weights as the large file of both hubs. With DATED, it sends Last-Modified.
 web() {
     [ -e www/signed/weights ] || random www/signed/weights 1
-    sed "/ssl/d; s/@HTTP@/${HTTP#*//}/; s/@COMMIT@/0123abc/; s/@DIGEST@/$(sha256 www/signed/weights)/; s/@BYTES@/$(size www/signed/weights)/" \
+    sed "/ssl/d; ${DATED:+/# undated/d;} s/@HTTP@/${HTTP#*//}/; s/@COMMIT@/0123abc/; s/@DIGEST@/$(sha256 www/signed/weights)/; s/@BYTES@/$(size www/signed/weights)/" \
         "$HERE/../swarm/doors/nginx.conf" >nginx.conf
     nginx -e error.log -c nginx.conf -p ~ &
     await curl -s $HTTP/ping

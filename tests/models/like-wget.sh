@@ -4,7 +4,7 @@
 random www/pub/1.0+cpu/sub/b 5; random 'www/pub/take #2' 6; random www/pub/lost+found/c 7
 random www/pub/$'caf\xe9' 8; random www/pub/$'caf\xe8' 9; random 'www/pub/back\slash' 10
 touch -d 2020-01-01 www/pub/*
-web
+DATED=1 web
 # shellcheck disable=SC2119 # The registry needs none of its optional settings.
 registry
 peer seed; STORE=0B peer one
@@ -38,7 +38,7 @@ random www/paged/a 3; random www/paged/site/hidden 4
 echo '<a href="a">a</a> <a href="site/">site</a> <a href="?page=2">next</a>' >www/paged/index.html
 echo '<a href="../">up</a>' >www/paged/site/index.html
 at one get -r "$HTTP/paged/" -o got 2>said
-grep -q 'files may be missing: .*/paged/ links to itself' said; grep -q 'skipping .*/paged/site/' said
+grep -q 'skipping .*/paged/site/' said
 is "$(find got -type f)" = got/a; rm -r got
 refused 'listed at .*/paged/site/; only HTML' at one get -r "$HTTP/paged/site/" -o got
 refused 'needs a directory' at one get -r "$HTTP/paged/a" -o got

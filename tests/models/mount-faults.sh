@@ -48,6 +48,11 @@ at one mount $HTTP/m/a later --digest "$wrong" --tag other
 refused "Input/output error" head -c 1 later/a
 grep -q "later/a.*does not match the requested digest" mount.log
 
+# Of a large file, the read that would complete it fails.
+peer two
+at two mount $HTTP/large corrupt --digest "sha256:$(sha256 www/m/a)"
+refused "Input/output error" dd if=corrupt/large of=/dev/null bs=1M status=none
+
 crash one; rm one.sock
 at one mount $HTTP/m/ alone
 diff -r alone www/m

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A model that is pinned by its commit costs its hub nothing once the cluster has it, and loads while the hub fails.
+# A model that is pinned by its commit costs its hub one question for each load once the cluster has it, and loads while the hub fails.
 . "$(dirname "$0")/lab.sh"
 . "$HERE/hub.sh"
 repository org/open 2 3000000; repository org/gated 1 3000000; repository org/later 1 3000000; repository org/baked 1 3000000
@@ -21,12 +21,12 @@ loads() {
 }
 node seed; node one; node two
 
-# Another node costs the hub no request, unless the hour changes, which costs one more listing.
+# Another node only asks whether the repository is still public, unless the hour changes, which costs one more listing.
 loads one "$open" get
 for way in get mount client; do
     empty two; hour=$((EPOCHSECONDS / 3600))
     loads one "$open" get; : >repos/requests; loads two "$open" $way
-    [ "$hour" != $((EPOCHSECONDS / 3600)) ] || is -z "$(grep org/open repos/requests || true)"
+    [ "$hour" != $((EPOCHSECONDS / 3600)) ] || is -z "$(grep org/open repos/requests | grep -v /revision/ || true)"
 done
 HF_TOKEN=hf_good loads one "$gated" get
 # The first download uses a signed URL, and the second shows that the file is public.
@@ -56,6 +56,14 @@ HF_TOKEN=hf_good refused "needs HF_TOKEN" at one get "hf://$gated" -o none
 # Its refusal outlasts the next outage.
 stop_hub; HF_TOKEN=hf_good refused . at one get "hf://$gated" -o none; start_hub
 
+# A public repository that becomes gated is refused at its next load.
+loads one "$open" client; touch repos/org/open.gated
+refused "needs HF_TOKEN" at one get "hf://$open" -o none
+refused "needs HF_TOKEN" at two mount "hf://$open" none
+HF_ENDPOINT=http://127.0.0.1:${PORT[one]}01 HF_HOME=gated.home refused . hf download org/open --revision "${open#*@}" --local-dir gated.out
+stop_hub; refused . at one get "hf://$open" -o none; start_hub
+rm repos/org/open.gated; loads one "$open" get
+
 # A client that knows a file's Xet hash from the hub's own listing gets a token for the peer.
 baked=$(pinned org/baked) hash=$(sha256 repos/org/baked/model-1.bin | rev)
 server=$(curl -sf "http://127.0.0.1:4201/api/models/org/baked/xet-read-token/${baked#*@}" -o /dev/null -w '%header{x-xet-cas-url}')
@@ -74,4 +82,4 @@ mkdir repos/org/many; for n in {1..1100}; do echo "$n" >"repos/org/many/$n.json"
 at one mount "hf://$(pinned org/many)" many-one 2>>loads.log; cmp many-one/7.json repos/org/many/7.json
 hour=$((EPOCHSECONDS / 3600)); at one get "hf://$(pinned org/many)/7.json" -o seven 2>>loads.log; : >repos/requests
 at two mount "hf://$(pinned org/many)" many-two 2>>loads.log; cmp many-two/7.json seven
-[ "$hour" != $((EPOCHSECONDS / 3600)) ] || is "$(grep -cE 'HEAD.*org/many|/api/.*org/many' repos/requests || true)" = 0
+[ "$hour" != $((EPOCHSECONDS / 3600)) ] || is "$(grep -cE 'HEAD.*org/many|org/many/tree/' repos/requests || true)" = 0

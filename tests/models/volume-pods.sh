@@ -11,11 +11,14 @@ HUB_ENDPOINT=$HUB_URL peer seed "$SLOW"; HUB_ENDPOINT=$HUB_URL peer one
 start_driver
 has_files() { diff -r "pods/$1/mount" "repos/org/$1"; }
 
-# As with IPVS, the Service's address is one of the node's. Only the Service's own port is open to volumes.
+# As with IPVS, the Service's address is one of the node's. A volume reaches only a listed Service, at its own port.
 ip address add 10.96.0.5/32 dev lo
 python3 "$HERE/hub.py" repos 10.96.0.5 2>>hub.log &
 await curl -s 10.96.0.5:8100
 key=(+AWS_ACCESS_KEY_ID=store +AWS_SECRET_ACCESS_KEY=secret)
+refused 'add store.team.svc' publish none source=s3://org/service/ endpoint=http://store.team.svc:8101 "${key[@]}"
+sed -i "s/registries: \[/&{host: 'store.team.svc:8101'}, /" seed.yaml one.yaml
+for name in seed one; do crash $name; start $name; done
 publish service source=s3://org/service/ endpoint=http://store.team.svc:8101 complete=true "${key[@]}"
 has_files service
 printf '127.0.0.1 localhost\n10.96.0.5 store.team.svc\n' >hosts; mount --bind hosts /etc/hosts

@@ -46,11 +46,11 @@ done
 
 # The kernel reaches the second address of a subnet from the first. All addresses here are in this script's network namespace.
 ip link add near up type veth peer name far; ip link set far up
-ip address add 10.9.0.1/24 dev near; ip address add 10.9.0.2/24 dev near; ip address add fd09::1/64 dev near nodad
-echo '10.9.0.2 node.test' >hosts; mount --bind hosts /etc/hosts
+ip address add 192.0.2.1/24 dev near; ip address add 192.0.2.2/24 dev near; ip address add 2001:db8::1/64 dev near nodad
+echo '192.0.2.2 node.test' >hosts; mount --bind hosts /etc/hosts
 echo 1 | tee /proc/sys/net/ipv{4,6}/ip_nonlocal_bind >/dev/null
 refuses_the_node() {
-    for host in 10.9.0.2 10.9.0.1 node.test '[::ffff:10.9.0.2]' '[fd09::1]'; do
+    for host in 192.0.2.2 192.0.2.1 node.test '[::ffff:192.0.2.2]' '[2001:db8::1]'; do
         refused 'address of this machine' publish none "source=http://$host:8200/file"
     done
 }
@@ -58,4 +58,5 @@ refuses_the_node
 # The origin also answers as a proxy, for any host.
 crash snapshotter; HTTP_PROXY=$URL start_driver
 refuses_the_node
-for host in 10.9.0.3 '[fd09::3]'; do refused '400 Bad Request' publish none "source=http://$host/case-refusal"; done
+for host in 192.0.2.3 '[2001:db8::3]'; do refused '400 Bad Request' publish none "source=http://$host/case-refusal"; done
+for host in 10.9.0.3 '[fd09::3]'; do refused 'private address.*origin.registries' publish none "source=http://$host/case-refusal"; done

@@ -138,8 +138,14 @@ fn joined(name: &str) -> Identity {
         let config = ClusterConfig { secret_file, ..ClusterConfig::default() };
         Identity::open(&config, name, &components, Ipv4Addr::LOCALHOST.into()).unwrap()
     };
-    let membership =
-        open(SECRET.into()).issue(key.public(), name, &components, 0..u64::MAX).unwrap().membership;
+    let membership = open(SECRET.into())
+        .issue(
+            key.public(),
+            d7y_identity::HostTerms { name, components: &components, cluster: None },
+            0..u64::MAX,
+        )
+        .unwrap()
+        .membership;
     let file =
         ClusterFile { secrets: Vec::new(), host: Some(Host { key, membership }), index_keys: Vec::new() };
     std::fs::write(place.path().join("cluster.secret"), file.expose()).unwrap();

@@ -281,29 +281,45 @@ async fn a_private_file_is_given_to_who_may_read_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_here_is_given_when_the_origin_is_gone() {
+async fn outage_gives_a_cached_file_only_for_its_digest_or_with_the_setting() {
     let origin = FakeRegistry::start().await;
-    let (content, small) = (content(100_000), content(100));
-    let (file, at_rest) =
-        (origin.add_blob("files", content.clone()), origin.add_blob("files", small.clone()));
+    let contents = [content(100_000), content(100)];
+    let urls = contents.clone().map(|content| origin.add_blob("files", content));
+    let by_digest = |number: usize| {
+        let mut wanted = wanted(&urls[number]);
+        wanted.file.as_mut().unwrap().digest = Sha256::digest(&contents[number]).to_vec();
+        wanted
+    };
     let cluster = Cluster::new();
     let quick = |config: &mut Config| config.origin.retry.attempts = 1.try_into().unwrap();
     let node = cluster.start_with("node", &[], quick).await;
-    assert!(node.file(&wanted(&at_rest)).await.unwrap() == small);
-    node.crash().await;
-    let node = cluster.start_with("node", &[], quick).await;
-    assert!(node.file(&wanted(&file)).await.unwrap() == content);
-    drop(origin);
-    // Its last connection may take a moment to end.
-    let deadline = Instant::now() + SOON;
-    loop {
-        let (bytes, progress) = node.get_with_progress(&wanted(&file)).await.unwrap();
-        assert!(bytes == content && Instant::now() < deadline);
-        if progress.stale {
-            break;
-        }
+    for (number, content) in contents.iter().enumerate() {
+        assert!(node.file(&wanted(&urls[number])).await.unwrap() == *content);
+        assert!(node.file(&by_digest(number)).await.unwrap() == *content);
     }
-    assert!(node.file(&wanted(&at_rest)).await.unwrap() == small);
+    node.crash().await;
+    drop(origin);
+    crate::rig::until("the origin is gone", async || {
+        tokio::net::TcpStream::connect(&*urls[0].registry).await.is_err()
+    })
+    .await;
+    let node = cluster.start_with("node", &[], quick).await;
+    for (number, content) in contents.iter().enumerate() {
+        let refusal = node.file(&wanted(&urls[number])).await.map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("fetch.serveOutdatedFiles"), "{refusal}");
+        let (bytes, progress) = node.get_with_progress(&by_digest(number)).await.unwrap();
+        assert!(bytes == *content && !progress.stale);
+    }
+    node.crash().await;
+    let outdated = |config: &mut Config| {
+        quick(config);
+        config.fetch.serve_outdated_files = true;
+    };
+    let node = cluster.start_with("node", &[], outdated).await;
+    for (url, content) in urls.iter().zip(&contents) {
+        let (bytes, progress) = node.get_with_progress(&wanted(url)).await.unwrap();
+        assert!(bytes == *content && progress.stale);
+    }
 }
 
 /// From the origin, and from another peer.

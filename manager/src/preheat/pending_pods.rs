@@ -264,7 +264,7 @@ impl PendingPods {
             Wanted::Image(args) => return Some((args, None)),
             Wanted::Model(model) => model,
         };
-        let files = model.files(&self.app.origin).await?;
+        let files = model.files(&self.app.origin, self.app.config.hub_endpoint()).await?;
         let args = PreheatArgs { url: model.source, kind: request::Kind::File, ..PreheatArgs::default() };
         Some((args.checked().ok()?, Some(files)))
     }

@@ -44,7 +44,9 @@ impl PodModel {
 
     /// The name of the job's files, and the files under the names that the pod's node will use. `None` unless they are public
     /// and within the limits.
-    pub async fn files(&self, origin: &Origin) -> Option<(String, Vec<Content>)> {
+    pub async fn files(&self, origin: &Origin, default_endpoint: &str) -> Option<(String, Vec<Content>)> {
+        // Another hub could redirect the seed into a network that is closed to the pod.
+        (self.endpoint == default_endpoint || origin.lists_host_of(&self.endpoint)).then_some(())?;
         let name = RepositoryName::parse(self.source.strip_prefix("hf://")?, "main")?;
         let hub = Hub::new(&self.endpoint, Arc::new(origin.guarded_forwarder().ok()?)).ok()?;
         let snapshot =

@@ -76,10 +76,15 @@ impl Origin {
         self.forwarder_within(Reach::elsewhere(self.config.hosts())).map_err(|fault| ConfigError(vec![fault]))
     }
 
+    /// True if `origin.registries` lists the host of this URL.
+    pub fn lists_host_of(&self, url: &str) -> bool {
+        url.parse().is_ok_and(|url| Reach::public(self.config.hosts()).is_free(&url))
+    }
+
     /// A forwarder that reaches the hosts from which a file with this access may be read.
     pub(crate) fn forwarder_for(&self, access: &FileAccess) -> Result<Arc<Forwarder>, OriginError> {
         let reach = match access.of_stranger {
-            true if access.of_pod => Reach::elsewhere(self.config.hosts()),
+            true if access.of_pod => Reach::public(self.config.hosts()),
             true => Reach::guarded(self.config.hosts()),
             false => Reach::of(self.config.tenant_hosts()),
         };

@@ -37,6 +37,7 @@ pub use config::{
 };
 pub use error::{Cause, Detail, OriginError, ProtocolFault, RedirectFault, TreeFault, Wait, root_cause};
 pub use error::{CredentialError, HelperError, Speaker};
+pub use file::probe::Samples;
 pub use file::{DirectFile, LinkTarget, Parts, Renewal, SignedUrl, file_url, origin_url};
 pub use forward::Forwarder;
 pub use hub::name::RepositoryName;
@@ -61,5 +62,6 @@ pub use tree::tree_url::{FtpTls, HDFS_USER, TreeProtocol};
 pub use tree::{sftp::SshSocket, webhdfs::HDFS_TOKEN};
 pub use web::access::{FileAccess, HeaderError};
 pub use web::identity::{DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable};
-pub use web::identity::{entity_tag_of, is_resumable, is_same_for_both, version_of};
+pub use web::identity::{entity_tag_of, is_dated, is_resumable, is_same_for_both, serves_ranges, version_of};
 pub use web::parts::FileParts;
+pub use web::samples::{is_small_and_dated, sample_ranges, with_samples, without_samples};

@@ -37,6 +37,9 @@ pub struct OfflineConfig {
     /// How long a client may pull a cached private repository while its registry is unreachable, counted from when the registry
     /// last accepted the same password or token.
     pub private_for: HumanDuration,
+    /// Also resolve tags while their registry is unreachable, to the image that each had at its last pull here. That image may be outdated.
+    /// Otherwise only images that are named by digest are served.
+    pub tags: bool,
 }
 
 impl Default for MirrorConfig {
@@ -49,7 +52,7 @@ impl Default for MirrorConfig {
 impl Default for OfflineConfig {
     fn default() -> Self {
         let [after, public_for, private_for] = [10, 7 * 24 * 3600, 3600].map(HumanDuration::from_secs);
-        Self { after, public_for, private_for }
+        Self { after, public_for, private_for, tags: false }
     }
 }
 

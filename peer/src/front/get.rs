@@ -223,7 +223,7 @@ fn done(task: &Layer, chunks: &[Chunk], progress: FileProgress) -> FileProgress 
 
 pub async fn read(
     services: &Arc<Services>,
-    ReadFile { wanted, offset, length, waits_far_ahead, is_saved }: ReadFile,
+    ReadFile { wanted, offset, length, waits_far_ahead, is_saved, waits_for_digest }: ReadFile,
     requester: Requester,
 ) -> Answer {
     if length > SENT_BYTES {
@@ -251,7 +251,13 @@ pub async fn read(
         return invalid("the range lies outside the file");
     }
     let far = if waits_far_ahead { Far::Wait } else { Far::Say };
-    let wanted = WantedRange { range: ByteRange::new(offset, length), far, within: deadline, is_saved };
+    let wanted = WantedRange {
+        range: ByteRange::new(offset, length),
+        far,
+        within: deadline,
+        is_saved,
+        waits_for_digest,
+    };
     let with = move |bytes| Answer::of(response::Kind::FileBytes(FileBytes { bytes }));
     match services.engine.files.find(file, access, wanted).await {
         // This descriptor is open for writing.

@@ -3,7 +3,7 @@
 //!
 //! Blobs come through the swarm, once per cluster from their registry. All else is asked of the registry, with the client's own
 //! login or none: a client gets what the registry gives it, and nothing by what this peer is logged in with. While the registry is away,
-//! the clients that it had admitted are given the manifests that it gave last. Clients go to the registry themselves when this fails.
+//! the clients that it had admitted are given the kept manifests that they name by digest. Clients go to the registry themselves when this fails.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use d7y_origin::{OriginError, PassedOn, PassthroughRequest};
 use d7y_types::{FailureCode, FileRef, LayerRef, Sha256Digest};
 use futures_util::{StreamExt, TryStreamExt};
 use http::header::{
-    ACCEPT, AGE, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER, WARNING,
+    ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LINK, RETRY_AFTER, WARNING,
     WWW_AUTHENTICATE,
 };
 use http::request::Parts;
@@ -21,7 +21,7 @@ use hyper::body::Incoming;
 
 use self::admission::{Admissions, Client};
 use self::clients::{is_from_containerd, location_for_ollama};
-use self::manifests::{Manifest, Manifests};
+use self::manifests::Manifests;
 use self::paths::{MirrorPath, MirrorRequest};
 use self::silence::SilentRegistries;
 use crate::config::MirrorConfig;
@@ -60,15 +60,6 @@ enum Heard<T> {
     Answer(PassedOn),
     /// The registry is away, and this was kept for the client.
     Kept(T),
-}
-
-/// The outcome of a HEAD for a kept manifest.
-enum Revalidation {
-    Confirmed(WebAnswer),
-    /// The GET is needed this time, for example because the tag has moved.
-    Unconfirmed,
-    /// The registry refused the HEAD, or named no digest.
-    HeadUnusable,
 }
 
 impl Mirror {
@@ -111,7 +102,7 @@ impl Mirror {
                 self.blob(&asked.client, *digest, &request.into_parts().0).await
             }
             (MirrorPath::Manifest(name), "GET" | "HEAD") => {
-                self.manifest(&asked, name, &request.into_parts().0).await
+                Ok(self.manifest(&asked, name, &request.into_parts().0).await)
             }
             (MirrorPath::List(_), "GET" | "HEAD") => self.list(&asked, &request.into_parts().0).await,
             _ => Err(refuse(
@@ -130,99 +121,6 @@ impl Mirror {
         let (origin, question) = (client.origin(&self.services.origin), question(asked, request));
         let passed = origin.pass_on(&client.registry, &client.repository, &question).await;
         Ok(pass_back(passed.map_err(|error| refuse_for(&error))?, asked, request))
-    }
-
-    async fn manifest(
-        &self,
-        asked: &MirrorRequest<'_>,
-        name: &str,
-        request: &Parts,
-    ) -> Result<WebAnswer, WebAnswer> {
-        let client = &asked.client;
-        let kept = || self.manifests.find(client, name, &request.method, &request.headers);
-        let revalidation = match request.method == Method::GET && kept().is_some() {
-            true if !self.manifests.lacks_head(client) => self.revalidate(asked, name, request).await?,
-            _ => Revalidation::Unconfirmed,
-        };
-        if let Revalidation::Confirmed(answer) = revalidation {
-            return Ok(answer);
-        }
-        let lacks_head = matches!(revalidation, Revalidation::HeadUnusable);
-        let passed = match self.ask(client, request, &question(asked, request), kept).await? {
-            Heard::Answer(passed) => passed,
-            Heard::Kept(manifest) => return Ok(self.stale(client, manifest)),
-        };
-        // Such as a proxy's login page, which the client may not get on its own route. It tries that only after an error.
-        let is_page =
-            web::text(&passed.headers, CONTENT_TYPE).is_some_and(|kind| kind.starts_with("text/html"));
-        if passed.status.is_success() && is_page {
-            self.manifests.forget(client, name);
-            let problem = format!("{} sent a web page in place of the manifest", client.registry);
-            return Err(refuse(StatusCode::BAD_GATEWAY, "UNKNOWN", &problem));
-        }
-        if passed.status.is_success() {
-            self.admit(client);
-            self.admissions.note_sizes(client, &passed.body);
-            self.manifests.keep(client, name, &request.method, &passed);
-            // Only now: a HEAD that fails as the GET does says nothing about the registry.
-            if lacks_head {
-                self.manifests.note_lack_of_head(client);
-            }
-        } else if passed.status == StatusCode::NOT_FOUND
-            && self.admissions.holds_offline(client, &self.config.offline)
-            && self.manifests.find(client, name, &Method::HEAD, &request.headers).is_some()
-        {
-            // Any other refusal may be of this client's login or `Accept` alone.
-            self.manifests.forget(client, name);
-        }
-        Ok(pass_back(passed, asked, request))
-    }
-
-    /// Answers a GET of a kept manifest after a HEAD with the client's login, which Docker Hub does not count as a pull.
-    async fn revalidate(
-        &self,
-        asked: &MirrorRequest<'_>,
-        name: &str,
-        request: &Parts,
-    ) -> Result<Revalidation, WebAnswer> {
-        let client = &asked.client;
-        let kept = || self.manifests.find(client, name, &Method::GET, &request.headers);
-        let head = PassthroughRequest { head: true, ..question(asked, request) };
-        let passed = match self.ask(client, request, &head, kept).await? {
-            Heard::Answer(passed) => passed,
-            Heard::Kept(manifest) => return Ok(Revalidation::Confirmed(self.stale(client, manifest))),
-        };
-        if matches!(passed.status.as_u16(), 401 | 429 | 502..=504) {
-            return Err(refuse_as(client, "manifest", passed.status, &passed.headers));
-        }
-        let digest =
-            web::text(&passed.headers, CONTENT_DIGEST).and_then(|text| text.parse::<Sha256Digest>().ok());
-        let is_usable = passed.status == StatusCode::OK && passed.headers.contains_key(CONTENT_LENGTH);
-        let Some(digest) = digest.filter(|_| is_usable) else {
-            let is_passing = is_outage(passed.status);
-            return Ok(if is_passing { Revalidation::Unconfirmed } else { Revalidation::HeadUnusable });
-        };
-        self.manifests.keep(client, name, &Method::HEAD, &passed);
-        let Some(body) = kept().filter(|kept| kept.digest == digest).and_then(|kept| kept.body) else {
-            return Ok(Revalidation::Unconfirmed);
-        };
-        self.admit(client);
-        self.admissions.note_sizes(client, &body);
-        Ok(Revalidation::Confirmed(pass_back(PassedOn { body: body.into(), ..passed }, asked, request)))
-    }
-
-    /// Marked for programs (RFC 9211) and for people (distribution specification, "Warnings").
-    fn stale(&self, client: &Client, manifest: Manifest) -> WebAnswer {
-        manifest.body.iter().for_each(|body| self.admissions.note_sizes(client, body));
-        let headers = [
-            (CONTENT_TYPE, value(manifest.media_type)),
-            (CONTENT_DIGEST, value(manifest.digest)),
-            (CONTENT_LENGTH, manifest.length.into()),
-            (AGE, manifest.given.elapsed().as_secs().into()),
-            (HeaderName::from_static("cache-status"), value("d7y; hit; detail=offline")),
-            (WARNING, value("299 - \"d7y: the registry is unreachable; this is a cached response\"")),
-        ];
-        whole(StatusCode::OK, HeaderMap::from_iter(headers), manifest.body.unwrap_or_default())
     }
 
     /// The login of an admitted client opens the blobs that he is about to ask for. A token that may write is not kept.
@@ -465,6 +363,7 @@ fn code_of(status: StatusCode) -> &'static str {
 
 mod admission;
 mod clients;
+mod manifest_requests;
 mod manifests;
 mod paths;
 mod push;

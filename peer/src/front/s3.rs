@@ -22,7 +22,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use d7y_origin::{FileAccess, Renewal, StreamedBody, version_of};
+use d7y_origin::{FileAccess, Renewal, StreamedBody, is_dated, version_of};
 use d7y_types::{FileRef, Lane};
 use futures_util::{FutureExt, TryStreamExt};
 use http::header::{CONNECTION, CONTENT_ENCODING, DATE, ETAG, EXPECT, IF_MATCH, RANGE};
@@ -217,7 +217,7 @@ impl S3Gateway {
         };
         let version = version_of(StatusCode::OK, &headers);
         Bypass::first_of([
-            ("no-version", version.entity_tag.is_empty()),
+            ("no-version", version.entity_tag.is_empty() || is_dated(&version)),
             ("no-length", version.bytes.is_none()),
             // Some stores decode it for a reader that does not ask for the coding.
             ("varies", headers.contains_key(CONTENT_ENCODING)),

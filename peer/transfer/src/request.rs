@@ -39,6 +39,9 @@ pub struct Open {
     /// The asker can supply the layer's blob to a seed that cannot read the registry.
     #[serde(default, skip_serializing_if = "is_default")]
     pub supplies: bool,
+    /// A pod's author has chosen the URL, so the reader of the origin must not reach private networks for it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub for_pod: bool,
     /// The asker wants only this many pieces of a file, before their turn. 0 for an ordinary opening.
     #[serde(default, skip_serializing_if = "is_default")]
     pub early: u32,
@@ -93,6 +96,7 @@ impl Open {
             keep_blob: false,
             from_blob: false,
             supplies: false,
+            for_pod: false,
             early: 0,
             ticket: None,
         }

@@ -6,11 +6,14 @@
 
 mod ahead;
 mod copy;
+mod last_read;
 mod locate;
 mod opens;
 mod order;
+mod peer;
 mod rationing;
 mod readmission;
+mod requested;
 mod volume;
 mod waits;
 
@@ -29,9 +32,8 @@ use d7y_fuse::{Errno, Opens, ReadReply};
 use d7y_origin::{DirectFile, Origin, OriginError};
 use d7y_peer::Config;
 use d7y_peer_client::{ClientError, LinkState, LocalClient};
-use d7y_peer_core::policy::DELIVERY_FAULT_STANDS;
 use d7y_peer_core::{Detour, Detours, Stall};
-use d7y_proto::local::{self, GetFile, ReadFile, Reason};
+use d7y_proto::local::{GetFile, ReadFile, Reason};
 use d7y_types::ByteRange;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -43,6 +45,7 @@ use self::ahead::ReadAhead;
 use self::opens::Reads;
 use self::order::Order;
 use self::rationing::Rationing;
+use self::requested::Requested;
 use self::volume::{Arrival, Volume};
 use super::plan::Plan;
 use super::redaction::Redactor;
@@ -111,6 +114,7 @@ struct Mounted {
     /// Notified when the file is opened through the mount's page cache.
     opened: Notify,
     reads: Mutex<Reads>,
+    requested: Mutex<Requested>,
     arrival: Mutex<Arrival>,
     /// The last line in the log on a detour, and on a failure.
     said: [Mutex<Option<Instant>>; 2],
@@ -195,8 +199,21 @@ impl Files {
             watch::Sender::new(if volume.exists { Order::new(sizes.clone()) } else { Order::default() });
         let ahead = Mutex::new(ReadAhead::new(sizes, cache_bytes));
         let mounted = |found| {
-            let (located, state, detours, wanted, closed, opened, reads, arrival, said) = Default::default();
-            Mounted { found, located, state, detours, wanted, closed, opened, reads, arrival, said }
+            let (located, state, detours, wanted, closed, opened, reads, requested, arrival, said) =
+                Default::default();
+            Mounted {
+                found,
+                located,
+                state,
+                detours,
+                wanted,
+                closed,
+                opened,
+                reads,
+                requested,
+                arrival,
+                said,
+            }
         };
         let mut all: Vec<_> = files.into_iter().map(mounted).collect();
         let (source, origin) = (Arc::new(source), d7y_sources::origin(config)?);
@@ -342,16 +359,23 @@ impl Files {
                     return Ok(Got::Bytes(bytes.into()));
                 }
             }
+            let is_last = admitted.located.download().digest.is_some()
+                && file.requested.lock().add(range, file.found.version.bytes.unwrap_or_default());
+            let part = async {
+                let got = self.part(file, range).await;
+                // Only now: the rest is not to stand before the first read.
+                file.has_read(range.length);
+                self.begin_copy(number);
+                if is_last && got.is_ok() {
+                    self.wait_for_digest(file, range).await?;
+                }
+                got
+            };
             let mut state = file.state.subscribe();
             tokio::select! {
                 biased;
                 () = async { drop(state.wait_for(|state| state.is_doubted).await) } => {}
-                got = self.part(file, range) => {
-                    // Only now: the rest is not to stand before the first read.
-                    file.has_read(range.length);
-                    self.begin_copy(number);
-                    return got;
-                }
+                got = part => return got,
             }
         }
         self.whole(number).await.map(Got::In)
@@ -368,7 +392,7 @@ impl Files {
                 offset: range.offset,
                 length: range.length,
                 waits_far_ahead,
-                is_saved: false,
+                ..ReadFile::default()
             };
             let (miss, why) = match self.of_peer(ask.clone()).await {
                 Ok(got) => {
@@ -421,37 +445,6 @@ impl Files {
             match self.of_peer(ReadFile { waits_far_ahead: true, ..ask.clone() }).await {
                 Err(error) if error.is::<NotYet>() => {}
                 got => return got.ok(),
-            }
-        }
-    }
-
-    fn is_mute(&self) -> bool {
-        self.mute.lock().is_some_and(|(on, since)| {
-            on == *self.peer.link().borrow()
-                && (on == LinkState::Down || since.elapsed() < DELIVERY_FAULT_STANDS)
-        })
-    }
-
-    fn note_silence(&self, error: &ClientError, before: LinkState) {
-        if !matches!(error, ClientError::Refused { .. }) {
-            // A peer that was restarted meanwhile has not had its time.
-            *self.mute.lock() = Some((*self.peer.link().borrow(), Instant::now()))
-                .filter(|(now, _)| [before, LinkState::Down].contains(now));
-        }
-    }
-
-    async fn of_peer(&self, ask: ReadFile) -> Result<Got> {
-        if self.is_mute() {
-            return Err(Mute.into());
-        }
-        let before = *self.peer.link().borrow();
-        match self.peer.read_file(ask, self.patience).await {
-            Ok((_, Some(file))) => Ok(Got::In(file.into())),
-            Ok((local::FileBytes { bytes }, _)) if !bytes.is_empty() => Ok(Got::Bytes(bytes)),
-            Ok(_) => Err(NotYet.into()),
-            Err(error) => {
-                self.note_silence(&error, before);
-                Err(error.into())
             }
         }
     }

@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use anyhow::{Result, bail, ensure};
 use d7y_command::files::Choice;
 use d7y_command::room;
-use d7y_origin::TreeProtocol;
+use d7y_origin::{TreeProtocol, without_samples};
 use d7y_peer::Config;
 use d7y_proto::local::Header;
-use d7y_types::Sha256Digest;
+use d7y_types::{FileVersion, Sha256Digest};
 use d7y_volume::{Reason, Request, Version};
 use serde::{Deserialize, Serialize};
 
@@ -64,14 +64,18 @@ impl Plan {
             _ => room::cache_bytes(config, &choice.application).await,
         };
         let admitted = largest.into_iter().zip(downloads).collect();
-        let version =
-            Version { revision: files.first().and_then(|it| source.revision(it)), files: hash(&files) };
+        let version = Version {
+            revision: files.first().and_then(|it| source.revision(it)),
+            files: hash(&files, |it| &it.entity_tag),
+        };
         Ok(Self { admitted, files, headers, config: text, cache_bytes, version, volume: None })
     }
 
     /// Fails if the pod has had other files.
     pub fn for_volume(self, request: Request) -> Result<Self> {
-        let is_pinned = |pin: &Version| pin.revision.is_some() || pin.files == self.version.files;
+        // The records of release 0.5.0 have no samples.
+        let hashes = [self.version.files.clone(), hash(&self.files, without_samples)];
+        let is_pinned = |pin: &Version| pin.revision.is_some() || hashes.contains(&pin.files);
         ensure!(
             request.pin.as_ref().is_none_or(is_pinned),
             Problem::new(Reason::Changed, "the files have changed since the pod started", "mount them again")
@@ -86,10 +90,10 @@ impl Plan {
 }
 
 /// Unlike [`Plan::content`], it is the same whenever the origin lists the same bytes, and it depends on no URL.
-fn hash(files: &[Found]) -> String {
+fn hash(files: &[Found], tag_of: fn(&FileVersion) -> &str) -> String {
     let fields = |Found { path, digest, version, .. }: &Found| {
-        let validator = if version.entity_tag.is_empty() { &version.modified } else { &version.entity_tag };
-        let validator = digest.map_or_else(|| validator.clone(), |digest| digest.to_hex());
+        let validator = if tag_of(version).is_empty() { &version.modified } else { tag_of(version) };
+        let validator = digest.map_or_else(|| validator.to_owned(), |digest| digest.to_hex());
         [path.to_string_lossy().into_owned(), version.bytes.unwrap_or_default().to_string(), validator]
     };
     Sha256Digest::of_fields(files.iter().flat_map(fields)).to_hex()

@@ -50,7 +50,12 @@ impl Scene {
             }
         };
         tokio::spawn(async move { while let Ok(Some(_)) = log.next_line().await {} });
-        let node = site.peer("node", &[], |config| config.mirror.push_to = vec![host.clone()]).await;
+        let node = site
+            .peer("node", &[], |config| {
+                config.mirror.push_to = vec![host.clone()];
+                config.mirror.offline.tags = true;
+            })
+            .await;
         let preamble = format!(
             "REGISTRY={host} MIRROR={}; THROUGH=$MIRROR/${{REGISTRY/:/.port}}\n\
              export REGISTRY_AUTH_FILE=$PWD/auth.json TMPDIR=$PWD\n\

@@ -1,5 +1,6 @@
 //! A caller gets what the origin would have given that caller (`docs/explanation/file-identity.md`).
 
+mod dated;
 mod generated;
 mod signed;
 
@@ -107,6 +108,8 @@ async fn callers_whose_headers_select_content_each_get_their_own() {
 async fn a_changed_file_is_downloaded_again() {
     let current = Arc::new(AtomicUsize::new(0));
     let shown = current.clone();
+    // A smaller file that has only a date is never shared.
+    let text = |number: usize| number.to_string().repeat(1 << 20);
     let origin = Scripted::start(move |request| {
         let number = shown.load(Ordering::Relaxed);
         let marks = match request.path() {
@@ -117,7 +120,7 @@ async fn a_changed_file_is_downloaded_again() {
             "/bare" => String::new(),
             _ => OLD.to_owned(),
         };
-        request.file(&marks, number.to_string().as_bytes())
+        request.file(&marks, text(number).as_bytes())
     });
     let site = Site::start().await;
     let [_seed, one, _two] = site.swarm(on_loopback).await;
@@ -131,11 +134,11 @@ async fn a_changed_file_is_downloaded_again() {
             ("bare", false),
         ] {
             let (got, said) = get(&site, "one", &format!("http://{}/{name}", origin.address)).await;
-            assert_eq!(got, Some(number.to_string().into_bytes()), "{name}: {said}");
+            assert!(got == Some(text(number).into_bytes()), "{name}: {said}");
             assert_eq!(said.contains(UNSHARED), !is_shared, "{name}: {said}");
         }
         let curl = format!("curl -fs http://{}/weak-dated.bin", origin.address);
-        assert_eq!(site.sh(Some(&one), &curl).await, number.to_string());
+        assert!(site.sh(Some(&one), &curl).await == text(number));
     }
     assert_eq!(one.client.tasks(SOON).await.unwrap().len(), 4, "copies that were not shared are not kept");
 }
@@ -163,7 +166,7 @@ async fn responses_without_a_validator_are_never_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_copy_is_served_in_an_outage_but_not_after_a_refusal() {
+async fn on_request_the_last_copy_is_served_in_an_outage_but_not_after_a_refusal() {
     let storage = Scripted::start(|request| Message::new(&request.path()[1..], ""));
     let failure = Arc::new(parking_lot::Mutex::new(None::<String>));
     let shown = failure.clone();
@@ -175,6 +178,7 @@ async fn the_last_copy_is_served_in_an_outage_but_not_after_a_refusal() {
     let without_retries = |config: &mut Config| {
         on_loopback(config);
         config.origin.retry.attempts = std::num::NonZeroU32::MIN;
+        config.fetch.serve_outdated_files = true;
     };
     let _node = site.peer("node", &[], without_retries).await;
     let url = format!("http://{}/a", origin.address);

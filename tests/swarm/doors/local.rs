@@ -100,6 +100,7 @@ async fn a_read_lies_within_its_file_and_has_4_mib_at_most() {
         (&large, 0, (4 << 20) + 1, false),
     ] {
         let read = ReadFile {
+            waits_for_digest: false,
             wanted: Some(wanted(file.clone())),
             offset,
             length,

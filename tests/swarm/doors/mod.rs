@@ -11,6 +11,7 @@ mod hub;
 mod hub_limits;
 mod identity;
 mod lies;
+mod listing_pages;
 mod local;
 mod offline;
 mod origins;

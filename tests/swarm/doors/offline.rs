@@ -29,7 +29,12 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(offline: Value) -> Self {
+    /// Tags are resolved offline, unless `offline` is null. Then the mirror has its defaults.
+    async fn new(mut offline: Value) -> Self {
+        match offline.as_object_mut() {
+            Some(settings) => drop(settings.insert("tags".into(), true.into())),
+            None => offline = json!({}),
+        }
         let mood = Arc::new(Mutex::new(""));
         let now = mood.clone();
         let registry = Scripted::start(move |request| match *now.lock() {
@@ -81,6 +86,19 @@ fn answer(request: &Message) -> Message {
 
 const FRESH: &str = "200, 200, 200";
 const KEPT: &str = "200 offline, 200 offline, 200";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_only_a_digest_is_served_offline() {
+    let scene = Scene::new(Value::Null).await;
+    assert_eq!(scene.pull("open", "").await, FRESH);
+    assert_eq!(scene.door.ask("GET /v2/open/manifests/1").await.status(), 200);
+    for mood in ["503", "429"] {
+        *scene.mood.lock() = mood;
+        assert_eq!(scene.pull("open", "").await, format!("{mood}, 200 offline, 200"));
+        let tag = scene.door.ask("GET /v2/open/manifests/1").await;
+        assert!(tag.status() != 200 && tag.header("warning").unwrap().contains("mirror.offline.tags"));
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_public_image_is_given_to_anybody_and_marked() {

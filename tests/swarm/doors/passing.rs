@@ -163,13 +163,19 @@ async fn a_request_too_many_is_told_when_to_come_again_and_strangers_use_up_noth
     assert_eq!(origin.asked().len(), 41 - refused.len());
 }
 
+/// A word with enough spaces behind it that a date can identify it.
+fn large(word: &str) -> Vec<u8> {
+    [word.as_bytes(), &vec![b' '; 1 << 20]].concat()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
     let origin = Scripted::start(|request| match (request.method(), request.path()) {
         ("HEAD", path @ ("/400.bin" | "/403.bin" | "/405.bin" | "/501.bin")) => Message::new(&path[1..4], ""),
-        (_, "/dated.bin") => request.file(MODIFIED, b"file"),
+        (_, "/small-dated.bin") => request.file(MODIFIED, b"file"),
+        (_, "/dated.bin") => request.file(MODIFIED, &large("file")),
         (_, "/weak.bin") => request.file("ETag: W/\"1\"", b"file"),
-        (_, "/weak-dated.bin") => request.file(&format!("ETag: W/\"1\"\n{MODIFIED}"), b"file"),
+        (_, "/weak-dated.bin") => request.file(&format!("ETag: W/\"1\"\n{MODIFIED}"), &large("file")),
         (_, "/changed.bin") => Message::new("203\nETag: \"1\"", "file"),
         (_, "/long.bin") => request.file(&format!("ETag: \"1\"\nX-Long: {}", "a".repeat(9000)), b"file"),
         _ => request.file("ETag: \"1\"", b"file"),
@@ -181,13 +187,14 @@ async fn a_file_is_shared_where_its_origin_names_a_version_to_anybody() {
         ("405", "200 status"),
         ("501", "200 status"),
         ("dated", "200 stored"),
+        ("small-dated", "200 no-version"),
         ("weak-dated", "200 stored"),
         ("weak", "200 no-version"),
         ("changed", "203 status"),
         ("long", "200 status"),
     ] {
         let answer = door.ask(&format!("GET http://{}/{name}.bin", origin.address)).await;
-        assert_eq!([answer.outcome(), answer.text()], [expected, "file"], "{name}");
+        assert_eq!([&*answer.outcome(), answer.text().trim_end()], [expected, "file"], "{name}");
     }
 }
 
@@ -197,13 +204,13 @@ async fn a_file_that_was_first_requested_when_just_written_is_shared_later() {
     let clock = second.clone();
     let origin = Scripted::start(move |request| {
         let date = format!("Date: Thu, 01 Jan 2015 00:00:0{} GMT", *clock.lock());
-        request.file(&format!("{MODIFIED}\n{date}\nCache-Control: max-age=3600"), b"file")
+        request.file(&format!("{MODIFIED}\n{date}\nCache-Control: max-age=3600"), &large("file"))
     });
     let door = proxy().await;
     for (now, expected) in [(0, "200 no-version"), (2, "200 stored")] {
         *second.lock() = now;
         let answer = door.ask(&format!("GET http://{}/new.bin", origin.address)).await;
-        assert_eq!([answer.outcome(), answer.text()], [expected, "file"], "at {now} s");
+        assert_eq!([&*answer.outcome(), answer.text().trim_end()], [expected, "file"], "at {now} s");
     }
 }
 
@@ -212,8 +219,8 @@ async fn a_file_that_was_first_requested_when_just_written_is_shared_later() {
 async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_same_etag() {
     let origin = Scripted::start(|request| match (request.path(), request.header("x-api-key")) {
         ("/keyed.bin", None) => request.file("ETag: \"page\"", b"page"),
-        ("/dated.bin", None) => request.file(MODIFIED, b"page"),
-        ("/dated.bin", Some(_)) => request.file(MODIFIED, b"file"),
+        ("/dated.bin", None) => request.file(MODIFIED, &large("page")),
+        ("/dated.bin", Some(_)) => request.file(MODIFIED, &large("file")),
         _ => request.file("ETag: \"1\"", b"file"),
     });
     let door = proxy().await;
@@ -223,7 +230,7 @@ async fn a_client_with_own_headers_gets_a_shared_file_only_if_it_is_shown_the_sa
         ("dated", "200 varies", "HEAD GET"),
     ] {
         let answer = door.ask(&format!("GET http://{}/{name}.bin\nX-Api-Key: mine", origin.address)).await;
-        assert_eq!([answer.outcome(), answer.text()], [expected, "file"], "{name}");
+        assert_eq!([&*answer.outcome(), answer.text().trim_end()], [expected, "file"], "{name}");
         let asked = origin.asked();
         let keyed = asked.iter().filter(|asked| asked.header("x-api-key").is_some());
         assert_eq!(keyed.map(Message::method).collect::<Vec<_>>().join(" "), with_key, "{name}");

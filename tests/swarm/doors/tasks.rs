@@ -47,6 +47,7 @@ async fn an_import_outlives_its_node_at_a_seed() {
         test $(at one task import /proc/version) = $(sum /proc/version)
         refused '1 of the 2 copies' at one task import www/small --replicas 2
         at one task stat small | grep '^until .*unpinned'
+        for name in large small; do told '^here .*pinned' seed $(sum www/$name); done
         at two task stat $(sum www/large) | grep -v ^id";
     let said = sh(&site, import).await;
     assert!(said.ends_with("here     nothing\nholders  2 complete, 0 partial: seed (seed), one"), "{said}");

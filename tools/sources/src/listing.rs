@@ -20,6 +20,8 @@ use super::limits::ListingBudget;
 const MOST_PAGE_BYTES: usize = 32 << 20;
 /// Each costs one or two round trips.
 const LINKS_AT_ONCE: usize = 16;
+/// A listing ends after so many pages in a row without an entry. Some servers link to a next page for ever.
+const MOST_EMPTY_PAGES: usize = 3;
 /// The query parameters with which Apache, nginx's fancyindex and Caddy sort or format a listing.
 const SORT_PARAMETERS: [&str; 11] = ["C", "O", "F", "V", "N", "M", "S", "D", "sort", "order", "layout"];
 
@@ -41,18 +43,16 @@ pub async fn files_below(
     })?;
     let (top, mut page) = (first.directory.clone(), Some(first));
     let (mut files, mut waiting, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
-    let (mut reading, mut size) = (FuturesOrdered::new(), ListingSize::default());
+    let (mut reading, mut size, mut pages) = (FuturesOrdered::new(), ListingSize::default(), BTreeSet::new());
     loop {
-        if let Some(Page { directory, links, has_more_pages }) = page.take() {
-            if has_more_pages {
-                budget.warn(format_args!(
-                    "files may be missing: {directory} links to itself with a query, such as a next page, which -r does not follow"
-                ));
-            } else if links.is_empty() && directory != top {
+        if let Some(Page { directory, links, other_pages, empty_before }) = page.take() {
+            if links.is_empty() && other_pages.is_empty() && empty_before.is_none() && directory != top {
                 budget.warn(format_args!(
                     "skipping {directory}: it is empty, or its index page does not link to its files"
                 ));
             }
+            let (known, empty) =
+                (seen.len(), if links.is_empty() { empty_before.unwrap_or(0) + 1 } else { 0 });
             for link in links {
                 let Some(path) = path_below(&top, &link) else { continue };
                 if !seen.insert((path.clone(), is_directory(&link), link.query().map(str::to_owned))) {
@@ -63,17 +63,25 @@ pub async fn files_below(
                 match is_directory(&link) {
                     true if is_excluded => {}
                     false if is_excluded => files.push(Found::new(link.into(), path)),
-                    _ => waiting.push((link, path)),
+                    _ => waiting.push(Link::Entry(link, path)),
+                }
+            }
+            // A page with only known files is another view of them, such as another language.
+            if seen.len() > known || (1..=MOST_EMPTY_PAGES).contains(&empty) {
+                for link in other_pages.into_iter().filter(|link| pages.insert(link.clone())) {
+                    size.add(link.as_str())?;
+                    waiting.push(Link::Page { link, directory: directory.clone(), empty_before: empty });
                 }
             }
         }
         while reading.len() < LINKS_AT_ONCE
-            && let Some((link, path)) = waiting.pop()
+            && let Some(link) = waiting.pop()
         {
-            reading.push_back(site.follow(link, path, &top));
+            reading.push_back(site.follow(link, &top));
         }
         match reading.next().await.transpose()? {
             None => break,
+            Some(Entry::Other) => {}
             Some(Entry::File(file)) => files.push(file),
             Some(Entry::Directory(next)) => page = Some(next),
         }
@@ -101,17 +109,28 @@ struct Site<'a> {
     budget: &'a ListingBudget,
 }
 
+enum Link {
+    /// A file or a subdirectory, with its path.
+    Entry(Url, PathBuf),
+    /// Another page of a listing, with the number of empty pages in a row that have led to it.
+    Page { link: Url, directory: Url, empty_before: usize },
+}
+
 enum Entry {
     File(Found),
     Directory(Page),
+    /// A link of a page to itself that leads to no page, such as an archive of the directory.
+    Other,
 }
 
 struct Page {
     directory: Url,
     /// Only those below `directory`.
     links: Vec<Url>,
-    /// It links to itself with a query that may select other files.
-    has_more_pages: bool,
+    /// Its link to a next page, and those to itself with a query that may select other files.
+    other_pages: BTreeSet<Url>,
+    /// As in [`Link::Page`]. A directory's first page has none.
+    empty_before: Option<usize>,
 }
 
 impl Site<'_> {
@@ -122,10 +141,30 @@ impl Site<'_> {
             "the directory redirects to {}, and your headers are not sent to another host; give that URL instead",
             without_query(&url)
         );
-        self.page(&url).await
+        self.page(&url, None).await
     }
 
-    async fn follow(&self, link: Url, path: PathBuf, top: &Url) -> Result<Entry> {
+    async fn follow(&self, link: Link, top: &Url) -> Result<Entry> {
+        match link {
+            Link::Entry(link, path) => self.entry(link, path, top).await,
+            Link::Page { link, directory, empty_before } => {
+                self.other_page(&link, &directory, empty_before, top).await.with_context(|| {
+                    format!("cannot read another page of the listing of {directory}, so files may be missing")
+                })
+            }
+        }
+    }
+
+    async fn other_page(&self, link: &Url, directory: &Url, empty_before: usize, top: &Url) -> Result<Entry> {
+        if self.origin.follow_link(link.as_str(), &self.access).await.is_ok_and(|target| target.is_other_type)
+        {
+            return Ok(Entry::Other);
+        }
+        let page = self.page(&self.inside(link, top).await?, Some(directory)).await?;
+        Ok(Entry::Directory(Page { empty_before: Some(empty_before), ..page }))
+    }
+
+    async fn entry(&self, link: Url, path: PathBuf, top: &Url) -> Result<Entry> {
         let page = match is_directory(&link) {
             true => self.subdirectory(&link, top).await.map(Some),
             false => self.page_if_directory(&link, top).await,
@@ -137,6 +176,11 @@ impl Site<'_> {
     }
 
     async fn subdirectory(&self, link: &Url, top: &Url) -> Result<Page> {
+        self.page(&self.inside(link, top).await?, None).await
+    }
+
+    /// The link's URL after redirects.
+    async fn inside(&self, link: &Url, top: &Url) -> Result<Url> {
         let url = self.after_redirects(link).await?;
         // It may be a sign-in page, and the files would be missing without a word.
         ensure!(
@@ -144,7 +188,7 @@ impl Site<'_> {
             "the subdirectory redirects out of the directory, to {}",
             without_query(&url)
         );
-        self.page(&url).await
+        Ok(url)
     }
 
     /// Only the response shows whether a link without a slash is a directory: it redirects to a slash, or is a page with links below itself.
@@ -165,7 +209,7 @@ impl Site<'_> {
         let is_document = [".html", ".htm"].iter().any(|end| link.path().to_ascii_lowercase().ends_with(end));
         for url in [Some(link), (!is_document).then_some(&directory)].into_iter().flatten() {
             let mut page = match self.html(url).await {
-                Ok(Some(html)) => Page::parse(&html, url, self.budget)?,
+                Ok(Some(html)) => Page::parse(&html, url, None, self.budget)?,
                 Ok(None) | Err(OriginError::NoFile { .. }) => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -185,7 +229,7 @@ impl Site<'_> {
         }
     }
 
-    async fn page(&self, url: &Url) -> Result<Page> {
+    async fn page(&self, url: &Url, directory: Option<&Url>) -> Result<Page> {
         let limit = self.budget.page_limit(MOST_PAGE_BYTES);
         let too_long = || {
             format!(
@@ -193,7 +237,7 @@ impl Site<'_> {
                 without_query(url)
             )
         };
-        Page::parse(&self.html(url).await?.with_context(too_long)?, url, self.budget)
+        Page::parse(&self.html(url).await?.with_context(too_long)?, url, directory, self.budget)
     }
 
     /// `None` if it is too long for an index page.
@@ -210,22 +254,31 @@ impl Site<'_> {
 }
 
 impl Page {
-    fn parse(html: &[u8], url: &Url, budget: &ListingBudget) -> Result<Self> {
+    /// The `directory` of a first page follows from its URL.
+    fn parse(html: &[u8], url: &Url, directory: Option<&Url>, budget: &ListingBudget) -> Result<Self> {
         budget.add_page(html.len())?;
         let is_index = url.path().rsplit('/').next().is_some_and(|name| name.starts_with("index."));
-        let directory = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
-        let (mut page, mut base) =
-            (Self { directory, links: Vec::new(), has_more_pages: false }, url.clone());
+        let own = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
+        let directory = directory.cloned().unwrap_or(own);
+        let (mut page, mut base) = (
+            Self { directory, links: Vec::new(), other_pages: BTreeSet::new(), empty_before: None },
+            url.clone(),
+        );
         // Each link repeats the directory's URL, however short it is in the page.
         let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
-        for (tag, target) in hrefs(html) {
+        for (tag, target, is_next) in hrefs(html) {
             // A page may be in any encoding, and the server expects its own bytes back.
             let target = percent_encode(target.trim_ascii(), CONTROLS).to_string();
             let Ok(mut link) = base.join(&target) else { continue };
             link.set_fragment(None);
             let is_this_page =
                 link.origin() == url.origin() && [url.path(), page.directory.path()].contains(&link.path());
-            page.has_more_pages |= tag == b"a" && is_this_page && selects_other_files(&link, url);
+            let is_next = is_next && relative(&page.directory, &link).is_some();
+            if is_next || (tag == b"a" && is_this_page && selects_other_files(&link, url)) {
+                budget.add_name(link.as_str())?;
+                size.add(link.as_str())?;
+                page.other_pages.insert(link.clone());
+            }
             // The query of a directory or of this page is not followed. The query of a file may select its content.
             if is_directory(&link) || [url.path(), base.path()].contains(&link.path()) {
                 link.set_query(None);
@@ -248,18 +301,26 @@ impl Page {
     }
 }
 
-/// The name and the first `href` of each start tag that has one. The default tokens would keep all of a tag's attributes and syntax
+/// The name and the first `href` of each start tag that has one, and whether it has `rel="next"`. The default tokens would keep all of a tag's attributes and syntax
 /// errors, in up to 80 times its length.
-fn hrefs(html: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+fn hrefs(html: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>, bool)> {
     let (mut tag, mut href, mut is_in_href) = (Vec::new(), None::<Vec<u8>>, false);
+    let (mut is_in_rel, mut is_next) = (false, false);
     let emitter = CallbackEmitter::new(move |event: CallbackEvent<'_>, _: Span<()>| {
         match event {
-            CallbackEvent::OpenStartTag { name } => (tag, href) = (name.to_vec(), None),
-            CallbackEvent::AttributeName { name } => is_in_href = name == b"href" && href.is_none(),
+            CallbackEvent::OpenStartTag { name } => (tag, href, is_next) = (name.to_vec(), None, false),
+            CallbackEvent::AttributeName { name } => {
+                (is_in_href, is_in_rel) = (name == b"href" && href.is_none(), name == b"rel")
+            }
+            CallbackEvent::AttributeValue { value } if is_in_rel => {
+                is_next = value.split(u8::is_ascii_whitespace).any(|word| word.eq_ignore_ascii_case(b"next"));
+            }
             CallbackEvent::AttributeValue { value } if is_in_href => {
                 href.get_or_insert_default().extend(value)
             }
-            CallbackEvent::CloseStartTag { .. } => return Some((std::mem::take(&mut tag), href.take()?)),
+            CallbackEvent::CloseStartTag { .. } => {
+                return Some((std::mem::take(&mut tag), href.take()?, is_next));
+            }
             _ => {}
         }
         None
@@ -318,7 +379,7 @@ mod tests {
             <A HREF="./sub/">sub</A><a href="/p%75b/c&amp;d">c</a><a href=/other/e>e</a><a href="http://h:2/pub/f">f</a>
             <a name="x"><a href="mailto:a@h"><!-- <a href="g"> --><a href="..%2f..%2fetc"><a href="sub/%2e%2e/%2e%2e/x">
             <a href="/public"><base href="/pub/sub/"><a href="h">"#;
-        let links = Page::parse(page, &top, &ListingBudget::default()).unwrap().links;
+        let links = Page::parse(page, &top, None, &ListingBudget::default()).unwrap().links;
         let found: Vec<_> = links.iter().filter_map(|link| path_below(&top, link)).collect();
         assert_eq!(found, ["a b.bin", "sub", "c&d", "..%2F..%2Fetc", "sub/h"].map(PathBuf::from));
     }
@@ -336,9 +397,10 @@ mod tests {
             ("file?id=2", false),
             ("../?page=2", false),
         ] {
-            let page = Page::parse(format!("<a href='{link}'>").as_bytes(), &url, &ListingBudget::default())
-                .unwrap();
-            assert_eq!(page.has_more_pages, expected, "{link}");
+            let page =
+                Page::parse(format!("<a href='{link}'>").as_bytes(), &url, None, &ListingBudget::default())
+                    .unwrap();
+            assert_eq!(!page.other_pages.is_empty(), expected, "{link}");
         }
     }
 }

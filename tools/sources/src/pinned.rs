@@ -14,8 +14,7 @@ use crate::{Download, Problem, Source, limits};
 
 /// Files about which the origin is asked at once.
 pub const SIDE_BY_SIDE: usize = 16;
-const NO_VALIDATOR: &str =
-    "the file's origin sends no ETag or Last-Modified that identifies its version, so two versions could mix";
+const NO_VALIDATOR: &str = "the file's origin sends no ETag or Last-Modified that identifies its version, or only a date that is recent or in 1970, so two versions could mix";
 
 /// Sorted by path, and each with its length.
 pub async fn files(source: &Source, url: &str, choice: &Choice) -> Result<Vec<Found>> {
@@ -78,7 +77,9 @@ pub async fn admit(source: &Source, origin: &Origin, found: &Found) -> Result<Do
 fn pin(FileIdentity { version, sharing }: FileIdentity) -> FileVersion {
     let is_forbidden = matches!(
         sharing,
-        Sharing::Never(Unshareable::NoStore | Unshareable::Private | Unshareable::VariesAlways)
+        Sharing::Never(
+            Unshareable::NoStore | Unshareable::Private | Unshareable::VariesAlways | Unshareable::NoSamples
+        )
     );
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     FileVersion { step: (is_forbidden && version.is_named()).then_some(now.as_nanos() as u64), ..version }

@@ -199,7 +199,7 @@ impl Access {
         let Some(file) = plain_file(asked).filter(|_| asked.is_anonymous_at_hub()) else { return false };
         // The digest in a hub's header proves nothing: a repository can hold a pointer without its file.
         let probe = || async {
-            let anonymous = FileAccess::default().for_pod();
+            let anonymous = FileAccess::default().restricted();
             let shown = Box::pin(key::at_origin(&self.origin, file, &anonymous));
             let Ok(Ok(shown)) = tokio::time::timeout(ANONYMOUS_TIMEOUT, shown).await else { return false };
             self.key_of(layer, KeyKind::MiddleAndEnd).await.is_ok_and(|held| held.0 == shown.0)

@@ -49,6 +49,21 @@ impl Names {
         self.put(content, None, true)
     }
 
+    /// Notes that another peer asks for this name on behalf of a pod's author.
+    pub fn hear_of_pod(&self, content: &Content) {
+        self.hear(content);
+        self.change(content, |name| {
+            if name.is_hearsay {
+                name.access = name.access.clone().for_pod();
+            }
+        });
+    }
+
+    /// True if the last caller that asked for this name here was a pod's volume.
+    pub fn is_for_pod(&self, content: &Content) -> bool {
+        self.of(content).iter().any(|name| name.content == *content && name.access.is_for_pod())
+    }
+
     fn put(&self, content: &Content, access: Option<FileAccess>, is_heard: bool) -> bool {
         let mut names = self.0.lock();
         let names = names.get_or_insert_mut(content.task(), Vec::new);

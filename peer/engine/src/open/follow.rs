@@ -163,7 +163,13 @@ impl Upstream {
         let zone = self.fetcher.zone(content.task()).await.map(|zone| zone.to_string());
         let keep_blob = self.wanted_blobs.has(content.task());
         let from_blob = self.built_from_blobs.has(content.task());
-        Open { zone, keep_blob, from_blob, ..Open::new(content) }
+        Open {
+            zone,
+            keep_blob,
+            from_blob,
+            for_pod: self.reads.names.is_for_pod(content),
+            ..Open::new(content)
+        }
     }
 
     /// Marks a task whose index has come without a ticket; not one with another index that the store had before.

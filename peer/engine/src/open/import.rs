@@ -17,8 +17,8 @@ use crate::progress::reporter::Reporter;
 use crate::progress::{self, Open, Outcome};
 use crate::stored::digest_of;
 
-/// The name of the mark that a seed leaves beside a copy that it has hashed. No repository has this name.
-const VERIFIED: &str = "digest of an import";
+/// The name of the mark that a seed leaves beside a copy that it has hashed and pinned. No repository has this name.
+const PINNED: &str = "pinned import";
 
 impl Opener {
     /// Reads `from`, which has to have the digest and the length of `file`. Dropped, it is broken off.
@@ -63,32 +63,33 @@ impl Opener {
         Ok(task)
     }
 
-    /// Has so many seeds begin to fetch a file that is here; returns the ids of those that do.
+    /// Has so many seeds begin to fetch a file that is here; returns the ids of those that do, or of one that refuses if all do.
     pub async fn replicate(&self, file: &Content, replicas: usize) -> Vec<String> {
         let seeds = self.cluster.holders(file.task()).await.map(|told| told.seeds).unwrap_or_default();
-        let mut begun = Vec::new();
+        let (mut begun, mut refused) = (Vec::new(), None);
         for seed in seeds.into_iter().filter(|seed| *seed.peer_id != **self.upstream.identity.name()) {
             // A plain opening would be refused: the seed takes the index from the very peer that asks for it.
-            if begun.len() < replicas
-                && self.downloader.request_read(&seed.address, file, None, None).await.is_ok()
-            {
-                begun.push(seed.peer_id);
+            if begun.len() < replicas {
+                match self.downloader.request_read(&seed.address, file, None, None).await {
+                    Ok(_) => begun.push(seed.peer_id),
+                    Err(_) => refused = Some(seed.peer_id),
+                }
             }
         }
-        begun
+        if begun.is_empty() { Vec::from_iter(refused) } else { begun }
     }
 
     /// Resumes the checks that a restart of this seed has interrupted.
     pub(super) fn verify_stored_replicas(self: &Arc<Self>) {
         let layers = self.store.layers();
         let replicas = layers.iter().filter(|task| self.config.seed && !task.reference().has_origin());
-        for replica in replicas.filter(|replica| replica.proven_at(VERIFIED).is_none()) {
+        for replica in replicas.filter(|replica| replica.proven_at(PINNED).is_none()) {
             self.verify_replica(replica);
         }
     }
 
-    /// Hashes a seed's copy of an import once it is whole, and drops it if it has another digest. Any member may sign the index of an
-    /// import, and a wrong copy on a seed would fail every export.
+    /// Hashes a seed's copy of an import once it is whole, and pins it, because no origin has the file. It drops a copy with another digest:
+    /// any member may sign the index of an import, and a wrong copy on a seed would fail every export.
     pub(super) fn verify_replica(self: &Arc<Self>, replica: &Arc<Layer>) {
         let (mut arrivals, replica) = (self.downloader.arrivals(replica.pack()), Arc::downgrade(replica));
         let (store, patience) = (self.store.clone(), self.config.origin_fallback_after);
@@ -100,8 +101,12 @@ impl Opener {
             let check = move || {
                 let task = replica.upgrade()?;
                 if is_sound(&task) {
-                    // A mark that is lost costs one more check.
-                    return store.mark_proven(&task, VERIFIED).ok();
+                    let pinned = task
+                        .retain()
+                        .and_then(|()| task.sync())
+                        .and_then(|()| store.mark_proven(&task, PINNED));
+                    let warn = |error: &StoreError| tracing::warn!(task = %task.digest(), %error, "failed to pin the copy of an imported file");
+                    return pinned.inspect_err(warn).ok();
                 }
                 tracing::warn!(task = %task.digest(), "removing a copy of an imported file that does not match its digest");
                 store.drop_damaged(&task).ok().map(drop)

@@ -183,6 +183,10 @@ impl Opener {
         }
     }
 
+    pub(crate) fn hear_of_pod(&self, content: &Content) {
+        self.names.hear_of_pod(content);
+    }
+
     /// Finds the layer here, joins the work on it, or starts that work.
     pub async fn open(self: &Arc<Self>, content: &Content, asker: Asker) -> Result<Open, OpenFailure> {
         let task = content.task();

@@ -73,6 +73,8 @@ pub struct WantedRange {
     pub within: Duration,
     /// The caller writes the range to a file of its own.
     pub is_saved: bool,
+    /// The range has to wait for the file's index, which exists only once the whole file has matched its digest.
+    pub waits_for_digest: bool,
 }
 
 impl Files {
@@ -105,7 +107,7 @@ impl Files {
         access: FileAccess,
         wanted: WantedRange,
     ) -> Result<Found, OpenFailure> {
-        let WantedRange { range, far, within, is_saved } = wanted;
+        let WantedRange { range, far, within, is_saved, waits_for_digest } = wanted;
         if is_saved {
             self.store.note_saved(file.task());
         }
@@ -113,6 +115,9 @@ impl Files {
         is_alive();
         let finding = async {
             self.admit(&file)?;
+            if waits_for_digest {
+                self.sources.index(&file.clone().into(), &access).await?;
+            }
             self.sources.find(Content::File(file.clone()), access, range, far).await
         };
         let found = tokio::time::timeout(within, finding).await;

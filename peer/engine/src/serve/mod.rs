@@ -216,6 +216,9 @@ impl Provider for Uploads {
         receive.rates = self.rates.of_upload(open.content.task(), open.content.application());
         self.tasks.detach("serve an opening", async move {
             let (task, suppliers) = (open.content.task(), this.opener.suppliers());
+            if open.for_pod {
+                this.opener.hear_of_pod(&open.content);
+            }
             if open.supplies {
                 let name = asker.party.name.clone().unwrap_or_else(|| asker.peer_id.clone());
                 suppliers.offer(

@@ -105,7 +105,7 @@ pub enum OriginError {
     },
     #[error(
         "{host} resolves to {address}, which is blocked because it is an address of this machine, a \
-         link-local address or a cloud's metadata address; to allow it, add {host} to origin.registries"
+         link-local address, a cloud's metadata address or, for a pod's volume, a private address; to allow it, add {host} to origin.registries"
     )]
     Address { host: String, address: IpAddr },
     #[error("{host} redirects {fault}; {}", .fault.remedy())]

@@ -13,6 +13,7 @@ use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 
 use crate::error::{OriginError, ProtocolFault};
 use crate::file::OfOrigin;
+use crate::file::probe::Samples;
 use crate::file::signed_url::SignedUrl;
 use crate::net::Paused;
 use crate::origin::Origin;
@@ -65,7 +66,7 @@ impl DirectFile {
     pub async fn identify(&mut self) -> Result<&FileVersion, OriginError> {
         while self.file.blob().is_none() {
             let url = self.url.current();
-            match self.origin.identify_download(&url, &self.access).await {
+            match self.origin.identify_download(&url, &self.access, Samples::Unneeded).await {
                 Err(OriginError::NoAccess { .. }) if self.url.renew(&url).await => {}
                 identity => {
                     self.file.version = identity?.version;

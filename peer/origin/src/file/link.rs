@@ -11,6 +11,8 @@ pub struct LinkTarget {
     /// The URL after redirects.
     pub url: Url,
     pub is_html: bool,
+    /// True if it has a type, and that is neither HTML nor XHTML.
+    pub is_other_type: bool,
 }
 
 impl Origin {
@@ -21,6 +23,10 @@ impl Origin {
     pub async fn follow_link(&self, url: &str, access: &FileAccess) -> Result<LinkTarget, OriginError> {
         let client = self.file_client(url, access)?;
         let head = client.head().await?;
-        Ok(LinkTarget { url: head.answered_by().unwrap_or(&client.url).clone(), is_html: head.is_html() })
+        Ok(LinkTarget {
+            url: head.answered_by().unwrap_or(&client.url).clone(),
+            is_html: head.is_html(),
+            is_other_type: head.is_other_type(),
+        })
     }
 }

@@ -6,7 +6,7 @@
 
 mod direct;
 mod link;
-mod probe;
+pub(crate) mod probe;
 mod signed_url;
 mod urls;
 
@@ -158,7 +158,9 @@ impl Origin {
                 timed(SftpPath::new(url.clone(), &access.headers, timeouts.short_idle())?, &url, timeouts)
             }
             TreeProtocol::Ftp(tls) => {
-                let proxies = if access.of_stranger {
+                let proxies = if access.of_pod {
+                    self.for_pods()?.fetcher.transport.proxies.clone()
+                } else if access.of_stranger {
                     self.guarded_proxies()
                 } else {
                     self.fetcher.transport.proxies.clone()
@@ -180,7 +182,7 @@ impl Origin {
         let (url, _) = file_url(url)?;
         let url = Url::parse(&url).map_err(|_| OriginError::Url(String::new()))?;
         let registries = match access {
-            FileAccess { of_pod: true, .. } => self.for_proxy()?.registries.clone(),
+            FileAccess { of_pod: true, .. } => self.for_pods()?.registries.clone(),
             FileAccess { of_stranger: true, .. } => self.strangers()?,
             _ => self.registries.clone(),
         };

@@ -1,15 +1,27 @@
 //! Requests that download no file: they find its version, who may share it, and whether a URL opens it.
 
 use d7y_types::{FileRef, FileVersion};
+use futures_util::StreamExt;
 use http::HeaderMap;
 
 use crate::error::OriginError;
 use crate::file::OfOrigin;
 use crate::net::Paused;
 use crate::origin::Origin;
+use crate::tree::tree_url::TreeProtocol;
 use crate::web::access::FileAccess;
 use crate::web::client::FileClient;
 use crate::web::identity::{self, FileHead, FileIdentity, Sharing, Unshareable};
+use crate::web::parts::FileParts;
+use crate::web::samples::{is_small_and_dated, ranges_of, with_hash_of, with_samples};
+
+/// Whether a version that is made of a date and a length has to cover some of the file's bytes too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Samples {
+    Needed,
+    /// The caller has a digest, or uses no cached copy.
+    Unneeded,
+}
 
 impl Origin {
     /// As [`Self::find_file`], and says who may share the file. If the caller has headers, the origin may be asked once more without them.
@@ -20,14 +32,15 @@ impl Origin {
         let client = match self.origin_of(url, access)? {
             OfOrigin::Web(client) => client,
             OfOrigin::Tree(client) => {
-                return Ok(FileIdentity { version: client.find().await?, sharing: Sharing::Cluster });
+                return Ok(self.sampled_in_tree(url, access, client.find().await?).await);
             }
         };
         let own = client.head().await?;
-        Ok(identify(client, &own).await)
+        Ok(sampled(identify(client.clone(), &own).await, client, &own).await)
     }
 
-    /// As [`Self::identify_file`], for a caller that can do without a version. A link that is valid for one GET stays valid.
+    /// As [`Self::identify_file`], for a caller that can do without a version. A link that is valid for one GET stays valid if it does not
+    /// implement HEAD, or if the caller needs no `samples`.
     ///
     /// # Errors
     /// As [`Self::find_file`].
@@ -35,18 +48,57 @@ impl Origin {
         &self,
         url: &str,
         access: &FileAccess,
+        samples: Samples,
     ) -> Result<FileIdentity, OriginError> {
-        let OfOrigin::Web(client) = self.origin_of(url, access)? else {
-            return self.identify_file(url, access).await;
+        let client = match self.origin_of(url, access)? {
+            OfOrigin::Web(client) => client,
+            OfOrigin::Tree(client) => {
+                let version = client.find().await?;
+                return Ok(match samples {
+                    Samples::Unneeded => FileIdentity { version, sharing: Sharing::Cluster },
+                    Samples::Needed => self.sampled_in_tree(url, access, version).await,
+                });
+            }
         };
         let own =
             client.patiently(async |client, patience| client.head_if_implemented(patience).await).await?;
         Ok(match own {
-            Some(own) => identify(client, &own).await,
+            Some(own) if samples == Samples::Unneeded => identify(client, &own).await,
+            Some(own) if is_small_and_dated(&own.version()) => {
+                FileIdentity { version: own.version(), sharing: Sharing::Never(Unshareable::SmallAndDated) }
+            }
+            Some(own) => sampled(identify(client.clone(), &own).await, client, &own).await,
             None => {
                 FileIdentity { version: FileVersion::default(), sharing: Sharing::Never(Unshareable::NoHead) }
             }
         })
+    }
+
+    /// Reads one sample at a time, because an FTP server may allow only one connection.
+    async fn sampled_in_tree(&self, url: &str, access: &FileAccess, version: FileVersion) -> FileIdentity {
+        let Some(bytes) = version
+            .bytes
+            .filter(|bytes| *bytes > 0 && TreeProtocol::of(url).is_some_and(TreeProtocol::is_dated))
+        else {
+            return FileIdentity { version, sharing: Sharing::Cluster };
+        };
+        let read = async {
+            let mut samples = Vec::new();
+            for range in ranges_of(bytes) {
+                let OfOrigin::Tree(client) = self.origin_of(url, access)? else { break };
+                let mut parts = client.stream(version.clone(), range.offset..range.end());
+                while let Some(part) = parts.next().await {
+                    samples.extend_from_slice(&part?);
+                }
+            }
+            Ok::<_, OriginError>(samples)
+        };
+        match Box::pin(read).await {
+            Ok(samples) => {
+                FileIdentity { version: with_hash_of(&samples, version), sharing: Sharing::Cluster }
+            }
+            Err(_) => FileIdentity { version, sharing: Sharing::Never(Unshareable::NoSamples) },
+        }
     }
 
     /// True when the HTTP URL that another peer has named opens a file of this length, without any header. One request, for one byte.
@@ -69,4 +121,16 @@ async fn identify(client: FileClient, own: &FileHead) -> FileIdentity {
         anonymous = client.first_byte(&mut client.patience()).await.ok();
     }
     identity::identify(&headers, own, anonymous.as_ref())
+}
+
+async fn sampled(identity: FileIdentity, client: FileClient, own: &FileHead) -> FileIdentity {
+    let can_sample = own.serves_ranges() || is_small_and_dated(&identity.version);
+    if !can_sample || matches!(identity.sharing, Sharing::Never(_)) {
+        return identity;
+    }
+    let parts = FileParts::new(client, identity.version.clone(), false);
+    match Box::pin(with_samples(identity.version.clone(), |range| parts.read(range))).await {
+        Ok(version) => FileIdentity { version, ..identity },
+        Err(_) => FileIdentity { sharing: Sharing::Never(Unshareable::NoSamples), ..identity },
+    }
 }

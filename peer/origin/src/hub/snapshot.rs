@@ -39,8 +39,8 @@ const MAX_LFS_FILES: usize = 1000;
 const MAX_BYTES: usize = 4 << 20;
 /// The memory for the parsed description and listing. A repository of [`MAX_ENTRIES`] files needs up to about 10 MiB.
 const MAX_PARSED_BYTES: usize = 16 << 20;
-/// A repository that is made private is served for at most this long, while its hub is up.
-const PUBLIC_FOR: Duration = Duration::from_secs(3600);
+/// The cluster shares the answer that a repository has no public snapshot for this long.
+const CURRENT_FOR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Each day of a proof's lifetime costs one lookup.
 const MAX_PROOF_DAYS: u64 = 366;
@@ -179,18 +179,30 @@ impl Hub {
             document,
             permission,
         };
-        let (hour, end) = (now.as_secs() / PUBLIC_FOR.as_secs(), Instant::now() + LOOKUP_TIMEOUT);
+        let (hour, end) = (now.as_secs() / CURRENT_FOR.as_secs(), Instant::now() + LOOKUP_TIMEOUT);
         let get = |wanted| parsed(read(wanted), end.min(Instant::now() + READ_TIMEOUT));
         let mut current = pin!(get(wanted(format!("{CURRENT} {hour}"), false)));
         // The kept one is read even while the hub is up, so that the cache has it and counts it as used. A gated repository has none.
         let kept = get(wanted(KEPT.to_owned(), false));
-        let (current, kept) = match tokio::time::timeout(KEPT_AFTER, &mut current).await {
-            Ok(Some(None)) => (Some(None), None),
-            Ok(current) => (current, kept.await),
-            Err(_) => tokio::join!(current, kept),
+        let documents = async {
+            match tokio::time::timeout(KEPT_AFTER, &mut current).await {
+                Ok(Some(None)) => (Some(None), None),
+                Ok(current) => (current, kept.await),
+                Err(_) => tokio::join!(current, kept),
+            }
         };
+        let is_closed = tokio::time::timeout(READ_TIMEOUT, Box::pin(self.is_closed(name)));
+        let ((current, kept), is_closed) = tokio::join!(documents, is_closed);
+        let here =
+            |wanted| parsed(read(SnapshotRead { only_here: true, ..wanted }), Instant::now() + READ_TIMEOUT);
         if let Some(document) = current.or(kept).flatten() {
-            return Some(found(document, Permission::Public));
+            // The node caches the hub's refusal, so that it outlasts the next outage.
+            let refusal = wanted(format!("{CURRENT} refusal"), false);
+            match is_closed.ok().flatten() {
+                Some(true) => drop(get(refusal).await),
+                None if matches!(here(refusal).await, Some(None)) => {}
+                _ => return Some(found(document, Permission::Public)),
+            }
         }
         let (today, days) =
             (now.as_secs() / DAY.as_secs(), proof_lifetime?.as_secs().div_ceil(DAY.as_secs()));
@@ -200,8 +212,6 @@ impl Hub {
             get(if answer.is_some() { proof(today) } else { refusal(today) }).await;
             return Some(found(answer?, Permission::Confirmed));
         }
-        let here =
-            |wanted| parsed(read(SnapshotRead { only_here: true, ..wanted }), Instant::now() + READ_TIMEOUT);
         for day in (0..=today).rev().take(days.min(MAX_PROOF_DAYS) as usize) {
             if matches!(here(refusal(day)).await, Some(None)) {
                 break;
@@ -211,6 +221,17 @@ impl Hub {
             }
         }
         None
+    }
+
+    /// Whether the caller needs a token now, or may not reach the hub. `None` if the hub fails. Each load asks, because a repository can
+    /// become private or gated.
+    async fn is_closed(&self, name: &RepositoryName) -> Option<bool> {
+        let about = name.api_url(self.root(), &["revision", &name.revision], Some("expand=gated"));
+        let (hub, mut memory) = (Self { pause: None, ..self.clone() }, ListingMemory::new(MAX_PARSED_BYTES));
+        match hub.document(about, None, &mut memory).await {
+            Ok(found) => Some(found.is_none_or(|it| is_gated(&it))),
+            Err(error) => matches!(error, OriginError::Address { .. }).then_some(true),
+        }
     }
 
     /// The snapshot of any revision, from the hub itself. `None` unless the repository is public and small enough.

@@ -3,7 +3,7 @@
 //! The manager resolves whatever image somebody names in a preheat, and follows where that leads. What is only there for
 //! this machine or this link (its own services, a cloud's metadata with the machine's credentials) it must not reach for
 //! them. Looked at where the connection is made: after DNS, for each redirect and each token service alike. Private
-//! networks are not refused: that is where registries live.
+//! networks, where registries live, are refused only to the authors of pods.
 
 pub(super) mod services;
 
@@ -65,11 +65,13 @@ pub(crate) enum Reach {
     Guarded { named: Arc<BTreeSet<String>> },
     /// The same, and not this machine under any other address either: a firewall may close its ports to the one who asks.
     Elsewhere { named: Arc<BTreeSet<String>> },
+    /// The same, and no private network: a NetworkPolicy may close that to the pod whose author asks.
+    Public { named: Arc<BTreeSet<String>> },
 }
 
 /// A host that may not be reached.
 #[derive(Debug, thiserror::Error)]
-#[error("{address} is an address of this machine, a link-local address or a cloud's metadata address")]
+#[error("{address} is a restricted address")]
 pub(crate) struct Refused {
     pub address: IpAddr,
 }
@@ -84,9 +86,13 @@ impl Reach {
         Self::Elsewhere { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
     }
 
+    pub fn public<'a>(named: impl Iterator<Item = &'a String>) -> Self {
+        Self::Public { named: Arc::new(named.map(|host| host.to_ascii_lowercase()).collect()) }
+    }
+
     /// `tenant_hosts` are the hosts that the configuration names, if a pod's author chooses the URLs.
     pub fn of<'a>(tenant_hosts: Option<impl Iterator<Item = &'a String>>) -> Self {
-        tenant_hosts.map_or(Self::Anybody, Self::elsewhere)
+        tenant_hosts.map_or(Self::Anybody, Self::public)
     }
 
     /// True when a host that the configuration does not name may not be reached at this address.
@@ -94,15 +100,18 @@ impl Reach {
         Ok(match self {
             Self::Anybody => false,
             Self::Guarded { .. } => is_refused(address),
-            Self::Elsewhere { .. } => {
+            Self::Public { .. } if is_private(address) => true,
+            Self::Elsewhere { .. } | Self::Public { .. } => {
                 is_refused(address) || is_local(address)? || is_local(unwrapped(address))?
             }
         })
     }
 
     /// True when nothing is guarded, or `uri` leads to a host that the configuration names: with this port, or without one.
-    fn is_free(&self, uri: &Uri) -> bool {
-        let (Self::Guarded { named } | Self::Elsewhere { named }) = self else { return true };
+    pub fn is_free(&self, uri: &Uri) -> bool {
+        let (Self::Guarded { named } | Self::Elsewhere { named } | Self::Public { named }) = self else {
+            return true;
+        };
         let host = uri.host().unwrap_or_default().to_ascii_lowercase();
         let with_port = uri.port_u16().map(|port| format!("{host}:{port}"));
         named.contains(&host) || with_port.is_some_and(|host| named.contains(&host))
@@ -143,6 +152,17 @@ fn unwrapped(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(v6) => embedded(v6).map_or(address, IpAddr::V4),
         IpAddr::V4(_) => address,
+    }
+}
+
+/// True for the ranges of RFC 1918, 6598, 2544 and 4193 and for class E, from which clusters take their addresses.
+fn is_private(address: IpAddr) -> bool {
+    match unwrapped(address) {
+        IpAddr::V4(v4) => {
+            v4.is_private()
+                || matches!(v4.octets(), [100, 64..128, ..] | [198, 18 | 19, ..] | [240..=255, ..])
+        }
+        IpAddr::V6(v6) => v6.is_unique_local(),
     }
 }
 
@@ -208,7 +228,7 @@ impl Connector {
             return Ok(());
         }
         self.check(uri)?;
-        if matches!(self.reach, Reach::Elsewhere { .. }) {
+        if matches!(self.reach, Reach::Elsewhere { .. } | Reach::Public { .. }) {
             let host = uri.host().unwrap_or_default();
             let found = unless_unanswered(host, tokio::net::lookup_host((host, 0))).await;
             for address in found.into_iter().flatten().flatten().map(|found| found.ip()) {
@@ -269,6 +289,9 @@ impl Service<Uri> for Connector {
             let host = (uri.host().unwrap_or_default().to_owned(), 0);
             let is_resolved = this.reach.is_free(&uri) && tokio::net::lookup_host(host).await.is_ok();
             match if is_resolved { None } else { services::address_of(&uri).await } {
+                Some(address) if matches!(this.reach, Reach::Public { .. }) && !this.reach.is_free(&uri) => {
+                    Err(Refused { address: address.ip() }.into())
+                }
                 // With IPVS the address is also this machine's, but the kernel forwards the Service's own ports.
                 Some(address) if !is_refused(address.ip()) => {
                     this.unguarded(format!("http://{address}").parse()?).await
@@ -374,6 +397,26 @@ mod tests {
                 assert_eq!(is_refused(text.parse().unwrap()), expected, "{text}");
             }
         }
+    }
+
+    #[test]
+    fn a_pod_reaches_a_private_network_only_at_a_named_host() {
+        let named = ["10.0.0.7:9000".to_owned()];
+        let (pod, proxy) = (Reach::of(Some(named.iter())), Reach::elsewhere(named.iter()));
+        for (address, is_private) in [
+            ("10.0.0.7", true),
+            ("172.31.255.1", true),
+            ("192.168.77.1", true),
+            ("100.64.0.1", true),
+            ("fd00::7", true),
+            ("::ffff:10.0.0.7", true),
+            ("172.32.0.1", false),
+            ("2001:db8::7", false),
+        ] {
+            let refusals = [&pod, &proxy].map(|reach| reach.refuses(address.parse().unwrap()).unwrap());
+            assert_eq!(refusals, [is_private, false], "{address}");
+        }
+        assert!(pod.is_free(&"http://10.0.0.7:9000/".parse().unwrap()));
     }
 
     #[test]

@@ -44,6 +44,7 @@ pub struct Origin {
     pub(crate) strangers: Arc<OnceLock<Option<Arc<Registries>>>>,
     /// The same for clients of the proxy, with connections of its own: no layer waits for theirs.
     pub(crate) proxied: Arc<OnceLock<Option<Origin>>>,
+    pub(crate) of_pods: Arc<OnceLock<Option<Origin>>>,
     /// Registries, too, are asked by the clients of `strangers`.
     pub(crate) is_for_strangers: bool,
     /// Of blobs, as in `Patience`.
@@ -128,6 +129,7 @@ impl Origin {
             config: kept,
             strangers: Arc::default(),
             proxied: Arc::default(),
+            of_pods: Arc::default(),
             is_for_strangers: false,
             bulk_expense: Expense::Download,
             caller_retries: false,
@@ -150,7 +152,7 @@ impl Origin {
         if !access.of_pod {
             return Ok(self.clone());
         }
-        Ok(Self { registries: self.for_proxy()?.registries.clone(), is_for_strangers: false, ..self.clone() })
+        Ok(Self { registries: self.for_pods()?.registries.clone(), is_for_strangers: false, ..self.clone() })
     }
 
     /// The same origin for blobs that containers wait for: they need no connection of the cluster's budget, and a silent
@@ -209,12 +211,18 @@ impl Origin {
     }
 
     pub(crate) fn for_proxy(&self) -> Result<&Self, OriginError> {
-        let make = || {
-            let (budgets, memory) = (self.budgets().clone(), self.memory().clone());
-            let reach = Reach::elsewhere(self.config.hosts());
-            Self::within(reach, (*self.config).clone(), &own_variable, budgets, memory).ok()
-        };
+        let make = || self.with_reach(Reach::elsewhere(self.config.hosts()));
         self.proxied.get_or_init(make).as_ref().ok_or_else(missing_ca)
+    }
+
+    pub(crate) fn for_pods(&self) -> Result<&Self, OriginError> {
+        let make = || self.with_reach(Reach::public(self.config.hosts()));
+        self.of_pods.get_or_init(make).as_ref().ok_or_else(missing_ca)
+    }
+
+    fn with_reach(&self, reach: Reach) -> Option<Self> {
+        let (budgets, memory) = (self.budgets().clone(), self.memory().clone());
+        Self::within(reach, (*self.config).clone(), &own_variable, budgets, memory).ok()
     }
 
     /// Starts to read the blob of `layer` at byte `offset`. An offset at the end gives an empty stream, without asking

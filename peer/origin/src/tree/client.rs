@@ -143,7 +143,7 @@ pub(crate) fn expect_version(
     found: &FileVersion,
     wanted: &FileVersion,
 ) -> Result<(), OriginError> {
-    match (&found.entity_tag, found.bytes) == (&wanted.entity_tag, wanted.bytes) {
+    match (&*found.entity_tag, found.bytes) == (crate::without_samples(wanted), wanted.bytes) {
         true => Ok(()),
         false => Err(OriginError::Changed { host: url.to_string() }),
     }

@@ -28,7 +28,7 @@ pub struct FileAccess {
     pub(crate) headers: HeaderMap,
     /// Another peer has named the URL: what only this machine can reach is not for it.
     pub(crate) of_stranger: bool,
-    /// A pod's author has named it, and may not reach this machine under any address.
+    /// A pod's author has named it, and may reach neither this machine nor a private network.
     pub(crate) of_pod: bool,
 }
 

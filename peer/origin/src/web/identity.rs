@@ -7,7 +7,7 @@
 use std::time::{Duration, SystemTime};
 
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY};
+use http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_TYPE, DATE, ETAG, LAST_MODIFIED, VARY};
 use http::{HeaderMap, HeaderName, StatusCode};
 use url::Url;
 
@@ -22,6 +22,8 @@ const SETTLED_BY_OWN_CLOCK: Duration = Duration::from_secs(60);
 const PLACEHOLDER_DATES: Duration = Duration::from_secs(24 * 3600);
 /// In a version's entity tag, separates the ETag from a hash of the resource that a redirect led to.
 const VIA: &str = " via ";
+/// In a version's entity tag, comes before the hash of the file's samples. It begins with [`VIA`], so it is no part of the ETag.
+pub(crate) const SAMPLED: &str = " via samples ";
 /// Object stores make their ETags from a hash of at least this many hex digits.
 const HASH_DIGITS: usize = 32;
 
@@ -57,6 +59,10 @@ pub enum Unshareable {
     VariesAlways,
     #[error("the origin does not implement HEAD")]
     NoHead,
+    #[error("it has less than 1 MiB, and the origin identifies it only by its date and length")]
+    SmallAndDated,
+    #[error("the origin identifies it only by its date and length, and failed to send parts of it")]
+    NoSamples,
 }
 
 /// The status and headers of a response, after redirects.
@@ -108,6 +114,17 @@ pub fn entity_tag_of(version: &FileVersion) -> &str {
     version.entity_tag.split(VIA).next().unwrap_or_default()
 }
 
+/// True for an HTTP file's version that may be made of only a date and a length, as nginx's ETag is. A changed file can keep both.
+pub fn is_dated(version: &FileVersion) -> bool {
+    !version.modified.is_empty() && !is_object_tag(entity_tag_of(version))
+}
+
+/// True for a hash, and for Azure's `0x` and a write's timestamp.
+fn is_object_tag(tag: &str) -> bool {
+    let tag = tag.trim_start_matches('"');
+    tag.starts_with("0x") || tag.bytes().take_while(u8::is_ascii_hexdigit).count() >= HASH_DIGITS
+}
+
 /// The version that a response without a redirect shows.
 pub fn version_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
     FileHead::new(status, headers.clone(), SystemTime::now()).version()
@@ -148,6 +165,11 @@ impl FileHead {
         self.answered_by.as_ref()
     }
 
+    pub(crate) fn is_other_type(&self) -> bool {
+        let kind = text(&self.headers, CONTENT_TYPE).to_ascii_lowercase();
+        !kind.is_empty() && !kind.contains("html")
+    }
+
     pub(crate) fn is_html(&self) -> bool {
         let kind = self.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("text/html"))
@@ -168,7 +190,8 @@ impl FileHead {
             true => has_date,
             false => !found.entity_tag.is_empty() && (!self.has_weak_tag() || has_date || has_length),
         };
-        let is_same_resource = wanted.entity_tag == tag || wanted.entity_tag == self.located(tag);
+        let resource = super::samples::without_samples(wanted);
+        let is_same_resource = resource == tag || resource == self.located(tag);
         match digest {
             Some(_) => has_validator || has_length,
             None => has_validator && is_same_resource,
@@ -182,11 +205,14 @@ impl FileHead {
             && !headers.keys().any(|name| self.lists(VARY, name.as_str()))
     }
 
-    /// A weak ETag counts only beside a strong date and a length, and then keeps apart what those two would not.
+    /// A weak ETag counts only beside a strong date and a length, and then keeps apart what those two would not. An ETag that may be made of
+    /// the date is no better than that date.
     pub(crate) fn version(&self) -> FileVersion {
         let marks = self.marks();
         let has_strong_tag = !marks.entity_tag.is_empty() && !self.has_weak_tag();
-        if has_strong_tag || (marks.bytes.is_some() && self.has_strong_date()) {
+        if (has_strong_tag && !is_dated(&marks))
+            || ((has_strong_tag || marks.bytes.is_some()) && self.has_strong_date())
+        {
             FileVersion { entity_tag: self.located(&marks.entity_tag), ..marks }
         } else {
             FileVersion { bytes: marks.bytes, ..FileVersion::default() }
@@ -200,6 +226,10 @@ impl FileHead {
 
     pub(crate) fn body_bytes(&self) -> Option<u64> {
         content_length(&self.headers)
+    }
+
+    pub(crate) fn serves_ranges(&self) -> bool {
+        serves_ranges(self.status, &self.headers)
     }
 
     pub(crate) fn is_part(&self) -> bool {
@@ -233,10 +263,8 @@ impl FileHead {
         }
     }
 
-    /// True for a hash, and for Azure's `0x` and a write's timestamp. A web server's ETag, made of a date and a length, is neither.
     fn has_object_tag(&self) -> bool {
-        let tag = text(&self.headers, ETAG).trim_start_matches('"');
-        tag.starts_with("0x") || tag.bytes().take_while(u8::is_ascii_hexdigit).count() >= HASH_DIGITS
+        is_object_tag(text(&self.headers, ETAG))
     }
 
     fn has_weak_tag(&self) -> bool {
@@ -280,6 +308,11 @@ pub(crate) fn marks_of(status: StatusCode, headers: &HeaderMap) -> FileVersion {
         bytes,
         step: None,
     }
+}
+
+/// True when a response says that its origin answers Range requests.
+pub fn serves_ranges(status: StatusCode, headers: &HeaderMap) -> bool {
+    meant(status, headers) == StatusCode::PARTIAL_CONTENT || text(headers, ACCEPT_RANGES) == "bytes"
 }
 
 /// Some origins send a part with 200, rclone's S3 server among them.

@@ -4,4 +4,5 @@ pub mod access;
 pub mod client;
 pub mod identity;
 pub mod parts;
+pub mod samples;
 pub mod stream;

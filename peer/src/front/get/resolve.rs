@@ -1,6 +1,8 @@
 //! Turns a request for a file into a task: finds the version at the origin, and decides who may share it.
 
-use d7y_origin::{FileAccess, FileIdentity, OriginError, Sharing, TreeProtocol, is_resumable, origin_url};
+use d7y_origin::{
+    FileAccess, FileIdentity, OriginError, Samples, Sharing, TreeProtocol, is_resumable, origin_url,
+};
 use d7y_proto::local::{File, GetFile};
 use d7y_proto::{file_from_wire, file_to_wire};
 use d7y_types::{Content, FailureCode, FileRef, FileVersion};
@@ -12,6 +14,8 @@ use d7y_peer_engine::failure::{OpenFailure, of_origin};
 /// Ends the tag that a client is told to send next if its file is the same without its headers. The origin is then not asked again
 /// for the next request. It is no part of the task's name.
 const PUBLIC: &str = "\npublic";
+const HAS_OUTDATED: &str =
+    "the node has a copy that may be outdated; to use it, set fetch.serveOutdatedFiles";
 
 pub struct Resolved {
     pub file: FileRef,
@@ -102,7 +106,8 @@ impl Resolved {
     async fn find_version(&mut self, services: &Services, fresh: bool) -> Result<(), OpenFailure> {
         // The last known version is at hand, or the client waits at the origin itself.
         let origin = services.origin.without_quota_waits();
-        let error = match origin.identify_download(&self.file.url, &self.access).await {
+        let samples = if self.file.digest.is_some() || fresh { Samples::Unneeded } else { Samples::Needed };
+        let error = match origin.identify_download(&self.file.url, &self.access, samples).await {
             Ok(identity) => {
                 self.adopt(identity);
                 if fresh {
@@ -123,6 +128,13 @@ impl Resolved {
         }
         self.file.version =
             services.engine.cache.last_version(&self.file).await.ok_or_else(|| failure.clone())?;
+        if self.file.digest.is_some() {
+            return Ok(());
+        }
+        if !services.serves_outdated_files {
+            let message = format!("{}; {HAS_OUTDATED}", failure.message);
+            return Err(OpenFailure { message, ..failure });
+        }
         self.is_stale = true;
         tracing::warn!(
             url = self.file.without_query(),

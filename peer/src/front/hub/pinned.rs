@@ -42,9 +42,9 @@ impl Snapshots {
     pub async fn of(&self, name: &RepositoryName, token: Option<&HeaderValue>) -> Option<Arc<Snapshot>> {
         let name = Some(name.at(&name.revision)).filter(|name| is_commit(&name.revision))?;
         let lookup = {
-            let key = (name.clone(), token.map(|token| blake3::hash(token.as_bytes())));
             let mut recent = self.recent.lock();
-            let (since, lookup) = recent.get_or_insert_mut(key, || (Instant::now(), Lookup::default()));
+            let (since, lookup) =
+                recent.get_or_insert_mut(key(&name, token), || (Instant::now(), Lookup::default()));
             if since.elapsed() > SNAPSHOT_STANDS {
                 (*since, *lookup) = (Instant::now(), Lookup::default());
             }
@@ -66,7 +66,10 @@ impl Snapshots {
         let listing = RepositoryName::in_path(path, "tree");
         let listing = listing.filter(|_| has_only(&["recursive=true", "recursive=false", "expand=false"]));
         let description = RepositoryName::in_path(path, "revision").filter(|_| has_only(&["expand=sha"]));
-        let snapshot = self.of(listing.as_ref().or(description.as_ref())?, token).await;
+        let name = listing.as_ref().or(description.as_ref())?;
+        // A load begins with one of these, and the repository may have become private since the last one.
+        self.recent.lock().pop(&key(name, token));
+        let snapshot = self.of(name, token).await;
         let snapshot = snapshot.filter(|snapshot| snapshot.permission() != Permission::Confirmed)?;
         let body = match listing {
             None => snapshot.description().to_string(),
@@ -91,6 +94,10 @@ impl Snapshots {
         }
         engine.files.read_small(file, access).await
     }
+}
+
+fn key(name: &RepositoryName, token: Option<&HeaderValue>) -> LookupKey {
+    (name.at(&name.revision), token.map(|token| blake3::hash(token.as_bytes())))
 }
 
 /// The hub's answer for a path that the commit does not have. Loaders look for many files that a model need not have.

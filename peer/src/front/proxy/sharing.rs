@@ -8,7 +8,10 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use d7y_origin::{FileAccess, Forwarder, is_same_for_both, version_of};
+use d7y_origin::{
+    FileAccess, Forwarder, SignedUrl, is_same_for_both, is_small_and_dated, serves_ranges, version_of,
+    with_samples,
+};
 use d7y_types::{FileRef, FileVersion};
 use http::header::{
     ACCEPT, AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE, IF_MATCH,
@@ -19,6 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_cache_semantics::{CacheOptions, CachePolicy};
 use lru::LruCache;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use super::rules::{Shared, Target};
 use crate::front::gateway::{Bypass, Offer, end_to_end};
@@ -53,6 +57,9 @@ pub struct Sharing {
 /// The origin's word on a file that may be shared.
 pub struct Head {
     version: FileVersion,
+    /// The version with the hash of the file's samples, once a request has needed it.
+    sampled: OnceCell<FileVersion>,
+    serves_ranges: bool,
     headers: HeaderMap,
     came: Instant,
     fresh_for: Duration,
@@ -88,7 +95,8 @@ impl Sharing {
             }
         };
         head.suits(asked)?;
-        Bypass::first_of([("no-version", !is_immutable && !head.version.is_named())])?;
+        let has_version = head.version.is_named() && !is_small_and_dated(&head.version);
+        Bypass::first_of([("no-version", !is_immutable && !has_version)])?;
         let selecting = selecting(asked);
         if !selecting.is_empty() {
             let own = self.ask(target, selecting).await?;
@@ -97,22 +105,30 @@ impl Sharing {
                 || (is_immutable && own.version == head.version);
             Bypass::first_of([("varies", !is_same)])?;
         }
+        let mut file = FileRef { version: head.version.clone(), ..file };
+        if !is_immutable && head.serves_ranges {
+            file.version = head.sampled.get_or_try_init(|| self.sampled(target, &file)).await?.clone();
+        }
         let mut headers = head.headers.clone();
         let age: u64 = web::text(&headers, AGE).and_then(|age| age.parse().ok()).unwrap_or_default();
         headers.insert(AGE, age.saturating_add(head.came.elapsed().as_secs()).into());
-        Ok(Offer {
-            file: FileRef { version: head.version.clone(), ..file },
-            access: FileAccess::of_stranger(),
-            headers,
-            priority,
-            is_prefetched,
-            renewal: None,
-        })
+        Ok(Offer { file, access: FileAccess::of_stranger(), headers, priority, is_prefetched, renewal: None })
     }
 
     /// RFC 9111, section 4.4.
     pub fn forget(&self, target: &Target) {
         self.heads.lock().pop(&key(target));
+    }
+
+    async fn sampled(&self, target: &Target, file: &FileRef) -> Result<FileVersion, Bypass> {
+        let url = SignedUrl::new(target.url.to_string(), None);
+        let direct = self
+            .forwarder
+            .direct(file.clone(), FileAccess::of_stranger(), url)
+            .map_err(|_| Bypass("failed"))?;
+        Box::pin(with_samples(file.version.clone(), |range| direct.part(range)))
+            .await
+            .map_err(|_| Bypass("failed"))
     }
 
     async fn ask(&self, target: &Target, mut headers: HeaderMap) -> Result<Head, Bypass> {
@@ -137,7 +153,7 @@ impl Head {
     pub fn of(status: StatusCode, mut headers: HeaderMap) -> Result<Self, Bypass> {
         end_to_end(&mut headers);
         let (version, now) = (version_of(status, &headers), SystemTime::now());
-        let policy = policy(&headers, now);
+        let (policy, serves_ranges) = (policy(&headers, now), serves_ranges(status, &headers));
         Bypass::first_of([
             ("status", ![StatusCode::OK, StatusCode::PARTIAL_CONTENT].contains(&status)),
             ("private", !policy.is_storable() || headers.contains_key(SET_COOKIE)),
@@ -148,7 +164,14 @@ impl Head {
         headers.remove("content-md5");
         headers.remove("content-digest");
         let headers = web::cached(&headers, MAX_HEAD_BYTES).ok_or(Bypass("status"))?;
-        Ok(Self { version, headers, came: Instant::now(), fresh_for: policy.time_to_live(now) })
+        Ok(Self {
+            version,
+            sampled: OnceCell::new(),
+            serves_ranges,
+            headers,
+            came: Instant::now(),
+            fresh_for: policy.time_to_live(now),
+        })
     }
 
     /// The origin would have chosen the same for a request with these headers (RFC 9111, section 4.1).

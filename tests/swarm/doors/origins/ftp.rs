@@ -37,7 +37,12 @@ async fn a_directory_is_read_once_from_new_servers_and_old_ones() {
         let (_server, host) = pyftpdlib(&site, age).await;
         let peers = site.swarm(|config| config.origin.registries = vec![RegistryConfig::new(&host)]).await;
         assert_shared(&site, &peers, &format!("ftp://{host}/m")).await;
-        assert_eq!((commands(&site, "RETR m/large").len(), commands(&site, "LIST").len()), (1, listing));
+        // The seed's download, and two samples for each node.
+        assert_eq!((commands(&site, "RETR m/large").len(), commands(&site, "LIST").len()), (5, listing));
+        // The size and the date stay.
+        let change = "cp -p www/m/.hidden old; printf up > www/m/.hidden; touch -r old www/m/.hidden";
+        let get = format!("{change}; d7y get --peer one.yaml ftp://{host}/m/.hidden -o -");
+        assert_eq!(site.sh(None, &get).await, "up");
     }
 }
 

@@ -2,14 +2,18 @@
 
 use d7y_origin::RegistryConfig;
 
-use super::{ALL_BYTES, read_by, refusal, site};
+use super::{ALL_BYTES, LARGE, read_by, refusal, site};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_is_read_by_the_seed_and_with_a_login_by_each_node() {
-    for (flags, login, expected) in
-        [("", "", [ALL_BYTES, 0, 0]), ("--user me --pass s3cret", "me:s3cret@", [0, ALL_BYTES, ALL_BYTES])]
-    {
+    // rclone makes its ETags from dates, so small files are not shared.
+    let small = ALL_BYTES - LARGE;
+    for (flags, login, expected) in [
+        ("", "", [LARGE, small, small]),
+        ("--user me --pass s3cret", "me:s3cret@", [0, ALL_BYTES, ALL_BYTES]),
+    ] {
         let site = site().await;
+        site.sh(None, "find www -exec touch -d 2020-01-01 {} +").await;
         let Some((_dav, host)) = site.rclone(&format!("webdav www {flags}")).await else { return };
         let peers = site.swarm(|config| config.origin.registries = vec![RegistryConfig::new(&host)]).await;
         for node in ["one", "two"] {

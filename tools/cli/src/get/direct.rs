@@ -51,7 +51,7 @@ impl Direct<'_> {
             None => None,
         };
         if output.is_some()
-            && let Some(skipped) = identity.skip(self.target, self.bar, self.progress).await
+            && let Some(skipped) = identity.skip(self.target, self.bar, self.progress, Some(&file)).await
         {
             return Ok(skipped);
         }

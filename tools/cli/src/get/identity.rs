@@ -5,10 +5,11 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use anyhow::Result;
-use d7y_origin::{TreeProtocol, entity_tag_of};
+use d7y_origin::{DirectFile, OriginError, ProtocolFault, TreeProtocol, entity_tag_of, sample_ranges};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use indicatif::ProgressBar;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
@@ -83,7 +84,14 @@ impl Identity {
     }
 
     /// Returns the outcome if the output is already right. Hashes all of it, because its length and time do not show that it is unchanged.
-    pub async fn skip(&self, target: &Target, bar: &ProgressBar, progress: &Progress) -> Option<Outcome> {
+    /// With its `origin`, a file that is known only by its date and length is compared with some of the origin's bytes too.
+    pub async fn skip(
+        &self,
+        target: &Target,
+        bar: &ProgressBar,
+        progress: &Progress,
+        origin: Option<&DirectFile>,
+    ) -> Option<Outcome> {
         let output = Arc::new(File::open(target.path().filter(|path| path.is_file())?).ok()?);
         let bytes = output.metadata().ok()?.len();
         let mut expected = self.file.digest.map_or([0; 32], |digest| digest.0);
@@ -92,6 +100,16 @@ impl Identity {
         (is_known && self.version().bytes.is_none_or(|wanted| wanted == bytes)).then_some(())?;
         let hasher = self.hash(&output, bytes, |at| progress.skip_to(bar, at)).await.ok()?;
         hasher.finish().filter(|found| *found == expected)?;
+        if let Some(origin) = origin.filter(|_| self.file.digest.is_none() && !self.is_listed) {
+            for range in sample_ranges(self.version()) {
+                let mut own = vec![0; range.length as usize];
+                output.read_exact_at(&mut own, range.offset).ok()?;
+                match origin.part(range).await {
+                    Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => break,
+                    theirs => theirs.ok().filter(|theirs| *theirs == own)?,
+                };
+            }
+        }
         target.check(&output, bytes).await.ok()?;
         say_file(target, bar, bytes, "already complete", self.file.digest);
         Some(Outcome::Skipped(bytes))

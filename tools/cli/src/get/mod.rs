@@ -208,7 +208,7 @@ impl<'a> Getter<'a> {
         }
         if download.digest.is_some() && file.version.bytes.is_some() && !self.args.no_cache {
             let listed = Identity::new(&download, file.version.clone(), &[])?;
-            if let Some(skipped) = listed.skip(target, bar, &self.progress).await {
+            if let Some(skipped) = listed.skip(target, bar, &self.progress, None).await {
                 return Ok(skipped);
             }
         }

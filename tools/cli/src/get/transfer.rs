@@ -205,7 +205,14 @@ impl Transfer<'_> {
     }
 
     async fn read(&self, wanted: &GetFile, offset: u64, length: u64) -> Result<Vec<u8>, ClientError> {
-        let range = ReadFile { wanted: None, offset, length, waits_far_ahead: true, is_saved: true };
+        let range = ReadFile {
+            wanted: None,
+            offset,
+            length,
+            waits_far_ahead: true,
+            is_saved: true,
+            waits_for_digest: false,
+        };
         let read = async |wanted| self.peer.read(ReadFile { wanted: Some(wanted), ..range.clone() }).await;
         let part = loop {
             match self.renewing(wanted, &read).await? {

@@ -72,10 +72,10 @@ pub async fn import(client: &LocalClient, args: &ImportArgs) -> Result<()> {
         Err(problem) => format!("other nodes need a scheduler to find it, but {problem}"),
     };
     eprintln!("{title}: {}, pinned on this node; {elsewhere}", amount(bytes));
-    let replicas = args.replicas.unwrap_or_default();
+    let replicas = args.replicas.map_or(asked.len(), |replicas| replicas as usize);
     ensure!(
-        copies >= replicas as usize,
-        "seeds stored only {copies} of the {replicas} copies that --replicas requires"
+        copies >= replicas,
+        "seeds stored only {copies} of the {replicas} copies that --replicas requires; free space on a seed, or pass --replicas 0"
     );
     Ok(())
 }

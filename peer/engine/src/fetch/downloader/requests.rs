@@ -31,7 +31,11 @@ impl Downloader {
         first: Option<u32>,
         grant: Option<Grant>,
     ) -> Result<(), NoConsent> {
-        let open = Open { grant, ..Open::back_to_source(content, first) };
+        let open = Open {
+            grant,
+            for_pod: self.origin_reads.names.is_for_pod(content),
+            ..Open::back_to_source(content, first)
+        };
         let stream = OpenStream::connect(at, &self.context.identity, &open, PARENT_GREETS);
         match stream.await?.next(SILENT_PARENT).await? {
             Opened::Failed { message, .. } => Err(NoConsent::Refused(message)),

@@ -6,7 +6,7 @@ use crate::OriginConfig;
 /// Looks up a gated repository during an outage. The node has the documents of `stored`: their kind, their age in days, and their text.
 async fn during_outage(stored: &[(&str, u64, &str)], lifetime: Duration) -> Option<Permission> {
     let forwarder = Origin::new(OriginConfig::default()).unwrap().forwarder().unwrap();
-    let hub = Hub::new("http://hub.test", Arc::new(forwarder)).unwrap();
+    let hub = Hub::new("http://127.0.0.1:1", Arc::new(forwarder)).unwrap();
     let name = RepositoryName::parse("org/gated", &"0a".repeat(20)).unwrap();
     let today = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / DAY.as_secs();
     let read = |wanted: SnapshotRead| async move {

@@ -242,8 +242,10 @@ async fn read_each(peer: &Peer, files: &[(String, Vec<u8>)]) -> Result<()> {
 fn nginx(lab: &Lab, host: &Host) -> Result<Daemon> {
     let certificate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=web -keyout key.pem -out web.pem";
     run(command("openssl", certificate.split(' ')).current_dir(&host.dir))?;
+    // Small files are shared only if their ETag is no date.
     let config = "daemon off; master_process off; pid nginx.pid; events {}
-        http { access_log off; sendfile on; expires 1h; server { listen 80; listen 443 ssl; root .; ssl_protocols TLSv1.3;
+        http { access_log off; sendfile on; expires 1h; add_header Last-Modified '';
+        server { listen 80; listen 443 ssl; root .; ssl_protocols TLSv1.3;
         ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256; ssl_certificate web.pem; ssl_certificate_key key.pem; } }";
     std::fs::write(host.dir.join("nginx.conf"), config)?;
     let mut nginx = host.command("nginx");

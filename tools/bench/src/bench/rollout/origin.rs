@@ -117,7 +117,7 @@ fn nginx(lab: &Lab, host: &Host, root: &Path, maps: &str, locations: &str) -> Re
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
         http {{ access_log access.log; sendfile on; sendfile_max_chunk 720000; types {{}}
-        default_type application/octet-stream; map_hash_bucket_size 256; {maps}
+        default_type application/octet-stream; map_hash_bucket_size 256; add_header Last-Modified ''; {maps}
         server {{ listen 80; root {root}; if (-f {root}/{SLOW}) {{ set $limit_rate 90000000; }}\n{locations} }} }}"
     );
     fs::write(host.dir.join("nginx.conf"), config)?;

@@ -211,7 +211,14 @@ fn user_socket_gives_ranges_as_bytes_and_only_of_files_that_need_no_proof() {
             let (cached, _) =
                 root.get_file(GetFile { file, ..Default::default() }, LONG, LONG).await.unwrap();
             let wanted = Some(GetFile { file: cached.file, ..Default::default() });
-            let read = ReadFile { wanted, offset: 5, length, waits_far_ahead: true, is_saved };
+            let read = ReadFile {
+                wanted,
+                offset: 5,
+                length,
+                waits_far_ahead: true,
+                is_saved,
+                waits_for_digest: false,
+            };
             let answer = user.read_file(read, LONG).await.map_err(|error| error.reason());
             assert_eq!(
                 answer.map(|(answer, file)| (answer.bytes.to_vec(), file.is_some())),

@@ -1,0 +1,61 @@
+//! Tells apart files that have one date and one length, by a hash of some of their bytes (`docs/explanation/file-identity.md`).
+//!
+//! The hash becomes a part of the version, so a changed file is another task on every peer.
+
+use d7y_types::{ByteRange, FileVersion, Sha256Digest};
+use futures_util::future::try_join_all;
+use sha2::{Digest, Sha256};
+
+use crate::error::{OriginError, ProtocolFault};
+use crate::web::identity::{SAMPLED, is_dated};
+
+/// A smaller file is its own sample, so a download gains nothing from a copy of it.
+const SAMPLED_FROM_BYTES: u64 = 1 << 20;
+/// The length of each sample. The last one has the checksum of a gzip file, or the directory of a zip file.
+const SAMPLE_BYTES: u64 = 32 << 10;
+
+/// True for a file that only a download can show to be unchanged.
+pub fn is_small_and_dated(version: &FileVersion) -> bool {
+    is_dated(version) && version.bytes < Some(SAMPLED_FROM_BYTES)
+}
+
+/// The parts of a file that have to be compared. None if its version is enough.
+pub fn sample_ranges(version: &FileVersion) -> Vec<ByteRange> {
+    version.bytes.filter(|_| is_dated(version)).map(ranges_of).unwrap_or_default()
+}
+
+/// The samples of a file of this length.
+pub(crate) fn ranges_of(bytes: u64) -> Vec<ByteRange> {
+    match bytes {
+        ..SAMPLED_FROM_BYTES => vec![ByteRange::new(0, bytes)],
+        _ => [(bytes - SAMPLE_BYTES) / 2, bytes - SAMPLE_BYTES]
+            .map(|at| ByteRange::new(at, SAMPLE_BYTES))
+            .into(),
+    }
+}
+
+/// Adds the hash of a file's samples to its version. It stays as it is if the origin ignores ranges.
+///
+/// # Errors
+/// A read has failed.
+pub async fn with_samples<F: Future<Output = Result<Vec<u8>, OriginError>>>(
+    version: FileVersion,
+    read: impl Fn(ByteRange) -> F,
+) -> Result<FileVersion, OriginError> {
+    let samples = match try_join_all(sample_ranges(&version).into_iter().map(read)).await {
+        Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => Vec::new(),
+        samples => samples?,
+    };
+    Ok(if samples.is_empty() { version } else { with_hash_of(&samples.concat(), version) })
+}
+
+pub(crate) fn with_hash_of(samples: &[u8], mut version: FileVersion) -> FileVersion {
+    let hash = Sha256Digest(Sha256::digest(samples).into());
+    version.entity_tag.push_str(&format!("{SAMPLED}{:.16}", hash.to_hex()));
+    version
+}
+
+/// A version's entity tag as it was before its samples were added.
+pub fn without_samples(version: &FileVersion) -> &str {
+    version.entity_tag.split(SAMPLED).next().unwrap_or_default()
+}
