@@ -34,7 +34,6 @@ pub struct Config {
     /// Directory for mount points. It must be a short path on a local file system, and need not survive a reboot.
     pub run_directory: PathBuf,
     pub driver: DriverChoice,
-    pub inode_numbers: InodeNumbers,
     pub containerd: ContainerdConfig,
     pub peer: PeerConfig,
     /// Maximum time that an image's first Prepare call waits for the indexes of all its layers. A container's Prepare call may
@@ -73,20 +72,6 @@ pub enum DriverChoice {
     Fuse,
 }
 
-/// The size of the inode numbers in containers. `64bit` gives all files one device number, as overlayfs does. `32bit` lets 32-bit programs
-/// without large-file support run, but tools that stay on one file system then skip the image's files. `auto` uses `32bit` for images
-/// that have a 32-bit architecture or glibc's 32-bit loader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
-pub enum InodeNumbers {
-    #[default]
-    #[serde(rename = "auto")]
-    Auto,
-    #[serde(rename = "32bit")]
-    Narrow,
-    #[serde(rename = "64bit")]
-    Wide,
-}
-
 /// The use of the index that a SOCI image names (`docs/reference/formats/soci.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, JsonSchema, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -102,8 +87,8 @@ pub enum SociIndexes {
 pub struct ContainerdConfig {
     /// containerd's socket, used to find the image of a layer in the content store. Without it, no layer is mounted lazily.
     pub socket: Option<PathBuf>,
-    /// containerd namespaces in which every pulled image also gets its layer blobs, which `tag`, `save`, `commit` and `push` need. Default: all
-    /// but `k8s.io`, or none if the peer has `fetch.background: false`. `[]` turns it off.
+    /// containerd namespaces in which the layer blobs of every pulled image are downloaded in the background. Elsewhere `save` and `push`
+    /// download them when they need them. Default: all but `k8s.io`, or none if the peer has `fetch.background: false`. `[]` turns it off.
     pub fetch_layers_in: Option<Vec<String>>,
 }
 
@@ -239,7 +224,6 @@ impl Default for Config {
             root_directory: "/var/lib/d7y/snapshotter".into(),
             run_directory: "/run/d7y".into(),
             driver: DriverChoice::default(),
-            inode_numbers: InodeNumbers::default(),
             containerd: ContainerdConfig::default(),
             peer: PeerConfig::default(),
             prepare_wait: HumanDuration::from_secs(2),

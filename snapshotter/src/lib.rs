@@ -64,6 +64,7 @@ mod vm;
 pub mod volumes;
 
 pub use config::Config;
+pub use containerd::blob_links::BlobLinks;
 pub use daemon::DAEMON;
 pub use error::SnapshotError;
 pub use metrics::described as described_metrics;

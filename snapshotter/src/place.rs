@@ -3,10 +3,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use d7y_fuse::mounts::{MountError, bind_read_only};
+use d7y_fuse::mounts::{MountError, bind_read_only, mount_empty};
 use parking_lot::Mutex;
 
 use crate::meta::SnapshotId;
+
+/// Inside the FUSE mount: the directory of the blobs that containerd's content store links to.
+pub const BLOBS: &str = "b";
 
 /// The number of a mounted layer: the name of its device file, its mount point and its bootstrap, and its FUSE node
 /// id. Never used for two different layers until the next boot, so that the kernel cannot take one layer for another.
@@ -37,11 +40,12 @@ const PARTIAL: &str = "partial";
 /// | `<root>/b/<mount id>` | bootstraps of mounted layers |
 /// | `<run>/fuse` | the FUSE mount |
 /// | `<run>/driver` | the driver of new mounts |
-/// | `<run>/empty` | an empty layer |
+/// | `<run>/empty` | an empty layer, on another file system than the snapshots |
 /// | `<run>/requests` | what it was asked and has not answered, before Linux 6.9 |
 /// | `<run>/l/<mount id>` | which layer that is |
 /// | `<run>/m/<mount id>` | mounted layers (EROFS driver) |
 /// | `<run>/m/s` | ordinary snapshots once more, read-only, where a container with a user namespace needs both |
+/// | `<run>/m/t` | the FUSE driver's layers once more, for the same purpose |
 /// | `<run>/d/<mount id>` | the layers and extents of a merged disk |
 /// | `<run>/v/d/<mount id>` | merged disks that are mounted on the host |
 /// | `<run>/g/<snapshot id>` | what a container in a virtual machine was given |
@@ -63,12 +67,18 @@ impl Place {
             place.disk_records(),
             place.guest_records(),
             place.vm_mount_points(),
-            place.empty(),
         ]) {
             std::fs::create_dir_all(&directory)?;
             std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))?;
         }
+        std::fs::create_dir_all(place.empty())?;
         Ok(place)
+    }
+
+    /// Gives the empty layer a file system of its own, if the run directory shares that of the snapshots.
+    pub fn separate_empty(&self) -> Result<(), MountError> {
+        let device = |path: PathBuf| std::fs::metadata(path).map(|found| found.dev()).ok();
+        if device(self.empty()) == device(self.snapshots()) { mount_empty(&self.empty()) } else { Ok(()) }
     }
 
     pub fn database(&self) -> PathBuf {
@@ -222,6 +232,24 @@ impl Place {
             Err(_) => lower,
         };
         Ok(lowers.into_iter().map(below).collect())
+    }
+
+    /// Continues [`Self::below_one_directory`] for the layers in `trees`, which is in the FUSE mount.
+    pub fn beside_plain_layers(
+        &self,
+        trees: &Path,
+        lowers: Vec<PathBuf>,
+    ) -> Result<Vec<PathBuf>, MountError> {
+        let is_served = |lower: &PathBuf| lower.starts_with(trees);
+        if lowers.iter().all(is_served) || !lowers.iter().any(is_served) {
+            return Ok(lowers);
+        }
+        let shown = self.mount_points().join("t");
+        show(trees, &shown)?;
+        Ok(lowers
+            .into_iter()
+            .map(|lower| lower.strip_prefix(trees).map_or(lower.clone(), |id| shown.join(id)))
+            .collect())
     }
 }
 

@@ -77,6 +77,9 @@ fn unpack_code(error: &UnpackError) -> Code {
         UnpackError::Containerd(_) => Code::FailedPrecondition,
         UnpackError::DiskShort => Code::ResourceExhausted,
         UnpackError::Misnamed(_) => Code::DataLoss,
+        // As containerd answers.
+        UnpackError::Corrupt => Code::FailedPrecondition,
+        UnpackError::Copy(_) | UnpackError::Write(_) => Code::Internal,
         UnpackError::Snapshot(error) => code(error),
     }
 }

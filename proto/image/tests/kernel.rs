@@ -56,7 +56,7 @@ fn acl() -> Vec<u8> {
 
 fn compare_renumbered(tree: &Tree, device: &File) {
     const FIRST: u32 = 0xc000_07ab;
-    for spacing in [Spacing::Dense, Spacing::Sparse, Spacing::Aliased] {
+    for spacing in [Spacing::Sparse, Spacing::Aliased] {
         if spacing == Spacing::Aliased && !std::path::Path::new("/sys/fs/erofs/features/metabox").exists() {
             // The snapshotter does not use this spacing on such a kernel.
             continue;
@@ -69,7 +69,7 @@ fn compare_renumbered(tree: &Tree, device: &File) {
         let span = spacing.span(tree, write_bootstrap(tree).expect("the tree fits").bytes.len());
         assert!(offsets.len() == numbers.len() && offsets.iter().all(|offset| *offset < span), "{spacing:?}");
         let doubles = distinct(|number| ((number | 1 << 63) as f64).to_bits());
-        assert!(spacing == Spacing::Dense || doubles.len() == numbers.len(), "{spacing:?}");
+        assert!(doubles.len() == numbers.len(), "{spacing:?}");
     }
 }
 

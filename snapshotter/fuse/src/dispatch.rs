@@ -14,6 +14,9 @@ use crate::protocol::{
 };
 use crate::reply::{OpenReply, ReadReply, Reply};
 
+/// The bytes of `entry_valid` in `fuse_entry_out`: the seconds for which the kernel keeps a name.
+const ENTRY_VALID: std::ops::Range<usize> = 16..24;
+
 /// Turns requests into calls of the filesystem, and its results into replies.
 pub(crate) struct Dispatcher {
     pub(crate) channel: Arc<Channel>,
@@ -162,7 +165,13 @@ impl Dispatcher {
 
 fn look_up(filesystem: &dyn Filesystem, parent: NodeId, name: &[u8], reply: Reply) {
     reply.result(match filesystem.lookup(parent, OsStr::from_bytes(name)) {
-        Ok(Some(entry)) => Ok(protocol::entry_reply(&entry, filesystem.inode_number(entry.node))),
+        Ok(Some(entry)) => {
+            let mut found = protocol::entry_reply(&entry, filesystem.inode_number(entry.node));
+            if filesystem.is_looked_up_each_time(entry.node) {
+                found[ENTRY_VALID].fill(0);
+            }
+            Ok(found)
+        }
         Ok(None) => Ok(protocol::negative_entry_reply()),
         Err(errno) => Err(errno),
     });

@@ -25,6 +25,11 @@ pub trait Filesystem: Send + Sync + 'static {
 
     fn attributes(&self, node: NodeId) -> Result<Attributes, Errno>;
 
+    /// True for a node whose name the kernel must look up at each use, so that [`Filesystem::lookup`] can refuse it.
+    fn is_looked_up_each_time(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// The number that programs see as `st_ino` and `d_ino`.
     fn inode_number(&self, node: NodeId) -> u64 {
         node.0

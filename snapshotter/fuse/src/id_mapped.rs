@@ -1,11 +1,15 @@
 //! Idmapped mounts: whether files of layers can be given to the users of a user namespace without a copy of them.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::Path;
+use std::sync::Arc;
 
+use d7y_types::ByteRange;
 use rustix::fs::CWD;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use rustix::pipe::{PipeFlags, pipe_with};
@@ -13,6 +17,10 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use crate::erofs_image::FILE_NAME;
 use crate::mounts::{MountError, OverlayUpper, bind_read_only, mount_overlay, unmount_lazy};
 use crate::probe::mount_probe_image;
+use crate::{
+    Attributes, DirectorySink, Entry, Errno, Filesystem, FuseDevice, NodeId, Privileges, ReadReply, Session,
+    Start, mount_table,
+};
 
 /// The owner that root's files get in the probe. Any user that is not root will do.
 const OWNER: u32 = 1;
@@ -40,6 +48,69 @@ pub fn probe_id_mapped_mounts(layers: &Path, mounts: &Path) -> io::Result<IdMapp
         tracing::warn!(%error, directory = %probe.mounts.display(), "failed to clean up after the test of idmapped mounts");
     }
     result
+}
+
+/// Whether the kernel makes idmapped mounts of the FUSE mount at `fuse`, and of the directories `others` (Linux 6.12).
+///
+/// The kernel decides that when a FUSE mount is made, so one that an earlier release has made is refused until the next boot. If nothing
+/// is mounted at `fuse`, a mount in `scratch` stands in for it. An error means that the probe itself could not be made.
+pub fn probe_id_mapped_fuse(fuse: &Path, scratch: &Path, others: &[&Path]) -> io::Result<IdMappedMounts> {
+    let namespace = match user_namespace() {
+        Ok(namespace) => namespace,
+        Err(error) => {
+            return Ok(IdMappedMounts::Refused(sentence("user namespaces are unavailable", &error)));
+        }
+    };
+    let map = |path: &Path| {
+        let tree = open_tree(CWD, path, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+        map_ids(tree.as_fd(), namespace.as_fd())
+    };
+    let mapped = match mount_table::find(fuse) {
+        Ok(_) => map(fuse),
+        Err(_) => {
+            let device = FuseDevice::mount(scratch, Privileges::Sealed).map_err(io::Error::other)?;
+            let session = Session::start(device, Arc::new(NoFiles), Start::Fresh, NonZeroUsize::MIN);
+            let mapped = map(scratch);
+            unmount_lazy(scratch).map_err(io::Error::other)?;
+            session.map_err(io::Error::other)?;
+            mapped
+        }
+    };
+    if let Err(error) = mapped {
+        let what = "idmapped mounts of FUSE need Linux 6.12, and a reboot after an upgrade from d7y 0.5.0";
+        return Ok(IdMappedMounts::Refused(sentence(what, &error)));
+    }
+    let refused = others.iter().find_map(|path| Some((path, map(path).err()?)));
+    Ok(refused.map_or(IdMappedMounts::Work, |(path, error)| {
+        IdMappedMounts::Refused(sentence(
+            &format!("{} does not support idmapped mounts", path.display()),
+            &error,
+        ))
+    }))
+}
+
+struct NoFiles;
+
+impl Filesystem for NoFiles {
+    fn lookup(&self, _: NodeId, _: &OsStr) -> Result<Option<Entry>, Errno> {
+        Ok(None)
+    }
+
+    fn attributes(&self, _: NodeId) -> Result<Attributes, Errno> {
+        Err(Errno::NO_ENTRY)
+    }
+
+    fn read(&self, _: NodeId, _: ByteRange, reply: ReadReply) {
+        reply.error(Errno::IS_A_DIRECTORY);
+    }
+
+    fn read_directory(&self, _: NodeId, _: u64, _: &mut DirectorySink<'_>) -> Result<(), Errno> {
+        Ok(())
+    }
+
+    fn allows_id_mapping(&self) -> bool {
+        true
+    }
 }
 
 struct Probe<'a> {

@@ -13,7 +13,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::unistd::chdir;
 use parking_lot::Mutex;
 
-pub use crate::id_mapped::{IdMappedMounts, probe_id_mapped_mounts};
+pub use crate::id_mapped::{IdMappedMounts, probe_id_mapped_fuse, probe_id_mapped_mounts};
 use crate::mount_table;
 pub use crate::mount_table::MountPoint;
 pub use crate::probe::{FileBackedErofs, probe_file_backed_erofs};
@@ -180,6 +180,12 @@ pub fn mount_overlay_with_xino(
     }
 }
 
+/// Mounts an empty, read-only file system.
+pub fn mount_empty(target: &Path) -> Result<(), MountError> {
+    mount(Some("d7y"), target, Some("tmpfs"), MsFlags::MS_RDONLY, Some("size=4k,mode=700"))
+        .map_err(mount_error("tmpfs", target))
+}
+
 /// Makes `source` visible at `target`, read-only.
 pub fn bind_read_only(source: &Path, target: &Path) -> Result<(), MountError> {
     bind(source, target, MsFlags::empty())
@@ -247,17 +253,24 @@ impl Stacked {
     }
 
     /// Whether an overlay stands on this directory or on one directly in it. containerd shortens long lists of layers to
-    /// paths relative to a directory that the options do not name: any that may be meant counts.
+    /// paths relative to a directory that the options do not name: any that may be meant counts. For a user namespace, it puts
+    /// them below a temporary directory.
     pub fn has(&self, directory: &Path) -> bool {
-        let is_of = |stacked: &PathBuf| match stacked.is_absolute() {
+        let is_of = |stacked: &Path| match stacked.is_absolute() {
             true => stacked == directory || stacked.parent() == Some(directory),
             false => {
                 let within = stacked.parent().filter(|parent| !parent.as_os_str().is_empty());
                 directory.ends_with(stacked) || within.is_some_and(|parent| directory.ends_with(parent))
             }
         };
-        self.0.iter().any(is_of)
+        self.0.iter().any(|stacked| is_of(below_id_map(stacked).unwrap_or(stacked)))
     }
+}
+
+fn below_id_map(stacked: &Path) -> Option<&Path> {
+    let is_clone =
+        |it: &&Path| it.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"ovl-idmapped"));
+    stacked.strip_prefix(stacked.ancestors().find(is_clone)?).ok()
 }
 
 /// Fails every request of a FUSE mount, waiting and to come, for good: what stands on it has to be started anew. The last
@@ -355,10 +368,13 @@ mod tests {
 
     #[test]
     fn what_an_overlay_stands_on_is_found_however_it_is_named() {
-        let stacked = Stacked(["/run/m/17", "/s/4/fs", "18", "5/fs"].map(PathBuf::from).to_vec());
+        let stacked = Stacked(
+            ["/run/m/17", "/s/4/fs", "18", "5/fs", "/c/ovl-idmapped81/19"].map(PathBuf::from).to_vec(),
+        );
         for (directory, has) in [
             ("/run/m/17", true),
             ("/run/m/18", true),
+            ("/run/m/19", true),
             ("/run/m/1", false),
             ("/run/m/7", false),
             ("/s/4", true),

@@ -87,12 +87,12 @@ impl Containers {
             self.count_missing_layers(&mounting);
         }
         let mounted = mounting?;
-        let (is_served, width) = (mounted.is_served(), mounted.width());
+        let (is_served, is_lazy) = (mounted.is_served(), mounted.is_lazy());
         let (this, lowers) = (Arc::clone(self), mounted.lowers().to_vec());
         let made = Arc::clone(&row);
         let stack = blocking(move || {
             this.snapshots.make_directories(&made, lowers.first().map(|lower| lower.as_path()))?;
-            this.snapshots.stack(&made, lowers, width)
+            this.snapshots.stack(&made, lowers, is_lazy)
         });
         let mounts = self.mounts_for_runtime(&chain, stack.await?, is_served).await?;
         if row.kind == Kind::Active {

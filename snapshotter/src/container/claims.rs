@@ -43,7 +43,7 @@ impl Containers {
         if !proven.is_empty() {
             self.prove(proven).await?;
         }
-        Ok(mounted)
+        self.copy_if_32_bit(key, &chain, mounted, deadline).await
     }
 
     /// The chain with the layers of those who have proven their claims, as far as a claim is in doubt.

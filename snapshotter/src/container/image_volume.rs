@@ -59,7 +59,7 @@ async fn fill(
     manifest: Sha256Digest,
     volume: PathBuf,
 ) -> Result<(), SnapshotError> {
-    let store = differ.blob_directory().await.map_err(ModelError::from)?;
+    let store = differ.links().store().path().await.map_err(ModelError::from)?;
     let path = store.join(manifest.to_hex());
     let blobs = blocking(move || named_blobs(&path).map_err(SnapshotError::file(&path))).await?;
     let (tars, files): (Vec<_>, Vec<_>) = blobs.into_iter().partition(|blob| blob.is_tar);

@@ -19,6 +19,7 @@ use d7y_proto::local::Reason;
 use d7y_proto::snapshots::Mount;
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tonic::Status;
 
 use super::{Containers, Unpacking};
@@ -142,18 +143,31 @@ impl Containers {
         let (Some(lowest), Some(differ), true) = (lowest, &self.differ, namespace_of(key).is_some()) else {
             return Err(self.stranded(refused));
         };
-        let unpacking = {
-            let mut unpackings = self.unpackings.lock();
-            let begin = || self.begin_unpacking(key, chain[lowest..].to_vec(), Arc::clone(differ), cause);
-            unpackings.entry(chain[lowest].id).or_insert_with(begin).clone()
-        };
+        let (this, key, below, differ) =
+            (Arc::clone(self), key.to_owned(), chain[lowest..].to_vec(), Arc::clone(differ));
+        let unpack = this.unpack(key, below, differ, cause.1.clone());
+        self.join_unpacking(&chain[lowest], cause, unpack, deadline).await
+    }
+
+    /// Waits until a lazy snapshot has become an ordinary one. `work` does that, unless another start has already begun it.
+    pub(super) async fn join_unpacking(
+        self: &Arc<Self>,
+        row: &Snapshot,
+        cause: (Reason, String),
+        work: BoxFuture<'static, Result<(), UnpackError>>,
+        deadline: Instant,
+    ) -> Result<(), SnapshotError> {
+        let Some(remote) = row.remote.clone() else { return Ok(()) };
+        let layer = remote.layer.task();
+        let begin = || self.begin_unpacking(row.id, remote, cause, work);
+        let unpacking = self.unpackings.lock().entry(row.id).or_insert_with(begin).clone();
         match tokio::time::timeout_at(deadline.into(), unpacking).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(source)) => {
                 self.metrics.start_stranded();
-                Err(SnapshotError::NotUnpacked { layer: *layer, source })
+                Err(SnapshotError::NotUnpacked { layer, source })
             }
-            Err(_) => Err(SnapshotError::Unpacking(*layer)),
+            Err(_) => Err(SnapshotError::Unpacking(layer)),
         }
     }
 
@@ -162,20 +176,19 @@ impl Containers {
         SnapshotError::Stranded(refused)
     }
 
-    /// `chain` has the snapshot to be unpacked first, and what it stands on.
     fn begin_unpacking(
         self: &Arc<Self>,
-        key: &str,
-        chain: Chained,
-        differ: Arc<Differ>,
+        id: SnapshotId,
+        remote: RemoteLayer,
         (reason, why): (Reason, String),
+        work: BoxFuture<'static, Result<(), UnpackError>>,
     ) -> Unpacking {
-        let (this, key, id) = (Arc::clone(self), key.to_owned(), chain[0].id);
-        let outcome = format!("{reason:?}");
+        let this = Arc::clone(self);
         let work = async move {
-            let unpacked = this.unpack(&key, &chain, &differ, &why).await;
-            if let (Ok(()), Some(remote)) = (&unpacked, &chain[0].remote) {
-                this.reporter.left().add(remote.chain_id, left_view(remote, outcome, why));
+            let unpacked = work.await;
+            if unpacked.is_ok() {
+                this.metrics.layer_unpacked();
+                this.reporter.left().add(remote.chain_id, left_view(&remote, format!("{reason:?}"), why));
             }
             this.unpackings.lock().remove(&id);
             unpacked.map_err(Arc::new)
@@ -189,27 +202,29 @@ impl Containers {
         unpacking
     }
 
-    async fn unpack(
-        self: &Arc<Self>,
-        key: &str,
-        chain: &[Arc<Snapshot>],
-        differ: &Differ,
-        why: &str,
-    ) -> Result<(), UnpackError> {
-        let row = self.store.get(&chain[0].name).map_err(SnapshotError::from)?;
-        // Whoever came here with an older look at it has what he wants.
-        let Some(remote) = &row.remote else { return Ok(()) };
-        let (layer, image) = (remote.layer.digest, &remote.reference);
-        tracing::warn!(%layer, image, "containerd is now unpacking a layer that was first accepted as lazy: {why}");
-        let lease = Lease { namespace: namespace_of(key).unwrap_or_default(), id: lease_id(row.id) };
-        differ.begin(&lease).await?;
-        let applied = self.apply_blob(differ, &lease, (&row, &remote.layer), &chain[1..]).await;
-        // If this fails, `end_stale_leases` deletes it later.
-        let _ = differ.end(&lease).await;
-        applied?;
-        self.is_unpacked(&row).await?;
-        self.metrics.layer_unpacked();
-        Ok(())
+    /// `chain` has the snapshot to be unpacked first, and what it stands on.
+    fn unpack(
+        self: Arc<Self>,
+        key: String,
+        chain: Chained,
+        differ: Arc<Differ>,
+        why: String,
+    ) -> BoxFuture<'static, Result<(), UnpackError>> {
+        async move {
+            let row = self.store.get(&chain[0].name).map_err(SnapshotError::from)?;
+            // Another start has unpacked it meanwhile.
+            let Some(remote) = &row.remote else { return Ok(()) };
+            let (layer, image) = (remote.layer.digest, &remote.reference);
+            tracing::warn!(%layer, image, "containerd is now unpacking a layer that was first accepted as lazy: {why}");
+            let lease = Lease { namespace: namespace_of(&key).unwrap_or_default(), id: lease_id(row.id) };
+            differ.begin(&lease).await?;
+            let applied = self.apply_blob(&differ, &lease, (&row, &remote.layer), &chain[1..]).await;
+            // If this fails, `end_stale_leases` deletes it later.
+            let _ = differ.end(&lease).await;
+            applied?;
+            Ok(self.is_unpacked(&row).await?)
+        }
+        .boxed()
     }
 
     /// Has containerd unpack a layer's blob into the snapshot's directory, on top of the snapshots `below`.
@@ -220,7 +235,8 @@ impl Containers {
         (row, layer): (&Arc<Snapshot>, &LayerRef),
         below: &[Arc<Snapshot>],
     ) -> Result<(), UnpackError> {
-        if !differ.has(lease, layer.digest).await? {
+        let has_record = differ.has(lease, layer.digest).await?;
+        if !has_record || differ.links().has(layer.digest).await {
             let blob = self.peer.read_blob(layer, self.waits.start.max(blobs::ANSWER)).await?;
             differ.store(lease, layer, blob, None).await?;
         }
@@ -236,13 +252,13 @@ impl Containers {
     }
 
     /// The mounts through which a snapshot's own directory is filled, without what an earlier attempt has left there.
-    async fn empty_directory(
+    pub(super) async fn empty_directory(
         self: &Arc<Self>,
         row: &Arc<Snapshot>,
         below: &Mounted,
     ) -> Result<Vec<Mount>, SnapshotError> {
         let (this, row, lowers) = (Arc::clone(self), Arc::clone(row), below.lowers().to_vec());
-        let width = below.width();
+        let is_lazy = below.is_lazy();
         blocking(move || {
             let directory = this.place.snapshot(row.id);
             match fs::remove_dir_all(&directory) {
@@ -252,12 +268,12 @@ impl Containers {
                 _ => {}
             }
             this.snapshots.make_directories(&row, lowers.first().map(|lower| lower.as_path()))?;
-            Ok(this.snapshots.stack(&row, lowers, width)?.mounts())
+            Ok(this.snapshots.stack(&row, lowers, is_lazy)?.mounts())
         })
         .await
     }
 
-    async fn is_unpacked(self: &Arc<Self>, row: &Arc<Snapshot>) -> Result<(), SnapshotError> {
+    pub(super) async fn is_unpacked(self: &Arc<Self>, row: &Arc<Snapshot>) -> Result<(), SnapshotError> {
         let (this, row) = (Arc::clone(self), Arc::clone(row));
         blocking(move || {
             let usage = this.snapshots.measure(row.id)?;

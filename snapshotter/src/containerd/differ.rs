@@ -6,12 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::diff_client::DiffClient;
-use containerd_client::services::v1::introspection_client::IntrospectionClient;
 use containerd_client::services::v1::leases_client::LeasesClient;
 use containerd_client::services::v1::namespaces_client::NamespacesClient;
 use containerd_client::services::v1::{
-    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, ListNamespacesRequest, ListRequest,
-    PluginsRequest, WriteAction, WriteContentRequest,
+    ApplyRequest, CreateRequest, DeleteRequest, InfoRequest, ListNamespacesRequest, ListRequest, WriteAction,
+    WriteContentRequest,
 };
 use containerd_client::types::{self, Descriptor};
 use d7y_proto::snapshots::Mount;
@@ -24,12 +23,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use crate::containerd::blob_links::{BlobLinks, PART_BYTES};
 use crate::containerd::content_disk::ContentDisk;
 use crate::error::UnpackError;
 use crate::resolve::{containerd, in_namespace};
 
-/// Of a blob in one message: gRPC's usual limit is 4 MiB.
-const PART_BYTES: u64 = 1 << 20;
 /// Of a layer whose compression containerd finds out from its first bytes.
 const ANY_TAR: &str = "application/vnd.docker.image.rootfs.diff.tar";
 const LEASE_HEADER: &str = "containerd-lease";
@@ -52,12 +50,17 @@ impl Lease<'_> {
     }
 }
 
-pub struct Differ(Channel);
+pub struct Differ(Channel, BlobLinks);
 
 impl Differ {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: PathBuf) -> Self {
-        Self(containerd(socket))
+        let channel = containerd(socket);
+        Self(channel.clone(), BlobLinks::new(channel))
+    }
+
+    pub fn links(&self) -> &BlobLinks {
+        &self.1
     }
 
     pub async fn begin(&self, lease: &Lease<'_>) -> Result<(), Status> {
@@ -93,6 +96,7 @@ impl Differ {
         Ok(listed.into_inner().namespaces.into_iter().map(|it| it.name).collect())
     }
 
+    /// True also for a blob that is only a link.
     pub async fn has(&self, lease: &Lease<'_>, blob: Sha256Digest) -> Result<bool, Status> {
         let ask = lease.request(InfoRequest { digest: blob.to_string() })?;
         match ContentClient::new(self.0.clone()).info(ask).await {
@@ -100,16 +104,6 @@ impl Differ {
             Err(status) if status.code() == Code::NotFound => Ok(false),
             Err(status) => Err(status),
         }
-    }
-
-    /// The directory in which containerd's content store keeps each blob under its SHA-256 digest.
-    pub async fn blob_directory(&self) -> Result<PathBuf, Status> {
-        let ask = PluginsRequest { filters: vec!["type==io.containerd.content.v1".to_owned()] };
-        let plugins = IntrospectionClient::new(self.0.clone()).plugins(ask).await?.into_inner().plugins;
-        let root = plugins.into_iter().find_map(|mut plugin| plugin.exports.remove("root"));
-        let root =
-            root.ok_or_else(|| Status::not_found("containerd's content store has no local directory"))?;
-        Ok(PathBuf::from(root).join("blobs/sha256"))
     }
 
     /// Takes a layer's blob into the content store, which checks size and digest. It stops early if `disk` runs short of space.
@@ -120,6 +114,11 @@ impl Differ {
         blob: UnixStream,
         disk: Option<&ContentDisk>,
     ) -> Result<(), UnpackError> {
+        // The link may be another namespace's. containerd would keep it, and discard what is written.
+        if self.links().has(layer.digest).await {
+            self.links().replace(layer, blob, disk).await?;
+            return Ok(self.links().list(lease.namespace, layer).await?);
+        }
         let (parts, messages) = mpsc::channel(2);
         let write = lease.request(ReceiverStream::new(messages))?;
         let stored = async {

@@ -41,7 +41,7 @@ pub enum SnapshotError {
          so that containerd downloads it"
     )]
     NotUnpacked { layer: Sha256Digest, source: Arc<UnpackError> },
-    #[error("containerd is still unpacking layer {0}, which d7y does not support; start the container again")]
+    #[error("layer {0} cannot be mounted lazily, and is still being unpacked; start the container again")]
     Unpacking(Sha256Digest),
     #[error(
         "images disagree about the content of layer {0}, which is being downloaded to verify it; start the container again"
@@ -94,6 +94,12 @@ pub enum UnpackError {
     Cut { received: u64, expected: u64 },
     #[error("containerd's disk ran short of space during the download; free some space")]
     DiskShort,
+    #[error("failed to copy the layer with cp: {0}")]
+    Copy(String),
+    #[error("failed to write the blob into containerd's content store")]
+    Write(#[source] io::Error),
+    #[error("the downloaded blob does not match its digest")]
+    Corrupt,
     #[error("containerd failed to unpack the layer")]
     Containerd(#[source] Box<Status>),
     #[error("the layer's tar has the diff id {0}, which differs from the one in the image's config")]

@@ -2,14 +2,17 @@
 //! (`docs/adr/0027`).
 //!
 //! The peer gives a blob, containerd checks its digest, and the image's manifest keeps it from containerd's collector. Nothing is noted
-//! on disk: a fetch that was cut off is made again. [`Blobs`] fetches one image's blobs, `BlobKeeper` does so for every image, and `LocalBlobs`
-//! passes blobs in the other direction.
+//! on disk: a fetch that was cut off is made again. [`Blobs`] fetches one image's blobs, `BlobKeeper` does so for every image, and `LinkedBlobs`
+//! for a blob that is read through its link. `LocalBlobs` passes blobs in the other direction.
 
 mod keeper;
+mod linked;
 mod local;
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +20,13 @@ use std::time::Duration;
 use containerd_client::services::v1::content_client::ContentClient;
 use containerd_client::services::v1::images_client::ImagesClient;
 use containerd_client::services::v1::{Image as Named, Info, ListImagesRequest, UpdateRequest};
-use d7y_peer_client::LocalClient;
+use d7y_peer_client::{ClientError, LocalClient};
+use d7y_proto::local::Reason;
 use d7y_types::{LayerRef, Sha256Digest, registry_host};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
 use prost_types::FieldMask;
+use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -29,16 +34,20 @@ use tonic::transport::Channel;
 use crate::containerd::content_disk::ContentDisk;
 use crate::containerd::differ::{Differ, Lease};
 use crate::error::UnpackError;
+use crate::meta::Store;
 use crate::resolve::{
     ContainerdContent, ContentError, Image, Resolver, SOURCE_LABEL, Unresolved, containerd, in_namespace,
 };
 pub(crate) use keeper::{AwaitedBlobs, BlobKeeper};
+pub(crate) use linked::LinkedBlobs;
 pub(crate) use local::LocalBlobs;
 
 /// Layers of one image at once, as containerd's own pull has it.
 const AT_ONCE: usize = 3;
 /// For the peer to say whether it gives a blob; it may have to ask the registry.
 pub(crate) const ANSWER: Duration = Duration::from_secs(60);
+/// The deadline of one call to the peer. The peer keeps opening a layer for as long as a call waits for it.
+const PEER_DEADLINE: Duration = Duration::from_secs(5);
 /// The free space that a blob leaves on containerd's disk if a user waits for it.
 const KEEP_FREE_BYTES: u64 = 64 << 20;
 /// A manifest keeps the blob that a label of this name and the layer's number names.
@@ -186,18 +195,38 @@ impl Blobs {
     ) -> Result<(), UnpackError> {
         // A pull with `discard_unpacked_layers` has left it out.
         self.label(lease, manifest, format!("{LAYER_LABEL}{number}"), layer.digest.to_string()).await?;
-        if self.differ.has(lease, layer.digest).await? {
+        if self.differ.has(lease, layer.digest).await? && !self.differ.links().has(layer.digest).await {
             return Ok(());
         }
-        // A content store that is a plugin has no directory.
-        let directory = self.differ.blob_directory().await.ok();
-        let disk = directory.map(|directory| ContentDisk::new(directory, self.keep_free_bytes));
-        let destination = OptionFuture::from(disk.as_ref().map(ContentDisk::measure)).await.flatten();
-        let blob = self.peer.read_blob_for(layer, destination, ANSWER).await?;
+        let (blob, disk) = self.download(layer).await?;
         self.differ.store(lease, layer, blob, disk.as_ref()).await?;
         // A push to the same registry links the blob by it.
         let source = format!("{SOURCE_LABEL}{}", registry_host(&layer.registry));
         Ok(self.label(lease, layer.digest, source, layer.repository.clone()).await?)
+    }
+
+    /// Begins a blob's download, if it fits on containerd's disk.
+    async fn download(&self, layer: &LayerRef) -> Result<(UnixStream, Option<ContentDisk>), UnpackError> {
+        // A content store that is a plugin has no directory.
+        let directory = self.differ.links().store().path().await.ok();
+        let disk = directory.map(|directory| ContentDisk::new(directory, self.keep_free_bytes));
+        let destination = OptionFuture::from(disk.as_ref().map(ContentDisk::measure)).await.flatten();
+        Ok((self.peer.read_blob_for(layer, destination, ANSWER).await?, disk))
+    }
+
+    /// Waits for a layer's index. The peer that builds it keeps the blob, so an earlier request could cost the registry a second download.
+    async fn wait_for_index(&self, layer: &LayerRef, store: &Store) -> Result<(), ClientError> {
+        if !layer.format.proves_diff_id() || store.lazy_layer(layer.task()).is_none() {
+            return Ok(());
+        }
+        loop {
+            match self.peer.open_layer(layer, PEER_DEADLINE).await {
+                Err(ClientError::Refused { reason: Reason::Deadline, .. }) => {}
+                // containerd will unpack such a layer from its blob.
+                Err(error) if error.reason() == Reason::NotTaken => return Ok(()),
+                opened => return opened.map(drop),
+            }
+        }
     }
 
     async fn label(
@@ -213,4 +242,17 @@ impl Blobs {
         let update = lease.request(UpdateRequest { info: Some(info), update_mask })?;
         ContentClient::new(self.channel.clone()).update(update).await.map(drop)
     }
+}
+
+/// The lazy layers by the digests of their blobs.
+fn lazy_layers(store: &Store) -> HashMap<Sha256Digest, LayerRef> {
+    store.tasks().into_iter().filter_map(|task| store.lazy_layer(task)).map(|it| (it.digest, it)).collect()
+}
+
+/// Opens a blob in containerd's content store. Fails for a link.
+async fn open_blob(differ: &Differ, blob: Sha256Digest) -> io::Result<File> {
+    let path = differ.links().store().path().await.map_err(io::Error::other)?.join(blob.to_hex());
+    let mut options = tokio::fs::File::options();
+    options.read(true).custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+    Ok(options.open(path).await?.into_std().await)
 }

@@ -3,7 +3,7 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use d7y_fuse::{
@@ -14,10 +14,12 @@ use d7y_types::ByteRange;
 use parking_lot::RwLock;
 
 use crate::layers::aliases::Aliases;
+use crate::layers::blob_files::BlobFiles;
 use crate::layers::disk_file::DiskFile;
 use crate::layers::reads::{Reader, Source};
 use crate::layers::registry::{FIRST_ID, MountId};
 use crate::layers::tree::{self, ServedTree};
+use crate::place::BLOBS;
 
 /// Inside the FUSE mount: the directory of layer devices, one file per mount id.
 pub const DEVICES: &str = "d";
@@ -25,6 +27,8 @@ pub const DEVICES: &str = "d";
 pub const TREES: &str = "t";
 /// Inside the FUSE mount: the directory of merged disks, one directory per id.
 pub const DISKS: &str = "v";
+/// Inside [`TREES`]: a link to an empty directory. containerd shortens and idmaps the paths of layers only if they have one directory.
+pub const EMPTY_LAYER: &str = "e";
 /// A merged disk in its directory. Kata's Go runtime accepts no other name.
 pub const DISK_FILE: &str = "layer.erofs";
 
@@ -38,6 +42,8 @@ const CONGESTED_FROM_READS: u16 = 16;
 const DEVICES_NODE: NodeId = NodeId(2);
 const TREES_NODE: NodeId = NodeId(3);
 const DISKS_NODE: NodeId = NodeId(4);
+const BLOBS_NODE: NodeId = NodeId(5);
+const EMPTY_LAYER_NODE: NodeId = NodeId(6);
 /// The upper halves of the node ids of a disk. No mount has these ids, so an older snapshotter answers ESTALE for them.
 const DISK_DIRECTORY_NODES: u32 = 1;
 const DISK_FILE_NODES: u32 = 2;
@@ -54,12 +60,15 @@ pub struct LayerNode {
 ///
 /// | Path | Node id |
 /// |---|---|
-/// | `/`, `/d`, `/t`, `/v` | 1, 2, 3, 4 |
+/// | `/`, `/d`, `/t`, `/v`, `/b`, `/t/e` | 1 to 6 |
+/// | `/b/<digest>-<size>`: a blob | a hash of its name, with the top bit set |
 /// | `/d/<id>`: the layer's device | the mount id |
 /// | `/t/<id>/..`: the layer's files | mount id in the upper, node of the tree in the lower 32 bits |
 /// | `/v/<id>`, `/v/<id>/layer.erofs`: a merged disk | 1 or 2 in the upper, its id in the lower 32 bits |
 pub struct LayerFilesystem {
     aliases: Aliases,
+    blobs: Arc<BlobFiles>,
+    empty: PathBuf,
     reader: Arc<Reader>,
     layers: RwLock<HashMap<MountId, Arc<LayerNode>>>,
     disks: RwLock<HashMap<MountId, Arc<DiskFile>>>,
@@ -71,6 +80,9 @@ enum Place {
     Tree(MountId, Arc<Source>, Arc<ServedTree>, d7y_image::NodeId),
     DiskDirectory(u32),
     Disk(Arc<DiskFile>),
+    /// With its size.
+    Blob(u64),
+    EmptyLayer,
 }
 
 impl Place {
@@ -81,15 +93,17 @@ impl Place {
                 tree.parent(*node).map_or(TREES_NODE, |parent| tree::node_id(*id, parent))
             }
             Self::DiskDirectory(_) => DISKS_NODE,
-            Self::Top(_) | Self::Device(_) | Self::Disk(_) => NodeId::ROOT,
+            Self::Top(_) | Self::Device(_) | Self::Disk(_) | Self::Blob(_) | Self::EmptyLayer => NodeId::ROOT,
         }
     }
 }
 
 impl LayerFilesystem {
-    pub fn new(mount_point: &Path, reader: Arc<Reader>) -> Self {
+    pub(crate) fn new(place: &crate::place::Place, reader: Arc<Reader>, blobs: Arc<BlobFiles>) -> Self {
         Self {
-            aliases: Aliases::new(mount_point.join(TREES)),
+            aliases: Aliases::new(place.fuse().join(TREES)),
+            blobs,
+            empty: place.empty(),
             reader,
             layers: RwLock::default(),
             disks: RwLock::default(),
@@ -122,6 +136,8 @@ impl LayerFilesystem {
     fn place(&self, node: NodeId) -> Result<Place, Errno> {
         let (high, low) = ((node.0 >> 32) as u32, node.0 as u32);
         match high {
+            _ if node == EMPTY_LAYER_NODE => Ok(Place::EmptyLayer),
+            _ if BlobFiles::is_blob(node) => self.blobs.size(node).map(Place::Blob),
             0 if low < FIRST_ID => Ok(Place::Top(node)),
             0 => self.layer(low).map(Place::Device),
             DISK_DIRECTORY_NODES => self.disk(low).map(|_| Place::DiskDirectory(low)),
@@ -182,12 +198,17 @@ impl Filesystem for LayerFilesystem {
                 Some(DEVICES) => DEVICES_NODE,
                 Some(TREES) => TREES_NODE,
                 Some(DISKS) => DISKS_NODE,
+                Some(BLOBS) => BLOBS_NODE,
                 _ => return Err(Errno::NO_ENTRY),
             },
+            Place::Top(BLOBS_NODE) => self.blobs.look_up(name)?,
+            Place::Top(TREES_NODE) if name == EMPTY_LAYER => EMPTY_LAYER_NODE,
             Place::Top(directory) => self.listed(directory, name)?,
             Place::DiskDirectory(id) if name == DISK_FILE => node_id(DISK_FILE_NODES, id),
             Place::DiskDirectory(_) => return Ok(None),
-            Place::Device(_) | Place::Disk(_) => return Err(Errno::NOT_A_DIRECTORY),
+            Place::Device(_) | Place::Disk(_) | Place::Blob(_) | Place::EmptyLayer => {
+                return Err(Errno::NOT_A_DIRECTORY);
+            }
             Place::Tree(id, _, tree, directory) => {
                 tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?;
                 match tree.child(directory, name.as_bytes()) {
@@ -203,6 +224,8 @@ impl Filesystem for LayerFilesystem {
         match self.place(node)? {
             // Root alone may enter, as with every place of layers.
             Place::Top(_) | Place::DiskDirectory(_) => Ok(plain(FileKind::Directory, 0o700, 0)),
+            Place::Blob(bytes) => Ok(plain(FileKind::Regular, 0o400, bytes)),
+            Place::EmptyLayer => Ok(plain(FileKind::Symlink, 0o777, self.empty.as_os_str().len() as u64)),
             Place::Disk(disk) => Ok(plain(FileKind::Regular, 0o400, disk.bytes())),
             Place::Device(layer) => Ok(plain(FileKind::Regular, 0o400, layer.device_bytes)),
             Place::Tree(_, _, tree, node) => Ok(tree.attributes(node)),
@@ -214,6 +237,14 @@ impl Filesystem for LayerFilesystem {
             Ok(Place::Tree(_, _, tree, node)) => tree.inode_number(node),
             _ => node.0,
         }
+    }
+
+    fn is_looked_up_each_time(&self, node: NodeId) -> bool {
+        BlobFiles::is_blob(node)
+    }
+
+    fn allows_id_mapping(&self) -> bool {
+        true
     }
 
     fn resolves_handles(&self) -> bool {
@@ -232,6 +263,8 @@ impl Filesystem for LayerFilesystem {
                 Err(errno) => return reply.error(errno),
             },
             Ok(Place::Disk(disk)) => return disk.read(&self.reader, range, reply),
+            Ok(Place::Blob(_)) => return self.blobs.read(node, range, reply),
+            Ok(Place::EmptyLayer) => return reply.error(Errno::INVALID),
             Ok(Place::Top(_) | Place::DiskDirectory(_)) => return reply.error(Errno::IS_A_DIRECTORY),
             Err(errno) => return reply.error(errno),
         };
@@ -266,7 +299,9 @@ impl Filesystem for LayerFilesystem {
             Place::DiskDirectory(id) => {
                 let _ = listing.add(OsStr::new(DISK_FILE), node_id(DISK_FILE_NODES, id), FileKind::Regular);
             }
-            Place::Device(_) | Place::Disk(_) => return Err(Errno::NOT_A_DIRECTORY),
+            Place::Device(_) | Place::Disk(_) | Place::Blob(_) | Place::EmptyLayer => {
+                return Err(Errno::NOT_A_DIRECTORY);
+            }
             Place::Tree(id, _, tree, directory) => {
                 let children = tree.children(directory).ok_or(Errno::NOT_A_DIRECTORY)?;
                 let done = listing.next.max(offset) - listing.next;
@@ -285,6 +320,7 @@ impl Filesystem for LayerFilesystem {
     fn read_link(&self, node: NodeId) -> Result<Cow<'_, [u8]>, Errno> {
         match self.place(node)? {
             Place::Tree(_, _, tree, node) => tree::link_target(tree.node(node)).map(Cow::Owned),
+            Place::EmptyLayer => Ok(Cow::Borrowed(self.empty.as_os_str().as_bytes())),
             _ => Err(Errno::INVALID),
         }
     }

@@ -26,6 +26,7 @@
 
 pub(crate) mod aliases;
 pub(crate) mod announce;
+pub(crate) mod blob_files;
 mod chunks;
 mod device;
 mod disk_file;
@@ -59,12 +60,12 @@ pub use disks::{Disk, DiskError, Disks};
 pub use driver::{Driver, DriverError};
 pub use erofs::probe_spacing;
 pub use error::LayerError;
-pub use filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
+pub use filesystem::{DEVICES, EMPTY_LAYER, LayerFilesystem, LayerNode, TREES};
 pub use inherit::inherit_on_disk;
 pub use needs::Needs;
-pub use numbers::Width;
 pub use pins::{List, Pins};
 pub use reads::{Reader, Source};
 pub use registry::{Backing, MountId, MountKey, MountRecord, Registry, RegistryError};
 pub use session::{Connection, FUSE_DESCRIPTOR, SessionError, id_mapped_mounts};
 pub use table::{ChainLayer, Layers, LayersParts, Mounted};
+pub(crate) use whiteouts::hide_below;

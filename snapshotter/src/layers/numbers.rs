@@ -1,7 +1,7 @@
 //! The inode numbers of a container's files (`docs/adr/0056`).
 //!
-//! [`Width`] is decided for each image. A wide overlay puts a file's layer into the top bits of its number, and shows one device number.
-//! A narrow overlay shows the layers' numbers as they are. In both, each layer has a [`NumberRange`] of its own in the low 32 bits.
+//! overlayfs puts a file's layer into the top bits of its number, and shows one device number. Each layer has a [`NumberRange`] of its own
+//! in the low 32 bits. 32-bit programs cannot use such numbers, so their images are found by their [`Loader`], and are not mounted lazily.
 
 use std::fs;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use crate::layers::registry::{Form, MountId, MountKey};
 
 /// The low 32 bits of an image's numbers. The files that a container writes have smaller ones, except on very large disks.
 pub(super) const NUMBERS: Range<u32> = (1 << 31) + (1 << 14)..u32::MAX;
-/// The distance between the FUSE driver's wide numbers. It is odd, so that their low 16 bits, which cpio keeps, repeat only rarely.
+/// The distance between the FUSE driver's numbers. It is odd, so their low 16 bits, which cpio keeps, repeat only after 65,536 files.
 const FUSE_STEP: u32 = FLOAT_SPACING + 1;
 /// The loaders of glibc's 32-bit programs on x86 and Arm. Programs that use musl always have large-file support.
 const LOADERS: [&str; 3] = ["ld-linux.so.2", "ld-linux-armhf.so.3", "ld-linux.so.3"];
@@ -23,15 +23,6 @@ const LOADER_DIRECTORIES: [&str; 2] = ["lib", "usr/lib"];
 const MAX_SPACED_FILES: usize = 1 << 18;
 /// So many are spaced on any disk, because unpacking the layer would take more of it.
 const FEW_FILES: usize = 4096;
-
-/// The size of an image's inode numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Width {
-    /// 64 bits.
-    Wide,
-    /// 32 bits.
-    Narrow,
-}
 
 /// What a layer does to the loaders of 32-bit programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,19 +61,29 @@ pub(super) struct NumberRange {
     owner: ImageUuid,
     first: u32,
     end: u32,
+    /// With the FUSE driver: the low 16 bits with which the layer above continues.
+    next_low: Option<u16>,
 }
 
 impl NumberRange {
     /// Derives the range from the layer's content. So it survives a reboot, and a changed file gets another number in the next release.
     /// If the layers `below` leave no gap, which only sparse numbers can cause, the FUSE driver's numbers go between theirs.
-    pub(super) fn choose(owner: ImageUuid, span: u64, below: &[Self]) -> Self {
+    ///
+    /// `fuse_nodes` is the number of nodes of a layer that the FUSE driver serves.
+    pub(super) fn choose(owner: ImageUuid, span: u64, fuse_nodes: Option<usize>, below: &[Self]) -> Self {
         let span = u32::try_from(span).unwrap_or(u32::MAX);
+        let low = below.last().and_then(|range| range.next_low);
         let candidate = |attempt| {
-            let first = owner.pick(NUMBERS.start..NUMBERS.end - span, attempt);
-            Self { owner, first, end: first.saturating_add(span) }
+            let picked =
+                owner.pick(NUMBERS.start..(NUMBERS.end - span).saturating_sub(u16::MAX.into()), attempt);
+            let first = picked + low.map_or(0, |low| u32::from(low.wrapping_sub(picked as u16)));
+            let next_low =
+                fuse_nodes.map(|nodes| first.wrapping_add((nodes as u32).wrapping_mul(FUSE_STEP)) as u16);
+            Self { owner, first, end: first.saturating_add(span), next_low }
         };
+        let is_same = |old: &Self, new: &Self| (old.owner, old.first) == (owner, new.first);
         let is_apart =
-            |old: &Self, new: &Self| old.owner == owner || old.end <= new.first || new.end <= old.first;
+            |old: &Self, new: &Self| is_same(old, new) || old.end <= new.first || new.end <= old.first;
         let offset = |range: &Self| range.first % FUSE_STEP;
         let find = |fits: &dyn Fn(&Self, &Self) -> bool| {
             (0..=u8::MAX).map(candidate).find(|new| below.iter().all(|old| fits(old, new)))
@@ -116,11 +117,11 @@ pub struct FuseNumbers {
 impl FuseNumbers {
     pub(super) fn new(id: MountId, key: &MountKey) -> Self {
         let (id, step) = (u64::from(id.0), u64::from(FLOAT_SPACING));
-        match (key.first_number, key.first_wide) {
-            (Some(first), _) => Self { first: first.into(), step: 1 },
+        match (key.first_wide, key.first_number) {
             // overlayfs takes the top three bits.
-            (_, Some(first)) => Self { first: id << 39 | u64::from(first), step: FUSE_STEP.into() },
+            (Some(first), _) => Self { first: id << 39 | u64::from(first), step: FUSE_STEP.into() },
             // The mounts of earlier releases keep their numbers.
+            (_, Some(first)) => Self { first: first.into(), step: 1 },
             _ if key.form < Form::RENUMBERED => Self { first: id << 32, step: 1 },
             _ => Self { first: (id << 39) + (id * 0x9e37_79b9 % (1 << 21)) * step + id % (step / 2), step },
         }
@@ -140,16 +141,33 @@ mod tests {
         // Half a million sparse inodes in all.
         let (span, mut ranges) = (5000 * u64::from(FLOAT_SPACING), Vec::new());
         for layer in 0..100 {
-            ranges.push(NumberRange::choose(ImageUuid([layer; 16]), span, &ranges));
+            ranges.push(NumberRange::choose(ImageUuid([layer; 16]), span, None, &ranges));
         }
-        assert_eq!(NumberRange::choose(ImageUuid([7; 16]), span, &ranges).first, ranges[7].first);
+        assert_eq!(NumberRange::choose(ImageUuid([7; 16]), span, None, &ranges).first, ranges[7].first);
         ranges.sort_by_key(|range| range.first);
         assert!(ranges.windows(2).all(|pair| pair[0].end <= pair[1].first));
         for layer in 100..200 {
-            let large = NumberRange::choose(ImageUuid([layer; 16]), 1 << 30, &ranges);
+            let large = NumberRange::choose(ImageUuid([layer; 16]), 1 << 30, None, &ranges);
             let mut overlapped = ranges.iter().filter(|old| old.first < large.end && large.first < old.end);
             assert!(overlapped.all(|old| old.first % FUSE_STEP != large.first % FUSE_STEP));
         }
-        assert_eq!(NumberRange::choose(ImageUuid([200; 16]), u64::MAX, &ranges).first, NUMBERS.start);
+        assert_eq!(NumberRange::choose(ImageUuid([200; 16]), u64::MAX, None, &ranges).first, NUMBERS.start);
+    }
+
+    #[test]
+    fn low_16_bits_are_distinct_in_a_whole_image() {
+        use rand::{RngExt, SeedableRng};
+        for seed in 0..20 {
+            let (mut random, mut ranges) = (rand::rngs::StdRng::seed_from_u64(seed), Vec::new());
+            let mut seen = std::collections::HashSet::new();
+            while seen.len() < 1 << 16 {
+                let nodes = random.random_range(1..20_000).min((1 << 16) - seen.len());
+                let span = nodes as u64 * u64::from(FUSE_STEP);
+                let range = NumberRange::choose(ImageUuid(random.random()), span, Some(nodes), &ranges);
+                let mut low = (0..nodes as u32).map(|node| (range.first + node * FUSE_STEP) as u16);
+                assert!(low.all(|low| seen.insert(low)), "seed {seed}");
+                ranges.push(range);
+            }
+        }
     }
 }

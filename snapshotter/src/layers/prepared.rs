@@ -11,7 +11,7 @@ use crate::layers::device::{Decoded, Device, DeviceSlot};
 use crate::layers::driver::Driver;
 use crate::layers::error::LayerError;
 use crate::layers::inherit::inherit;
-use crate::layers::numbers::{Loader, NumberRange, Width, can_space};
+use crate::layers::numbers::{Loader, NumberRange, can_space};
 use crate::layers::registry::{Backing, Form, MountKey, MountRecord};
 use crate::layers::whiteouts::drop_idle_whiteouts;
 use crate::meta::RemoteLayer;
@@ -23,7 +23,6 @@ pub(super) struct MountRequest {
     pub(super) slot: Arc<DeviceSlot>,
     /// The best that its user can take.
     pub(super) backing: Backing,
-    pub(super) width: Width,
     /// The inode numbers of the layers below.
     pub(super) taken: Vec<NumberRange>,
 }
@@ -42,9 +41,8 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Covers all that the mount shows. The bootstrap's UUID stands for the layer's data.
     pub(super) fn fingerprint(&self) -> u64 {
-        let MountKey { first_number, first_wide, .. } = self.record.key;
-        let firsts = [first_number, first_wide].map(|first| first.unwrap_or(0).to_le_bytes());
-        let hash = Sha256::new().chain_update(&self.bootstrap).chain_update(firsts.as_flattened()).finalize();
+        let first = self.numbers.first().to_le_bytes();
+        let hash = Sha256::new().chain_update(&self.bootstrap).chain_update(first).finalize();
         hash[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte))
     }
 }
@@ -55,9 +53,9 @@ pub(super) fn prepare(
     device: Arc<Device>,
     Decoded { index, share }: Decoded,
     lowers: &[PathBuf],
-    (driver, wide, place): (Driver, Spacing, &Place),
+    (driver, spacing, place): (Driver, Spacing, &Place),
 ) -> Result<Prepared, LayerError> {
-    let &MountRequest { ref remote, ref slot, backing, width, ref taken } = request;
+    let &MountRequest { ref remote, ref slot, backing, ref taken } = request;
     let layer = remote.layer.task();
     let mut tree = layer_tree(&index).map_err(|source| LayerError::Read { layer, source })?;
     drop(index);
@@ -74,8 +72,8 @@ pub(super) fn prepare(
         tree.apply_acls().map_err(|source| LayerError::Acls { layer, source })?;
     }
     let bootstrap = write_bootstrap_as(&tree, uuid).map_err(unwritable)?.bytes;
-    let spacing = if width == Width::Wide { wide } else { Spacing::Dense };
-    let numbers = NumberRange::choose(uuid, spacing.span(&tree, bootstrap.len()), taken);
+    let fuse_nodes = (driver == Driver::Fuse).then(|| tree.node_count());
+    let numbers = NumberRange::choose(uuid, spacing.span(&tree, bootstrap.len()), fuse_nodes, taken);
     let renumbered = match driver {
         Driver::Erofs => {
             let files = tree.node_count();
@@ -97,16 +95,14 @@ pub(super) fn prepare(
     }
     drop(share);
     let backing = slot.backing(&device, backing);
-    let [first_number, first_wide] =
-        [Width::Narrow, Width::Wide].map(|of| (width == of).then_some(numbers.first()));
     let key = MountKey {
         layer,
         layout: device.layout,
         chain,
         backing,
         form: Form::NOW,
-        first_number,
-        first_wide,
+        first_number: None,
+        first_wide: Some(numbers.first()),
         driver,
     };
     let created = device.file().metadata().and_then(|found| found.created());

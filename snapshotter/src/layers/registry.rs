@@ -57,10 +57,10 @@ pub struct MountKey {
     /// How the bootstrap was made of the index: what an older snapshotter mounted stays beside it.
     #[serde(default)]
     pub form: Form,
-    /// The first of the mount's inode numbers, if they have 32 bits. It depends on the layers below.
+    /// The first inode number of a mount with 32-bit numbers, which 0.5.0 has made for containers that may still run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_number: Option<u32>,
-    /// The same for the low 32 bits of wide numbers.
+    /// The low 32 bits of the mount's first inode number. They depend on the layers below.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_wide: Option<u32>,
     /// Not stored. The records of all releases show it by their mount point, which only EROFS has.

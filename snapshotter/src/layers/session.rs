@@ -79,11 +79,6 @@ impl Connection {
         self.driver
     }
 
-    /// The kernel fixes them when it makes the FUSE mount, so they can be those of the other driver.
-    pub fn privileges(&self) -> Privileges {
-        self.privileges
-    }
-
     pub fn is_live(&self) -> bool {
         self.live.is_some()
     }
@@ -188,14 +183,16 @@ fn clear(place: &Place) -> Result<(), SessionError> {
     Ok(())
 }
 
-/// Whether containers with user namespaces can stand on layers of this driver. Of FUSE mounts the kernel makes no idmapped
-/// ones.
+/// Whether containers with user namespaces can stand on layers of this driver. The FUSE mount must be served.
 pub async fn id_mapped_mounts(driver: Driver, place: &Place) -> IdMappedMounts {
-    if driver == Driver::Fuse {
-        return IdMappedMounts::Refused("the FUSE driver does not support idmapped mounts".into());
-    }
-    let (layers, mounts) = (place.root().to_owned(), place.run().to_owned());
-    let probed = tokio::task::spawn_blocking(move || mounts::probe_id_mapped_mounts(&layers, &mounts)).await;
+    let place = place.clone();
+    let probe = move || match driver {
+        Driver::Erofs => mounts::probe_id_mapped_mounts(place.root(), place.run()),
+        Driver::Fuse => {
+            mounts::probe_id_mapped_fuse(&place.fuse(), &place.fuse(), &[place.root(), place.run()])
+        }
+    };
+    let probed = tokio::task::spawn_blocking(probe).await;
     match probed.unwrap_or_else(|error| Err(io::Error::other(error))) {
         Ok(found) => found,
         // On a full disk nothing can be tried, and the answer would stand until the next start.

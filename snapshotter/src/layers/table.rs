@@ -16,14 +16,13 @@ use parking_lot::Mutex;
 
 pub use chain::Mounted;
 
-use crate::config::InodeNumbers;
 use crate::layers::device::DeviceSlot;
 use crate::layers::driver::Driver;
 use crate::layers::erofs::{self, path_of_descriptor};
 use crate::layers::error::LayerError;
 use crate::layers::filesystem::{DEVICES, LayerFilesystem, LayerNode, TREES};
 use crate::layers::needs::Needs;
-use crate::layers::numbers::{FuseNumbers, Loader, NumberRange, Width};
+use crate::layers::numbers::{FuseNumbers, Loader, NumberRange};
 use crate::layers::page_cache::MountedLayer;
 use crate::layers::pins::Pins;
 use crate::layers::prepared::Prepared;
@@ -65,8 +64,7 @@ pub struct LayersParts {
     pub filesystem: Arc<LayerFilesystem>,
     /// The driver of new mounts.
     pub driver: Driver,
-    pub inode_numbers: InodeNumbers,
-    /// How wide inode numbers are kept apart.
+    /// How inode numbers are kept apart.
     pub spacing: Spacing,
     pub place: Place,
     pub metrics: Metrics,
@@ -88,13 +86,13 @@ struct MountedAt {
     slot: Arc<DeviceSlot>,
 }
 
-/// A layer on a chain, with a backing and the width of its inode numbers.
+/// A layer on a chain, with a backing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct DecidedFor(Sha256Digest, Sha256Digest, Backing, Width);
+struct DecidedFor(Sha256Digest, Sha256Digest, Backing);
 
 impl DecidedFor {
-    fn new(remote: &RemoteLayer, backing: Backing, width: Width) -> Self {
-        Self(remote.layer.task(), remote.chain_id, backing, width)
+    fn new(remote: &RemoteLayer, backing: Backing) -> Self {
+        Self(remote.layer.task(), remote.chain_id, backing)
     }
 }
 

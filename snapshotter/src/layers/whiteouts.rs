@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use d7y_image::{NodeId, Tree};
-use rustix::fs::lgetxattr;
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
 use rustix::io::Errno;
 
 /// The directory hides what the layers below it have there.
@@ -122,4 +122,19 @@ fn first_byte(path: &Path, name: &str) -> io::Result<Option<u8>> {
         Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOSYS) => Ok(None),
         Err(errno) => Err(errno.into()),
     }
+}
+
+/// Makes the directory `top` hide all files of the directories `below`. overlayfs ignores an opaque root, so each name needs its own mark.
+pub fn hide_below(top: &Path, below: &[PathBuf]) -> io::Result<()> {
+    for directory in below {
+        for entry in std::fs::read_dir(directory)? {
+            let path = top.join(entry?.file_name());
+            match path.symlink_metadata() {
+                Ok(own) if own.is_dir() => lsetxattr(&path, OPAQUE, &[OPAQUE_VALUE], XattrFlags::empty())?,
+                Ok(_) => {}
+                Err(_) => mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), 0)?,
+            }
+        }
+    }
+    Ok(())
 }

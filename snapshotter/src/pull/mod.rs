@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_proto::local::Reason;
 use d7y_types::{Format, LayerRef, Sha256Digest};
+use futures_util::future::OptionFuture;
 
 use self::history::{Pulling, Pulls};
 use crate::error::{SnapshotError, blocking};
 use crate::images::Images;
+use crate::images::blobs::LinkedBlobs;
 use crate::layers::announce::Announcer;
 use crate::layers::starting::Starting;
 use crate::layers::starts::{Starts, Step, What};
@@ -95,6 +97,7 @@ pub struct Puller {
     resolver: Option<Arc<Resolver>>,
     announcer: Arc<Announcer>,
     images: Arc<Images>,
+    linked_blobs: Option<Arc<LinkedBlobs>>,
     reporter: Arc<Reporter>,
     starts: Arc<Starts>,
     starting: Arc<Starting>,
@@ -104,7 +107,12 @@ pub struct Puller {
 }
 
 impl Puller {
-    pub fn new(parts: &Parts<'_>, images: Arc<Images>, reporter: Arc<Reporter>) -> Self {
+    pub fn new(
+        parts: &Parts<'_>,
+        images: Arc<Images>,
+        reporter: Arc<Reporter>,
+        linked_blobs: Option<Arc<LinkedBlobs>>,
+    ) -> Self {
         let Parts { config, store, peer, resolver, announcer, starts, starting, metrics, .. } = parts.clone();
         let (prepare_wait, pulls) = (config.prepare_wait.get(), Pulls::default());
         Self {
@@ -113,6 +121,7 @@ impl Puller {
             resolver,
             announcer,
             images,
+            linked_blobs,
             reporter,
             starts,
             starting,
@@ -188,6 +197,14 @@ impl Puller {
                     self.metrics.prepared(fallback.outcome);
                     return Err(SnapshotError::Foreign(format, why.clone()).into());
                 }
+                if let Some(blobs) =
+                    self.linked_blobs.as_ref().filter(|_| fallback.outcome == PrepareOutcome::PeerUnavailable)
+                {
+                    // containerd now fetches this layer and all above it.
+                    let left: Vec<_> =
+                        image.layers[position..].iter().flatten().map(|layer| layer.digest).collect();
+                    blobs.unlink_until_peer_returns(&left).await;
+                }
                 self.pulls.left(image.manifest, fallback.outcome);
                 self.reporter.left().add(hints.chain_id, fallback.view(&image, position));
                 return Err(NotLazy::Fallback(fallback));
@@ -206,9 +223,11 @@ impl Puller {
         };
         let name = remote_name(hints.chain_id, parents.first().map(|row| &**row));
         let row = NewSnapshot { name, parent: new.parent.clone(), labels: new.labels.clone() };
-        let (this, layer) = (Arc::clone(self), remote.layer.task());
-        blocking(move || this.store_remote(row, remote)).await?;
-        self.images.add_layer(layer);
+        let (this, layer) = (Arc::clone(self), remote.layer.clone());
+        let link = self.linked_blobs.as_ref().zip(namespace_of(&new.name));
+        let link = OptionFuture::from(link.map(|(blobs, namespace)| blobs.link(namespace, &layer)));
+        tokio::join!(blocking(move || this.store_remote(row, remote)), link).0?;
+        self.images.add_layer(layer.task());
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use crate::meta::Timestamp;
+use crate::resolve::blob_directory::BlobDirectory;
 
 /// How many blobs of one listing are looked at; a node's content store has hundreds.
 const MAX_LISTED: usize = 100_000;
@@ -42,6 +43,11 @@ pub struct BlobInfo {
 pub trait Content: Send + Sync {
     async fn info(&self, namespace: &str, digest: Sha256Digest) -> Result<Option<BlobInfo>, ContentError>;
 
+    /// True if the store has the blob's bytes, and not only a link to them.
+    async fn has_blob(&self, namespace: &str, digest: Sha256Digest) -> Result<bool, ContentError> {
+        Ok(self.info(namespace, digest).await?.is_some())
+    }
+
     /// Blobs of at most `max_bytes` that have the label (all, without one), in no order.
     async fn list(
         &self,
@@ -60,12 +66,16 @@ pub trait Content: Send + Sync {
 }
 
 /// containerd's content service; connects when first used and again when it must.
-pub struct ContainerdContent(ContentClient<Channel>);
+pub struct ContainerdContent(ContentClient<Channel>, BlobDirectory);
 
 impl ContainerdContent {
     /// Must be called inside a tokio runtime.
     pub fn new(socket: PathBuf) -> Self {
-        Self(ContentClient::new(containerd(socket)).max_decoding_message_size(MAX_MESSAGE_BYTES))
+        let channel = containerd(socket);
+        Self(
+            ContentClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
+            BlobDirectory::new(channel),
+        )
     }
 }
 
@@ -108,6 +118,10 @@ impl Content for ContainerdContent {
         Ok(response.and_then(|response| blob_info(response.into_inner().info?)))
     }
 
+    async fn has_blob(&self, namespace: &str, digest: Sha256Digest) -> Result<bool, ContentError> {
+        Ok(self.info(namespace, digest).await?.is_some() && !self.1.has_link(digest).await)
+    }
+
     async fn list(
         &self,
         namespace: &str,
@@ -134,6 +148,10 @@ impl Content for ContainerdContent {
         digest: Sha256Digest,
         max_bytes: u64,
     ) -> Result<Option<Vec<u8>>, ContentError> {
+        // A search for a manifest must not download layers.
+        if self.1.has_link(digest).await {
+            return Ok(None);
+        }
         let read = ReadContentRequest { digest: digest.to_string(), offset: 0, size: 0 };
         let request = in_namespace(namespace, read)?;
         let Some(stream) = found(self.0.clone().read(request).await)? else { return Ok(None) };

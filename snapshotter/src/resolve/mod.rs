@@ -4,6 +4,7 @@
 //! and the config come out of containerd's content store, in the caller's namespace: that they are there proves
 //! that this node's own credentials passed the registry.
 
+pub(crate) mod blob_directory;
 mod chain;
 mod content;
 mod documents;

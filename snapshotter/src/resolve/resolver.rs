@@ -176,7 +176,7 @@ impl Resolver {
         // Other images are least likely to share the top layer.
         for layer in image.layers.iter().rev() {
             let Some(layer) = layer.as_ref().filter(|layer| layer.format.unpacks()) else { return Ok(false) };
-            if self.content.info(namespace, layer.digest).await?.is_none() {
+            if !self.content.has_blob(namespace, layer.digest).await? {
                 return Ok(false);
             }
         }
@@ -250,7 +250,7 @@ impl Resolver {
         }
         let mut lacking = HashSet::new();
         for layer in &manifest.layers {
-            if self.content.info(namespace, layer.digest).await?.is_none() {
+            if !self.content.has_blob(namespace, layer.digest).await? {
                 lacking.insert(layer.digest);
             }
         }

@@ -11,7 +11,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use d7y_fuse::Privileges;
 use d7y_fuse::mounts::{IdMappedMounts, Stacked};
 use d7y_proto::snapshots::Mount;
 use parking_lot::Mutex;
@@ -19,23 +18,24 @@ use parking_lot::Mutex;
 use self::id_maps::IdMaps;
 use self::overlay::{Access, Client, Stack, Upper, is_long};
 use crate::error::{SnapshotError, blocking};
-use crate::keys::{image_volume, is_buildkit};
-use crate::layers::{ChainLayer, LayerError, Mounted, Needs, Width};
+use crate::keys::is_buildkit;
+use crate::layers::{ChainLayer, EMPTY_LAYER, LayerError, Mounted, Needs, TREES};
 use crate::meta::{Filters, Kind, MetaError, NewSnapshot, Snapshot, SnapshotId, Store, as_mounted};
 use crate::place::{Place, numbers_in};
+
+/// overlayfs stacks at most so many layers.
+const MAX_LOWERS: usize = 500;
 
 pub struct Snapshots {
     store: Arc<Store>,
     place: Place,
     id_mapped: IdMappedMounts,
-    /// Those of the FUSE mount.
-    privileges: Privileges,
     needs: Mutex<Arc<Needs>>,
 }
 
 impl Snapshots {
-    pub fn new(store: Arc<Store>, place: Place, id_mapped: IdMappedMounts, privileges: Privileges) -> Self {
-        Self { store, place, id_mapped, privileges, needs: Mutex::default() }
+    pub fn new(store: Arc<Store>, place: Place, id_mapped: IdMappedMounts) -> Self {
+        Self { store, place, id_mapped, needs: Mutex::default() }
     }
 
     /// Refuses a snapshot that cannot be made, before any layer is mounted for it.
@@ -52,7 +52,7 @@ impl Snapshots {
         kind: Kind,
         new: NewSnapshot,
     ) -> Result<Vec<Mount>, SnapshotError> {
-        let (this, lowers, width) = (Arc::clone(self), mounted.lowers().to_vec(), mounted.width());
+        let (this, lowers, is_lazy) = (Arc::clone(self), mounted.lowers().to_vec(), mounted.is_lazy());
         let stack = blocking(move || {
             let row = this.store.create(kind, new)?;
             let made = this.make_directories(&row, lowers.first().map(|lower| lower.as_path()));
@@ -60,7 +60,7 @@ impl Snapshots {
                 this.store.remove(&row.name)?;
                 return Err(error);
             }
-            this.stack(&row, lowers, width)
+            this.stack(&row, lowers, is_lazy)
         })
         .await?;
         Ok(stack.mounts())
@@ -108,8 +108,8 @@ impl Snapshots {
     pub fn stack(
         &self,
         row: &Snapshot,
-        lowers: Vec<PathBuf>,
-        width: Option<Width>,
+        mut lowers: Vec<PathBuf>,
+        is_lazy: bool,
     ) -> Result<Stack, SnapshotError> {
         let own =
             |access| Upper { directory: self.place.upper(row.id), work: self.place.work(row.id), access };
@@ -120,20 +120,18 @@ impl Snapshots {
         };
         let is_copy = |id_maps: &IdMaps| lowers.first().is_some_and(|lower| id_maps.are_in(lower));
         let id_maps = IdMaps::from_labels(&row.labels)?.filter(|id_maps| !is_copy(id_maps));
-        let mut lowers = match id_maps.is_some() || is_long(&lowers) {
-            true => self.place.below_one_directory(lowers).map_err(LayerError::from)?,
-            false => lowers,
-        };
-        // A view of one layer is a bind mount, which would inherit the limits of a sealed FUSE mount. An overlay has its own, and needs two layers.
-        let is_sealed =
-            |only: &PathBuf| self.privileges == Privileges::Sealed && only.starts_with(self.place.fuse());
-        if upper.is_none() && matches!(&lowers[..], [only] if is_sealed(only)) {
-            lowers.push(self.place.empty());
+        // overlayfs sets the top bit in the inode numbers of its last file system, and signed integers cannot hold those.
+        let trees = self.place.fuse().join(TREES);
+        let ends_empty = lowers.len() < MAX_LOWERS && lowers.iter().any(|lower| lower.starts_with(&trees));
+        lowers.extend(ends_empty.then(|| trees.join(EMPTY_LAYER)));
+        if id_maps.is_some() || is_long(&lowers) {
+            lowers = self.place.below_one_directory(lowers).map_err(LayerError::from)?;
         }
-        // No container's record names an image volume, so any of them may be shared with a virtual machine.
-        let xino = width.map(|width| width == Width::Wide || image_volume(&row.name).is_some());
+        if id_maps.is_some() {
+            lowers = self.place.beside_plain_layers(&trees, lowers).map_err(LayerError::from)?;
+        }
         let client = if is_buildkit(&row.name) { Client::BuildKit } else { Client::Other };
-        Ok(Stack { upper, lowers, id_maps, xino, client })
+        Ok(Stack { upper, lowers, ends_empty, id_maps, is_lazy, client })
     }
 
     /// Refuses owners that cannot be given: better no container than one whose files belong to nobody.

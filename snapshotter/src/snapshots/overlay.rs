@@ -17,9 +17,11 @@ pub struct Stack {
     pub upper: Option<Upper>,
     /// The topmost first.
     pub lowers: Vec<PathBuf>,
+    /// The last of them is an empty directory, and no layer of the image.
+    pub ends_empty: bool,
     pub id_maps: Option<IdMaps>,
-    /// The overlay's `xino` option (`docs/adr/0056`). Without lazy layers it has none, as in containerd's own snapshotter.
-    pub xino: Option<bool>,
+    /// An overlay with lazy layers needs the option `xino` (`docs/adr/0056`).
+    pub is_lazy: bool,
     pub client: Client,
 }
 
@@ -50,14 +52,19 @@ static INDEX_OFF: LazyLock<bool> =
     LazyLock::new(|| Path::new("/sys/module/overlay/parameters/index").exists());
 
 impl Stack {
+    /// The image's layers among the lower directories.
+    pub fn layers(&self) -> &[PathBuf] {
+        &self.lowers[..self.lowers.len() - usize::from(self.ends_empty)]
+    }
+
     pub fn mounts(&self) -> Vec<Mount> {
         let mut mount = match (&self.upper, self.lowers.as_slice()) {
             (Some(upper), []) => bind(&upper.directory, upper.access),
             (None, [only]) => bind(only, Access::ReadOnly),
             (upper, lowers) => overlay(upper.as_ref(), lowers, *INDEX_OFF),
         };
-        if let Some(xino) = self.xino.filter(|_| mount.r#type == "overlay") {
-            self.add_xino(&mut mount.options, if xino { "xino=on" } else { "xino=off" });
+        if self.is_lazy && mount.r#type == "overlay" {
+            self.add_xino(&mut mount.options);
         }
         let id_maps = self.id_maps.iter().flat_map(IdMaps::options);
         mount.options.splice(0..0, id_maps);
@@ -66,7 +73,8 @@ impl Stack {
 
     /// BuildKit does not know `xino`. It would fail `COPY --link`, and read the whole base image to find each step's changes. So its
     /// `xino` shares a list entry with an option that it skips. The kernel gets all entries joined by commas.
-    fn add_xino(&self, options: &mut Vec<String>, xino: &str) {
+    fn add_xino(&self, options: &mut Vec<String>) {
+        let xino = "xino=on";
         if self.client == Client::Other || self.id_maps.is_some() {
             options.insert(0, xino.into());
         } else if !is_long(&self.lowers) {

@@ -18,6 +18,7 @@ use d7y_image::Spacing;
 use d7y_peer_client::LocalClient;
 use d7y_proto::snapshots::snapshots_server::SnapshotsServer;
 use tokio::net::UnixListener;
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 
@@ -27,8 +28,9 @@ use crate::container::{Containers, orphans};
 use crate::containerd::differ::Differ;
 use crate::daemon::DAEMON;
 use crate::images::Images;
-use crate::images::blobs::{AwaitedBlobs, BlobKeeper, Blobs};
+use crate::images::blobs::{AwaitedBlobs, BlobKeeper, Blobs, LinkedBlobs};
 use crate::layers::announce::Announcer;
+use crate::layers::blob_files::{BlobFiles, BlobRead};
 use crate::layers::starting::Starting;
 use crate::layers::{
     Connection, Disks, Driver, LayerFilesystem, Layers, LayersParts, List, Reader, Registry, earlier,
@@ -77,15 +79,16 @@ pub async fn start(config: Config, tasks: Tasks) -> anyhow::Result<()> {
         Ok(())
     });
     let format = RootFormat::check(&config.root_directory)?;
-    let (parts, session) = take_over(&config, &tasks, own_metrics, spans, inherited).await?;
+    let (parts, session, links) = take_over(&config, &tasks, own_metrics, spans, inherited).await?;
     let (images, reporter) = (Arc::new(Images::new(&parts)), Arc::new(Reporter::new(&parts)));
     let containers = Arc::new(Containers::new(&parts, images.clone(), reporter.clone()));
-    let puller = Puller::new(&parts, images.clone(), reporter.clone());
+    let puller =
+        Puller::new(&parts, images.clone(), reporter.clone(), links.as_ref().map(|(it, _)| it.clone()));
     images.look_at_images();
     // After the last step that can refuse the start, and before the first request that mounts a layer.
     format.raise()?;
 
-    let views = reporter.views(keep_images(&parts, &images, &containers));
+    let views = reporter.views(keep_images(&parts, &images, &containers, links));
     metrics::serve_views(&tasks, observability, Arc::new(registry), health.clone(), views);
     inform_peer(&parts, reporter, session, health);
     if !config.volumes.kubelet_directories.is_empty() {
@@ -110,8 +113,16 @@ fn inform_peer(parts: &Parts<'_>, reporter: Arc<Reporter>, session: Arc<Session>
     supervise(&tasks, "pins", async move { layers.pins().tell(&peer, List::Mounted).await });
 }
 
+/// The links in containerd's content store, and their reads. They need containerd's socket.
+type Links = (Arc<LinkedBlobs>, UnboundedReceiver<BlobRead>);
+
 /// Spawns the tasks that make images complete, at the peer and in containerd's content store, and that clean up after them.
-fn keep_images(parts: &Parts<'_>, images: &Arc<Images>, containers: &Arc<Containers>) -> Arc<AwaitedBlobs> {
+fn keep_images(
+    parts: &Parts<'_>,
+    images: &Arc<Images>,
+    containers: &Arc<Containers>,
+    links: Option<Links>,
+) -> Arc<AwaitedBlobs> {
     let Parts { config, tasks, peer, store, starting, differ, .. } = parts.clone();
     let ([listed, swept, stalled], containers) = ([images; 3].map(Arc::clone), Arc::clone(containers));
     supervise(&tasks, "layers of images", async move { listed.inform_peer().await });
@@ -122,6 +133,9 @@ fn keep_images(parts: &Parts<'_>, images: &Arc<Images>, containers: &Arc<Contain
     let keeper = BlobKeeper::new(Blobs::new(socket, peer), config.containerd.clone(), store, starting);
     let awaited = keeper.awaited();
     supervise(&tasks, "blobs for containerd", keeper.run());
+    if let Some((linked, blob_reads)) = links {
+        supervise(&tasks, "linked blobs", linked.run(blob_reads, Arc::clone(&awaited), tasks.clone()));
+    }
     awaited
 }
 
@@ -131,7 +145,7 @@ async fn take_over<'a>(
     metrics: Metrics,
     spans: Spans,
     inherited: Inherited,
-) -> anyhow::Result<(Parts<'a>, Arc<Session>)> {
+) -> anyhow::Result<(Parts<'a>, Arc<Session>, Option<Links>)> {
     let place = Place::create(&config.root_directory, &config.run_directory)
         .context("cannot make rootDirectory or runDirectory")?;
     let peer = LocalClient::new(&config.peer.socket);
@@ -140,26 +154,32 @@ async fn take_over<'a>(
     let reader = Reader::new(peer.clone(), config.read_deadline.get(), metrics.clone(), spans.clone());
     let ((recorder, starts, slow_reads), rows) = (reader.observers(), Arc::clone(&store));
     supervise(tasks, "slow reads", async move { slow_reads.report(&rows).await });
-    let filesystem = Arc::new(LayerFilesystem::new(&place.fuse(), Arc::new(reader)));
+    let (blob_files, blob_reads) = BlobFiles::new();
+    let filesystem = Arc::new(LayerFilesystem::new(&place, Arc::new(reader), Arc::clone(&blob_files)));
     let connection = Connection::find(inherited, &peer, &place, config.driver).await?;
     if !connection.is_live() {
         orphans::kill_containers(tasks, config.containerd.socket.clone(), &place, &registry);
     }
-    let (id_mapped, is_new) = (probe_driver(connection.driver(), &place).await, !connection.is_live());
+    let (driver, is_new) = (connection.driver(), !connection.is_live());
+    if driver == Driver::Fuse {
+        place.separate_empty()?;
+    }
     let parts = LayersParts {
         peer: peer.clone(),
         registry,
         filesystem: Arc::clone(&filesystem),
-        driver: connection.driver(),
-        inode_numbers: config.inode_numbers,
-        spacing: if connection.driver() == Driver::Erofs { probe_spacing(&place) } else { Spacing::Sparse },
+        driver,
+        spacing: if driver == Driver::Erofs { probe_spacing(&place) } else { Spacing::Sparse },
         place: place.clone(),
         metrics: metrics.clone(),
     };
     let (layers, disks, guests) = adopt(config, tasks, parts, !is_new)?;
-    let snapshots = Snapshots::new(Arc::clone(&store), place.clone(), id_mapped, connection.privileges());
     let session = Arc::new(connection.serve(&place, filesystem)?);
     session::keep_at_service_manager(&session, is_new);
+    let snapshots = Snapshots::new(Arc::clone(&store), place.clone(), probe_driver(driver, &place).await);
+    let blobs = config.containerd.socket.as_ref().map(|socket| Blobs::new(socket, peer.clone()));
+    let linked_blobs =
+        blobs.map(|it| Arc::new(LinkedBlobs::new(it, Arc::clone(&store), blob_files, place.fuse())));
     let parts = Parts {
         config,
         tasks: tasks.clone(),
@@ -179,7 +199,7 @@ async fn take_over<'a>(
         recorder,
         starts,
     };
-    Ok((parts, session))
+    Ok((parts, session, linked_blobs.map(|it| (it, blob_reads))))
 }
 
 fn resolver(config: &Config) -> Option<Resolver> {

@@ -67,7 +67,7 @@ impl Guests {
         stack: Stack,
         is_served: bool,
     ) -> Result<Vec<Mount>, VmError> {
-        let is_lazy = stack.lowers.iter().any(|lower| self.disks.mount_id(lower).is_some());
+        let is_lazy = stack.is_lazy;
         if is_lazy && stack.id_maps.is_some() {
             return Err(VmError::UserNamespace);
         }
@@ -83,7 +83,7 @@ impl Guests {
             (Some(disk), Rootfs::Disk) => self.disk_mounts(disk, row),
             // A Go runtime before 3.23 does not recognize the disk, and shares this overlay by virtio-fs.
             (Some(disk), _) => {
-                Ok(Stack { lowers: vec![self.disks.mount(disk)?], xino: Some(true), ..stack }.mounts())
+                Ok(Stack { lowers: vec![self.disks.mount(disk)?], ends_empty: false, ..stack }.mounts())
             }
             (None, _) if is_lazy => self.shared_mounts(row.id, &stack),
             // Unpacked layers are on one file system, so their inode numbers are distinct already.
@@ -198,7 +198,7 @@ impl Guests {
             };
             (reason, Some(error))
         };
-        let disk = self.disks.merged(&stack.lowers).map_err(failed)?;
+        let disk = self.disks.merged(stack.layers()).map_err(failed)?;
         if wanted == Rootfs::LayerDisk {
             self.disks.mount(&disk).map_err(failed)?;
         }

@@ -222,9 +222,9 @@ fn refused(lab: &Lab, layer: Content<'_>, spoil: impl FnOnce(&Cluster, &Image) -
         }
     }
     node.node.collect_garbage()?;
-    let session = node.node.host.dir.join("run/fuse");
-    wait_until("nothing but the FUSE session is mounted", || {
-        Ok(mounts_below(&node.node.host.dir).iter().all(|point| *point == session))
+    let own = ["run/fuse", "run/empty"].map(|path| node.node.host.dir.join(path));
+    wait_until("nothing but the FUSE session and the empty layer is mounted", || {
+        Ok(mounts_below(&node.node.host.dir).iter().all(|point| own.contains(point)))
     })
 }
 

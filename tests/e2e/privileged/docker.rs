@@ -140,7 +140,6 @@ impl Docker {
     /// These commands read the blobs, which d7y adds in the background.
     fn exports(&self, name: &str, image: &Image, elsewhere: &Second) -> Result<()> {
         let digests = || image.layers.iter().map(|(digest, _)| digest);
-        wait_for_blobs(&self.node.node, "moby", image)?;
         run(&mut self.command(&["save", "--output", "saved.tar", name]))?;
         let saved = output(command("tar", ["-tf"]).arg(self.directory.join("saved.tar")))?;
         ensure!(digests().all(|digest| saved.contains(&digest.replace(':', "/"))), "the archive has {saved}");

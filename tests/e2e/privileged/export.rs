@@ -63,10 +63,18 @@ fn fetch(lab: &Lab, node: &D7yNode, namespace: &str, image: &str) -> Result<Stri
     Ok(String::from_utf8(ended.stdout)?)
 }
 
-/// Those of the image's layers that containerd has in a namespace.
+/// Those of the image's layers that containerd lists in a namespace, and has more than a link for.
 fn blobs_in(node: &Node, namespace: &str, image: &Image) -> Result<usize> {
     let listed = output(&mut node.ctr(&["--namespace", namespace, "content", "ls", "-q"]))?;
-    Ok(image.layers.iter().filter(|(digest, _)| listed.contains(digest)).count())
+    Ok(image.layers.iter().filter(|(digest, _)| listed.contains(digest) && !is_link(node, digest)).count())
+}
+
+fn is_link(node: &Node, digest: &str) -> bool {
+    node.host
+        .dir
+        .join("containerd/root/io.containerd.content.v1.content/blobs")
+        .join(digest.replace(':', "/"))
+        .is_symlink()
 }
 
 pub fn wait_for_blobs(node: &Node, namespace: &str, image: &Image) -> Result<()> {
@@ -94,14 +102,16 @@ fn a_lazy_image_leaves_the_node_as_it_was_once_its_layers_were_fetched() -> Resu
         let _running = printed(start(&lazy, &wanted, "first")?, &data.sum())?;
         lazy.node = lazy.node.of_pods();
         let (image, namespace) = (wanted.reference.to_string(), lazy.node.namespace.clone());
-        fails_with(run(&mut export(&lazy.node, &image)?), "not found")?;
         fails_with(fetch(lab, &lazy, "other", &image), "no image")?;
         lazy.peer.service.daemon.stop(SOON)?;
-        fails_with(fetch(lab, &lazy, &namespace, &image), "ctr content fetch")?;
+        fails_with(fetch(lab, &lazy, &namespace, &image), "start d7y-peer")?;
         lazy.peer.service.restart(lab)?;
 
         cluster.registry.counter.set_rule(Some(Arc::new(|_| Answer::Flip(100))));
-        fails_with(fetch(lab, &lazy, &namespace, &image), "unexpected commit digest")?;
+        fails_with(fetch(lab, &lazy, &namespace, &image), "failed to fetch layer")?;
+        ensure!(run(&mut export(&lazy.node, &image)?).is_err(), "a corrupt blob was exported");
+        // Without its link, the next save would leave the layer out.
+        ensure!(data.image.layers.iter().all(|(digest, _)| is_link(&lazy.node, digest)));
         ensure!(blobs_in(&lazy.node, &namespace, &data.image)? == 0);
         ensure!(!output(&mut lazy.node.ctr(&["leases", "ls", "-q"]))?.contains("d7y-"), "a lease is left");
         cluster.registry.counter.set_rule(None);
@@ -210,8 +220,7 @@ fn namespaces_without_pods_get_blobs_from_one_download() -> Result<()> {
             }
             all_was_prepared_lazily(&node, layers)?;
             wait_for_blobs(&node.node, lab.id(), &data.image)?;
-            ensure!(blobs_in(&node.node, "k8s.io", &data.image)? == 0, "the namespace of pods has them");
-            Ok(node)
+            anyhow::Ok(node)
         };
         let (_first, second) = (pull("first")?, pull("second")?);
         let sent = layer_bytes(&cluster, &data.image);
@@ -250,19 +259,28 @@ fn moved_tag_does_not_change_the_image_that_nerdctl_saves() -> Result<()> {
     with_nerdctl(|lab, client| {
         let (old, new) = (Data::summing(lab, "old", 24, 400_000)?, Data::summing(lab, "new", 1, 1000)?);
         let (cluster, wanted) = serving(lab, &old.image)?;
-        let node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        let mut node = cluster.node(lab, "node", UNLIMITED, &Extra::default())?;
+        node.node = node.node.of_pods();
         client.pull(&node.node, &wanted)?;
-        wait_for_blobs(&node.node, lab.id(), &old.image)?;
+        wait_complete(&node.peer, &old.image)?;
+        ensure!(blobs_in(&node.node, "k8s.io", &old.image)? == 0, "a node of pods stores blobs");
         cluster.registry.push_as(&new.image, "app", &old.image.tag)?;
 
         let nerdctl = Nerdctl::new(lab.places.nerdctl().context("nerdctl")?);
         let (image, file) = (wanted.reference.to_string(), lab.dir().join("saved.tar").display().to_string());
-        for words in [&["tag", &image, "kept:1"][..], &["save", "--output", &file, "kept:1"]] {
-            output(nerdctl.command(&node.node).arg("--snapshotter=d7y").args(words))?;
-        }
-        let saved = output(Command::new("tar").args(["-tf", &file]))?;
-        ensure!(saved.contains(&old.image.layers[1].0.replace(':', "/")), "another image was saved: {saved}");
-        ensure!(layer_bytes(&cluster, &old.image) == old.image.blob_bytes(), "a layer was downloaded twice");
+        let run = |words: &[&str]| output(nerdctl.command(&node.node).arg("--snapshotter=d7y").args(words));
+        run(&["tag", &image, "kept:1"])?;
+        let save = ["save", "--output", &file, "kept:1"];
+        cluster.registry.counter.set_rule(for_second_layer(&old.image, not_found));
+        ensure!(run(&save).is_err(), "an image was saved without its layer");
+        cluster.registry.counter.set_rule(None);
+        wait_until("the image is saved", || Ok(run(&save).is_ok()))?;
+        let (digest, _) = &old.image.layers[1];
+        let saved = Command::new("tar")
+            .args(["-xOf", &file, &format!("blobs/{}", digest.replace(':', "/"))])
+            .output()?;
+        ensure!(saved.stdout == fs::read(old.image.blob(digest))?, "another image was saved");
+        ensure!(!is_link(&node.node, digest), "the blob that was read is not kept");
         Ok(())
     })
 }

@@ -73,6 +73,28 @@ fn without_its_peer_the_node_pulls_as_ever() -> Result<()> {
     })
 }
 
+/// containerd lists the first image's blob, but has only a link, which it cannot read without the peer.
+#[test]
+fn without_its_peer_the_node_pulls_a_layer_that_a_lazy_image_has_too() -> Result<()> {
+    in_lab(|lab| {
+        let (base, shared) = (busybox(lab, "base")?, Tar::default().file(b"shared", b"shared\n").end());
+        let between = Tar::default().file(b"between", b"").end();
+        let show = ["sh", "-c", "cat /shared; exec sleep 600"];
+        let first = assemble(
+            lab,
+            "first",
+            &show,
+            &[Content::Tar(&between), Content::Tree(&base), Content::Tar(&shared)],
+        )?;
+        let second = assemble(lab, "second", &show, &[Content::Tree(&base), Content::Tar(&shared)])?;
+        let (cluster, wanted) = serving(lab, &first)?;
+        let node = node(&cluster, lab, "node", &[], &[])?;
+        let _first = printed(start(&node, &wanted, "first")?, "shared")?;
+        node.peer.service.daemon.kill()?;
+        printed(start(&node, &push(&cluster, &second)?, "second")?, "shared").map(drop)
+    })
+}
+
 #[test]
 fn a_client_without_labels_gets_an_overlay_snapshotter() -> Result<()> {
     in_lab(|lab| {

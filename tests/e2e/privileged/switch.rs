@@ -54,6 +54,9 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     let pause = push_pause(lab, &cluster)?;
     let reference = cluster.registry.push(&old.image.layout, &old.image.tag, "old")?.parse()?;
     let deleted = Wanted { reference, ..wanted.clone() };
+    let idle = Data::summing(lab, "idle", 3, 30_000)?;
+    let reference = cluster.registry.push(&idle.image.layout, &idle.image.tag, "idle")?.parse()?;
+    let unused = Wanted { reference, ..wanted.clone() };
     cluster.registry.counter.set_rule(Some(closed_without(BASIC)));
     let mut node = cluster.node(lab, "node", UNLIMITED, &Extra { containerd, ..Extra::default() })?;
     let (config, line) = (node.node.config_file(), "disable_snapshot_annotations =");
@@ -67,7 +70,7 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
         printed(start_with(&cri, node, wanted, name)?, &data.sum())
     };
     let before = run_pod(&node, (&deleted, &old), "before")?;
-    cri.pull(&node.node, &wanted)?;
+    cri.pull(&node.node, &unused)?;
     let delete_all_but = |repository: &'static str| {
         let private = closed_without(BASIC);
         cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
@@ -86,7 +89,7 @@ fn both_directions(lab: &Lab, containerd: Containerd) -> Result<()> {
     let found = Found::by(lab, &cluster, &node)?;
     ensure!([found.state("containerd.images")?, found.state("containerd.sandbox")?] == ["ok", "ok"]);
     run_pod(&node, (&deleted, &old), "kept")?.end();
-    // This image had no container, so it is pulled again.
+    run_pod(&node, (&unused, &idle), "unused")?.end();
     let lazy = run_pod(&node, (&wanted, &data), "lazy")?;
     Readers::start(&before.rootfs, old.files()).finish(SOON)?;
     let lazy_layers = super::fallback::prepares(&node, "Lazy")?;
@@ -141,6 +144,8 @@ fn images_that_the_cri_plugin_forgot_are_found_and_reloaded() -> Result<()> {
         let (_, cluster, wanted, mut node) = pod_site(lab, containerd)?;
         start_with(&Cri::default(), &node, &wanted, "app")?.0.end();
         node.snapshotter.daemon.kill()?;
+        // While the peer holds the FUSE connection, containerd waits for the links of its blobs instead.
+        node.peer.service.restart_with(lab, &[])?;
         restart_containerd(lab, &mut node)?;
         ensure!(Cri::default().images(&node.node)?.is_empty(), "containerd no longer forgets images");
         node.snapshotter.restart(lab)?;

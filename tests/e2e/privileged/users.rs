@@ -1,4 +1,4 @@
-//! Pods with user namespaces, by the CRI plugin of containerd 2.x: lazy with the EROFS driver, their files owned as in the image.
+//! Pods with user namespaces, by the CRI plugin of containerd 2.x: lazy with both drivers, their files owned as in the image.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
@@ -16,13 +16,13 @@ use super::containerds::{all_was_prepared_lazily, on_containerd_2, push_pause};
 use super::fallback::prepares;
 use super::switch::containerd_command;
 use crate::stage::{
-    UNLIMITED, fails_with, options, printed, push, restart_containerd, serving, skipped, start_with,
-    wait_parked, warm,
+    UNLIMITED, options, printed, push, restart_containerd, serving, skipped, start_with, wait_parked, warm,
 };
 use crate::tar::Tar;
 
 /// The host's users that two pods have, as the kubelet gives each pod its own.
 const ROOTS: [u32; 2] = [1 << 20, 3 << 20];
+const DRIVERS: [&str; 2] = ["auto", "erofs"];
 /// Nobody reads the data: a copy of the image would.
 const DATA_BYTES: usize = 24 << 20;
 /// What snapshots of containers that write one file take.
@@ -41,12 +41,13 @@ const SEEN: &str = "0:0 0:0 1000:1001 0:0 640 private";
 fn pods_with_user_namespaces_are_lazy() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
-        let mut node = node(&cluster, lab, containerd, "erofs")?;
-        announce_id_maps(lab, &mut node)?;
-        let _started = look_twice(&node, &wanted)?;
-        all_was_prepared_lazily(&node, 2)?;
-        let received = node.peer.received()?;
-        ensure!(received.total() < DATA_BYTES as u64 / 2, "the data was read: {received:?}");
+        for driver in DRIVERS {
+            let node = node_with(&cluster, lab, &containerd, driver, "lazy")?;
+            let _started = look_twice(&node, &wanted)?;
+            all_was_prepared_lazily(&node, 2)?;
+            let received = node.peer.received()?;
+            ensure!(received.total() < DATA_BYTES as u64 / 2, "{driver}: the data was read: {received:?}");
+        }
         Ok(())
     })
 }
@@ -58,12 +59,13 @@ fn a_pod_with_a_user_namespace_has_layers_that_were_left_to_containerd() -> Resu
         let odd = Tar::default().file(b"../../escaped", b"inside\n").end();
         let (cluster, wanted) = serving(lab, &image(lab, &[Content::Tar(&odd)])?)?;
         push_pause(lab, &cluster)?;
-        let mut node = node(&cluster, lab, containerd, "erofs")?;
-        announce_id_maps(lab, &mut node)?;
-        let started = look_twice(&node, &wanted)?;
-        ensure!(prepares(&node, "NotTaken")? == 1, "the odd layer was taken");
-        let escaped = fs::metadata(started[1].rootfs.join("escaped"))?;
-        ensure!(escaped.uid() == ROOTS[1], "an unpacked file belongs to {}", escaped.uid());
+        for driver in DRIVERS {
+            let node = node_with(&cluster, lab, &containerd, driver, "lazy")?;
+            let started = look_twice(&node, &wanted)?;
+            ensure!(prepares(&node, "NotTaken")? == 1, "{driver}: the odd layer was taken");
+            let escaped = fs::metadata(started[1].rootfs.join("escaped"))?;
+            ensure!(escaped.uid() == ROOTS[1], "{driver}: an unpacked file belongs to {}", escaped.uid());
+        }
         Ok(())
     })
 }
@@ -79,34 +81,21 @@ fn a_volume_of_a_pod_with_a_user_namespace_has_the_owners_of_its_image() -> Resu
         let reader = assemble(lab, "reader", &["sh", "-c", &look], &[Content::Tree(&base)])?;
         let (cluster, volume, _warm) = site(lab, &image(lab, &[])?)?;
         let wanted = push(&cluster, &reader)?;
-        let mut node = node(&cluster, lab, containerd, "erofs")?;
-        announce_id_maps(lab, &mut node)?;
         let cri = Cri { root_is: Some(ROOTS[0]), volume: Some(volume), ..Cri::default() };
-        printed(start_with(&cri, &node, &wanted, "volume")?, "0:0 1000:1001 private").map(drop)
+        DRIVERS.into_iter().try_for_each(|driver| {
+            let node = node_with(&cluster, lab, &containerd, driver, "lazy")?;
+            printed(start_with(&cri, &node, &wanted, "volume")?, "0:0 1000:1001 private").map(drop)
+        })
     })
 }
 
-/// A containerd that believes in idmapped mounts which there are not gets a sentence.
-#[test]
-fn user_namespaces_that_the_driver_cannot_give_are_refused() -> Result<()> {
-    with_user_namespaces(|lab, containerd| {
-        let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
-        let mut node = node(&cluster, lab, containerd, "auto")?;
-        announce_id_maps(lab, &mut node)?;
-        fails_with(
-            start_with(&with_root(ROOTS[0]), &node, &wanted, "refused"),
-            "d7y containerd config --write",
-        )
-    })
-}
-
-/// Told that there are none, it makes copies as it does for any snapshotter; of those d7y gives nobody a second mapping.
+/// A containerd that does not know of idmapped mounts makes copies, and d7y must not map those again.
 #[test]
 fn copies_for_user_namespaces_are_left_as_they_are() -> Result<()> {
     with_user_namespaces(|lab, containerd| {
         let (cluster, wanted, _warm) = site(lab, &image(lab, &[])?)?;
-        for driver in ["auto", "erofs"] {
-            let node = node(&cluster, lab, containerd.clone(), driver)?;
+        for driver in DRIVERS {
+            let node = node_with(&cluster, lab, &containerd, driver, "copied")?;
             let _started = printed(start_with(&with_root(ROOTS[1]), &node, &wanted, "copied")?, SEEN)?;
             let copied = bytes_below(&node.node.host.dir.join("snapshotter/s"))?;
             ensure!(copied > DATA_BYTES as u64, "{driver}: {copied} bytes were copied");
@@ -155,13 +144,21 @@ fn node(cluster: &Cluster, lab: &Lab, containerd: Containerd, driver: &str) -> R
     Ok(node)
 }
 
-/// Tells containerd that d7y makes idmapped mounts, as `d7y setup` does for the EROFS driver.
-fn announce_id_maps(lab: &Lab, node: &mut D7yNode) -> Result<()> {
+/// A node whose containerd has been told how pods with user namespaces get their files.
+fn node_with(
+    cluster: &Cluster,
+    lab: &Lab,
+    containerd: &Containerd,
+    driver: &str,
+    how: &str,
+) -> Result<D7yNode> {
+    let mut node = node(cluster, lab, containerd.clone(), driver)?;
     let [socket, root] =
         ["snapshotter.sock", "snapshotter"].map(|name| node.node.host.dir.join(name).display().to_string());
-    let words = ["config", "--write", "--user-namespaces", "lazy", "--socket", &socket, "--root", &root];
-    containerd_command(lab, node, &words)?;
-    restart_containerd(lab, node)
+    let words = ["config", "--write", "--user-namespaces", how, "--socket", &socket, "--root", &root];
+    containerd_command(lab, &node, &words)?;
+    restart_containerd(lab, &mut node)?;
+    Ok(node)
 }
 
 /// Two pods of one image at once, each with users of its own.

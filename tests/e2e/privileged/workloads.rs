@@ -18,6 +18,6 @@ fn the_fuse_driver_matches_overlayfs() -> Result<()> {
 fn check(driver: &str) -> Result<()> {
     in_lab(|lab| match missing(&lab.places) {
         Some(program) => skipped(program),
-        None => run(lab, &Options::only(&["npm", "git", "docker:run", "docker:link_run"], driver)),
+        None => run(lab, &Options::only(&["npm", "git", "cpio", "docker:run", "docker:link_run"], driver)),
     })
 }

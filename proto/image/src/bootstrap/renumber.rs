@@ -33,10 +33,8 @@ const ALIASES: usize = FLOAT_SPACING as usize;
 /// How an image keeps its inode numbers apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spacing {
-    /// It does not. The numbers have 32 bits.
-    Dense,
     /// The numbers are [`FLOAT_SPACING`] apart, which costs a block for each inode.
-    Sparse,
+    Sparse = 1,
     /// Neighbouring numbers differ above bit 32 too. The inodes are packed on a second device, which each chunk of the metabox shows
     /// again. This needs Linux 6.17, and a first number of at least 2^31 + 2^14.
     Aliased,
@@ -47,7 +45,7 @@ impl Spacing {
     pub fn span(self, tree: &Tree, bootstrap_bytes: usize) -> u64 {
         let dense = ((bootstrap_bytes + BLOCK) / NID_BYTES) as u64;
         match self {
-            Self::Dense | Self::Aliased => dense,
+            Self::Aliased => dense,
             // An inode with large extended attributes takes up to twice its size more.
             Self::Sparse => 3 * dense + (tree.node_count() as u64 + 1) * u64::from(FLOAT_SPACING),
         }
@@ -122,7 +120,6 @@ impl SparseImage {
                     image.parts.push((0, 0..inode.end));
                     (inode.start / NID_BYTES) as u64
                 }
-                Spacing::Dense => dense,
                 Spacing::Aliased => {
                     IN_METABOX | ((inode.start / INODE_BYTES % ALIASES) as u64) << ALIAS_BITS | dense
                 }
@@ -141,10 +138,8 @@ impl SparseImage {
         // otherwise show a full disk.
         image.put(SUPER_OFFSET + 36, &[0; 4]);
         image.put(SLOT_OFFSET + 64, &[0; 4]);
-        match spacing {
-            Spacing::Dense => image.parts.push((start, inodes)),
-            Spacing::Aliased => image.add_metabox((start, inodes), end),
-            Spacing::Sparse => {}
+        if spacing == Spacing::Aliased {
+            image.add_metabox((start, inodes), end);
         }
         image.put(SUPER_OFFSET + 4, &super_checksum(&image.bytes).to_le_bytes());
         Ok(image)

@@ -1,4 +1,4 @@
-//! Gives containerd the blobs of every lazy image in the background, so that `tag`, `save`, `commit` and `push` use the image that was pulled.
+//! Gives containerd the blobs of every lazy image in the background, so that `save` and `push` need no other host later.
 //!
 //! [`BlobKeeper`] lists the images after each of containerd's image events, and runs one task for each. A task retries until containerd has
 //! the blobs, checks again when its image is updated, and ends when the image is removed.
@@ -10,7 +10,6 @@ use std::time::Duration;
 use containerd_client::services::v1::events_client::EventsClient;
 use containerd_client::services::v1::{Image as Named, SubscribeRequest};
 use d7y_chassis::Backoff;
-use d7y_peer_client::ClientError;
 use d7y_proto::local::Reason;
 use d7y_types::{LayerRef, Sha256Digest};
 use futures_util::stream::FuturesUnordered;
@@ -21,7 +20,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
 
-use super::{Blobs, BlobsError, Wanted};
+use super::{Blobs, BlobsError, PEER_DEADLINE, Wanted, lazy_layers};
 use crate::config::ContainerdConfig;
 use crate::containerd::differ::Lease;
 use crate::error::UnpackError;
@@ -47,8 +46,6 @@ const COSTLY_PAUSES: (Duration, Duration) = (Duration::from_secs(60), Duration::
 const CHECK_ALL_EVERY: Duration = Duration::from_secs(300);
 /// The pause before containerd is asked for its events again.
 const RESUBSCRIBE: Duration = Duration::from_millis(500);
-/// The deadline of one call to the peer. The peer keeps opening a layer for as long as a call waits for it.
-const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
 pub struct BlobKeeper {
     blobs: Blobs,
@@ -65,7 +62,7 @@ pub struct BlobKeeper {
 #[derive(Default)]
 pub struct AwaitedBlobs(Mutex<HashMap<Sha256Digest, Weak<BlobLock>>>);
 
-type BlobLock = tokio::sync::Mutex<()>;
+pub(super) type BlobLock = tokio::sync::Mutex<()>;
 
 impl AwaitedBlobs {
     pub fn has(&self, blob: Sha256Digest) -> bool {
@@ -77,7 +74,7 @@ impl AwaitedBlobs {
     }
 
     /// The blob counts as awaited until the result is dropped.
-    fn add(&self, blob: Sha256Digest) -> Arc<BlobLock> {
+    pub(super) fn add(&self, blob: Sha256Digest) -> Arc<BlobLock> {
         let mut all = self.0.lock();
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(&blob).and_then(Weak::upgrade).unwrap_or_default();
@@ -194,7 +191,7 @@ impl BlobKeeper {
                     tracing::warn!(
                         namespace,
                         image = named.name,
-                        "failed to add an image's layers to containerd's content store, so it cannot be saved or pushed yet: {}",
+                        "failed to add an image's layers to containerd's content store, so saving or pushing it will need a download: {}",
                         chain(&error)
                     );
                     let [cheap, costly] = &mut pauses;
@@ -217,13 +214,13 @@ impl BlobKeeper {
         removed: &CancellationToken,
     ) -> Result<(), BlobsError> {
         // Layers that another snapshotter has unpacked are not d7y's to fetch.
-        let lazy = self.store.tasks().into_iter().filter_map(|task| self.store.lazy_layer(task));
-        let lazy: HashMap<_, _> = lazy.map(|it| (it.digest, it)).collect();
-        let diff_ids: HashSet<_> = lazy.values().map(|layer| layer.diff_id).collect();
-        if lazy.is_empty() || removed.is_cancelled() {
-            return Ok(());
-        }
+        let lazy = lazy_layers(&self.store);
+        let mut diff_ids: HashSet<_> = lazy.values().map(|layer| layer.diff_id).collect();
         for image in self.blobs.lacking(namespace, named, &lazy).await? {
+            // A layer that was copied is no longer lazy, but still has its link.
+            for layer in image.layers.iter().flatten() {
+                diff_ids.extend(self.blobs.differ.links().has(layer.digest).await.then_some(layer.diff_id));
+            }
             // One snapshot serves every compression of a layer, and names only the blob that was pulled first.
             let lacking = image.layers.iter().enumerate().filter_map(|(n, layer)| {
                 let layer = layer.as_ref().filter(|layer| diff_ids.contains(&layer.diff_id))?;
@@ -269,24 +266,9 @@ impl BlobKeeper {
     async fn end_of_start(&self, layers: &[(usize, &LayerRef)]) {
         for (_, layer) in layers {
             // `fetch` reports the failure.
-            let _ = self.index_of(layer).await;
+            let _ = self.blobs.wait_for_index(layer, &self.store).await;
         }
         future::join_all(layers.iter().map(|(_, layer)| self.starting.end_for(layer.task()))).await;
-    }
-
-    /// Waits for a layer's index. The peer that builds it keeps the blob, so an earlier request could cost the registry a second download.
-    async fn index_of(&self, layer: &LayerRef) -> Result<(), ClientError> {
-        if !layer.format.proves_diff_id() || self.store.lazy_layer(layer.task()).is_none() {
-            return Ok(());
-        }
-        loop {
-            match self.blobs.peer.open_layer(layer, PEER_DEADLINE).await {
-                Err(error) if error.reason() == Reason::Deadline => {}
-                // containerd will unpack such a layer from its blob.
-                Err(error) if error.reason() == Reason::NotTaken => return Ok(()),
-                opened => return opened.map(drop),
-            }
-        }
     }
 
     async fn fetch(
@@ -298,7 +280,10 @@ impl BlobKeeper {
         let layer = wanted.layer;
         let only_one = self.awaited.add(layer.digest);
         let turn = async {
-            self.index_of(layer).await.map_err(|error| BlobsError::of_layer(layer, error))?;
+            self.blobs
+                .wait_for_index(layer, &self.store)
+                .await
+                .map_err(|error| BlobsError::of_layer(layer, error))?;
             let alone = only_one.lock().await;
             let slots = if layer.size <= SMALL_BYTES { &self.small } else { &self.large };
             Ok::<_, BlobsError>((alone, slots.acquire().await))
@@ -316,6 +301,6 @@ fn is_costly(error: &BlobsError) -> bool {
         UnpackError::Peer(error) => matches!(error.reason(), Reason::BadReply | Reason::Misnamed),
         UnpackError::Cut { received, .. } => *received > 0,
         UnpackError::Containerd(status) => status.code() != Code::Unavailable,
-        UnpackError::DiskShort | UnpackError::Misnamed(_) | UnpackError::Snapshot(_) => true,
+        _ => true,
     }
 }

@@ -2,15 +2,13 @@
 //!
 //! containerd unpacks nothing then, because it has the snapshots already. As containerd does by default, this uses a blob of any namespace.
 
-use std::fs::File;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_peer_client::{ClientError, LocalClient};
 use d7y_types::LayerRef;
-use tokio::sync::OnceCell;
 
+use super::open_blob;
 use crate::containerd::differ::Differ;
 use crate::status::chain;
 
@@ -20,12 +18,11 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 pub struct LocalBlobs {
     differ: Arc<Differ>,
     peer: LocalClient,
-    directory: OnceCell<PathBuf>,
 }
 
 impl LocalBlobs {
     pub fn new(differ: Arc<Differ>, peer: LocalClient) -> Self {
-        Self { differ, peer, directory: OnceCell::new() }
+        Self { differ, peer }
     }
 
     /// Has the peer complete a layer from its blob. Returns `None` if containerd has no blob that would help.
@@ -33,10 +30,8 @@ impl LocalBlobs {
         if layer.format.is_seekable() {
             return None;
         }
-        let directory = self.directory.get_or_try_init(|| self.differ.blob_directory());
-        let directory = tokio::time::timeout(ASK_DEADLINE, directory).await.ok()?.ok()?;
-        let blob: File =
-            tokio::fs::File::open(directory.join(layer.digest.to_hex())).await.ok()?.into_std().await;
+        let blob = open_blob(&self.differ, layer.digest);
+        let blob = tokio::time::timeout(ASK_DEADLINE, blob).await.ok()?.ok()?;
         let offered = self.peer.offer_blob(layer, blob, deadline).await;
         match &offered {
             Ok(()) => {

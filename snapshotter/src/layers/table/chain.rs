@@ -12,11 +12,10 @@ use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 
 use super::{ChainLayer, Decided, DecidedFor, Entry, Layers};
-use crate::config::InodeNumbers;
 use crate::layers::device::{Device, DeviceError, DeviceSlot};
 use crate::layers::driver::Driver;
 use crate::layers::error::LayerError;
-use crate::layers::numbers::{Loader, NumberRange, Width};
+use crate::layers::numbers::{Loader, NumberRange};
 use crate::layers::prepared::{MountRequest, prepare};
 use crate::layers::registry::Backing;
 use crate::layers::starts::{Step, What};
@@ -31,7 +30,6 @@ pub struct Mounted {
     lowers: Vec<PathBuf>,
     steps: Vec<Step>,
     is_served: bool,
-    width: Option<Width>,
     leases: Vec<Arc<Entry>>,
     /// The inode numbers of the lazy layers.
     numbers: Vec<NumberRange>,
@@ -62,9 +60,14 @@ impl Mounted {
         self.is_served
     }
 
-    /// `None` if no layer is lazy.
-    pub fn width(&self) -> Option<Width> {
-        self.width
+    /// Whether any layer is lazy.
+    pub fn is_lazy(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
+    /// Whether the image has the loader of 32-bit programs.
+    pub fn has_32_bit_loader(&self) -> bool {
+        self.loader == Some(Loader::Adds)
     }
 
     fn push_directory(&mut self, path: PathBuf) {
@@ -83,7 +86,6 @@ impl Mounted {
         self.leases.push(entry);
         self.is_served |= decided.key.backing == Backing::Served;
         self.loader = decided.loader.or(self.loader);
-        self.width = Some(if decided.key.first_number.is_some() { Width::Narrow } else { Width::Wide });
         self.numbers.push(decided.numbers);
     }
 }
@@ -101,29 +103,12 @@ impl Layers {
             Driver::Erofs => backing,
             Driver::Fuse => Backing::Served,
         };
-        let top = chain.iter().find_map(|layer| match layer {
-            ChainLayer::Remote(remote) => Some(remote),
-            ChainLayer::Directory(_) => None,
-        });
-        let width = match self.parts.inode_numbers {
-            InodeNumbers::Narrow => Width::Narrow,
-            InodeNumbers::Auto if top.is_some_and(|top| top.is_32_bit) => Width::Narrow,
-            InodeNumbers::Auto | InodeNumbers::Wide => Width::Wide,
-        };
         // The peer may also stop during the mount, which ends in the timeout of whichever step was running.
         let explain = |error: LayerError| {
             let is_down = *self.parts.peer.link().borrow() == LinkState::Down;
             if is_down && error.is_of_time() { LayerError::NoPeer } else { error }
         };
-        let first = self.mount_with(chain, backing, width, deadline).await.map_err(explain)?;
-        // The loader may be in any layer, so it is known only now.
-        let needs_narrow = first.width == Some(Width::Wide) && first.loader == Some(Loader::Adds);
-        if !needs_narrow || self.parts.inode_numbers != InodeNumbers::Auto {
-            return Ok(first);
-        }
-        let mut narrow = self.mount_with(chain, backing, Width::Narrow, deadline).await.map_err(explain)?;
-        narrow.steps.splice(0..0, first.steps);
-        Ok(narrow)
+        self.mount_with(chain, backing, deadline).await.map_err(explain)
     }
 
     /// The first of these layers that has an index, which proves its diff id; none when all fail, or the deadline comes.
@@ -146,13 +131,12 @@ impl Layers {
         self: &Arc<Self>,
         chain: &[ChainLayer],
         backing: Backing,
-        width: Width,
         deadline: Instant,
     ) -> Result<Mounted, LayerError> {
         let peer = &self.parts.peer;
         // Without a peer, what is mounted still serves: what is on the node is read, and for the rest readers wait.
         if *peer.link().borrow() == LinkState::Down
-            && let Some(mounted) = self.mounted_already(chain, width)
+            && let Some(mounted) = self.mounted_already(chain)
         {
             return Ok(mounted);
         }
@@ -173,7 +157,7 @@ impl Layers {
             match (layer, slot) {
                 (ChainLayer::Remote(remote), Some(slot)) => {
                     let (remote, taken) = ((**remote).clone(), mounted.numbers.clone());
-                    let request = MountRequest { remote, slot, backing, width, taken };
+                    let request = MountRequest { remote, slot, backing, taken };
                     let standing = self.mount_one(request, &mut mounted, deadline).await?;
                     mounted.push_layer(standing);
                 }
@@ -185,13 +169,13 @@ impl Layers {
     }
 
     /// The chain, if each of its layers is mounted already, with either backing.
-    fn mounted_already(&self, chain: &[ChainLayer], width: Width) -> Option<Mounted> {
+    fn mounted_already(&self, chain: &[ChainLayer]) -> Option<Mounted> {
         let mut mounted = Mounted::default();
         for layer in chain.iter().rev() {
             match layer {
                 ChainLayer::Directory(path) => mounted.push_directory(path.clone()),
                 ChainLayer::Remote(remote) => {
-                    let find = |backing| self.standing(DecidedFor::new(remote, backing, width));
+                    let find = |backing| self.standing(DecidedFor::new(remote, backing));
                     let standing = find(Backing::Direct).or_else(|| find(Backing::Served))?;
                     mounted.push_layer(standing);
                 }
@@ -229,7 +213,7 @@ impl Layers {
                 (prepared.record.ends_chain, prepared.loader, prepared.numbers);
             let (key, (entry, path)) = layers.mount_as_well_as_can_be(prepared, &request.slot)?;
             let decided = Decided { key, ends_chain, loader, numbers };
-            let subject = DecidedFor::new(&request.remote, key.backing, request.width);
+            let subject = DecidedFor::new(&request.remote, key.backing);
             layers.decided.lock().insert(subject, decided);
             Ok::<_, LayerError>(Standing { entry, path, decided })
         });
@@ -242,7 +226,7 @@ impl Layers {
 
     fn find_mounted(&self, request: &MountRequest, device: &Device) -> Option<Standing> {
         let backing = request.slot.backing(device, request.backing);
-        let standing = self.standing(DecidedFor::new(&request.remote, backing, request.width));
+        let standing = self.standing(DecidedFor::new(&request.remote, backing));
         standing.filter(|standing| standing.decided.key.layout == device.layout)
     }
 

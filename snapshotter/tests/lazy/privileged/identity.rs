@@ -125,6 +125,14 @@ async fn thousands_of_files_stay_distinct_when_shortened() {
             2500,
             "{driver}, as in cpio's default format"
         );
+        if driver == "fuse" {
+            let short: HashSet<_> = numbers.values().map(|number| *number as u16).collect();
+            assert_eq!(short.len(), 5000, "cpio would mix up files of the two layers");
+            assert!(
+                numbers.values().all(|number| i64::try_from(*number).is_ok()),
+                "a signed integer overflows"
+            );
+        }
         for (name, key) in NUMBER_TYPES {
             assert_eq!(
                 HashSet::<_>::from_iter(numbers.values().copied().map(key)).len(),
@@ -138,20 +146,17 @@ async fn thousands_of_files_stay_distinct_when_shortened() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_file_has_another_stat_in_the_next_release() {
     for driver in DRIVERS {
-        for settings in [&["inodeNumbers=64bit"], &["inodeNumbers=32bit"]] {
-            let mut seen = Vec::new();
-            for content in ["1.0.1", "1.0.2"] {
-                let setting =
-                    Setting::with(vec![build(&[file("version", content.into())])], driver, settings).await;
-                seen.push(tokio::fs::metadata(setting.run("c1").await.join("version")).await.unwrap());
-            }
-            for (name, key) in NUMBER_TYPES {
-                assert_ne!(key(seen[0].ino()), key(seen[1].ino()), "{driver} {settings:?}, as {name}");
-            }
-            // EROFS stores only one time.
-            let [old, new] = [0, 1].map(|release| (seen[release].ctime(), seen[release].ctime_nsec()));
-            assert!(driver == "erofs" || old != new, "{settings:?}: the same ctime");
+        let mut seen = Vec::new();
+        for content in ["1.0.1", "1.0.2"] {
+            let setting = Setting::with(vec![build(&[file("version", content.into())])], driver, &[]).await;
+            seen.push(tokio::fs::metadata(setting.run("c1").await.join("version")).await.unwrap());
         }
+        for (name, key) in NUMBER_TYPES {
+            assert_ne!(key(seen[0].ino()), key(seen[1].ino()), "{driver}, as {name}");
+        }
+        // EROFS stores only one time.
+        let [old, new] = [0, 1].map(|release| (seen[release].ctime(), seen[release].ctime_nsec()));
+        assert!(driver == "erofs" || old != new, "the same ctime");
     }
 }
 
@@ -193,25 +198,36 @@ async fn numbers_survive_copy_up_links_and_new_mounts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_copy_of_a_32_bit_image_keeps_an_opaque_root() {
+    let top = [".wh..wh..opq", "usr/lib/ld-linux.so.2"].map(|path| file(path, Vec::new()));
+    let setting = Setting::with(with_loader(&top), "fuse", &[]).await;
+    let root = setting.run("c1").await;
+    let names =
+        |path: &str| Vec::from_iter(fs::read_dir(root.join(path)).unwrap().map(|it| it.unwrap().file_name()));
+    assert_eq!([names(""), names("usr"), names("usr/lib")], [["usr"], ["lib"], ["ld-linux.so.2"]]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn images_with_32_bit_programs_get_small_distinct_numbers() {
     for driver in DRIVERS {
         let removed = [file("usr/lib/.wh.ld-linux.so.2", Vec::new())];
-        for (image, settings, is_narrow) in [
-            (with_loader(&[]), &[][..], true),
-            (with_loader(&removed), &[], false),
-            (with_loader(&[]), &["inodeNumbers=64bit"], false),
-            (vec![packages("a"), packages("b")], &["inodeNumbers=32bit"], true),
-        ] {
-            let setting = Setting::with(image, driver, settings).await;
-            let (root, what) = (setting.run("c1").await, format!("{driver} {settings:?}"));
+        for (image, is_32_bit) in [(with_loader(&[]), true), (with_loader(&removed), false)] {
+            let setting = Setting::with(image, driver, &[]).await;
+            let root = setting.run("c1").await;
             blocking(move || {
-                if !is_narrow {
-                    return assert_like_overlayfs(&root, &what);
+                if !is_32_bit {
+                    return assert_like_overlayfs(&root, driver);
                 }
+                let device = fs::metadata(&root).unwrap().dev();
                 for (path, (metadata, listed)) in walk(&root) {
-                    assert!(metadata.ino().max(listed) <= u32::MAX.into(), "{what}: {path:?}");
+                    assert!(metadata.ino().max(listed) <= u32::MAX.into(), "{driver}: {path:?}");
+                    assert_eq!(
+                        metadata.dev(),
+                        device,
+                        "{driver}: a backup of one file system skips {path:?}"
+                    );
                 }
-                assert_links(&root, |number| number, &what);
+                assert_links(&root, |number| number, driver);
             })
             .await;
         }

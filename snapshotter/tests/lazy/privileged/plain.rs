@@ -4,7 +4,7 @@ use super::*;
 
 /// containerd's labels for a container or an image volume of a pod with a user namespace.
 #[tokio::test(flavor = "multi_thread")]
-async fn mounts_for_a_user_namespace_say_so_or_are_refused() {
+async fn mounts_for_a_user_namespace_say_so() {
     let labels = [
         ("containerd.io/snapshot/uidmapping", "0:100000:65536".to_owned()),
         ("containerd.io/snapshot/gidmapping", "0:200000:65536".to_owned()),
@@ -14,12 +14,6 @@ async fn mounts_for_a_user_namespace_say_so_or_are_refused() {
         let setting = Setting::new(driver, &[]).await;
         let top = setting.containerd.pull(&setting.chain_ids).await;
         let prepared = setting.containerd.prepare("c1", &top, &labels).await;
-        if driver == "fuse" {
-            let refused = prepared.unwrap_err();
-            assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-            assert!(refused.message().contains("cannot map the owners"), "{refused}");
-            continue;
-        }
         for mounts in [prepared.unwrap(), setting.containerd.mounts("c1").await.unwrap()] {
             assert_eq!(mounts[0].options[..2], options, "{mounts:?}");
             let upper = mounts[0].options.iter().find_map(|option| option.strip_prefix("upperdir=")).unwrap();

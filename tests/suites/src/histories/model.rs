@@ -12,7 +12,6 @@ pub struct Model {
     /// Tags that name their second version.
     moved: BTreeSet<Name>,
     pub deleted: BTreeSet<Name>,
-    pushed: BTreeSet<Name>,
     pub images: BTreeMap<(Namespace, Name), Held>,
     pub containers: BTreeMap<Slot, Container>,
     /// True while the CRI plugin of the d7y node uses overlayfs.
@@ -80,8 +79,6 @@ pub enum Promise {
     MayWait,
     /// It may also fail with a message that names the cause, and then works after the download.
     MayFail,
-    /// nerdctl would fetch a moved tag again, so the step is taken only after the download.
-    AfterDownload,
 }
 
 /// The model's answer to a possible step.
@@ -215,7 +212,7 @@ impl Model {
                 let held = self.images.values().chain(self.containers.values().map(|other| &other.image));
                 let commit = held.map(|image| image.commit).max()? + 1;
                 self.images.insert((Namespace::User, copy), Held { commit, ..base });
-                self.needs_blobs(Tool::Nerdctl, container.name, base)
+                self.needs_blobs(Tool::Nerdctl, base)
             }
             _ => self.needs_data(container.image.is_complete),
         };
@@ -238,16 +235,11 @@ impl Model {
             Step::Tag(tool, name, copy) if tool != Tool::Cri && name != copy => {
                 let image = self.image(tool, name)?;
                 self.images.insert((Namespace::User, copy), image);
-                (if tool == Tool::Ctr { Promise::Works } else { self.needs_blobs(tool, name, image) }, image)
+                (Promise::Works, image)
             }
-            Step::Save(tool, name) => {
-                self.image(tool, name).map(|it| (self.needs_blobs(tool, name, it), it))?
-            }
+            Step::Save(tool, name) => self.image(tool, name).map(|it| (self.needs_blobs(tool, it), it))?,
             Step::Push(tool, name) if name.is_copy() => {
-                let image = self.image(tool, name)?;
-                let promise = self.needs_blobs(tool, name, image);
-                self.pushed.insert(name);
-                (promise, image)
+                self.image(tool, name).map(|it| (self.needs_blobs(tool, it), it))?
             }
             Step::Status(tool, name) => (Promise::Works, self.image(tool, name)?),
             Step::Prune(tool) if tool != Tool::Ctr => {
@@ -255,8 +247,6 @@ impl Model {
                 return Some((Promise::Works, None));
             }
             Step::Switch => {
-                // The switch may remove the images that no container uses, so both nodes remove them first.
-                self.prune(Namespace::Kubernetes);
                 self.is_switched = !self.is_switched;
                 let is_complete = self.has_settled && self.images.values().all(|image| image.is_complete);
                 return Some((self.needs_data(is_complete), None));
@@ -311,16 +301,9 @@ impl Model {
         }
     }
 
-    fn needs_blobs(&self, tool: Tool, name: Name, image: Held) -> Promise {
-        let has_moved =
-            if name.is_copy() { self.pushed.contains(&name) } else { self.published(name) != image.version };
-        match tool {
-            // A node that runs pods keeps no blobs, so `d7y image fetch` needs a peer or the registry.
-            Tool::Cri => self.needs_data(false),
-            _ if image.is_complete => Promise::Works,
-            Tool::Nerdctl if has_moved => Promise::AfterDownload,
-            _ => Promise::MayFail,
-        }
+    fn needs_blobs(&self, tool: Tool, image: Held) -> Promise {
+        // A node that runs pods keeps no blobs, so it needs a peer or the registry.
+        self.needs_data(tool != Tool::Cri && image.is_complete)
     }
 }
 
@@ -331,14 +314,14 @@ mod tests {
 
     #[test]
     fn the_promise_of_the_last_step_follows_the_history() {
-        use Promise::{AfterDownload, Fails, MayFail, MayWait, Works};
+        use Promise::{Fails, MayFail, MayWait, Works};
         for (after_pull, promise) in [
             ("Run(Ctr,Small,0)", Some(MayWait)),
             ("StopSeed Run(Ctr,Small,0)", Some(MayFail)),
             ("Settle StopSeed Registry(Down) Run(Ctr,Small,0)", Some(Works)),
             ("Registry(Emptied) Load(Ctr,Small) Run(Ctr,Small,0)", Some(Works)),
             ("Settle MoveTag(Small) Pull(Ctr,Small) Run(Ctr,Small,0)", Some(MayWait)),
-            ("MoveTag(Small) Save(Nerdctl,Small)", Some(AfterDownload)),
+            ("MoveTag(Small) Save(Nerdctl,Small)", Some(MayWait)),
             ("Settle MoveTag(Small) Save(Nerdctl,Small)", Some(Works)),
             ("DeleteTag(Small) Pull(Cri,Small)", Some(Fails)),
             ("Run(Cri,Small,0)", None),

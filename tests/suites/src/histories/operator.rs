@@ -185,7 +185,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Removes the images of Kubernetes that no pod uses.
-    pub fn prune_for_kubelet(&self, model: &Model) -> Result<()> {
+    fn prune_for_kubelet(&self, model: &Model) -> Result<()> {
         let (cri, stock) = (self.cri(model), self.shared.stock);
         let used = model.versions_of_pods().into_iter().map(|version| stock.image(version));
         let used = used.chain([&stock.pause]).map(|image| image.id()).collect::<Result<Vec<_>>>()?;

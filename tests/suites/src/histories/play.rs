@@ -25,7 +25,7 @@ const RESTART_AFTER: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(2);
 
 /// A failure names its cause if its message has one of these. A read can only return EIO.
-const CAUSES: [&str; 13] = [
+const CAUSES: [&str; 14] = [
     "registry",
     "unavailable",
     "unauthorized",
@@ -37,6 +37,8 @@ const CAUSES: [&str; 13] = [
     "no space",
     "disk",
     "input/output error",
+    // A container cannot be paused while a read waits.
+    "unable to freeze",
     // gRPC clients report a killed daemon with these.
     "error reading from server",
     "transport error",
@@ -154,12 +156,7 @@ impl Player<'_> {
     }
 
     fn compare(&mut self, step: Step, before: &Model, expected: Expected) -> Result<()> {
-        if expected.promise == Promise::AfterDownload {
-            self.finish_downloads(before)?;
-            self.site.impose(before.faults, &before.deleted)?;
-        }
         if step == Step::Switch {
-            [&self.plain, &self.lazy].into_iter().try_for_each(|node| node.prune_for_kubelet(before))?;
             self.site.reconfigure(self.model.is_switched)?;
         }
         match (expected.promise, self.perform_on_both(step, before, expected)?) {

@@ -42,7 +42,7 @@ pub async fn fetch(FetchArgs { image, namespace, peer, snapshotter }: &FetchArgs
     let mut names = vec![image.clone()];
     names.extend(image.parse::<ImageName>().map(|whole| whole.to_string()));
     let peer = node_peer::connect(&settings.peer.local.socket).await;
-    let peer = peer.map_err(|why| anyhow!("{why}; start d7y-peer, or use `ctr content fetch`"))?;
+    let peer = peer.map_err(|why| anyhow!("{why}; start d7y-peer"))?;
     let (blobs, cancel) = (Blobs::new(containerd, peer), CancellationToken::new());
     let mut fetching = std::pin::pin!(blobs.fetch(namespace, &names, &cancel));
     let layers = tokio::select! {

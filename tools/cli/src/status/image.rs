@@ -137,7 +137,7 @@ impl Status {
             .iter()
             .map(|cause| format!("at risk: {name} cannot be downloaded completely: {cause}\n"));
         let blobs = format!(
-            "not ready to save, tag or push: {name} has no blobs yet; `d7y image fetch` waits for them\n"
+            "no blobs yet: saving or pushing {name} needs a download; `d7y image fetch` waits for it\n"
         );
         let is_unverified =
             self.layers.iter().flat_map(|layer| &layer.peer).any(|it| it.chunks_unverified > 0);

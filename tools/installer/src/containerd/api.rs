@@ -11,6 +11,7 @@ use containerd_client::services::v1::{
     Container, CreateRequest, DeleteRequest, Info, ListContainersRequest, ListContentRequest,
     ListNamespacesRequest, ReadContentRequest, UpdateRequest,
 };
+use d7y_snapshotter::BlobLinks;
 use prost_types::FieldMask;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -59,6 +60,11 @@ impl Api {
 
     pub fn client(&self) -> Client {
         self.channel.clone().into()
+    }
+
+    /// The links that stand for the blobs of lazy layers.
+    pub fn blob_links(&self) -> BlobLinks {
+        BlobLinks::new(self.channel.clone())
     }
 
     pub fn namespace(&self) -> &str {

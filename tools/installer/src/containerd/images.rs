@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 use containerd_client::services::v1::{Image as Record, ListImagesRequest};
 use d7y_snapshotter::resolve::chain_ids;
 use d7y_types::Sha256Digest;
+use futures_util::future::OptionFuture;
 use serde_json::Value;
 
 use super::api::{Api, Labels};
@@ -90,7 +91,12 @@ pub async fn list(api: &Api) -> Result<Vec<Image>> {
         let target = record.target.as_ref().map(|target| target.digest.clone());
         by_target.entry(target.unwrap_or_default()).or_default().push(record);
     }
-    let (blobs, mut images) = (api.blobs().await?, Vec::new());
+    let (links, mut blobs, mut images) = (api.blob_links(), HashMap::new(), Vec::new());
+    for (digest, labels) in api.blobs().await? {
+        if !OptionFuture::from(digest.parse().ok().map(|blob| links.has(blob))).await.unwrap_or_default() {
+            blobs.insert(digest, labels);
+        }
+    }
     for (target, records) in by_target {
         images.extend(resolve(api, &blobs, target, records).await?);
     }

@@ -79,12 +79,14 @@ fn layer_directories<'a>(
     target: &'a Mount,
     has_parent: bool,
 ) -> Option<(&'a Path, &'a Path)> {
-    if !has_parent && source.r#type == "bind" && target.r#type == "bind" {
-        return Some((Path::new(&source.source), Path::new(&target.source)));
+    let lowers = if source.r#type == "bind" { &source.source } else { overlay_option(source, "lowerdir=")? };
+    let mut lowers = lowers.split(':').map(Path::new);
+    let from = lowers.next()?;
+    if !has_parent {
+        return (target.r#type == "bind").then_some((from, Path::new(&target.source)));
     }
-    let mut lowers = overlay_option(source, "lowerdir=")?.split(':').map(Path::new);
-    let (from, to) = (lowers.next()?, Path::new(overlay_option(target, "upperdir=")?));
-    // An overlay needs two directories, so d7y may put an empty one below a layer that hides all others.
+    let to = Path::new(overlay_option(target, "upperdir=")?);
+    // d7y puts an empty directory below its layers.
     let has_files = |lower: &Path| fs::read_dir(lower).is_ok_and(|mut entries| entries.next().is_some());
     lowers.any(has_files).then_some((from, to))
 }

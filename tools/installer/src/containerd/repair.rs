@@ -1,7 +1,7 @@
 //! Makes stranded and forgotten images (see [`super::images`]) usable again, under running containers.
 //!
-//! An image that has a container, or may not be pullable, is copied layer by layer from the snapshotter that has it.
-//! Any other image loses its names, so the kubelet pulls it again. Each function returns one line for each change.
+//! An image is copied layer by layer from the snapshotter that has it, because its tag may have moved or gone. An image that is not
+//! kept loses its names, so the kubelet pulls it again. Each function returns one line for each change.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -31,18 +31,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The stranded images that are copied. Of the others, those that a container uses or that may not be pullable stay stranded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Keep {
-    /// Those that containers use, and those that may not be pullable again.
     #[default]
-    InUse,
-    /// Only the latter.
+    All,
+    /// Only those that may not be pullable again. It is for a new node, whose pods wait for the copies.
     Irreplaceable,
     /// None, because their snapshotter is down. All images from a registry are removed, so that their containers can restart.
     Nothing,
 }
 
+/// Lets another snapshotter download the blobs for which containerd has only d7y's links, in all namespaces.
+pub async fn remove_blob_links(api: &Api) -> Result<()> {
+    let removed = api.blob_links().remove_all().await;
+    removed.map(drop).context("cannot remove d7y's links from containerd's content store")
+}
+
 /// All repairs of one namespace.
 pub async fn all(api: &Api, settings: &CriSettings) -> Result<Vec<String>> {
-    Ok([copy_local(api, settings, Keep::InUse).await?, remove_stranded(api, settings, Keep::InUse).await?]
+    if settings.snapshotter != NAME {
+        remove_blob_links(api).await?;
+    }
+    Ok([copy_local(api, settings, Keep::All).await?, remove_stranded(api, settings, Keep::All).await?]
         .concat())
 }
 
@@ -56,14 +64,12 @@ pub struct Copies {
 
 /// The snapshotter of `settings` does not have to be loaded.
 pub async fn to_keep(api: &Api, settings: &CriSettings) -> Result<Copies> {
-    let (images, in_use) = (affected(api).await?, images::in_use(api).await?);
+    let images = affected(api).await?;
     let unpacked = images.iter().filter(|image| image.snapshotters.contains(&settings.snapshotter));
     let mut counted: HashSet<_> = unpacked.flat_map(|image| &image.chain).collect();
     let mut copies = Copies::default();
     for image in images.iter().filter(|image| image.is_only_elsewhere(settings)) {
-        let Some(source) = image.snapshotters.first().filter(|_| image.must_stay(settings, &in_use)) else {
-            continue;
-        };
+        let Some(source) = image.snapshotters.first() else { continue };
         copies.images.push(image.name().to_owned());
         let is_whole = [source, &settings.snapshotter]
             .iter()
@@ -79,15 +85,13 @@ pub async fn to_keep(api: &Api, settings: &CriSettings) -> Result<Copies> {
     Ok(copies)
 }
 
-/// Copies the images that must stay to the snapshotter of `settings`, which the CRI plugin does not have to use yet.
+/// Copies the images that `which` names to the snapshotter of `settings`, which the CRI plugin does not have to use yet.
 pub async fn keep(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<String>> {
-    let in_use = match which {
-        Keep::InUse => images::in_use(api).await?,
-        Keep::Irreplaceable => HashSet::new(),
-        Keep::Nothing => return Ok(Vec::new()),
-    };
+    if which == Keep::Nothing {
+        return Ok(Vec::new());
+    }
     let mut images = affected(api).await?;
-    images.retain(|image| image.must_stay(settings, &in_use));
+    images.retain(|image| which == Keep::All || image.must_stay(settings, &HashSet::new()));
     // No pod can start until the sandbox image is copied.
     images.sort_by_key(|image| !image.is_sandbox(settings));
     let (target, mut changes) = (&settings.snapshotter, Vec::new());
@@ -100,8 +104,8 @@ pub async fn keep(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<
             let name = image.name();
             copy(api, image, source, target).await.with_context(|| {
                 format!(
-                    "cannot keep the image {name}, which a container uses or which may not be pullable again \
-                     (fix the cause and try again, or delete the image and its pods); copying it from {source} to {target} failed"
+                    "cannot keep the image {name} (fix the cause and try again, or delete the image and its pods); \
+                     copying it from {source} to {target} failed"
                 )
             })?;
             changes.push(format!("keep the image {name}: copy it from {source} to {target}"));
@@ -133,7 +137,7 @@ pub async fn keep_agent(api: &Api, settings: &CriSettings) -> Result<Vec<String>
 /// [`keep`], then reloads the forgotten images. After this a pod sandbox can start.
 pub async fn copy_local(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<String>> {
     let mut changes = keep(api, settings, which).await?;
-    if api.is_kubernetes() && which == Keep::InUse {
+    if api.is_kubernetes() && which == Keep::All {
         let images = images::list(api).await?;
         for image in images::forgotten(api, &images).await? {
             changes.push(reload(api, image).await?);
@@ -146,7 +150,7 @@ pub async fn copy_local(api: &Api, settings: &CriSettings, which: Keep) -> Resul
 pub async fn remove_stranded(api: &Api, settings: &CriSettings, kept: Keep) -> Result<Vec<String>> {
     let (mut images, mut changes) = (affected(api).await?, Vec::new());
     match kept {
-        Keep::InUse => {}
+        Keep::All => {}
         Keep::Irreplaceable => {
             let in_use = images::in_use(api).await?;
             images.retain(|image| !image.must_stay(settings, &in_use));

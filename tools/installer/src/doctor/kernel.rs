@@ -40,15 +40,13 @@ pub fn check(settings: &Settings, machine: &impl Machine, id_mapped: Option<&IdM
 
 /// What the snapshotter would find at its start; nothing where that cannot be tried.
 pub fn id_mapped_mounts(config: &d7y_snapshotter::Config, machine: &impl Machine) -> Option<IdMappedMounts> {
-    if config.driver != DriverChoice::Erofs {
-        return Some(IdMappedMounts::Refused("the driver is FUSE".into()));
-    }
     if !machine.is_root() {
         return None;
     }
     let (layers, mounts) =
         (Scratch::near(&config.root_directory).ok()?, Scratch::near(&config.run_directory).ok()?);
-    machine.id_mapped(&layers, &mounts).ok()
+    let fuse = (config.driver != DriverChoice::Erofs).then(|| config.run_directory.join("fuse"));
+    machine.id_mapped(fuse.as_deref(), &layers, &mounts).ok()
 }
 
 fn fuse(tried: Result<()>) -> Check {

@@ -30,7 +30,13 @@ pub trait Machine {
     fn fuse(&self, scratch: &Scratch) -> Result<()>;
     fn overlay(&self, scratch: &Scratch) -> Result<()>;
     /// With mounts on the file system of `mounts`.
-    fn id_mapped(&self, scratch: &Scratch, mounts: &Scratch) -> io::Result<IdMappedMounts>;
+    /// `fuse` is the snapshotter's mount point, if it has the FUSE driver.
+    fn id_mapped(
+        &self,
+        fuse: Option<&Path>,
+        scratch: &Scratch,
+        mounts: &Scratch,
+    ) -> io::Result<IdMappedMounts>;
     /// Of the file system that holds an existing directory.
     fn space(&self, directory: &Path) -> io::Result<Space>;
     /// The file system that holds the path, or its nearest existing ancestor.
@@ -108,8 +114,16 @@ impl Machine for ThisMachine {
         Ok(())
     }
 
-    fn id_mapped(&self, scratch: &Scratch, mounts: &Scratch) -> io::Result<IdMappedMounts> {
-        mounts::probe_id_mapped_mounts(scratch.path(), mounts.path())
+    fn id_mapped(
+        &self,
+        fuse: Option<&Path>,
+        scratch: &Scratch,
+        mounts: &Scratch,
+    ) -> io::Result<IdMappedMounts> {
+        match fuse {
+            Some(fuse) => mounts::probe_id_mapped_fuse(fuse, mounts.path(), &[scratch.path(), mounts.path()]),
+            None => mounts::probe_id_mapped_mounts(scratch.path(), mounts.path()),
+        }
     }
 
     fn space(&self, directory: &Path) -> io::Result<Space> {

@@ -1,6 +1,6 @@
 //! Moves containerd and the kubelet to another [`Stage`] under running pods.
 //!
-//! The order matters. The images that must stay are copied to the new snapshotter while pods still start on the old one. containerd
+//! The order matters. The images are copied to the new snapshotter while pods still start on the old one. containerd
 //! restarts, and a trial sandbox starts. The kubelet restarts next, so that its pull secrets reach the peer. Only then are the other
 //! stranded images removed, which a rollback cannot undo.
 
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
+use d7y_snapshotter::BlobLinks;
 
 use super::files::{Content, Edit, Journal};
 use super::paths::UNIT_DIRECTORY;
@@ -22,6 +23,9 @@ use crate::containerd::{
     Stanza, Version, cri, purge, repair,
 };
 use crate::doctor;
+
+/// Its directory below containerd's root.
+const CONTENT_STORE: &str = "io.containerd.content.v1.content";
 
 pub struct Switch {
     pub layout: Layout,
@@ -80,6 +84,11 @@ pub fn stand_down(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
+/// The snapshotter links the blobs of its images when it starts.
+fn link_blobs_again() -> Result<()> {
+    systemd::systemctl(&["try-restart", "d7y-snapshotter.service"]).map(drop)
+}
+
 impl Switch {
     pub fn new(layout: Layout, snapshotter: d7y_snapshotter::Config, root: &Path, program: PathBuf) -> Self {
         let (keep, keeps_kubelet, is_standalone) = Default::default();
@@ -87,7 +96,7 @@ impl Switch {
     }
 
     pub fn with_flags(self, args: &Args) -> Self {
-        let keep = if args.new_node { Keep::Irreplaceable } else { Keep::InUse };
+        let keep = if args.new_node { Keep::Irreplaceable } else { Keep::All };
         Self { keep, keeps_kubelet: args.keep_kubelet, is_standalone: args.standalone, ..self }
     }
 
@@ -141,7 +150,7 @@ impl Switch {
         services
     }
 
-    /// Like [`Switch::take`], but first copies the images that must stay. If that fails, pods have not changed their snapshotter.
+    /// Like [`Switch::take`], but first copies the images. If that fails, pods have not changed their snapshotter.
     pub fn keep_images_and_take(
         &self,
         stage: Stage,
@@ -149,6 +158,10 @@ impl Switch {
         journal: &mut Journal,
         report: &mut Report,
     ) -> Result<()> {
+        let was_draining = Record::load(&self.root)?.is_some_and(|record| record.stage == Stage::Draining);
+        if was_draining && stage == Stage::Selected {
+            link_blobs_again()?;
+        }
         let copies = self.copies(stage, edits)?;
         if copies.images.is_empty() {
             return self.take(stage, edits, journal, report);
@@ -161,7 +174,7 @@ impl Switch {
             // In this stage containerd has the plugin, and pods do not use it.
             self.take(Stage::Draining, &self.edits(Stage::Draining, &mut Vec::new())?, journal, report)?;
         }
-        super::report::progress(format_args!("Copying the images in use to {}", settings.snapshotter));
+        super::report::progress(format_args!("Copying the images to {}", settings.snapshotter));
         let kept = self.with_api(async |api| repair::keep(api, &settings, self.keep).await)?;
         kept.iter().for_each(|line| report.change(line));
         match needs_plugin {
@@ -197,12 +210,13 @@ impl Switch {
             Stage::Selected => self.snapshotter.root_directory.clone(),
             Stage::Draining | Stage::Removed => self.layout.root_in(&self.effective()?),
         };
-        super::space::ensure_free(&directory, copies.bytes).context("cannot keep the images in use")
+        super::space::ensure_free(&directory, copies.bytes)
+            .context("cannot keep the images; remove those that you do not need")
     }
 
     /// A new node has no workloads that would notice if its images are copied after the restart.
     fn copies(&self, stage: Stage, edits: &[Edit]) -> Result<repair::Copies> {
-        if self.keep != Keep::InUse
+        if self.keep != Keep::All
             || !self.to_restart(edits).contains(&self.layout.unit)
             || !systemd::is_active(&self.layout.unit)
         {
@@ -248,6 +262,11 @@ impl Switch {
         if self.leaves_containerd_stopped() {
             return State { to_restart: Vec::new(), ..State::load() }.save(journal);
         }
+        if stage != Stage::Selected {
+            let content = self.layout.root_in(&self.effective()?).join(CONTENT_STORE);
+            BlobLinks::disconnect_all(&content)
+                .context("cannot change d7y's links in containerd's content store")?;
+        }
         if to_restart.contains(unit) {
             report.restart(unit);
             systemd::restart(unit)?;
@@ -258,6 +277,9 @@ impl Switch {
             (snapshotter == NAME) == (stage == Stage::Selected),
             "containerd uses the snapshotter {snapshotter}, because another of its configuration files says so"
         );
+        if stage != Stage::Selected {
+            self.with_api(repair::remove_blob_links)?;
+        }
         let has_cri = self.with_api(async |api| Ok(cri::image_names(api).await?.is_some()))?;
         if has_cri {
             self.with_api(async |api| repair::copy_local(api, &settings, self.keep).await)?
@@ -289,6 +311,10 @@ impl Switch {
     /// After a rollback: repairs the images that were pulled while the other snapshotter was selected.
     pub fn repair(&self) -> Result<()> {
         let settings = self.settings()?;
+        self.with_api(repair::remove_blob_links)?;
+        if settings.snapshotter == NAME {
+            link_blobs_again()?;
+        }
         self.with_api(async |api| match cri::image_names(api).await? {
             Some(_) => repair::all(api, &settings).await.map(drop),
             None => Ok(()),

@@ -1,6 +1,7 @@
 //! `driver: erofs` on kernels whose EROFS is missing or unsafe, and what is left of it after a change to FUSE.
 
 use d7y_fuse::mounts::FileBackedErofs::{self, FileSystemRefuses, NoModule, ZeroFills};
+use d7y_fuse::mounts::IdMappedMounts;
 use d7y_snapshotter::layers::Driver;
 use serde_json::json;
 
@@ -32,6 +33,11 @@ pub const ROWS: &[Row] = &[
             node.use_erofs();
             node.snapshotter["driver"] = json!("auto");
         },
+        bad: &[("containerd.config", Failed, INSTALL)],
+    },
+    Row {
+        what: "FUSE has idmapped mounts, and containerd does not know",
+        broken: |node, _| node.machine.id_mapped_fuse = IdMappedMounts::Work,
         bad: &[("containerd.config", Failed, INSTALL)],
     },
     Row {

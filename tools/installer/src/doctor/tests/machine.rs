@@ -21,6 +21,7 @@ pub struct FakeMachine {
     pub driver_in_use: Option<Driver>,
     pub has_erofs_containers: bool,
     pub id_mapped: IdMappedMounts,
+    pub id_mapped_fuse: IdMappedMounts,
     pub has_fuse: bool,
     pub programs: Vec<PathBuf>,
     pub overlay_errno: Option<i32>,
@@ -45,6 +46,7 @@ impl FakeMachine {
             driver_in_use: None,
             has_erofs_containers: false,
             id_mapped: IdMappedMounts::Work,
+            id_mapped_fuse: IdMappedMounts::Refused("before Linux 6.12".into()),
             has_fuse: true,
             programs: vec!["/sbin/mkfs.ext4".into()],
             overlay_errno: None,
@@ -86,8 +88,8 @@ impl Machine for FakeMachine {
         if self.has_fuse { Ok(()) } else { bail!("cannot open /dev/fuse") }
     }
 
-    fn id_mapped(&self, _: &Scratch, _: &Scratch) -> io::Result<IdMappedMounts> {
-        Ok(self.id_mapped.clone())
+    fn id_mapped(&self, fuse: Option<&Path>, _: &Scratch, _: &Scratch) -> io::Result<IdMappedMounts> {
+        Ok(if fuse.is_some() { &self.id_mapped_fuse } else { &self.id_mapped }.clone())
     }
 
     fn overlay(&self, _: &Scratch) -> Result<()> {
