@@ -183,7 +183,7 @@ fn buildkit() -> Result<()> {
 
 /// Installs Docker and the other programs that the comparison inside containers runs.
 fn for_inside() -> Result<()> {
-    packages::ensure(&["git", "libacl1-dev", "python3", "restic", "rsync"])?;
+    packages::ensure(&["cpio", "git", "libacl1-dev", "python3", "restic", "rsync", "sqlite3"])?;
     if let Err(error) = docker() {
         eprintln!("The tests that need Docker's containerd image store will be skipped: {error:#}");
     }

@@ -27,7 +27,7 @@ const ACCEPTED_IN_WORKLOADS: [(&[&str], &str, Deviation, &str); 5] = [
     (&["erofs", "fuse"], ":link_run", Deviation::ReadsBase, "`COPY --link`"),
     // That copy splits a hard link between a file in an opaque directory and one outside it.
     (&["erofs", "fuse"], ":link_run", Deviation::HardLinks, "`COPY --link`"),
-    // BuildKit exports an image with all its blobs, and containerd has none of an incomplete image. This applies to every build.
+    // BuildKit exports an image with all its blobs, so it reads their links. This applies to every build.
     (&["erofs", "fuse"], "", Deviation::PullsBase, "base image's blobs"),
 ];
 

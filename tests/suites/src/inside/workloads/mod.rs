@@ -6,13 +6,13 @@
 //! The suite compares contents, modes, owners, links and extended attributes, but no times. A workload that fails on
 //! overlayfs is an error. `inside/ledger.rs` lists the accepted differences.
 //!
-//! - `tools.sh` runs npm, pnpm, pip, uv, dpkg, cargo, go, make, ccache and git offline. The tools are mounted from the host,
-//!   and the script's header describes the variants.
+//! - `tools.sh` runs npm, pnpm, pip, uv, dpkg, cargo, go, make, ccache, git, restic, cpio, a clean-up job and SQLite offline.
+//!   The tools are mounted from the host, and the script's header describes the variants.
 //! - Each target of the `Dockerfile` is built with Docker 26, and with nerdctl and buildkitd 0.26. A build also differs if
 //!   it reads or downloads its whole base image.
 //!
-//! To add a workload, write it in one of these files and name it in `WORKLOADS`. CI runs `npm`, `git`, `docker:run` and
-//! `docker:link_run` with the EROFS driver.
+//! To add a workload, write it in one of these files and name it in `WORKLOADS`. CI runs `npm`, `git`, `cpio`, `docker:run` and
+//! `docker:link_run`.
 
 mod worker;
 
@@ -59,7 +59,7 @@ impl Options {
 }
 
 /// Each is a workload of `tools.sh`, or a client with a target of `Dockerfile`.
-const WORKLOADS: [&str; 24] = [
+const WORKLOADS: [&str; 28] = [
     "npm",
     "pnpm",
     "pip",
@@ -72,6 +72,10 @@ const WORKLOADS: [&str; 24] = [
     "ccache",
     "ccache_stat",
     "git",
+    "restic",
+    "cpio",
+    "clean_up",
+    "sqlite",
     "docker:run",
     "docker:edits",
     "docker:stages",

@@ -179,6 +179,45 @@ run_git() {
     git archive HEAD | tar -x -C /out
 }
 
+# restic skips a file whose size, times and inode number are those of the last backup, and one on another device.
+prepare_restic() { modules data txt; }
+run_restic() {
+    export RESTIC_REPOSITORY=/cache/restic RESTIC_PASSWORD=test
+    [ -d $RESTIC_REPOSITORY ] || restic --no-cache init
+    restic --no-cache backup --host app --one-file-system data
+    restic --no-cache restore latest --target /out
+}
+
+# cpio's default format keeps 16 bits of an inode number. The second archive has files of two layers.
+prepare_cpio() {
+    modules data txt
+    for file in data/*; do ln "$file" "$file.link"; done
+}
+run_cpio() {
+    find data | sort | cpio -o | cpio -id -D /out
+    find "$PWD/data" /repo | sort | cpio -o | cpio -id --no-absolute-filenames -D /out/layers
+}
+
+# A clean-up job stays on one device.
+prepare_clean_up() {
+    for directory in keep old; do modules $directory txt; done
+    modules keep/logs log
+}
+run_clean_up() {
+    du --one-file-system --inodes . | sort >/out/counted
+    find . -xdev -name '*.log' -delete
+    rm -r --one-file-system old
+    tar --create --one-file-system . | tar -x -C /out
+}
+
+# A duplicate finder keeps inode numbers in SQLite, whose integers have a sign.
+prepare_sqlite() { prepare_cpio; }
+run_sqlite() {
+    find "$PWD/data" /repo/README /etc/passwd -type f -printf '%i,%p\n' | sort -t , -k 2 >/tmp/files
+    sqlite3 -csv :memory: 'create table files (inode integer, path text)' '.import /tmp/files files' \
+        'select min(path) as first from files group by inode order by first' | xargs cat >/out/distinct
+}
+
 entries() {
     tar --create --sort=name --mtime=@0 --absolute-names "$@" | tar --list --verbose --numeric-owner --absolute-names
 }
