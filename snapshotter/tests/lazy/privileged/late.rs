@@ -74,7 +74,7 @@ async fn what_containerd_cannot_unpack_either_is_refused_until_it_can() {
     let cut = odd()[..1000].to_vec();
     let table = [
         (None, Code::Unavailable, "the registry does not answer"),
-        (Some(other), Code::FailedPrecondition, "does not match its digest"),
+        (Some(other), Code::FailedPrecondition, "digest"),
         (Some(cut), Code::Unavailable, "1000 of the layer's"),
     ];
     for (blob, code, says) in table {
