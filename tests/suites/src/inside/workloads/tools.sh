@@ -207,7 +207,7 @@ run_clean_up() {
     du --one-file-system --inodes . | sort >/out/counted
     find . -xdev -name '*.log' -delete
     rm -r --one-file-system old
-    tar --create --one-file-system . | tar -x -C /out
+    cp -r --one-file-system . /out/left
 }
 
 # A duplicate finder keeps inode numbers in SQLite, whose integers have a sign.
