@@ -9,7 +9,9 @@ const [ROWS, AT_ONCE, PER_PAGE] = [1000, 5, 50];
 export async function pageThroughAThousandRows({ page, role, see, follow, press, judge }) {
   for (let left = ROWS - (await elsewhere(page, "GET", "join-tokens")).length; left > 0; left -= AT_ONCE)
     await Promise.all(
-      Array.from({ length: Math.min(left, AT_ONCE) }, () => elsewhere(page, "POST", "join-tokens", { cluster: "*", roles: ["node"] })),
+      Array.from({ length: Math.min(left, AT_ONCE) }, () =>
+        elsewhere(page, "POST", "join-tokens", { cluster: "*", roles: ["node"] }),
+      ),
     );
   const tokens = role("region", "Join tokens");
   const rows = tokens.locator("tbody tr");
