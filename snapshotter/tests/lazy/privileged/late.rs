@@ -74,14 +74,14 @@ async fn what_containerd_cannot_unpack_either_is_refused_until_it_can() {
     let cut = odd()[..1000].to_vec();
     let table = [
         (None, Code::Unavailable, "the registry does not answer"),
-        (Some(other), Code::FailedPrecondition, "digest"),
+        (Some(other), Code::FailedPrecondition, "unexpected commit digest|does not match its digest"),
         (Some(cut), Code::Unavailable, "1000 of the layer's"),
     ];
     for (blob, code, says) in table {
         *setting.peer.blobs.lock() = blob.into_iter().map(|blob| (layer, blob)).collect();
         let refused = setting.containerd.mounts("c1").await.unwrap_err();
         assert_eq!(refused.code(), code, "{refused}");
-        assert!(refused.message().contains(says), "{refused}");
+        assert!(says.split('|').any(|words| refused.message().contains(words)), "{refused}");
     }
     setting.peer.blobs.lock().insert(layer, odd());
     let root = setting.run_on("c2", &top).await;
