@@ -1,7 +1,7 @@
 #!/bin/bash
-# Nodes that join after the installation, without a taint of their own: with the agent alone, with d7y in their user data, with a full disk,
-# and while d7y's image cannot be pulled.
-export NODES=n1 DISCARD="n2 n4"
+# Nodes that join after the installation, without a taint of their own: with the agent alone, with a preloaded image, with d7y in their user data,
+# with a full disk, and while d7y's image cannot be pulled.
+export NODES=n1 DISCARD="n2 n4 n6"
 # shellcheck source=steps.sh
 source "$(dirname "$0")/steps.sh"
 
@@ -16,6 +16,9 @@ first_pod_is_lazy() {
     await_state "$node" Ready
     has '^taints:$' taints "$node"
 }
+
+# is_without_containers NODE IMAGE
+is_without_containers() { is -z "$(cluster on "$1" ctr -n k8s.io containers ls -q "image==registry.test/$2:1")"; }
 
 step "Install"
 publish
@@ -32,6 +35,21 @@ step "A new node's first pod starts lazily, after one restart of containerd"
 first_pod_is_lazy n2
 is "$(starts n2 containerd)" = 2
 retire n2
+
+step "A new node keeps a preloaded image that the registry has deleted"
+make_image preloaded
+KUBELET_ARGS="--register-with-taints $STARTUP_TAINT=true:NoSchedule" cluster boot n6
+run_on_node preload preloaded '"nodeName": "n6"'
+reads preload preloaded
+kubectl delete pod preload >/dev/null
+await is_without_containers n6 preloaded
+untag preloaded
+kubectl label node n6 d7y=yes >/dev/null
+await_state n6 Ready
+run_on_node preloaded preloaded '"nodeName": "n6"'
+reads preloaded preloaded
+is "$(starts n6 containerd)" = 2
+retire n6
 
 step "With d7y in the user data of an EKS node, neither containerd nor the kubelet restarts"
 install_in_user_data

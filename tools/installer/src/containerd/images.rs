@@ -22,7 +22,6 @@ use super::stanza::{CriSettings, architecture};
 pub const SNAPSHOT_LABEL: &str = "containerd.io/gc.ref.snapshot.";
 /// On a manifest that came from a registry.
 const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
-const PINNED_LABEL: &str = "io.cri-containerd.pinned";
 /// The CRI plugin's own record of a container, in JSON.
 const CRI_EXTENSION: &str = "io.cri-containerd.container.metadata";
 /// Indexes within indexes.
@@ -156,12 +155,9 @@ impl Image {
         self.records.iter().map(|record| record.name.as_str())
     }
 
-    /// Whether a new pull could fail, or give a container other code. `in_use` is from [`in_use`].
-    /// containerd pulls the pause image without the kubelet's credentials.
-    pub fn must_stay(&self, settings: &CriSettings, in_use: &HashSet<String>) -> bool {
-        let is_used = in_use.contains(&self.id) || self.names().any(|name| in_use.contains(name));
-        let is_pinned = self.records.iter().any(|record| record.labels.contains_key(PINNED_LABEL));
-        is_used || is_pinned || self.is_only_here() || self.is_sandbox(settings)
+    /// Whether the result of [`in_use`] has the image.
+    pub fn is_among(&self, in_use: &HashSet<String>) -> bool {
+        in_use.contains(&self.id) || self.names().any(|name| in_use.contains(name))
     }
 
     /// Whether the image depends on another snapshotter's files. Unlike [`stranded`], this does not ask the selected snapshotter.

@@ -28,13 +28,13 @@ const VIEW_ATTEMPTS: u32 = 10;
 const NOTICE_DEADLINE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The stranded images that are copied. Of the others, those that a container uses or that may not be pullable stay stranded.
+/// The stranded images that are copied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Keep {
     #[default]
     All,
-    /// Only those that may not be pullable again. It is for a new node, whose pods wait for the copies.
-    Irreplaceable,
+    /// For a new node, whose pods wait for the copies. The images of its containers stay stranded until the next run.
+    Unused,
     /// None, because their snapshotter is down. All images from a registry are removed, so that their containers can restart.
     Nothing,
 }
@@ -91,7 +91,10 @@ pub async fn keep(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<
         return Ok(Vec::new());
     }
     let mut images = affected(api).await?;
-    images.retain(|image| which == Keep::All || image.must_stay(settings, &HashSet::new()));
+    if which == Keep::Unused {
+        let in_use = images::in_use(api).await?;
+        images.retain(|image| !image.is_among(&in_use) || image.is_sandbox(settings));
+    }
     // No pod can start until the sandbox image is copied.
     images.sort_by_key(|image| !image.is_sandbox(settings));
     let (target, mut changes) = (&settings.snapshotter, Vec::new());
@@ -151,10 +154,7 @@ pub async fn remove_stranded(api: &Api, settings: &CriSettings, kept: Keep) -> R
     let (mut images, mut changes) = (affected(api).await?, Vec::new());
     match kept {
         Keep::All => {}
-        Keep::Irreplaceable => {
-            let in_use = images::in_use(api).await?;
-            images.retain(|image| !image.must_stay(settings, &in_use));
-        }
+        Keep::Unused => images.clear(),
         Keep::Nothing => images.retain(|image| !image.is_only_here()),
     }
     for image in images::stranded(api, &images, settings).await? {

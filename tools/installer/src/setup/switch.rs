@@ -96,7 +96,7 @@ impl Switch {
     }
 
     pub fn with_flags(self, args: &Args) -> Self {
-        let keep = if args.new_node { Keep::Irreplaceable } else { Keep::All };
+        let keep = if args.new_node { Keep::Unused } else { Keep::All };
         Self { keep, keeps_kubelet: args.keep_kubelet, is_standalone: args.standalone, ..self }
     }
 
@@ -167,6 +167,10 @@ impl Switch {
             return self.take(stage, edits, journal, report);
         }
         self.check_space(stage, &copies)?;
+        // A new node has no workloads that would notice if its images are copied after the restart.
+        if self.keep == Keep::Unused {
+            return self.take(stage, edits, journal, report);
+        }
         let settings = self.settings_after(stage, edits)?;
         let needs_plugin = stage == Stage::Selected
             && self.with_api(async |api| api.has_snapshot(NAME, NAME).await).is_err();
@@ -214,12 +218,8 @@ impl Switch {
             .context("cannot keep the images; remove those that you do not need")
     }
 
-    /// A new node has no workloads that would notice if its images are copied after the restart.
     fn copies(&self, stage: Stage, edits: &[Edit]) -> Result<repair::Copies> {
-        if self.keep != Keep::All
-            || !self.to_restart(edits).contains(&self.layout.unit)
-            || !systemd::is_active(&self.layout.unit)
-        {
+        if !self.to_restart(edits).contains(&self.layout.unit) || !systemd::is_active(&self.layout.unit) {
             return Ok(repair::Copies::default());
         }
         let settings = self.settings_after(stage, edits)?;
