@@ -14,8 +14,9 @@ const ACCEPTED: [(&[&str], &str, &str, &str); 5] = [
     (&["fuse"], "fiemap", "ENOTSUP", "`FIEMAP`"),
 ];
 
-/// The one accepted difference in a call without an error. The kernel's EROFS sets this flag of `statx` on all files, and no call acts on it.
-const MISREPORTED: (&str, &str) = ("erofs", "STATX_ATTR_IMMUTABLE");
+/// The accepted differences in calls without an error. The kernel's EROFS sets this flag of `statx` on all files, where no call acts on
+/// it, and reports the mtime as the ctime.
+const MISREPORTED_BY_EROFS: [&str; 2] = ["STATX_ATTR_IMMUTABLE", "ctime"];
 
 /// The differences that may stay in workloads: the drivers, the end of the workload's name, how it differs, and the words that
 /// name it in the limitations.
@@ -106,7 +107,7 @@ impl Ledger {
             let mut report = |aspect: &str, details: String| {
                 let is_copy = path.starts_with("/tmp") || path.starts_with("/mnt");
                 let kind = if is_copy { format!("{}: {aspect}", call.join(" ")) } else { aspect.to_owned() };
-                let is_accepted = (driver, aspect) == MISREPORTED;
+                let is_accepted = driver == "erofs" && MISREPORTED_BY_EROFS.contains(&aspect);
                 found.push(Difference { kind, details: format!("{path}: {details}"), is_accepted });
             };
             let files = [plain, lazy].map(|reply| reply.files.get(path).and_then(Option::as_ref));
@@ -268,7 +269,8 @@ mod tests {
     fn the_limitations_name_each_accepted_difference() {
         let limitations = include_str!("../../../../docs/reference/limitations.md");
         let of_workloads = ACCEPTED_IN_WORKLOADS.map(|(.., words)| words);
-        for words in ACCEPTED.map(|(.., words)| words).into_iter().chain([MISREPORTED.1]).chain(of_workloads)
+        for words in
+            ACCEPTED.map(|(.., words)| words).into_iter().chain(MISREPORTED_BY_EROFS).chain(of_workloads)
         {
             assert!(limitations.contains(words), "{words}");
         }

@@ -3,9 +3,9 @@
 //! Each seed is one round, with its own `image` and its own `Site`. On each node `probe.py` runs in a `Container` and performs
 //! steps: system calls and real programs. `steps` chooses them, and the `Ledger` compares the replies.
 //!
-//! The suite runs random system calls as three users, with restarts and memory reclaim, and pjdfstest, archivers and
-//! copiers. It compares results, attributes and file identity, but not directory sizes, block counts, holes, or times other
-//! than the modification time.
+//! The suite runs random system calls as three users, with restarts and memory reclaim, and pjdfstest, archivers,
+//! copiers and an incremental backup. It compares results, attributes and file identity, but not directory sizes, block counts or
+//! holes. Of a ctime it compares only whether it is today's.
 //!
 //! A difference prints its seed and steps for `--replay`; a race may need several runs.
 //!
@@ -63,7 +63,7 @@ impl Options {
 }
 
 /// The programs that the probe runs. Containers see the machine's `/usr`.
-const PROGRAMS: [&str; 8] = ["du", "find", "tar", "cp", "rsync", "git", "restic", "pjdfstest"];
+const PROGRAMS: [&str; 9] = ["du", "find", "tar", "cpio", "cp", "rsync", "git", "restic", "pjdfstest"];
 
 /// Plays rounds, and prints the first difference of each kind with the commands that repeat it.
 ///
@@ -141,7 +141,7 @@ impl Round<'_> {
 
     fn sequence(&mut self, dice: &mut Dice, fetch_at: Option<usize>) -> Result<()> {
         // The walk tells the ledger the names, and downloads no content.
-        self.script("recreate; 0 walk /data metadata; reclaim")?;
+        self.script("recreate; 0 walk /data metadata; 0 run incremental; reclaim")?;
         let templates = self.site.templates()?;
         for number in 0..self.options.steps {
             if fetch_at == Some(number) {
@@ -152,7 +152,7 @@ impl Round<'_> {
             }
             self.step(&steps::choose(dice, &templates, &self.ledger, &self.history))?;
         }
-        self.script("0 walk /data; 0 run tar; 0 run cp; reclaim; 0 walk /data")
+        self.script("0 walk /data; 0 run incremental; 0 run tar; 0 run cp; reclaim; 0 walk /data")
     }
 
     fn programs(&mut self) -> Result<()> {

@@ -34,6 +34,9 @@ RESTIC = "restic --quiet --no-cache --repo /tmp/work"
 PROGRAMS = {
     "tar": f"tar -c --xattrs --xattrs-include='*' --acls --sparse --one-file-system -C /data . | tar -xp --xattrs --acls -C {COPY}",
     "cp": f"cp -ax /data/. {COPY}",
+    "cpio": f"cd /data && find . -xdev -depth -print0 | cpio --quiet -o0 -H newc | cpio --quiet -idm -D {COPY}",
+    # Lists what has changed since the last run, by ctime and inode number. With this archive, tar reads no content.
+    "incremental": "tar -cvf /dev/null --listed-incremental=/tmp/snapshot --no-check-device --one-file-system -C /data .",
     "rsync": f"rsync -aHAXSx /data/ {COPY}",
     "restic": f"{RESTIC} init >/dev/null && {RESTIC} backup --one-file-system /data && {RESTIC} restore latest --target {COPY}",
     "git": "git -C /repo status --short && git clone --quiet /repo /tmp/work && git -C /tmp/work fsck && git -C /repo gc --quiet",
@@ -127,6 +130,7 @@ def observe(name: str) -> dict[str, Any] | None:
         "st_rdev": s.st_rdev,
         "st_blksize": s.st_blksize,
         "mtime": moment(s.st_mtime_ns),
+        "ctime": moment(s.st_ctime_ns),
         "stx_attributes": hex(attributes & ~STATX_ATTR_IMMUTABLE),
         "STATX_ATTR_IMMUTABLE": bool(attributes & STATX_ATTR_IMMUTABLE),
         "xattr names": attempt(lambda: sorted(os.listxattr(target, follow_symlinks=follow))),
