@@ -1,7 +1,7 @@
 //! Lists the files below an HTTP directory from its index pages, as nginx, Apache and others generate them.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use d7y_origin::{FileAccess, Origin, OriginError, keeps_credentials};
@@ -24,6 +24,9 @@ const LINKS_AT_ONCE: usize = 16;
 const MOST_EMPTY_PAGES: usize = 3;
 /// The query parameters with which Apache, nginx's fancyindex and Caddy sort or format a listing.
 const SORT_PARAMETERS: [&str; 11] = ["C", "O", "F", "V", "N", "M", "S", "D", "sort", "order", "layout"];
+
+/// A link with a query parameter that has one of these in its name must lead to a page.
+const PAGING_WORDS: [&str; 4] = ["page", "offset", "marker", "cursor"];
 
 /// Does not read the directories that `exclude` matches.
 pub async fn files_below(
@@ -158,6 +161,11 @@ impl Site<'_> {
     async fn other_page(&self, link: &Url, directory: &Url, empty_before: usize, top: &Url) -> Result<Entry> {
         if self.origin.follow_link(link.as_str(), &self.access).await.is_ok_and(|target| target.is_other_type)
         {
+            let is_paging = |name: &str| PAGING_WORDS.iter().any(|word| name.to_lowercase().contains(word));
+            ensure!(
+                !link.query_pairs().any(|(name, _)| is_paging(&name)),
+                "the server's response is not HTML"
+            );
             return Ok(Entry::Other);
         }
         let page = self.page(&self.inside(link, top).await?, Some(directory)).await?;
@@ -237,7 +245,14 @@ impl Site<'_> {
                 without_query(url)
             )
         };
-        Page::parse(&self.html(url).await?.with_context(too_long)?, url, directory, self.budget)
+        let html = self.html(url).await?.with_context(too_long)?;
+        let page = Page::parse(&html, url, directory, self.budget)?;
+        ensure!(
+            !page.links.is_empty() || !has_password_field(&html),
+            "{} shows a sign-in page instead of a listing; give the login with --header",
+            without_query(url)
+        );
+        Ok(page)
     }
 
     /// `None` if it is too long for an index page.
@@ -271,13 +286,20 @@ impl Page {
             let target = percent_encode(target.trim_ascii(), CONTROLS).to_string();
             let Ok(mut link) = base.join(&target) else { continue };
             link.set_fragment(None);
-            let is_this_page =
-                link.origin() == url.origin() && [url.path(), page.directory.path()].contains(&link.path());
-            let is_next = is_next && relative(&page.directory, &link).is_some();
+            let name = relative(&page.directory, &link);
+            let index_number = name.as_deref().and_then(index_number);
+            let is_listing =
+                index_number == Some("") || name.as_ref().is_some_and(|name| name.as_os_str().is_empty());
+            let is_this_page = is_listing || (link.origin() == url.origin() && link.path() == url.path());
+            let is_numbered = tag == b"a" && index_number.is_some_and(|number| !number.is_empty());
+            let is_next = is_numbered || (is_next && name.is_some());
             if is_next || (tag == b"a" && is_this_page && selects_other_files(&link, url)) {
                 budget.add_name(link.as_str())?;
                 size.add(link.as_str())?;
                 page.other_pages.insert(link.clone());
+                if is_listing {
+                    continue;
+                }
             }
             // The query of a directory or of this page is not followed. The query of a file may select its content.
             if is_directory(&link) || [url.path(), base.path()].contains(&link.path()) {
@@ -326,6 +348,22 @@ fn hrefs(html: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>, bool)> {
         None
     });
     Tokenizer::new_with_emitter(html, emitter).flatten()
+}
+
+fn has_password_field(html: &[u8]) -> bool {
+    let emitter = CallbackEmitter::new(|event: CallbackEvent<'_>, _: Span<()>| {
+        matches!(event, CallbackEvent::AttributeValue { value } if value.eq_ignore_ascii_case(b"password"))
+            .then_some(())
+    });
+    Tokenizer::new_with_emitter(html, emitter).flatten().next().is_some()
+}
+
+/// The number in a name such as `index2.html` or `index-2.php`, which is empty for `index.html`.
+fn index_number(name: &Path) -> Option<&str> {
+    let (stem, extension) = name.to_str()?.strip_prefix("index")?.split_once('.')?;
+    let number = stem.trim_start_matches(['-', '_']);
+    (["html", "htm", "php"].contains(&extension) && number.bytes().all(|byte| byte.is_ascii_digit()))
+        .then_some(number)
 }
 
 /// True when `link` has a query parameter that `page` lacks, and that does not only sort the listing.
@@ -390,6 +428,11 @@ mod tests {
         for (link, expected) in [
             ("?page=2", true),
             ("/pub/?C=N&amp;marker=b", true),
+            ("/pub?page=2", true),
+            ("index.html?page=2", true),
+            ("index-2.html", true),
+            ("index.html", false),
+            ("index2.bin", false),
             ("?C=N;O=D", false),
             ("?token=a&amp;C=S", false),
             ("#top", false),
