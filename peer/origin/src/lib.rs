@@ -64,4 +64,4 @@ pub use web::access::{FileAccess, HeaderError};
 pub use web::identity::{DATE_SETTLES_AFTER, FileIdentity, Sharing, Unshareable};
 pub use web::identity::{entity_tag_of, is_dated, is_resumable, is_same_for_both, serves_ranges, version_of};
 pub use web::parts::FileParts;
-pub use web::samples::{is_small_and_dated, sample_ranges, with_samples, without_samples};
+pub use web::samples::{is_small_and_dated, read_samples, with_samples, without_samples};

@@ -124,12 +124,12 @@ async fn identify(client: FileClient, own: &FileHead) -> FileIdentity {
 }
 
 async fn sampled(identity: FileIdentity, client: FileClient, own: &FileHead) -> FileIdentity {
-    let can_sample = own.serves_ranges() || is_small_and_dated(&identity.version);
-    if !can_sample || matches!(identity.sharing, Sharing::Never(_)) {
+    if matches!(identity.sharing, Sharing::Never(_)) {
         return identity;
     }
     let parts = FileParts::new(client, identity.version.clone(), false);
-    match Box::pin(with_samples(identity.version.clone(), |range| parts.read(range))).await {
+    let read = |range| parts.read_sample(range);
+    match Box::pin(with_samples(identity.version.clone(), own.serves_ranges(), read)).await {
         Ok(version) => FileIdentity { version, ..identity },
         Err(_) => FileIdentity { sharing: Sharing::Never(Unshareable::NoSamples), ..identity },
     }

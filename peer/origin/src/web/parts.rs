@@ -39,4 +39,12 @@ impl FileParts {
             .into_vec()
             .await
     }
+
+    /// As [`Self::read`], but the file's beginning may come from a server without ranges.
+    pub(crate) async fn read_sample(&self, range: ByteRange) -> Result<Vec<u8>, OriginError> {
+        if range.offset > 0 {
+            return self.read(range).await;
+        }
+        WebRead::of_range(self.client.clone(), self.version.clone(), 0..range.end()).into_vec().await
+    }
 }

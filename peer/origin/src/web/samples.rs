@@ -3,6 +3,7 @@
 //! The hash becomes a part of the version, so a changed file is another task on every peer.
 
 use d7y_types::{ByteRange, FileVersion, Sha256Digest};
+use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
 use sha2::{Digest, Sha256};
 
@@ -19,11 +20,6 @@ pub fn is_small_and_dated(version: &FileVersion) -> bool {
     is_dated(version) && version.bytes < Some(SAMPLED_FROM_BYTES)
 }
 
-/// The parts of a file that have to be compared. None if its version is enough.
-pub fn sample_ranges(version: &FileVersion) -> Vec<ByteRange> {
-    version.bytes.filter(|_| is_dated(version)).map(ranges_of).unwrap_or_default()
-}
-
 /// The samples of a file of this length.
 pub(crate) fn ranges_of(bytes: u64) -> Vec<ByteRange> {
     match bytes {
@@ -34,19 +30,39 @@ pub(crate) fn ranges_of(bytes: u64) -> Vec<ByteRange> {
     }
 }
 
-/// Adds the hash of a file's samples to its version. It stays as it is if the origin ignores ranges.
+/// Adds the hash of a file's samples to its version, if it needs any.
 ///
 /// # Errors
 /// A read has failed.
 pub async fn with_samples<F: Future<Output = Result<Vec<u8>, OriginError>>>(
     version: FileVersion,
+    serves_ranges: bool,
     read: impl Fn(ByteRange) -> F,
 ) -> Result<FileVersion, OriginError> {
-    let samples = match try_join_all(sample_ranges(&version).into_iter().map(read)).await {
-        Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => Vec::new(),
-        samples => samples?,
-    };
-    Ok(if samples.is_empty() { version } else { with_hash_of(&samples.concat(), version) })
+    let samples = read_samples(&version, serves_ranges, read).await?;
+    let samples = Vec::from_iter(samples.into_iter().flat_map(|(_, bytes)| bytes));
+    Ok(if samples.is_empty() { version } else { with_hash_of(&samples, version) })
+}
+
+/// Reads the parts of a file that have to be compared, each with its offset. There are none if its version is enough.
+/// A server without ranges can show only the file's beginning, for which `read` must accept a response with the whole file.
+///
+/// # Errors
+/// A read has failed.
+pub async fn read_samples<F: Future<Output = Result<Vec<u8>, OriginError>>>(
+    version: &FileVersion,
+    serves_ranges: bool,
+    read: impl Fn(ByteRange) -> F,
+) -> Result<Vec<(u64, Vec<u8>)>, OriginError> {
+    let Some(bytes) = version.bytes.filter(|_| is_dated(version)) else { return Ok(Vec::new()) };
+    let read = |range: ByteRange| read(range).map_ok(move |bytes| (range.offset, bytes));
+    if serves_ranges || bytes < SAMPLED_FROM_BYTES {
+        match try_join_all(ranges_of(bytes).into_iter().map(&read)).await {
+            Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => {}
+            samples => return samples,
+        }
+    }
+    Ok(vec![read(ByteRange::new(0, bytes.min(2 * SAMPLE_BYTES))).await?])
 }
 
 pub(crate) fn with_hash_of(samples: &[u8], mut version: FileVersion) -> FileVersion {

@@ -106,8 +106,9 @@ impl Sharing {
             Bypass::first_of([("varies", !is_same)])?;
         }
         let mut file = FileRef { version: head.version.clone(), ..file };
-        if !is_immutable && head.serves_ranges {
-            file.version = head.sampled.get_or_try_init(|| self.sampled(target, &file)).await?.clone();
+        if !is_immutable {
+            let sample = || self.sampled(target, &file, head.serves_ranges);
+            file.version = head.sampled.get_or_try_init(sample).await?.clone();
         }
         let mut headers = head.headers.clone();
         let age: u64 = web::text(&headers, AGE).and_then(|age| age.parse().ok()).unwrap_or_default();
@@ -120,13 +121,18 @@ impl Sharing {
         self.heads.lock().pop(&key(target));
     }
 
-    async fn sampled(&self, target: &Target, file: &FileRef) -> Result<FileVersion, Bypass> {
+    async fn sampled(
+        &self,
+        target: &Target,
+        file: &FileRef,
+        serves_ranges: bool,
+    ) -> Result<FileVersion, Bypass> {
         let url = SignedUrl::new(target.url.to_string(), None);
         let direct = self
             .forwarder
             .direct(file.clone(), FileAccess::of_stranger(), url)
             .map_err(|_| Bypass("failed"))?;
-        Box::pin(with_samples(file.version.clone(), |range| direct.part(range)))
+        Box::pin(with_samples(file.version.clone(), serves_ranges, |range| direct.part(range)))
             .await
             .map_err(|_| Bypass("failed"))
     }

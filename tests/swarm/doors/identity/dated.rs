@@ -37,3 +37,30 @@ async fn a_changed_file_with_the_same_date_and_length_is_not_reused() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_offers_no_ranges_is_sampled_at_the_beginning() {
+    let release = Arc::new(AtomicUsize::new(0));
+    let file = |release: usize| [vec![release as u8], content(2 << 20)].concat();
+    let now = release.clone();
+    let origin = Scripted::start(move |request| {
+        let file = file(now.load(Ordering::Relaxed));
+        match request.path() {
+            "/undeclared" => request.file(OLD, &file),
+            "/ignored" => Message::new(&format!("200\nAccept-Ranges: bytes\n{OLD}"), file),
+            _ => Message::new(&format!("200\n{OLD}"), file),
+        }
+    });
+    let site = Site::start().await;
+    let _peers = site.swarm(on_loopback).await;
+    for ranges in ["undeclared", "ignored", "none"] {
+        let url = format!("http://{}/{ranges}", origin.address);
+        for number in 0..2 {
+            release.store(number, Ordering::Relaxed);
+            let (got, said) = get(&site, "one", &url).await;
+            assert!(got == Some(file(number)) && !said.contains(UNSHARED), "{url}, release {number}: {said}");
+            site.sh(None, &format!("d7y get --peer /dev/null --endpoint none.sock -o kept {url} 2>&1")).await;
+            assert!(std::fs::read(site.path("kept")).unwrap() == file(number), "{url} without a peer");
+        }
+    }
+}

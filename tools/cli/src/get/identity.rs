@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use anyhow::Result;
-use d7y_origin::{DirectFile, OriginError, ProtocolFault, TreeProtocol, entity_tag_of, sample_ranges};
+use d7y_origin::{DirectFile, TreeProtocol, entity_tag_of, read_samples};
 use d7y_types::{FileRef, FileVersion, Sha256Digest};
 use indicatif::ProgressBar;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
@@ -101,13 +101,12 @@ impl Identity {
         let hasher = self.hash(&output, bytes, |at| progress.skip_to(bar, at)).await.ok()?;
         hasher.finish().filter(|found| *found == expected)?;
         if let Some(origin) = origin.filter(|_| self.file.digest.is_none() && !self.is_listed) {
-            for range in sample_ranges(self.version()) {
-                let mut own = vec![0; range.length as usize];
-                output.read_exact_at(&mut own, range.offset).ok()?;
-                match origin.part(range).await {
-                    Err(OriginError::Protocol { fault: ProtocolFault::IgnoresRange, .. }) => break,
-                    theirs => theirs.ok().filter(|theirs| *theirs == own)?,
-                };
+            for (offset, theirs) in
+                read_samples(self.version(), true, |range| origin.part(range)).await.ok()?
+            {
+                let mut own = vec![0; theirs.len()];
+                output.read_exact_at(&mut own, offset).ok()?;
+                (own == theirs).then_some(())?;
             }
         }
         target.check(&output, bytes).await.ok()?;
