@@ -35,6 +35,7 @@ pub mod inherited;
 mod ledger;
 mod mount_table;
 pub mod mounts;
+mod neighbours;
 mod passthrough;
 mod probe;
 pub mod process;

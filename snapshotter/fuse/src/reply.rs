@@ -9,6 +9,7 @@ use d7y_types::ByteRange;
 use crate::channel::Channel;
 use crate::filesystem::Errno;
 use crate::ledger::Slot;
+use crate::neighbours::read_with_neighbours;
 use crate::protocol::MAX_READ_BYTES;
 
 /// The right, and the duty, to answer one request.
@@ -104,10 +105,19 @@ impl ReadReply {
     /// there. When `file` itself ends inside the range, or cannot be read, the reply comes back: the bytes may be had
     /// elsewhere, and a short answer would truncate the file, in the kernel's view, for as long as it is mounted.
     pub fn file(self, file: &File, range: ByteRange) -> Result<(), Unread> {
+        self.answer_with(range, |buffer| file.read_exact_at(buffer, range.offset))
+    }
+
+    /// As [`Self::file`]. Where several reads of one region miss the page cache, the rest of the region is read too.
+    pub fn file_with_neighbours(self, file: &File, range: ByteRange) -> Result<(), Unread> {
+        self.answer_with(range, |buffer| read_with_neighbours(file, buffer, range.offset))
+    }
+
+    fn answer_with(self, range: ByteRange, read: impl Fn(&mut [u8]) -> io::Result<()>) -> Result<(), Unread> {
         let bytes = range.length.min(u64::from(self.asked)) as usize;
         let channel = Arc::clone(&self.reply.channel);
         let mut buffer = channel.buffers.take();
-        match file.read_exact_at(&mut buffer[..bytes], range.offset) {
+        match read(&mut buffer[..bytes]) {
             Ok(()) => {
                 self.reply.data(&buffer[..bytes]);
                 Ok(())

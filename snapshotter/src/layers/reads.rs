@@ -209,7 +209,7 @@ impl Reader {
     /// `file_start` is the device offset of the file that is read, or 0 if the kernel reads the device itself.
     pub fn read(self: &Arc<Self>, source: &Arc<Source>, file_start: u64, range: ByteRange, reply: ReadReply) {
         let (reply, unreadable) = match self.hit(source, range) {
-            Some(device) => match reply.file(device.file(), range) {
+            Some(device) => match reply.file_with_neighbours(device.file(), range) {
                 Ok(()) => return,
                 Err(unread) => (refused(source, range, unread), true),
             },
