@@ -53,7 +53,10 @@ impl Snapshotter {
         }
         if let Some(hints) = Hints::from_labels(&new.labels) {
             return match self.puller.prepare(&new, &hints).await? {
-                Unpacker::Peer => Err(MetaError::AlreadyExists(hints.chain_id.to_string()).into()),
+                Unpacker::Peer { snapshot } => {
+                    self.containers.mount_early(&snapshot);
+                    Err(MetaError::AlreadyExists(hints.chain_id.to_string()).into())
+                }
                 Unpacker::Containerd => self.containers.create(Kind::Active, new).await,
             };
         }

@@ -1,13 +1,16 @@
 //! Creates, mounts, commits and removes the snapshots that are not lazy layers.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use d7y_chassis::OnEnd;
 use d7y_proto::snapshots::Mount;
 
 use super::Containers;
 use crate::error::{SnapshotError, blocking};
 use crate::keys::{is_container, is_unpacking};
+use crate::layers::starts::What;
 use crate::layers::{Backing, Mounted};
 use crate::meta::{Committing, Kind, MetaError, NewSnapshot, Snapshot};
 use crate::snapshots::overlay::Stack;
@@ -62,6 +65,38 @@ impl Containers {
                 Ok(mounts)
             }
         }
+    }
+
+    /// Mounts a lazy layer that has just been pulled, in the background, if it and those below are verified.
+    pub fn mount_early(&self, name: &str) {
+        let is_verified = |row: &Arc<Snapshot>| {
+            row.remote.as_ref().is_some_and(|remote| remote.proven && !remote.unchecked && !remote.is_32_bit)
+        };
+        let Some(chain) = self.store.chain(name).ok().filter(|chain| chain.iter().all(is_verified)) else {
+            return;
+        };
+        let Some(manifest) = chain.first().and_then(|row| Some(row.remote.as_ref()?.manifest)) else {
+            return;
+        };
+        let (layers, starts) = (Arc::clone(&self.layers), Arc::clone(&self.starts));
+        let (chain, deadline) = (self.snapshots.chain_layers(&chain), Instant::now() + self.waits.prepare);
+        let mount = async move {
+            match layers.mount_early(&chain, deadline).await {
+                Ok(mounted) => {
+                    let mounts =
+                        mounted.steps().iter().filter(|step| matches!(step.what, What::Mount { .. }));
+                    mounts.for_each(|step| starts.pulling(manifest, step.clone()));
+                }
+                Err(error) => {
+                    tracing::debug!(error = chain_of(&error), "failed to mount a layer during its pull")
+                }
+            }
+        };
+        let stopping = self.tasks.shutdown().stopping();
+        self.tasks.spawn("early mount", OnEnd::Expected, async move {
+            stopping.run_until_cancelled(mount).await;
+            Ok::<_, Infallible>(())
+        });
     }
 
     /// Counts a start whose layers did not arrive or mount. Layers that are refused for their content are counted when they are unpacked.

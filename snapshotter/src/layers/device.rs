@@ -144,14 +144,16 @@ pub struct DeviceSlot {
     refuses_direct: AtomicBool,
     /// One opening at a time; the others take what it brought.
     opening: tokio::sync::Mutex<()>,
+    /// Held while the layer is mounted, so that a container waits for the mount that its pull has begun.
+    pub(super) mounting: tokio::sync::Mutex<()>,
     /// The bytes that the kernel has read of it through FUSE.
     read_bytes: AtomicU64,
 }
 
 impl DeviceSlot {
     pub fn new(layer: LayerRef) -> Self {
-        let (open, refuses_direct, opening, read_bytes) = Default::default();
-        Self { task: layer.task(), layer, open, refuses_direct, opening, read_bytes }
+        let (open, refuses_direct, opening, mounting, read_bytes) = Default::default();
+        Self { task: layer.task(), layer, open, refuses_direct, opening, mounting, read_bytes }
     }
 
     /// How a new mount of the device may stand, `wanted` being the best that its user can take.

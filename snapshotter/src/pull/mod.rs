@@ -87,7 +87,9 @@ fn fallback(outcome: PrepareOutcome, why: impl Into<String>) -> NotLazy {
 /// The one that unpacks a layer.
 pub enum Unpacker {
     /// The layer is lazy, and its snapshot is durable.
-    Peer,
+    Peer {
+        snapshot: String,
+    },
     Containerd,
 }
 
@@ -138,10 +140,10 @@ impl Puller {
         hints: &Hints,
     ) -> Result<Unpacker, SnapshotError> {
         match self.prepare_lazily(new, hints).await {
-            Ok(()) => {
+            Ok(snapshot) => {
                 self.metrics.prepared(PrepareOutcome::Lazy);
                 self.reporter.left().is_lazy(hints.chain_id);
-                Ok(Unpacker::Peer)
+                Ok(Unpacker::Peer { snapshot })
             }
             Err(NotLazy::Fallback(Fallback { outcome, why })) => {
                 self.metrics.prepared(outcome);
@@ -165,7 +167,8 @@ impl Puller {
         }
     }
 
-    async fn prepare_lazily(self: &Arc<Self>, new: &NewSnapshot, hints: &Hints) -> Result<(), NotLazy> {
+    /// Returns the name of the layer's snapshot.
+    async fn prepare_lazily(self: &Arc<Self>, new: &NewSnapshot, hints: &Hints) -> Result<String, NotLazy> {
         let parents = self.store.parents(&new.parent).map_err(SnapshotError::from)?;
         let began = Instant::now();
         // It would not answer for each layer anew.
@@ -222,13 +225,13 @@ impl Puller {
             is_32_bit: image.is_32_bit,
         };
         let name = remote_name(hints.chain_id, parents.first().map(|row| &**row));
-        let row = NewSnapshot { name, parent: new.parent.clone(), labels: new.labels.clone() };
+        let row = NewSnapshot { name: name.clone(), parent: new.parent.clone(), labels: new.labels.clone() };
         let (this, layer) = (Arc::clone(self), remote.layer.clone());
         let link = self.linked_blobs.as_ref().zip(namespace_of(&new.name));
         let link = OptionFuture::from(link.map(|(blobs, namespace)| blobs.link(namespace, &layer)));
         tokio::join!(blocking(move || this.store_remote(row, remote)), link).0?;
         self.images.add_layer(layer.task());
-        Ok(())
+        Ok(name)
     }
 
     /// Remembers a layer of which nobody could tell whose it is: it is said of the first one of an image.

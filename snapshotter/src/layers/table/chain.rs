@@ -111,6 +111,18 @@ impl Layers {
         self.mount_with(chain, backing, deadline).await.map_err(explain)
     }
 
+    /// Mounts a chain that a container is likely to need soon. With EROFS, the choice of the backing has to wait for the container.
+    pub async fn mount_early(
+        self: &Arc<Self>,
+        chain: &[ChainLayer],
+        deadline: Instant,
+    ) -> Result<Mounted, LayerError> {
+        match self.parts.driver {
+            Driver::Erofs => Ok(Mounted::default()),
+            Driver::Fuse => self.mount(chain, Backing::Served, deadline).await,
+        }
+    }
+
     /// The first of these layers that has an index, which proves its diff id; none when all fail, or the deadline comes.
     pub async fn first_proven(&self, layers: &[&LayerRef], deadline: Instant) -> Option<usize> {
         let mut opening: FuturesUnordered<_> = layers
@@ -191,7 +203,9 @@ impl Layers {
         below: &mut Mounted,
         deadline: Instant,
     ) -> Result<Standing, LayerError> {
-        let began = Instant::now();
+        let (began, slot) = (Instant::now(), Arc::clone(&request.slot));
+        // After the deadline, the next step fails with its own cause.
+        let _mounting = tokio::time::timeout_at(deadline.into(), slot.mounting.lock()).await;
         let known = request.slot.current(&self.parts.peer);
         if let Some(standing) = known.and_then(|device| self.find_mounted(&request, &device)) {
             return Ok(standing);
