@@ -1,6 +1,6 @@
 //! Lists the files below an HTTP directory from its index pages, as nginx, Apache and others generate them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -71,9 +71,12 @@ pub async fn files_below(
             }
             // A page with only known files is another view of them, such as another language.
             if seen.len() > known || (1..=MOST_EMPTY_PAGES).contains(&empty) {
-                for link in other_pages.into_iter().filter(|link| pages.insert(link.clone())) {
+                for (link, is_certain) in
+                    other_pages.into_iter().filter(|(link, _)| pages.insert(link.clone()))
+                {
                     size.add(link.as_str())?;
-                    waiting.push(Link::Page { link, directory: directory.clone(), empty_before: empty });
+                    let directory = directory.clone();
+                    waiting.push(Link::Page(PageLink { link, directory, empty_before: empty, is_certain }));
                 }
             }
         }
@@ -115,8 +118,17 @@ struct Site<'a> {
 enum Link {
     /// A file or a subdirectory, with its path.
     Entry(Url, PathBuf),
-    /// Another page of a listing, with the number of empty pages in a row that have led to it.
-    Page { link: Url, directory: Url, empty_before: usize },
+    Page(PageLink),
+}
+
+/// A link that may lead to another page of a listing.
+struct PageLink {
+    link: Url,
+    directory: Url,
+    /// The number of empty pages in a row that have led to it.
+    empty_before: usize,
+    /// Its query selects a page, so it cannot be an archive of the directory.
+    is_certain: bool,
 }
 
 enum Entry {
@@ -130,9 +142,9 @@ struct Page {
     directory: Url,
     /// Only those below `directory`.
     links: Vec<Url>,
-    /// Its link to a next page, and those to itself with a query that may select other files.
-    other_pages: BTreeSet<Url>,
-    /// As in [`Link::Page`]. A directory's first page has none.
+    /// Its link to a next page, and those to itself with a query that may select other files, each with [`PageLink::is_certain`].
+    other_pages: BTreeMap<Url, bool>,
+    /// As in [`PageLink`]. A directory's first page has none.
     empty_before: Option<usize>,
 }
 
@@ -150,22 +162,20 @@ impl Site<'_> {
     async fn follow(&self, link: Link, top: &Url) -> Result<Entry> {
         match link {
             Link::Entry(link, path) => self.entry(link, path, top).await,
-            Link::Page { link, directory, empty_before } => {
-                self.other_page(&link, &directory, empty_before, top).await.with_context(|| {
-                    format!("cannot read another page of the listing of {directory}, so files may be missing")
-                })
-            }
+            Link::Page(page) => self.other_page(&page, top).await.with_context(|| {
+                format!(
+                    "cannot read another page of the listing of {}, so files may be missing",
+                    page.directory
+                )
+            }),
         }
     }
 
-    async fn other_page(&self, link: &Url, directory: &Url, empty_before: usize, top: &Url) -> Result<Entry> {
+    async fn other_page(&self, page: &PageLink, top: &Url) -> Result<Entry> {
+        let &PageLink { ref link, ref directory, empty_before, is_certain } = page;
         if self.origin.follow_link(link.as_str(), &self.access).await.is_ok_and(|target| target.is_other_type)
         {
-            let is_paging = |name: &str| PAGING_WORDS.iter().any(|word| name.to_lowercase().contains(word));
-            ensure!(
-                !link.query_pairs().any(|(name, _)| is_paging(&name)),
-                "the server's response is not HTML"
-            );
+            ensure!(!is_certain, "the server's response is not HTML");
             return Ok(Entry::Other);
         }
         let page = self.page(&self.inside(link, top).await?, Some(directory)).await?;
@@ -248,7 +258,7 @@ impl Site<'_> {
         let html = self.html(url).await?.with_context(too_long)?;
         let page = Page::parse(&html, url, directory, self.budget)?;
         ensure!(
-            !page.links.is_empty() || !has_password_field(&html),
+            directory.is_none() || !page.links.is_empty() || !has_password_field(&html),
             "{} shows a sign-in page instead of a listing; give the login with --header",
             without_query(url)
         );
@@ -276,9 +286,11 @@ impl Page {
         let own = if is_index { url.join(".")? } else { with_slash(without_query(url)) };
         let directory = directory.cloned().unwrap_or(own);
         let (mut page, mut base) = (
-            Self { directory, links: Vec::new(), other_pages: BTreeSet::new(), empty_before: None },
+            Self { directory, links: Vec::new(), other_pages: BTreeMap::new(), empty_before: None },
             url.clone(),
         );
+        let own_number = relative(&page.directory, url).as_deref().and_then(index_number).flatten();
+        let next_numbers = own_number.map_or(1..=2, |own| own + 1..=own + 1);
         // Each link repeats the directory's URL, however short it is in the page.
         let (mut size, mut seen) = (ListingSize::default(), BTreeSet::new());
         for (tag, target, is_next) in hrefs(html) {
@@ -288,15 +300,18 @@ impl Page {
             link.set_fragment(None);
             let name = relative(&page.directory, &link);
             let index_number = name.as_deref().and_then(index_number);
-            let is_listing =
-                index_number == Some("") || name.as_ref().is_some_and(|name| name.as_os_str().is_empty());
+            let is_paging = new_parameters(&link, url)
+                .any(|name| PAGING_WORDS.iter().any(|word| name.to_lowercase().contains(word)));
+            let is_listing = name.as_ref().is_some_and(|name| name.as_os_str().is_empty())
+                || (is_paging && index_number == Some(None));
             let is_this_page = is_listing || (link.origin() == url.origin() && link.path() == url.path());
-            let is_numbered = tag == b"a" && index_number.is_some_and(|number| !number.is_empty());
-            let is_next = is_numbered || (is_next && name.is_some());
-            if is_next || (tag == b"a" && is_this_page && selects_other_files(&link, url)) {
+            let is_numbered =
+                tag == b"a" && index_number.flatten().is_some_and(|number| next_numbers.contains(&number));
+            let selects_files = new_parameters(&link, url).any(|name| !SORT_PARAMETERS.contains(&name));
+            if is_numbered || (is_next && name.is_some()) || (tag == b"a" && is_this_page && selects_files) {
                 budget.add_name(link.as_str())?;
                 size.add(link.as_str())?;
-                page.other_pages.insert(link.clone());
+                page.other_pages.insert(link.clone(), is_paging);
                 if is_listing {
                     continue;
                 }
@@ -351,28 +366,29 @@ fn hrefs(html: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>, bool)> {
 }
 
 fn has_password_field(html: &[u8]) -> bool {
-    let emitter = CallbackEmitter::new(|event: CallbackEvent<'_>, _: Span<()>| {
-        matches!(event, CallbackEvent::AttributeValue { value } if value.eq_ignore_ascii_case(b"password"))
+    let mut is_in_type = false;
+    let emitter = CallbackEmitter::new(move |event: CallbackEvent<'_>, _: Span<()>| {
+        if let CallbackEvent::AttributeName { name } = event {
+            is_in_type = name == b"type";
+        }
+        matches!(event, CallbackEvent::AttributeValue { value } if is_in_type && value.eq_ignore_ascii_case(b"password"))
             .then_some(())
     });
     Tokenizer::new_with_emitter(html, emitter).flatten().next().is_some()
 }
 
-/// The number in a name such as `index2.html` or `index-2.php`, which is empty for `index.html`.
-fn index_number(name: &Path) -> Option<&str> {
+/// For a name such as `index.html`, `index2.html` or `index-2.php`, its number if it has one.
+fn index_number(name: &Path) -> Option<Option<u32>> {
     let (stem, extension) = name.to_str()?.strip_prefix("index")?.split_once('.')?;
-    let number = stem.trim_start_matches(['-', '_']);
-    (["html", "htm", "php"].contains(&extension) && number.bytes().all(|byte| byte.is_ascii_digit()))
-        .then_some(number)
+    let number = stem.trim_start_matches(['-', '_']).parse::<u16>().ok().map(u32::from);
+    (["html", "htm", "php"].contains(&extension) && (stem.is_empty() || number.is_some())).then_some(number)
 }
 
-/// True when `link` has a query parameter that `page` lacks, and that does not only sort the listing.
-fn selects_other_files(link: &Url, page: &Url) -> bool {
-    let own: Vec<_> = page.query().unwrap_or_default().split(['&', ';']).collect();
-    link.query().unwrap_or_default().split(['&', ';']).any(|pair| {
-        let name = pair.split('=').next().unwrap_or_default();
-        !name.is_empty() && !SORT_PARAMETERS.contains(&name) && !own.contains(&pair)
-    })
+/// The names of the query parameters of `link` that `page` lacks, or has with another value.
+fn new_parameters<'a>(link: &'a Url, page: &'a Url) -> impl Iterator<Item = &'a str> {
+    let pairs = |url: &'a Url| url.query().unwrap_or_default().split(['&', ';']);
+    let new = pairs(link).filter(move |pair| !pairs(page).any(|own| own == *pair));
+    new.filter_map(|pair| pair.split('=').next()).filter(|name| !name.is_empty())
 }
 
 fn path_below(directory: &Url, link: &Url) -> Option<PathBuf> {
@@ -433,6 +449,8 @@ mod tests {
             ("index-2.html", true),
             ("index.html", false),
             ("index2.bin", false),
+            ("index-2024.php", false),
+            ("index.php?file=a.zip", false),
             ("?C=N;O=D", false),
             ("?token=a&amp;C=S", false),
             ("#top", false),
