@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub enum Keep {
     #[default]
     All,
-    /// For a new node, whose pods wait for the copies. The images of its containers stay stranded until the next run.
+    /// For a new node, whose pods wait for the copies. Images from a registry that its containers use stay stranded until the next run.
     Unused,
     /// None, because their snapshotter is down. All images from a registry are removed, so that their containers can restart.
     Nothing,
@@ -93,7 +93,7 @@ pub async fn keep(api: &Api, settings: &CriSettings, which: Keep) -> Result<Vec<
     let mut images = affected(api).await?;
     if which == Keep::Unused {
         let in_use = images::in_use(api).await?;
-        images.retain(|image| !image.is_among(&in_use) || image.is_sandbox(settings));
+        images.retain(|image| !image.is_among(&in_use) || image.is_only_here() || image.is_sandbox(settings));
     }
     // No pod can start until the sandbox image is copied.
     images.sort_by_key(|image| !image.is_sandbox(settings));
