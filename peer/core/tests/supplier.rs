@@ -23,6 +23,7 @@ enum Event {
     DiskIsFull,
     Starts(u64),
     Trace(u32),
+    Completes,
     Nothing,
 }
 use Event::*;
@@ -63,6 +64,7 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
             DiskIsFull => planner.lacks_room(TASK, now),
             Starts(seconds) => planner.note_starts(now + Duration::from_secs(*seconds)),
             Trace(piece) => planner.want_trace(TASK, &[*piece], now),
+            Completes => planner.want(TASK, 0..PIECES, Lane::Background, now),
             Nothing => {}
         }
         let mut said: Vec<_> =
@@ -107,21 +109,26 @@ fn the_rest_begins_at_once_and_leaves_room_for_misses_and_the_trace() {
 }
 
 #[test]
-fn the_rest_waits_for_a_moment_behind_a_published_trace() {
-    let script = [
-        (0, Trace(90), "read 90+4"),
-        (0, Wants(Lane::Background, 0..PIECES), ""),
-        (1000, OriginGives, ""),
-        (2000, Nothing, "read 0+8, read 8+8"),
-    ];
-    check(Supplier::Myself, &script);
+fn the_rest_waits_behind_a_trace_until_a_node_asks_for_it_or_no_start_can_last() {
+    for (ms, event) in [(4000, Wants(Lane::Background, 0..1)), (30_000, Nothing)] {
+        let script = [
+            (0, Trace(90), "read 90+4"),
+            (0, Completes, ""),
+            (1000, OriginGives, ""),
+            (ms - 1, Nothing, ""),
+            (ms, event, "read 0+8, read 8+8"),
+        ];
+        check(Supplier::Myself, &script);
+    }
 }
 
 #[test]
 fn a_node_that_supplies_reads_the_rest_after_its_own_starts() {
     let script = [
+        (0, Trace(90), "read 90+4"),
         (0, Starts(3), ""),
-        (0, Wants(Lane::Background, 0..PIECES), ""),
+        (0, Completes, ""),
+        (1000, OriginGives, ""),
         (3000, Nothing, "read 0+8, read 8+8"),
     ];
     check(Supplier::Myself, &script);

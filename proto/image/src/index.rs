@@ -16,7 +16,7 @@
 //! | 92 | 4 | bytes at the end of the device that are no content; 0 for a layer |
 //! | 96 | 40 × chunks | blocks u32; codec in the two highest bits, frame bytes in the others, u32; BLAKE3 32 |
 //! | | 8 × implied | EROFS nid of each directory that the tar only implied |
-//! | | | bootstrap, zstd; behind it, in frames to be skipped, `samples`, `checkpoints`, `spans` or `segments`, and `trace` |
+//! | | | bootstrap, zstd; behind it, in frames to be skipped, `samples`, `checkpoints`, `spans` or `segments`, `start_pack`, and `trace` |
 //! | | 96 | Ed25519 public key and signature of all before; zero when unsigned (`trust`) |
 
 use std::ops::DerefMut;
@@ -207,7 +207,8 @@ impl LayerIndex {
     pub fn spans_in(sealed: &[u8]) -> Option<Spans> {
         let (chunks, stored) = (Self::chunks_of(sealed).ok()?, stored_in(sealed)?);
         if let Some(segments) = segments::behind(stored, chunks.len() as u32) {
-            return Some(Spans::of_segments(Sha256Digest(Fields(sealed).array(16)), &chunks, segments));
+            let blob = Sha256Digest(Fields(sealed).array(16));
+            return Spans::of_segments(blob, &chunks, segments).with_start_pack_behind(stored);
         }
         let spans = Spans::behind(stored, chunks.len())?;
         let fits = chunks

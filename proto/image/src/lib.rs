@@ -19,6 +19,7 @@ mod samples;
 mod seekable;
 mod segments;
 mod spans;
+mod start_pack;
 mod tar;
 mod trace;
 mod tree;

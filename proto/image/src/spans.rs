@@ -3,7 +3,8 @@
 //! It stands in the index in a frame that zstd decoders skip, itself one zstd frame: the number of blobs (u32) and their digests, then
 //! for each chunk: offset u64, length u32, blob u16, whether it is to be prefetched u16, bytes of the recipe u32, the recipe.
 //!
-//! An ordinary layer with a published index stores [`segments`] instead. All chunks of a segment have the same span.
+//! An ordinary layer with a published index stores [`segments`] instead. All chunks of a segment have the same span,
+//! except those in the [start pack](crate::start_pack).
 
 use std::io;
 
@@ -50,11 +51,14 @@ impl Spans {
 
     /// The first of the chunks that are decoded together with this one.
     pub fn unit_of(&self, chunk: u32) -> u32 {
-        self.segment_of(chunk).map_or(chunk, Segment::first_chunk)
+        let first = self.segment_of(chunk).map_or(chunk, Segment::first_chunk);
+        (first..chunk).find(|other| self.places[*other as usize].blob == 0).unwrap_or(chunk)
     }
 
     pub(crate) fn segment_of(&self, chunk: u32) -> Option<&Segment> {
-        self.segments[..self.segments.partition_point(|segment| segment.first_chunk() <= chunk)].last()
+        let before =
+            &self.segments[..self.segments.partition_point(|segment| segment.first_chunk() <= chunk)];
+        before.last().filter(|_| self.places.get(chunk as usize).is_some_and(|place| place.blob == 0))
     }
 
     pub(crate) fn are_behind(frames: &[u8]) -> bool {
@@ -63,15 +67,19 @@ impl Spans {
 
     /// The frame of a chunk, unverified, from the bytes of its blob that begin at `offset`. `None` where they do not cover it.
     pub fn frame(&self, chunk: u32, offset: u64, bytes: &[u8]) -> Option<Vec<u8>> {
-        let (range, recipe) = (self.places.get(chunk as usize)?.range, self.recipes.get(chunk as usize)?);
+        let Span { blob, range } = *self.places.get(chunk as usize)?;
         let stored = Fields::within(bytes, range.offset.checked_sub(offset)?, range.length)?;
+        if self.is_start_pack(blob) {
+            return crate::start_pack::decode(stored.0);
+        }
+        let recipe = self.recipes.get(chunk as usize)?;
         let length = (recipe.len() as u32).to_le_bytes();
         Some([if recipe.is_empty() { &[] } else { &length[..] }, recipe, stored.0].concat())
     }
 
     pub(crate) fn encode(&self) -> io::Result<Vec<u8>> {
         if self.recipes.is_empty() {
-            return Ok(segments::encode(&self.segments));
+            return Ok([segments::encode(&self.segments), self.encode_start_pack()].concat());
         }
         let mut plain = (self.blobs.len() as u32).to_le_bytes().to_vec();
         self.blobs.iter().for_each(|blob| plain.extend(blob.0));

@@ -14,8 +14,13 @@ pub struct LayerTrace {
 }
 
 impl LayerTrace {
+    /// Also true for a layer of which the start has read nothing.
+    pub fn is_recorded(&self) -> bool {
+        *self != Self::default()
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let numbers = std::iter::once(&self.start_ms).filter(|_| !self.chunks.is_empty()).chain(&self.chunks);
+        let numbers = std::iter::once(&self.start_ms).filter(|_| self.is_recorded()).chain(&self.chunks);
         skippable_frame(SKIPPABLE, &numbers.flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>())
     }
 

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -100,28 +101,54 @@ fn a_trace_from_ci_is_prefetched_by_a_cluster_that_has_never_run_the_image() -> 
         run(&mut index(ci, &built, "index.key")?)?;
         start(&runner, &built, "test")?.0.end();
         wait_until("the trace is published", || {
-            Ok(with_trace().is_ok_and(|said| said.contains("trace that reads")))
+            Ok(with_trace()
+                .is_ok_and(|said| said.contains("trace that reads") && said.contains("start pack")))
         })?;
+        run(&mut d7y_image(ci, "check", &built.reference)?)?;
 
-        Lab::run(|lab| {
-            fs::copy(ci.dir().join("index.key"), lab.dir().join("index.key"))?;
-            let mut cluster = Cluster::start(lab, UNLIMITED)?;
-            let wanted = push(&cluster, &image)?;
-            for (layer, _) in &image.layers {
-                let (repository, tag) = (&wanted.reference.repository, layer.replace("sha256:", "d7y-"));
-                let [from, to] = [&of_ci, &cluster]
-                    .map(|it| format!("docker://{}/{repository}:{tag}", it.registry.uncounted()));
-                copy_image(&from, &to)?;
-            }
-            let node = lazy_node(lab, &mut cluster)?;
-            Ctr.pull(&node.node, &wanted)?;
-            wait_until("the traced files are on the node", || Ok(node.peer.received()?.total() > 3 << 20))?;
-            start(&node, &wanted, "first")?;
-            let received = node.peer.received()?.total();
-            ensure!(received < image.blob_bytes() / 3, "{received} bytes");
-            Ok(())
+        [true, false].into_iter().try_for_each(|has_packs| {
+            Lab::run(|lab| {
+                fs::copy(ci.dir().join("index.key"), lab.dir().join("index.key"))?;
+                let mut cluster = Cluster::start(lab, UNLIMITED)?;
+                let (wanted, mut packs) = (push(&cluster, &image)?, Vec::new());
+                for (layer, _) in &image.layers {
+                    let (repository, tag) = (&wanted.reference.repository, layer.replace("sha256:", "d7y-"));
+                    let [from, to] = [&of_ci, &cluster]
+                        .map(|it| format!("docker://{}/{repository}:{tag}", it.registry.uncounted()));
+                    copy_image(&from, &to)?;
+                    packs.extend(pack_blobs(&from)?);
+                }
+                let (node, asked_for_pack) =
+                    (lazy_node(lab, &mut cluster)?, Arc::new(AtomicBool::new(false)));
+                let noted = asked_for_pack.clone();
+                cluster.registry.counter.set_rule(Some(Arc::new(move |asked| {
+                    let is_pack = asked.blob.as_ref().is_some_and(|blob| packs.contains(blob));
+                    noted.fetch_or(is_pack, Ordering::Relaxed);
+                    if is_pack && !has_packs { not_found() } else { Answer::Pass }
+                })));
+                Ctr.pull(&node.node, &wanted)?;
+                wait_until("the traced files are on the node", || {
+                    Ok(node.peer.received()?.total() > 3 << 20)
+                })?;
+                let (started, _) = start(&node, &wanted, "first")?;
+                let received = node.peer.received()?.total();
+                ensure!(received < image.blob_bytes() / 3, "{received} bytes");
+                ensure!(asked_for_pack.load(Ordering::Relaxed));
+                for number in 32..=36 {
+                    ensure!(fs::read(started.rootfs.join(Files::name(number)))? == FILES.content(number));
+                }
+                Ok(())
+            })
         })
     })
+}
+
+/// The digests of an artifact's blobs after its index.
+fn pack_blobs(artifact: &str) -> Result<Vec<String>> {
+    let manifest = output(&mut command("skopeo", ["inspect", "--raw", "--tls-verify=false", artifact]))?;
+    let manifest: serde_json::Value = serde_json::from_str(&manifest)?;
+    let blobs = manifest["layers"].as_array().into_iter().flatten().skip(1);
+    Ok(blobs.filter_map(|blob| blob["digest"].as_str().map(str::to_owned)).collect())
 }
 
 /// 0.5.0 has published such a copy of every layer, in the same format.

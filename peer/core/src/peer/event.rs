@@ -82,8 +82,8 @@ pub enum TaskEvent {
     Inquire,
     /// Its table is here. `frame_bytes` has the transfer size of each piece, 0 for those of zeros.
     Stored { frame_bytes: Vec<u32>, present: Bits, layout: Layout },
-    /// The place of each piece in its origin, and the pieces that its image says to fetch first.
-    Spans { places: Vec<Span>, prefetch: Vec<u32> },
+    /// The place of each piece in its origin, and the pieces that its image says to fetch first, if it has a trace.
+    Spans { places: Vec<Span>, prefetch: Option<Vec<u32>> },
     /// The store has let go of it.
     Evicted,
     /// These pieces are not on the disk after all.
@@ -112,7 +112,7 @@ pub enum TaskEvent {
     WantedByAnother(Lane, Vec<u32>),
     /// This peer is to read the spans that it wants, whoever supplies them.
     ReadAlone,
-    /// A read of a span has ended; its pieces that have not `failed` have arrived before.
+    /// A read of a span has ended; its pieces that have not `failed` have arrived before, or have new places.
     SpanRead { read: SpanRead, failed: Vec<u32>, outcome: Result<(), OpenFailure> },
     /// The peer of this id has readers of pieces that no peer holds: answered by [`Reply`](crate::Action::Reply).
     AskedToRead { asker: Arc<str>, first: Option<u32>, stock: Stock },

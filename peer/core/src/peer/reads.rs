@@ -19,11 +19,13 @@ impl Core {
         self.planner.add_task(id, frame_bytes, present);
     }
 
-    pub(super) fn spans_known(&mut self, id: TaskId, places: Vec<Span>, prefetch: Vec<u32>) {
+    pub(super) fn spans_known(&mut self, id: TaskId, places: Vec<Span>, prefetch: Option<Vec<u32>>) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let before = std::mem::replace(&mut task.spans, SpanTable::Here);
         self.planner.add_spans(id, places, self.policy, self.now);
-        self.planner.want_trace(id, &prefetch, self.now);
+        if let Some(prefetch) = prefetch {
+            self.planner.want_trace(id, &prefetch, self.now);
+        }
         if before == SpanTable::Awaited {
             self.planner.read_alone(id, self.now);
         }

@@ -14,8 +14,8 @@ use crate::pieces::blocks::Blocks;
 use crate::pieces::unheld::Unheld;
 use crate::plan::{Lease, Parent, ParentId, Plan};
 use crate::policy::{
-    ASK_AFTER, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_TIME, SPANS_IDLE, TELL_AGAIN, UNANSWERED,
-    UNHELD, doubling,
+    ASK_AFTER, LONGEST_START, MOST_PAUSE, MOST_SILENCE, Policy, SPAN_BYTES, SPAN_TIME, SPANS_IDLE,
+    TELL_AGAIN, UNANSWERED, UNHELD, doubling,
 };
 
 /// The peer that reads a layer's spans for the cluster.
@@ -72,6 +72,8 @@ pub(crate) struct SpanState {
     rests: BTreeMap<u32, Rest>,
     /// Of all that no reader waits for, after any read that failed.
     bulk_rest: Option<Rest>,
+    /// The end of the background lane's wait behind a trace.
+    rest_begins: Moment,
     /// The rate of the origin's recent responses.
     pace: Meter,
 }
@@ -112,8 +114,25 @@ impl SpanState {
             is_at_storage: false,
             rests,
             bulk_rest: None,
+            rest_begins: now,
             pace,
         }
+    }
+
+    pub fn set_places(&mut self, places: Vec<Span>) {
+        self.blocks = Blocks::new(places);
+    }
+
+    pub fn hold_rest(&mut self, now: Moment) {
+        self.rest_begins = now + LONGEST_START;
+    }
+
+    pub fn release_rest(&mut self) {
+        self.rest_begins = Moment::START;
+    }
+
+    pub fn is_rest_held(&self, now: Moment) -> bool {
+        now < self.rest_begins
     }
 
     pub fn is_unheld(&mut self, pieces: impl IntoIterator<Item = u32>) {
@@ -243,7 +262,7 @@ impl SpanState {
         let untried = unheld.in_order(lane).find(|piece| is_free(piece) && !self.rests.contains_key(piece));
         let first = untried.or_else(|| unheld.in_order(lane).find(is_free))?;
         let most_bytes = self.pace.bytes_in(SPAN_TIME).clamp(SPAN_BYTES.start, SPAN_BYTES.end);
-        let is_wanted = |block| unheld.of(lane).range(block).next().is_some();
+        let is_wanted = |piece| unheld.of(lane).contains(&piece);
         let (span, pieces) =
             self.blocks.request(first, most_bytes, is_wanted, |piece| nowhere(piece) && is_free(&piece));
         self.reading.extend(&pieces);

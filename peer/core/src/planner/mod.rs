@@ -54,8 +54,6 @@ pub struct Planner {
     last_urgent: Option<Moment>,
     /// The background lane waits until then, because containers are starting (`docs/adr/0058`).
     starts_end: Moment,
-    /// No span of the background lane is read before this moment.
-    rest_begins: Moment,
     last_preheat: Option<Moment>,
     hanging: BTreeSet<ParentId>,
     /// Parents that were late since any of them said a word, and since when.
@@ -90,7 +88,6 @@ impl Planner {
             requests: 0,
             last_urgent: None,
             starts_end: Moment::START,
-            rest_begins: Moment::START,
             last_preheat: None,
             hanging: BTreeSet::new(),
             unanswered: None,
@@ -247,6 +244,7 @@ impl Planner {
     /// Holds the background lane back until this moment.
     pub fn note_starts(&mut self, end: Moment) {
         self.starts_end = end;
+        self.release_rests();
     }
 
     /// A verified piece is on this node, from whomever.

@@ -36,14 +36,15 @@ pub enum SpanAction {
 }
 
 impl Planner {
-    /// Makes a layer seekable; `places` has one for each piece.
+    /// Makes a layer seekable, or replaces its `places`. There is one for each piece.
     pub fn add_spans(&mut self, task: TaskId, places: Vec<Span>, policy: Policy, now: Moment) {
         if let Some((_, state)) =
             self.tasks.get_mut(task).filter(|(_, state)| state.pieces.len() == places.len())
         {
-            state
-                .spans
-                .get_or_insert_with(|| Box::new(SpanState::new(places, policy, self.me.score(&task), now)));
+            match &mut state.spans {
+                Some(spans) => spans.set_places(places),
+                none => *none = Some(Box::new(SpanState::new(places, policy, self.me.score(&task), now))),
+            }
         }
     }
 
@@ -82,19 +83,36 @@ impl Planner {
     /// Another peer wants these pieces, and takes this one for the supplier.
     pub fn want_for_another(&mut self, task: TaskId, pieces: &[u32], lane: Lane, now: Moment) {
         let Some((id, state)) = self.tasks.get_mut(task) else { return };
-        if state.spans.as_ref().is_some_and(|spans| spans.is_full(now)) {
-            return;
+        if let Some(spans) = &mut state.spans {
+            if lane == Lane::Background {
+                spans.release_rest();
+            }
+            if spans.is_full(now) {
+                return;
+            }
         }
         let new = pieces.iter().filter(|piece| state.want(**piece, lane));
         self.queues[lane as usize].extend(new.map(|piece| (id, *piece)));
     }
 
-    /// Wants the pieces that a layer's index names for the start. A start then needs nothing else, so the rest of all layers leaves it
-    /// the processors for a moment.
+    /// Wants the pieces that a layer's index names for the start. A start needs nothing else, and decoding the rest would take the
+    /// processors from it. So the rest waits until a node asks for it, which it does when its start has ended.
     pub fn want_trace(&mut self, task: TaskId, pieces: &[u32], now: Moment) {
         self.want_for_another(task, pieces, Lane::Prefetch, now);
-        if !pieces.is_empty() {
-            self.rest_begins = now + self.limits.quiet;
+        // A node's own start holds the rest back anyway.
+        if now >= self.starts_end
+            && let Some(spans) = self.tasks.get_mut(task).and_then(|(_, state)| state.spans.as_mut())
+        {
+            spans.hold_rest(now);
+        }
+    }
+
+    /// Ends the waits behind all traces.
+    pub(super) fn release_rests(&mut self) {
+        for id in self.tasks.ids_with_spans() {
+            if let Some(spans) = self.tasks.by_id(id).and_then(|(_, state)| state.spans.as_mut()) {
+                spans.release_rest();
+            }
         }
     }
 
@@ -139,7 +157,7 @@ impl Planner {
         let (own, is_at_storage, is_overdue) = (spans.reads, spans.is_at_storage, spans.is_overdue(now));
         let has_room = match lane {
             Lane::Demand => own[lane as usize] < DEMAND_READS,
-            Lane::Background if now < self.rest_begins => false,
+            Lane::Background if spans.is_rest_held(now) => false,
             // A supplier that takes over must not read what the nodes already have.
             Lane::Background if state.awaits_nodes() && spans.is_fresh(now) => false,
             _ if is_overdue => true,

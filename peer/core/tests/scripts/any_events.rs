@@ -143,7 +143,7 @@ impl Run {
             13 => {
                 let place =
                     |piece: u32| Span { blob: 0, range: ByteRange::new(u64::from(piece) * 1000, 1000) };
-                TaskEvent::Spans { places: (0..PIECES).map(place).collect(), prefetch: self.pieces() }
+                TaskEvent::Spans { places: (0..PIECES).map(place).collect(), prefetch: Some(self.pieces()) }
             }
             14 => TaskEvent::Absent(self.pieces()),
             15 | 16 => TaskEvent::Wanted(self.one_of(&Lane::ALL), self.pieces()),

@@ -330,7 +330,7 @@ impl Stage {
         if layout != Layout::Stream {
             // Each in a blob of its own: no read takes its neighbours.
             let place = |piece| Span { blob: piece as u16, range: ByteRange::new(0, PIECE_BYTES.into()) };
-            self.tell(TaskEvent::Spans { places: (0..PIECES).map(place).collect(), prefetch: Vec::new() });
+            self.tell(TaskEvent::Spans { places: (0..PIECES).map(place).collect(), prefetch: None });
         }
     }
 

@@ -156,7 +156,7 @@ pub(super) enum Interest {
 
 /// A command about a seekable layer.
 pub(super) enum SpanCommand {
-    Table(Spans),
+    Table { table: Spans, prefetch: Option<Vec<u32>> },
     Ended { read: SpanRead, failed: Vec<u32>, outcome: Result<(), OpenFailure> },
 }
 

@@ -30,18 +30,26 @@ impl FetchLoop {
         let (layer, commands) = (layer.clone(), self.commands.clone());
         self.context.workers.take(true, move || match layer.spans() {
             Ok(mut table) => {
-                table.prefetch.splice(0..0, layer.published_trace().chunks);
-                drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table(table))));
+                let trace = layer.published_trace();
+                let has_trace = trace.is_recorded() || !table.prefetch.is_empty();
+                let prefetch = has_trace.then(|| [trace.chunks, std::mem::take(&mut table.prefetch)].concat());
+                drop(commands.blocking_send(Command::Spans(layer, SpanCommand::Table { table, prefetch })));
             }
             Err(error) => tracing::warn!(layer = %layer.digest(), error = chain(&error), "failed to load the table that maps the layer's chunks to registry byte ranges; its chunks can come only from other peers"),
         });
     }
 
-    pub(super) fn apply_to_spans(&mut self, task: TaskId, command: SpanCommand) {
+    pub(super) fn apply_to_spans(&mut self, task: TaskId, mut command: SpanCommand) {
+        if let SpanCommand::Ended { read, failed, outcome: outcome @ Err(_) } = &mut command
+            && self.leave_start_pack(task, read.span.blob)
+        {
+            // The chunks stay wanted in their lane, and are read again at once.
+            (*failed, *outcome) = (Vec::new(), Ok(()));
+        }
         let Some(Entry { seekable, .. }) = self.entries.get_mut(&task) else { return };
         let event = match command {
-            SpanCommand::Table(mut table) => {
-                let (places, prefetch) = (table.places.clone(), std::mem::take(&mut table.prefetch));
+            SpanCommand::Table { table, prefetch } => {
+                let places = table.places.clone();
                 seekable.table = Some(Arc::new(table));
                 TaskEvent::Spans { places, prefetch }
             }
@@ -55,6 +63,21 @@ impl FetchLoop {
             }
         };
         self.tell(task, event);
+    }
+
+    /// Returns true if the blob that has failed is a start pack, which a newer trace may have replaced. Its chunks then come from the
+    /// layer's own blob.
+    fn leave_start_pack(&mut self, task: TaskId, blob: u16) -> bool {
+        let Some(Entry { seekable, chunks, .. }) = self.entries.get(&task) else { return false };
+        let Some(table) = seekable.table.as_ref().filter(|table| table.is_start_pack(blob)) else {
+            return false;
+        };
+        if table.has_start_pack() {
+            tracing::info!(layer = %task, "failed to read a layer's start pack; reading the layer itself");
+            let table = table.without_start_pack(chunks);
+            self.apply_to_spans(task, SpanCommand::Table { table, prefetch: None });
+        }
+        true
     }
 
     pub(super) fn read_span(&mut self, mut read: SpanRead) {

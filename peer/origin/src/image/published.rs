@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | config | `application/vnd.d7y.index.config.v1+json` | `{"layer": DIGEST}` |
 //! | first layer | `application/vnd.d7y.index.v1` | the signed index (`proto/image/src/index.rs`) with segments (`proto/image/src/segments.rs`) or a span table (`proto/image/src/spans.rs`) |
-//! | other layers | `application/vnd.d7y.pack.v1` | with a span table: the compressed chunks, at most 16 MiB per layer |
+//! | other layers | `application/vnd.d7y.pack.v1` | the compressed chunks of a span table or a start pack, at most 16 MiB per layer |
 
 use d7y_types::{ByteRange, LayerRef, Sha256Digest};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};

@@ -1,6 +1,7 @@
 //! `d7y image index`: does once, where an image is built, what a seed does when it is first asked for a layer.
 //!
-//! The index says which ranges of the layer's own blob hold each chunk. Only a layer that cannot be read in ranges also gets a [`Pack`].
+//! The index says which ranges of the layer's own blob hold each chunk. A [`Pack`] holds a copy of the traced chunks, or of all
+//! chunks if the layer cannot be read in ranges.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Seek};
@@ -11,7 +12,7 @@ use d7y_image::{
     BuildOptions, Checkpoints, Chunk, ChunkSink, IndexSigner, LayerIndex, LayerTrace, SEGMENT_BYTES, Spans,
 };
 use d7y_origin::image::Pushed;
-use d7y_types::{ByteRange, Format, LayerRef, Span};
+use d7y_types::{ByteRange, Format, LayerRef, Sha256Digest, Span};
 
 use super::registry::Registry;
 use super::source::{Device, Source, build};
@@ -43,18 +44,25 @@ impl Publication<'_> {
             return own.map(|_| "needs no index: it has its own metadata".into());
         }
         let known = self.existing_index(layer)?;
-        let has_trace =
-            |index: &LayerIndex| trace.as_ref().is_none_or(|trace| trace.chunks == index.trace.chunks);
-        let (mut index, copy) = match known {
-            Some((index, _)) if has_trace(&index) => return Ok("is already indexed".into()),
+        let has_trace = |index: &LayerIndex| {
+            trace.as_ref().is_none_or(|trace| index.trace.is_recorded() && trace.chunks == index.trace.chunks)
+        };
+        let mut blob = None;
+        let (mut index, mut copy) = match known {
+            Some((index, _)) if has_trace(&index) && !lacks_start_pack(&index) => {
+                return Ok("is already indexed".into());
+            }
             Some(known) => known,
-            None => self.build(layer)?,
+            None => self.build(layer, blob.insert(self.download(layer)?))?,
         };
         if index.pack_bytes() == 0 {
             return Ok("has no data".into());
         }
-        index.trace = trace.unwrap_or_default();
+        index.trace = trace.unwrap_or(index.trace);
         index.trace.chunks.retain(|chunk| (*chunk as usize) < index.chunks.len());
+        if index.spans.has_segments() {
+            copy = self.add_start_pack(layer, &mut index, blob)?;
+        }
         let (sealed, Registry { origin, runtime }) = (self.signer.seal(&index)?, self.registry);
         let mut done = format!("pushed an index of {}", amount(sealed.len() as u64));
         runtime.block_on(origin.publisher().publish(layer, sealed, &copy)).context(NOT_PUSHED)?;
@@ -64,12 +72,15 @@ impl Publication<'_> {
         }
         if !copy.is_empty() {
             let bytes = amount(copy.iter().map(|part| part.bytes).sum());
-            done += &format!(", and a copy of {bytes}; a layer with gzip usually needs none");
+            done += &match index.spans.has_segments() {
+                true => format!(", and a start pack of {bytes}"),
+                false => format!(", and a copy of {bytes}; a layer with gzip usually needs none"),
+            };
         }
         Ok(done)
     }
 
-    /// The layer's index with the parts of its copy, if it is to be kept and none of those is missing.
+    /// The layer's index with the parts of its copy, if it is to be kept and none of those is missing. A missing start pack is left out.
     fn existing_index(&self, layer: &LayerRef) -> Result<Option<(LayerIndex, Vec<Pushed>)>> {
         let Some((index, key)) = self.registry.published(layer).filter(|_| self.existing == Existing::Keep)
         else {
@@ -89,27 +100,51 @@ impl Publication<'_> {
         let is_there = |&Pushed { digest, .. }| {
             runtime.block_on(origin.probe(&LayerRef { digest, ..layer.clone() })).is_ok()
         };
-        Ok(copy.iter().all(is_there).then_some((index, copy)))
+        Ok(match copy.iter().all(is_there) {
+            true => Some((index, copy)),
+            false if index.spans.has_segments() => Some((
+                LayerIndex { spans: index.spans.without_start_pack(&index.chunks), ..index },
+                Vec::new(),
+            )),
+            false => None,
+        })
     }
 
-    fn build(&self, layer: &LayerRef) -> Result<(LayerIndex, Vec<Pushed>)> {
-        let mut blob = self.download(layer)?;
+    /// Pushes the traced chunks, which replace those of an earlier trace.
+    fn add_start_pack(
+        &self,
+        layer: &LayerRef,
+        index: &mut LayerIndex,
+        blob: Option<File>,
+    ) -> Result<Vec<Pushed>> {
+        index.spans = index.spans.without_start_pack(&index.chunks);
+        if index.trace.chunks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let blob = blob.map_or_else(|| self.download(layer), Ok)?;
+        let (mut pack, mut numbers) = (Pack::new(self.registry, layer), Vec::new());
+        index.spans.compress_chunks(&index.trace.chunks, &blob, |number, frame| {
+            numbers.push(number);
+            pack.add(frame)
+        })?;
+        let blobs = pack.finish()?;
+        index.spans.add_start_pack(&blobs, numbers.into_iter().zip(pack.places));
+        Ok(pack.pushed)
+    }
+
+    fn build(&self, layer: &LayerRef, mut blob: &File) -> Result<(LayerIndex, Vec<Pushed>)> {
         if layer.format == Format::Tar {
             let options =
                 BuildOptions { zstd_level: None, checkpoint_every: SEGMENT_BYTES, ..Default::default() };
-            let index = build(layer, &blob, &mut Device(None), &options)?;
-            if let Some(spans) = Spans::of_blob(&index, &blob, options.workers).context(NO_FILE)? {
+            let index = build(layer, blob, &mut Device(None), &options)?;
+            if let Some(spans) = Spans::of_blob(&index, blob, options.workers).context(NO_FILE)? {
                 return Ok((LayerIndex { spans, checkpoints: Checkpoints::default(), ..index }, Vec::new()));
             }
             blob.rewind().context(NO_FILE)?;
         }
-        let mut copy =
-            Pack { registry: self.registry, layer, part: Vec::new(), pushed: Vec::new(), places: Vec::new() };
-        let index = build(layer, &blob, &mut copy, &BuildOptions::default())?;
-        if index.pack_bytes() > 0 {
-            copy.push()?;
-        }
-        let blobs = copy.pushed.iter().map(|part| part.digest).collect();
+        let mut copy = Pack::new(self.registry, layer);
+        let index = build(layer, blob, &mut copy, &BuildOptions::default())?;
+        let blobs = copy.finish()?;
         Ok((LayerIndex { spans: Spans::of_frames(blobs, copy.places), ..index }, copy.pushed))
     }
 
@@ -122,7 +157,12 @@ impl Publication<'_> {
     }
 }
 
-/// The layer's chunks, each compressed by itself.
+fn lacks_start_pack(LayerIndex { spans, trace, .. }: &LayerIndex) -> bool {
+    let has_data = |chunk: &u32| !spans.places[*chunk as usize].range.is_empty();
+    spans.has_segments() && !spans.has_start_pack() && trace.chunks.iter().any(has_data)
+}
+
+/// Chunks of a layer, each compressed by itself.
 struct Pack<'a> {
     registry: &'a Registry,
     layer: &'a LayerRef,
@@ -131,7 +171,29 @@ struct Pack<'a> {
     places: Vec<Span>,
 }
 
-impl Pack<'_> {
+impl<'a> Pack<'a> {
+    fn new(registry: &'a Registry, layer: &'a LayerRef) -> Self {
+        Self { registry, layer, part: Vec::new(), pushed: Vec::new(), places: Vec::new() }
+    }
+
+    fn add(&mut self, frame: &[u8]) -> io::Result<()> {
+        if self.part.len() + frame.len() > PART_BYTES {
+            self.push().map_err(io::Error::other)?;
+        }
+        let blob = u16::try_from(self.pushed.len()).map_err(io::Error::other)?;
+        self.places.push(Span { blob, range: ByteRange::new(self.part.len() as u64, frame.len() as u64) });
+        self.part.extend_from_slice(frame);
+        Ok(())
+    }
+
+    /// Pushes the last part, and returns the digests of all.
+    fn finish(&mut self) -> Result<Vec<Sha256Digest>> {
+        if !self.part.is_empty() {
+            self.push()?;
+        }
+        Ok(self.pushed.iter().map(|part| part.digest).collect())
+    }
+
     fn push(&mut self) -> Result<()> {
         let publisher = self.registry.origin.publisher();
         let pushing = publisher.push_blob(self.layer, std::mem::take(&mut self.part));
@@ -142,12 +204,6 @@ impl Pack<'_> {
 
 impl ChunkSink for Pack<'_> {
     fn chunk(&mut self, _: u32, _: &Chunk, frame: &[u8], _: &[u8]) -> io::Result<()> {
-        if self.part.len() + frame.len() > PART_BYTES {
-            self.push().map_err(io::Error::other)?;
-        }
-        let blob = u16::try_from(self.pushed.len()).map_err(io::Error::other)?;
-        self.places.push(Span { blob, range: ByteRange::new(self.part.len() as u64, frame.len() as u64) });
-        self.part.extend_from_slice(frame);
-        Ok(())
+        self.add(frame)
     }
 }
