@@ -13,7 +13,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use crate::cached::cached_bytes;
 
-/// The second miss in an aligned window of this size reads all of it. Sparse reads therefore cost the disk nothing extra.
+/// The second miss in an aligned window of this size reads all of it. A window that is touched once costs the disk nothing extra.
 const WINDOW_BYTES: u64 = 2 << 20;
 /// The kernel reads no more for one advice than the disk takes in one request.
 const ADVICE_BYTES: u64 = 256 << 10;
