@@ -144,7 +144,7 @@ impl<'a> Site<'a> {
     }
 }
 
-/// Lays an image out below the stock's `v2`, so that a web server is its registry.
+/// Lays an image out below the stock's `v2`, so that a web server is its registry. It replaces an earlier image with its tag.
 pub fn publish(stock: &Lab, image: &Image) -> Result<()> {
     let (repository, config) = (stock.dir().join("v2").join(REPOSITORY), image.id()?);
     let manifests = [&image.tag, &image.digest].map(|name| ("manifests", name, &image.digest));
@@ -152,10 +152,9 @@ pub fn publish(stock: &Lab, image: &Image) -> Result<()> {
     for (kind, name, digest) in manifests.into_iter().chain(blobs.map(|digest| ("blobs", digest, digest))) {
         make_dir(repository.join(kind))?;
         let link = repository.join(kind).join(name);
-        // Releases share layers.
-        if !link.exists() {
-            symlink(image.blob(digest), link)?;
-        }
+        // Releases share layers, and all indexes of a layer have one tag.
+        let _ = fs::remove_file(&link);
+        symlink(image.blob(digest), link)?;
     }
     Ok(())
 }

@@ -110,7 +110,14 @@ pub fn run(places: &Places, options: &Options) -> Result<Samples> {
                 let site = Site::start(&lab, stock.dir(), limits, blobs, nodes)?;
                 let fleet = Fleet::new(&site, slowdown, &cores)?;
                 match system.form() {
-                    Some(form) => images::measure(&fleet, &releases[&form], (system, seed), works),
+                    Some(form) => {
+                        // An index with a trace has the same tag as one without.
+                        releases[&form]
+                            .iter()
+                            .flat_map(Release::tags)
+                            .try_for_each(|it| publish(&stock, it))?;
+                        images::measure(&fleet, &releases[&form], (system, seed), works)
+                    }
                     None => Ok(vec![models::measure(&fleet, &model, system, seed)?]),
                 }
             };
@@ -160,7 +167,6 @@ fn prepare(
         }
         let later = original[1..].iter().map(|release| release.in_form(stock, form));
         let releases = first.map(Ok).into_iter().chain(later).collect::<Result<Vec<_>>>()?;
-        releases.iter().flat_map(Release::tags).try_for_each(|image| publish(stock, image))?;
         all.insert(form, releases);
     }
     all.insert(Form::Original, original);
