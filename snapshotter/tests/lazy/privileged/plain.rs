@@ -124,10 +124,23 @@ async fn a_hundred_unpacked_layers_over_a_lazy_one_are_mounted() {
     assert_ne!(shared, Some(setting.node.path()));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn verified_layers_are_mounted_during_the_pull() {
+    let setting = Setting::new("fuse", &[]).await;
+    let top = setting.containerd.pull(&setting.chain_ids).await;
+    let trees = setting.node.path().join("run/fuse/t");
+    let count = || fs::read_dir(&trees).unwrap().count();
+    wait_for("the mounts", || async { (count() == setting.chain_ids.len()).then_some(()) }).await;
+    check_files(&setting.run_on("c1", &top).await).await;
+    assert_eq!(count(), setting.chain_ids.len());
+}
+
 /// Every pull on an image that is lazy waited for ten minutes under a lock of containerd's.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_peer_what_is_not_mounted_fails_soon_and_says_why() {
     let mut setting = Setting::new("auto", &[]).await;
+    // A layer that has its index is mounted during the pull.
+    setting.peer.building.send_replace(true);
     let top = setting.containerd.pull(&setting.chain_ids).await;
     setting.peer_process.take().unwrap().stop().await;
     let began = Instant::now();
@@ -140,8 +153,8 @@ async fn without_a_peer_what_is_not_mounted_fails_soon_and_says_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_stops_during_a_mount_is_reported_as_not_running() {
     let mut setting = Setting::new("auto", &[]).await;
-    let top = setting.containerd.pull(&setting.chain_ids).await;
     setting.peer.building.send_replace(true);
+    let top = setting.containerd.pull(&setting.chain_ids).await;
     let (process, before) = (setting.peer_process.take().unwrap(), *setting.peer.opens.borrow());
     let stop = async {
         wait_until(&setting.peer.opens, "a request to open a layer", |opens| *opens > before).await;

@@ -41,7 +41,7 @@ async fn a_changed_file_with_the_same_date_and_length_is_not_reused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_offers_no_ranges_is_sampled_at_the_beginning() {
     let release = Arc::new(AtomicUsize::new(0));
-    let file = |release: usize| [vec![release as u8], content(2 << 20)].concat();
+    let file = |release: usize| [vec![release as u8], content(2 << 20), vec![release as u8]].concat();
     let now = release.clone();
     let origin = Scripted::start(move |request| {
         let file = file(now.load(Ordering::Relaxed));
