@@ -165,16 +165,16 @@ fn blobs_leave_free_space_on_containerds_disk() -> Result<()> {
         let (image, pods) = (wanted.reference.to_string(), lazy.node.of_pods());
         let blobs = || blobs_in(&pods, "k8s.io", &data.image);
 
+        // Blobs are fetched side by side, so the small one would race with the filling of the disk. A read replaces its link.
+        ensure!(pods.ctr(&["content", "get", &data.image.layers[0].0]).output()?.status.success());
+        wait_until("containerd has the small blob", || Ok(blobs()? == 1))?;
+
         let sent = layer_bytes(&cluster, &data.image);
         disk.fill_to(96)?;
         fails_with(fetch(lab, &lazy, "k8s.io", &image), "no space for a blob")?;
         ensure!(layer_bytes(&cluster, &data.image) - sent < 8 << 20, "a refused blob was downloaded");
 
         disk.fill_to(90)?;
-        // Blobs are fetched side by side, so the small one would race with the filling of the disk.
-        let small = &data.image.layers[0].0;
-        let mut ingest = pods.ctr(&["content", "ingest", "--expected-digest", small, "small"]);
-        ensure!(ingest.stdin(fs::File::open(data.image.blob(small))?).status()?.success());
         let filling = disk.clone();
         let fill = move || filling.fill_to(99).map_or_else(|_| not_found(), |()| Answer::Pass);
         cluster.registry.counter.set_rule(for_second_layer(&data.image, fill));
