@@ -25,6 +25,12 @@ class Handler(http.server.SimpleHTTPRequestHandler):
                 if port == 8001:
                     TURNS[port].release()
 
+    def end_headers(self):
+        # A file that has only a date and a length needs a second GET, for its sample.
+        if self.server.server_port == 8000:
+            self.send_header("ETag", f'"{"a" * 32}"')
+        super().end_headers()
+
     def send_slowly(self, data, seconds):
         step = len(data) // PARTS
         for start in range(0, len(data), step):
