@@ -186,6 +186,8 @@ fn blobs_leave_free_space_on_containerds_disk() -> Result<()> {
 
         // The background leaves more space than the command.
         output(&mut pods.ctr(&["content", "rm", &data.image.layers[1].0]))?;
+        // The file stays until the next collection, and the snapshotter would list it again without a download.
+        pods.collect_garbage()?;
         lazy.snapshotter.restart_with(lab, &options(&["containerd.fetchLayersIn=[k8s.io]"]))?;
         let log = || fs::read_to_string(lazy.snapshotter.daemon.log());
         wait_until("the blob is refused", || Ok(log()?.contains("no space for a blob")))?;
