@@ -96,13 +96,13 @@ impl Origin {
                     return Ok(reply);
                 }
                 Err(OriginError::Refused { status, .. }) if status.is_client_error() => {
-                    fetcher.locations.note_failure(asked, status != StatusCode::REQUEST_TIMEOUT)
+                    fetcher.locations.note_failure(asked, &url, status != StatusCode::REQUEST_TIMEOUT)
                 }
                 Err(error) if error.is_transient() => {
-                    fetcher.locations.note_failure(asked, false);
+                    fetcher.locations.note_failure(asked, &url, false);
                     return Err(error);
                 }
-                Err(_) => fetcher.locations.note_failure(asked, true),
+                Err(_) => fetcher.locations.note_failure(asked, &url, true),
             }
         }
         if purpose == PartUse::SizedSample {

@@ -46,11 +46,17 @@ impl Locations {
     }
 
     /// The next request goes to the registry, and keeps its new URL unless an untried one was refused.
-    pub fn note_failure(&self, blob: Url, is_refusal: bool) {
+    ///
+    /// Parallel reads find a URL expired one after another, so `storage` may have been replaced already. Its failure is then ignored.
+    pub fn note_failure(&self, blob: Url, storage: &Url, is_refusal: bool) {
         let mut all = self.0.lock();
-        match all.pop(&blob) {
-            Some(Location::Untried(_)) if is_refusal => drop(all.put(blob, Location::Unusable)),
-            Some(Location::Unusable) => drop(all.put(blob, Location::Unusable)),
+        match all.peek(&blob) {
+            Some(Location::Untried(url)) if url == storage && is_refusal => {
+                all.put(blob, Location::Unusable);
+            }
+            Some(Location::Untried(url) | Location::Working(url)) if url == storage => {
+                all.pop(&blob);
+            }
             _ => {}
         }
     }

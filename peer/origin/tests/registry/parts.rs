@@ -4,6 +4,7 @@ use d7y_origin::testing::{FakeRegistry, Turn};
 use d7y_origin::{Login, Origin};
 use d7y_types::{ByteRange, LayerRef};
 
+use crate::scripted::{Reply, Server};
 use crate::{content, origin};
 
 const PART: ByteRange = ByteRange { offset: 100, length: 50 };
@@ -40,6 +41,43 @@ async fn a_redirect_is_kept_until_its_url_expires() {
     assert_eq!(site.read(&origin, 5).await, [1, 5]);
     site.storage.then([Turn::status(403)]);
     assert_eq!(site.read(&origin, 5).await, [2, 11]);
+}
+
+#[tokio::test]
+async fn a_late_refusal_of_the_old_url_does_not_end_the_reuse_of_the_new_one() {
+    // Requests 2 and 3 find the first URL expired, and neither is answered until both have arrived. The one for byte 500 is answered
+    // only after request 5, when the new URL has been kept.
+    let storage = Server::start(|it| match it.range(1000).unwrap().start {
+        _ if it.number < 2 || !it.target.ends_with("n=0") => Reply::file(it, &content(1000)),
+        500 => Reply::status(403).after(6),
+        _ => Reply::status(403).after(4),
+    });
+    let signed = storage.url("/blob?X-Amz-Signature=1&X-Amz-Credential=2");
+    let registry = Server::start(move |it| Reply::redirect(307, &format!("{signed}&n={}", it.number)));
+    let (origin, layer) = (origin(), registry.blob(1000));
+    let read = async |offset: u64| origin.read_data(&layer, ByteRange::new(offset, 50)).await.unwrap();
+    read(0).await;
+    read(0).await;
+    tokio::join!(read(500), async {
+        read(0).await;
+        // A sample does not try the new URL.
+        origin.read_part(&layer, PART).await.unwrap();
+    });
+    let before = registry.asked().len();
+    for _ in 0..5 {
+        read(0).await;
+    }
+    assert_eq!(registry.asked().len(), before);
+}
+
+#[tokio::test]
+async fn a_kept_redirect_is_requested_with_the_referer_of_the_first_request() {
+    let (site, origin) = (Redirecting::start().await, origin());
+    assert_eq!(site.read(&origin, 3).await, [1, 3]);
+    let asked = format!("http://{}/v2/app/blobs/{}", site.registry.host(), site.layer.digest);
+    for seen in site.storage.seen() {
+        assert_eq!(seen.referer.as_ref(), Some(&asked));
+    }
 }
 
 #[tokio::test]
