@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use d7y_chassis::metrics::{Labels, Registry};
-use d7y_origin::{HostStats, OriginStats};
+use d7y_origin::HostStats;
 use d7y_store::{DiskState, Usage};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -236,9 +236,9 @@ impl Metrics {
         }
     }
 
-    pub fn asked_of_origins(&self, stats: &OriginStats, budget_wait: Duration) {
+    pub fn asked_of_origins(&self, hosts: &[HostStats], budget_wait: Duration) {
         self.origin_budget_wait_seconds.inner().store(budget_wait.as_secs_f64().to_bits(), Ordering::Relaxed);
-        for HostStats { host, requests, bytes } in &stats.hosts {
+        for HostStats { host, requests, bytes } in hosts {
             let by = ByHost { host: host.clone() };
             self.origin_requests.get_or_create(&by).inner().store(*requests, Ordering::Relaxed);
             self.origin_bytes.get_or_create(&by).inner().store(*bytes, Ordering::Relaxed);

@@ -72,7 +72,7 @@ impl Observed {
         let metrics = &self.services.metrics;
         let from = |source| metrics.received_bytes.get(&BySource { source }).map_or(0, |bytes| bytes.get());
         // This count has the bytes that were discarded too, such as those before a range at an origin without ranges.
-        let sent_by_origins = self.services.origin.stats().hosts.iter().map(|host| host.bytes).sum();
+        let sent_by_origins = self.services.origin.stats().iter().map(|host| host.bytes).sum();
         let doubted = self.services.trust.doubted_seeds().into_iter().next();
         Vitals {
             version: DAEMON.version.to_owned(),

@@ -33,11 +33,12 @@ impl OriginBudget {
 }
 
 /// The things that a budget is spent on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Expense {
     /// A short request: a head, a token, a range that a container may wait for.
     Request,
     /// A request for a blob or a file, and one of the connections until it has ended.
+    #[default]
     Download,
     /// A byte that has been received.
     Byte,

@@ -64,7 +64,8 @@ pub async fn push(Args { directory, key }: &Args, peer: &NodePeer) -> Result<Exi
         let annotations = json!({ TITLE: format!("{number}.tar.zst") });
         descriptors.push(json!({ "mediaType": CACHE_LAYER, "digest": blob.digest, "size": blob.bytes, "annotations": annotations }));
     }
-    let digest = publisher.push_artifact(key, CONFIG, descriptors).await.with_context(not_pushed)?;
+    let digest =
+        publisher.push_manifest(key, CONFIG, "{}".into(), descriptors).await.with_context(not_pushed)?;
     eprintln!("{key}: {} files in {}, of which {} were new", entries.len(), amount(all), amount(new));
     println!("{}", ImageName { version: Version::Digest(digest), ..key.clone() });
     Ok(ExitCode::SUCCESS)

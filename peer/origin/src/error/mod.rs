@@ -214,36 +214,6 @@ impl OriginError {
         }
     }
 
-    /// A short, lasting name of the kind of failure, for metrics and for the reference of errors.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::Unauthorized { .. } => "origin-unauthorized",
-            Self::Credentials { .. } => "origin-credentials",
-            Self::NotFound { .. } => "origin-not-found",
-            Self::NoImage { .. } => "origin-no-image",
-            Self::RateLimited { .. } | Self::FileRateLimited { .. } => "origin-rate-limited",
-            Self::Refused { .. } => "origin-refused",
-            Self::Truncated { .. } | Self::NotResumable { .. } => "origin-truncated",
-            Self::TooLong { .. } => "origin-too-long",
-            Self::Timeout { .. } => "origin-timeout",
-            Self::Connect { .. } => "origin-connect",
-            Self::Tls { .. } => "origin-tls",
-            Self::Address { .. } => "origin-address",
-            Self::Redirect { .. } => "origin-redirect",
-            Self::Protocol { .. } => "origin-protocol",
-            Self::NoFile { .. } => "origin-no-file",
-            Self::NoAccess { .. } => "origin-no-access",
-            Self::Changed { .. } => "origin-changed",
-            Self::Tree { fault: TreeFault::Absent, .. } => "origin-no-file",
-            Self::Tree { fault: TreeFault::Denied, .. } => "origin-no-access",
-            Self::Tree { fault: TreeFault::Passing, .. } => "origin-refused",
-            Self::Tree { fault: TreeFault::Unusable, .. } => "origin-protocol",
-            Self::Url(_) => "origin-url",
-            Self::Name(_) => "origin-name",
-            Self::BeyondEnd { .. } => "origin-beyond-end",
-        }
-    }
-
     /// For strangers: of what the host said no more than one of the words that registries have for errors.
     pub fn classified(mut self) -> Self {
         if let Self::Unauthorized { detail, .. }

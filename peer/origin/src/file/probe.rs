@@ -1,7 +1,6 @@
 //! Requests that download no file: they find its version, who may share it, and whether a URL opens it.
 
 use d7y_types::{FileRef, FileVersion};
-use futures_util::StreamExt;
 use http::HeaderMap;
 
 use crate::error::OriginError;
@@ -86,10 +85,7 @@ impl Origin {
             let mut samples = Vec::new();
             for range in ranges_of(bytes) {
                 let OfOrigin::Tree(client) = self.origin_of(url, access)? else { break };
-                let mut parts = client.stream(version.clone(), range.offset..range.end());
-                while let Some(part) = parts.next().await {
-                    samples.extend_from_slice(&part?);
-                }
+                samples.extend(client.read(version.clone(), range.offset..range.end()).read_to_end().await?);
             }
             Ok::<_, OriginError>(samples)
         };

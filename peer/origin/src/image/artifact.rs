@@ -129,33 +129,11 @@ impl Publisher<'_> {
         Ok(was_there)
     }
 
-    /// Gives the name to a manifest of these descriptors, with an empty config of this media type. Says its digest.
+    /// Pushes a config of the media type `kind`, and gives the name to a manifest of it and these layers. Returns the manifest's digest.
     ///
     /// # Errors
     /// As [`Self::push_blob`].
-    pub async fn push_artifact(
-        &self,
-        name: &ImageName,
-        kind: &str,
-        layers: Vec<Value>,
-    ) -> Result<Sha256Digest, OriginError> {
-        self.push_manifest(name, kind, "{}".into(), layers).await
-    }
-
-    /// The same with the config of an image.
-    ///
-    /// # Errors
-    /// As [`Self::push_blob`].
-    pub async fn push_image(
-        &self,
-        name: &ImageName,
-        config: Vec<u8>,
-        layers: Vec<Value>,
-    ) -> Result<Sha256Digest, OriginError> {
-        self.push_manifest(name, "application/vnd.oci.image.config.v1+json", config, layers).await
-    }
-
-    async fn push_manifest(
+    pub async fn push_manifest(
         &self,
         name: &ImageName,
         kind: &str,

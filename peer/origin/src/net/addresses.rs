@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
@@ -29,7 +28,6 @@ use tower::Service;
 use url::{Host, Url};
 
 type BoxError = Box<dyn Error + Send + Sync>;
-type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
 
 /// Finds a lost connection within a minute, long before a silent download times out.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
@@ -240,19 +238,34 @@ impl Connector {
         Ok(())
     }
 
-    fn connect(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
-        if self.reach.is_free(&uri) {
-            return self.unguarded(uri);
+    /// Connects to a host, or to the address of a Kubernetes Service, unless it may not be reached.
+    pub async fn connect(&self, uri: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
+        let is_free = self.reach.is_free(&uri);
+        if uri.host().is_some_and(services::is_service) {
+            // The operator may have given a host of the configuration its address in /etc/hosts.
+            let host = (uri.host().unwrap_or_default().to_owned(), 0);
+            let is_resolved = is_free && tokio::net::lookup_host(host).await.is_ok();
+            match if is_resolved { None } else { services::address_of(&uri).await } {
+                Some(address) if matches!(self.reach, Reach::Public { .. }) && !is_free => {
+                    return Err(Refused { address: address.ip() }.into());
+                }
+                // With IPVS the address is also this machine's, but the kernel forwards the Service's own ports.
+                Some(address) if !is_refused(address.ip()) => {
+                    return self.unguarded(format!("http://{address}").parse()?).await;
+                }
+                _ => {}
+            }
         }
-        if let Err(refused) = self.check(&uri) {
-            return Box::pin(async move { Err(refused) });
+        if is_free {
+            return self.unguarded(uri).await;
         }
-        Box::pin(self.guarded.call(uri).err_into())
+        self.check(&uri)?;
+        Ok(self.guarded.clone().call(uri).await?)
     }
 
     /// Connects wherever the operator says.
-    pub fn unguarded(&mut self, uri: Uri) -> BoxedFuture<TokioIo<TcpStream>> {
-        Box::pin(self.free.call(uri).err_into())
+    pub async fn unguarded(&self, uri: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
+        Ok(self.free.clone().call(uri).await?)
     }
 }
 
@@ -270,38 +283,6 @@ async fn unless_unanswered<T>(host: &str, lookup: impl Future<Output = T>) -> Op
     found
 }
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<TcpStream>;
-    type Error = BoxError;
-    type Future = BoxedFuture<Self::Response>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        if !uri.host().is_some_and(services::is_service) {
-            return self.connect(uri);
-        }
-        let mut this = self.clone();
-        Box::pin(async move {
-            // The operator may have given a host of the configuration its address in /etc/hosts.
-            let host = (uri.host().unwrap_or_default().to_owned(), 0);
-            let is_resolved = this.reach.is_free(&uri) && tokio::net::lookup_host(host).await.is_ok();
-            match if is_resolved { None } else { services::address_of(&uri).await } {
-                Some(address) if matches!(this.reach, Reach::Public { .. }) && !this.reach.is_free(&uri) => {
-                    Err(Refused { address: address.ip() }.into())
-                }
-                // With IPVS the address is also this machine's, but the kernel forwards the Service's own ports.
-                Some(address) if !is_refused(address.ip()) => {
-                    this.unguarded(format!("http://{address}").parse()?).await
-                }
-                _ => this.connect(uri).await,
-            }
-        })
-    }
-}
-
 /// Resolves names, and leaves out what may not be reached.
 #[derive(Debug, Clone)]
 struct Filter(GaiResolver, Reach);
@@ -309,7 +290,7 @@ struct Filter(GaiResolver, Reach);
 impl Service<Name> for Filter {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = BoxError;
-    type Future = BoxedFuture<Self::Response>;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.0.poll_ready(cx).map_err(Into::into)

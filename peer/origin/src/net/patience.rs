@@ -21,7 +21,7 @@ const RECONNECT: Duration = Duration::from_secs(1);
 
 /// The waiting time and the attempts that a read has left. Only waiting for the network counts, not the time
 /// that the reader takes between two calls, nor waiting for a connection slot of our own.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Patience {
     /// The cost of a request for a whole body in the cluster's budget.
     pub bulk_expense: Expense,
@@ -51,24 +51,7 @@ pub(crate) struct Patience {
 
 impl Patience {
     pub fn new(retry: RetryConfig, no_progress: Duration) -> Self {
-        Self {
-            bulk_expense: Expense::Download,
-            caller_retries: false,
-            is_blob_stream: false,
-            retry,
-            no_progress,
-            waited: Duration::ZERO,
-            quota_waited: Duration::ZERO,
-            advanced_bytes: 0,
-            attempts: 0,
-            retry_at: None,
-            awaits_reset: false,
-            has_sent: false,
-            contact: None,
-            reconnects_until: Duration::ZERO,
-            is_worthwhile: false,
-            has_advanced: false,
-        }
+        Self { retry, no_progress, ..Self::default() }
     }
 
     /// A full allowance with the same limits, for another part of the same download. Its caller does not retry.

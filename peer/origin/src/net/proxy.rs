@@ -235,21 +235,20 @@ impl Service<Uri> for ProxyConnector {
     type Error = Box<dyn std::error::Error + Send + Sync>;
     type Future = Pin<Box<dyn Future<Output = Result<OutboundConnection, Self::Error>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.tcp.poll_ready(context)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, target: Uri) -> Self::Future {
         let scheme = target.scheme_str().unwrap_or("https").to_owned();
         let host = target.host().unwrap_or_default().to_owned();
         let proxy = self.proxies.to(&scheme, &host, target.port_u16()).cloned();
-        let Some(proxy) = proxy else {
-            let connected = self.tcp.call(target);
-            return Box::pin(async move { Ok(OutboundConnection::new(connected.await?)) });
-        };
-        let mut connector = self.tcp.clone();
+        let connector = self.tcp.clone();
         let tunnel = (scheme == "https").then(|| format!("{host}:{}", target.port_u16().unwrap_or(443)));
         Box::pin(async move {
+            let Some(proxy) = proxy else {
+                return Ok(OutboundConnection::new(connector.connect(target).await?));
+            };
             connector.check_proxied(&target).await?;
             let name = proxy.name.clone();
             let failed = |source| ProxyError { proxy: name, source };

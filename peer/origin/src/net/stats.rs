@@ -18,12 +18,7 @@ const PARTS_PER_HOST: usize = 32;
 /// The name of that entry.
 const OTHER_HOSTS: &str = "other";
 
-/// Statistics of the requests to each host since the start, sorted by host name.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OriginStats {
-    pub hosts: Vec<HostStats>,
-}
-
+/// Statistics of the requests to one host since the start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostStats {
     /// With the port where it is not the scheme's own.
@@ -95,12 +90,12 @@ impl Hosts {
         self.by_name.lock().get(name).is_some_and(|host| host.has_answered.load(Ordering::Relaxed))
     }
 
-    pub fn stats(&self) -> OriginStats {
+    pub fn stats(&self) -> Vec<HostStats> {
         let stats = |host: &Arc<Host>| HostStats {
             host: host.name.clone(),
             requests: host.requests.load(Ordering::Relaxed),
             bytes: host.bytes.load(Ordering::Relaxed),
         };
-        OriginStats { hosts: self.by_name.lock().values().map(stats).collect() }
+        self.by_name.lock().values().map(stats).collect()
     }
 }

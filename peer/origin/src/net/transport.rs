@@ -213,8 +213,22 @@ impl Transport {
 
     /// A proxy of plain requests reads its own authorization from each of them; that of a tunnel is read once.
     pub fn request(&self, ask: &Ask<'_>) -> Result<Request<StreamedBody>, OriginError> {
+        let bad_name = || OriginError::Name(host_and_port(ask.url));
+        let uri: Uri = ask.url.as_str().parse().map_err(|_| bad_name())?;
+        let mut request = Request::new(ask.body.body());
+        *request.method_mut() = ask.method.clone();
+        *request.uri_mut() = uri;
+        *request.headers_mut() = ask.headers.clone();
+        let host = HeaderValue::from_bytes(host_and_port(ask.url).as_bytes()).map_err(|_| bad_name())?;
+        let headers = request.headers_mut();
+        headers.insert(HOST, host);
         let proxy = self.proxies.to_url(ask.url).filter(|_| ask.url.scheme() == "http");
-        request(ask, proxy.and_then(|proxy| proxy.authorization.clone()))
+        if let Some(authorization) = proxy.and_then(|proxy| proxy.authorization.clone()) {
+            headers.insert(PROXY_AUTHORIZATION, authorization);
+        }
+        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        Ok(request)
     }
 
     /// A connection slot and a turn in the budget, once nobody has asked us to stay away any more: one wait for all requests to the host, those
@@ -323,15 +337,10 @@ impl Body {
 
     /// Reads a body of up to 4 KiB to its end, so that the connection can be used again.
     pub async fn drain(self, patience: &mut Patience) {
-        self.read_whole(4096, patience).await;
+        let _ = self.read_document(4096, patience).await;
     }
 
-    /// All of a body that must not be longer than `limit`; none when it is, or when it breaks off.
-    pub async fn read_whole(self, limit: usize, patience: &mut Patience) -> Option<Vec<u8>> {
-        self.read_document(limit, patience).await.ok()
-    }
-
-    /// The same, saying why.
+    /// All of a body. Fails if it is longer than `limit`, or breaks off.
     pub async fn read_document(
         mut self,
         limit: usize,
@@ -352,24 +361,6 @@ impl Body {
             }
         }
     }
-}
-
-fn request(ask: &Ask<'_>, to_proxy: Option<HeaderValue>) -> Result<Request<StreamedBody>, OriginError> {
-    let bad_name = || OriginError::Name(host_and_port(ask.url));
-    let uri: Uri = ask.url.as_str().parse().map_err(|_| bad_name())?;
-    let mut request = Request::new(ask.body.body());
-    *request.method_mut() = ask.method.clone();
-    *request.uri_mut() = uri;
-    *request.headers_mut() = ask.headers.clone();
-    let host = HeaderValue::from_bytes(host_and_port(ask.url).as_bytes()).map_err(|_| bad_name())?;
-    let headers = request.headers_mut();
-    headers.insert(HOST, host);
-    if let Some(authorization) = to_proxy {
-        headers.insert(PROXY_AUTHORIZATION, authorization);
-    }
-    headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
-    headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
-    Ok(request)
 }
 
 /// The host of an http(s) URL, with the port where it is not the scheme's own.

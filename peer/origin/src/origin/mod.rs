@@ -17,7 +17,7 @@ use d7y_types::{Expense, LayerRef, Sha256Digest};
 use crate::config::{ConfigError, OriginConfig, RetryConfig};
 use crate::error::OriginError;
 use crate::net::addresses::Reach;
-use crate::net::{BudgetTurns, Contact, Hosts, OriginStats, Patience, Proxies, Transport, Want};
+use crate::net::{BudgetTurns, Contact, HostStats, Hosts, Patience, Proxies, Transport, Want};
 use crate::registry::authorization::MAX_LIFE;
 use crate::registry::blob::{BlobStream, Start};
 use crate::registry::credentials::{CredentialStore, Environment, Login, default_docker_config};
@@ -351,8 +351,8 @@ impl Origin {
         route.run(repository, read).await
     }
 
-    /// Statistics of the requests to each host since the start.
-    pub fn stats(&self) -> OriginStats {
+    /// Statistics of the requests to each host since the start, sorted by host name.
+    pub fn stats(&self) -> Vec<HostStats> {
         self.fetcher.transport.hosts.stats()
     }
 

@@ -123,7 +123,7 @@ impl Publisher<'_> {
         let (if_paused, lane, headers) = (Paused::Wait, Lane::Quick, HeaderMap::new());
         let ask = Ask { if_paused, lane, client, method: Method::GET, url, headers, body: Payload::NONE };
         let reply = self.origin.fetcher.transport.send(ask, patience).await?;
-        reply.body.read_whole(MAX_ANSWER_BYTES, patience).await;
+        let _ = reply.body.read_document(MAX_ANSWER_BYTES, patience).await;
         let Some(Challenge::Bearer(bearer)) = Challenge::choose(&reply.headers) else { return Ok(None) };
         let challenge = Challenge::Bearer(Bearer { scope: Some(scope), ..bearer });
         let tokens = self.origin.fetcher.tokens.for_visitor(&target.endpoint.name, Some(login));

@@ -187,9 +187,6 @@ impl Protocol for BlobRead {
             }
             // What comes after the blob is no part of it; whether the blob is the right one its digest tells.
             bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            if bytes.is_empty() {
-                return Ok(None);
-            }
             self.position += bytes.len() as u64;
             patience.advanced(bytes.len() as u64);
             if self.position == expected {

@@ -31,7 +31,7 @@ pub(crate) async fn refusal(
     let registry = target.endpoint.name.clone();
     let repository = target.repository.to_owned();
     let retry_after = retry_after(&headers);
-    let body = body.read_whole(MAX_ERROR_BODY_BYTES, patience).await.unwrap_or_default();
+    let body = body.read_document(MAX_ERROR_BODY_BYTES, patience).await.unwrap_or_default();
     let detail = detail(&body);
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if speaker != Speaker::Storage => {

@@ -20,7 +20,6 @@ use suppaftp::types::Response;
 use suppaftp::{Encoding, FtpError, FtpResult, Mode, Status};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tower::Service;
 
 use crate::config::OriginConfig;
 use crate::error::{OriginError, TreeFault, Wait};
@@ -93,7 +92,7 @@ impl FtpPath {
         };
         let server = format!("ftp://{}", self.url.server).parse();
         let server = server.map_err(|_| TreeFault::Absent.at(&self.url, "the URL has no host"))?;
-        let connecting = self.connector.clone().call(server);
+        let connecting = self.connector.connect(server);
         let stream = connecting.await.map_err(|error| match addresses::refused(&*error) {
             Some(address) => OriginError::Address { host: self.url.server.clone(), address },
             None => {

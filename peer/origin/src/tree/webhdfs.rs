@@ -76,7 +76,7 @@ impl HdfsPath {
         if reply.status == StatusCode::OK {
             return Ok(reply);
         }
-        let said = reply.body.read_whole(MAX_RECORD_BYTES, patience).await.unwrap_or_default();
+        let said = reply.body.read_document(MAX_RECORD_BYTES, patience).await.unwrap_or_default();
         let (fault, problem) = refusal(reply.status, &said);
         Err(fault.at(&self.url, problem))
     }

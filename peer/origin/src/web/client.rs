@@ -6,6 +6,7 @@ use d7y_types::{ByteRange, FileVersion, Sha256Digest};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, COOKIE, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, percent_encode};
 use url::Url;
 
 use crate::config::RetryConfig;
@@ -311,11 +312,9 @@ fn next_url(from: &Url, headers: &HeaderMap, host: &str) -> Result<Url, OriginEr
             None => OriginError::Redirect { host: host.to_owned(), fault: RedirectFault::Location },
         });
     };
-    let encode = |byte: &u8| match byte.is_ascii() {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    let encoded = HeaderValue::from_bytes(said.as_bytes().iter().map(encode).collect::<String>().as_bytes());
+    // Bytes that are not ASCII are always encoded.
+    let encoded = percent_encode(said.as_bytes(), &AsciiSet::EMPTY).to_string();
+    let encoded = HeaderValue::from_bytes(encoded.as_bytes());
     let headers: HeaderMap = encoded.into_iter().map(|encoded| (LOCATION, encoded)).collect();
     location(from, &headers).map_err(|fault| OriginError::Redirect { host: host.to_owned(), fault })
 }

@@ -335,7 +335,7 @@ async fn blobs_share_the_connections_of_a_host_and_probes_do_not_wait_for_them()
     let (received, outcome) = read(&origin, &layer, 0).await;
     assert_eq!((received.len(), kind(&outcome)), (SIZE, "ok".into()));
     let stats = origin.stats();
-    let [host] = stats.hosts.as_slice() else { panic!("{stats:?}") };
+    let [host] = stats.as_slice() else { panic!("{stats:?}") };
     assert_eq!((host.host.clone(), host.requests), (registry.host(), 3));
     assert!((SIZE as u64..2 * SIZE as u64).contains(&host.bytes), "{host:?}");
 }

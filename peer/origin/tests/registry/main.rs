@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_origin::testing::{Access, Ending, FakeRegistry};
-use d7y_origin::{Origin, OriginConfig, OriginError, RetryConfig, Timeouts};
+use d7y_origin::{Origin, OriginConfig, OriginError, RetryConfig, Timeouts, TreeFault};
 use d7y_types::LayerRef;
 
 /// Tries again at once, and sees no credentials but those of the test.
@@ -101,15 +101,31 @@ async fn serving(access: Access, bytes: usize) -> (FakeRegistry, LayerRef) {
 /// The kind of an outcome, for tables.
 fn kind(outcome: &Result<(), OriginError>) -> String {
     let Err(error) = outcome else { return "ok".to_owned() };
-    let kind = error.code().trim_start_matches("origin-");
-    match error {
-        OriginError::Unauthorized { status, .. } => format!("{kind} {}", status.as_u16()),
-        OriginError::Refused { status, .. } => format!("{kind} {}", status.as_u16()),
-        OriginError::Timeout { wait, .. } => format!("{kind} {wait:?}"),
-        OriginError::Redirect { fault, .. } => format!("{kind} {fault:?}"),
-        OriginError::Protocol { fault, .. } => format!("{kind} {fault:?}"),
-        _ => kind.to_owned(),
-    }
+    let kind = match error {
+        OriginError::Unauthorized { status, .. } => return format!("unauthorized {}", status.as_u16()),
+        OriginError::Refused { status, .. } => return format!("refused {}", status.as_u16()),
+        OriginError::Timeout { wait, .. } => return format!("timeout {wait:?}"),
+        OriginError::Redirect { fault, .. } => return format!("redirect {fault:?}"),
+        OriginError::Protocol { fault, .. } => return format!("protocol {fault:?}"),
+        OriginError::Credentials { .. } => "credentials",
+        OriginError::NotFound { .. } => "not-found",
+        OriginError::NoImage { .. } => "no-image",
+        OriginError::RateLimited { .. } | OriginError::FileRateLimited { .. } => "rate-limited",
+        OriginError::Truncated { .. } | OriginError::NotResumable { .. } => "truncated",
+        OriginError::TooLong { .. } => "too-long",
+        OriginError::Connect { .. } => "connect",
+        OriginError::Tls { .. } => "tls",
+        OriginError::Address { .. } => "address",
+        OriginError::NoFile { .. } | OriginError::Tree { fault: TreeFault::Absent, .. } => "no-file",
+        OriginError::NoAccess { .. } | OriginError::Tree { fault: TreeFault::Denied, .. } => "no-access",
+        OriginError::Changed { .. } => "changed",
+        OriginError::Tree { fault: TreeFault::Passing, .. } => "refused",
+        OriginError::Tree { fault: TreeFault::Unusable, .. } => "protocol",
+        OriginError::Url(_) => "url",
+        OriginError::Name(_) => "name",
+        OriginError::BeyondEnd { .. } => "beyond-end",
+    };
+    kind.to_owned()
 }
 
 /// Everything that a log could show of an error.

@@ -44,7 +44,7 @@ async fn copies(origin: &Origin, server: &Server, is_blob: bool, from: usize) ->
     };
     let end = open(origin, server, is_blob, from).await.try_fold(from, check).await;
     assert_eq!(end.map_err(|error| error.to_string()), Ok(LARGE.len()), "{:?}", server.asked());
-    origin.stats().hosts.iter().map(|host| host.bytes).sum::<u64>() as f64 / (LARGE.len() - from) as f64
+    origin.stats().iter().map(|host| host.bytes).sum::<u64>() as f64 / (LARGE.len() - from) as f64
 }
 
 fn are_closed(ranges: &[String]) -> bool {
@@ -207,7 +207,7 @@ async fn parts_come_three_at_a_time_from_a_server_that_is_no_storage() {
             false => origin.read_file_range(&file, &FileAccess::default(), part).await.unwrap(),
         };
         read().await;
-        let sent = || origin.stats().hosts[0].requests;
+        let sent = || origin.stats()[0].requests;
         let release = async {
             while server.asked().len() < 4 {
                 tokio::task::yield_now().await;

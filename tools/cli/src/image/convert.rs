@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::registry::Registry;
 use super::source::Source;
 
+const IMAGE_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const TAR_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -67,7 +68,12 @@ pub fn convert(
     *config.pointer_mut("/rootfs/diff_ids").context("the image's config lists no layers")? =
         json!(new.diff_ids);
     runtime
-        .block_on(origin.publisher().push_image(target, config.to_string().into(), new.descriptors))
+        .block_on(origin.publisher().push_manifest(
+            target,
+            IMAGE_CONFIG,
+            config.to_string().into(),
+            new.descriptors,
+        ))
         .with_context(|| not_pushed(target))
 }
 

@@ -100,7 +100,7 @@ pub(super) async fn fetch_token(
     if !reply.status.is_success() {
         return Err(refusal(target, Speaker::TokenService, reply, patience).await);
     }
-    let body = reply.body.read_whole(MAX_RECORD_BYTES, patience).await.ok_or_else(unusable)?;
+    let body = reply.body.read_document(MAX_RECORD_BYTES, patience).await.map_err(|_| unusable())?;
     let answer: TokenAnswer = serde_json::from_slice(&body).map_err(|_| unusable())?;
     // As in containerd, `access_token` wins, and an empty field counts as absent.
     let mut tokens = [answer.access_token, answer.token].into_iter().flatten();
