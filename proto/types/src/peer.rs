@@ -11,9 +11,10 @@ pub struct PeerId(Arc<str>);
 pub struct PeerIdError;
 
 /// The peer's role: a `node` runs containers, and a `seed` reads origins for the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Role {
     /// Serves the containers of its own host, and passes on what it has.
+    #[default]
     Node,
     /// Reads content from its origin on behalf of the cluster.
     Seed,

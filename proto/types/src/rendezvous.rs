@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use crate::Sha256Digest;
 
 /// A member's name, hashed once for many tasks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NameHash(u64);
 
 impl NameHash {

@@ -56,7 +56,7 @@ impl Offer {
 }
 
 /// The pace of one read under a lease.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LeasedRead {
     began: Moment,
     last: Mark,
@@ -71,7 +71,7 @@ pub(crate) struct LeasedRead {
     is_trial: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Mark {
     at: Moment,
     bytes: u64,
@@ -80,16 +80,7 @@ struct Mark {
 impl LeasedRead {
     pub fn new(now: Moment, is_trial: bool) -> Self {
         let mark = Mark { at: now, bytes: 0 };
-        Self {
-            began: now,
-            last: mark,
-            at_pace: mark,
-            drops: 0,
-            bytes_came_at: now,
-            bytes_per_second: 0,
-            offered_at: None,
-            is_trial,
-        }
+        Self { began: now, last: mark, at_pace: mark, bytes_came_at: now, is_trial, ..Self::default() }
     }
 
     /// Between the last two reports.

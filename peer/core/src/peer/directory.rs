@@ -10,7 +10,7 @@ use crate::peer::seeds::{Seeds, outranks};
 use crate::plan::{Lease, Parent, Plan};
 use crate::policy::{RESTART_TAKES, SCHEDULERS_WORD};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Directory {
     me: Arc<str>,
     role: Role,
@@ -36,18 +36,7 @@ pub(crate) struct Inquiry {
 
 impl Directory {
     pub fn new(me: Arc<str>, role: Role) -> Self {
-        let (session, seeds, wanted, plans) = Default::default();
-        Self {
-            me,
-            role,
-            session,
-            was_heard: false,
-            awaited_until: Moment::START,
-            is_cut_off: false,
-            seeds,
-            wanted,
-            plans,
-        }
+        Self { me, role, ..Self::default() }
     }
 
     pub fn set_session(&mut self, state: SessionState, now: Moment) {

@@ -30,7 +30,7 @@ pub(crate) struct Zone {
     pub import: Option<Import>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Import {
     place: usize,
     shares: Vec<Share>,
@@ -133,14 +133,8 @@ impl Zone {
 
 impl Import {
     fn new(place: usize, importers: usize) -> Self {
-        Self {
-            place,
-            shares: vec![Share { importer: None, fetcher: ShareOwner::Importer }; importers],
-            sources: BTreeSet::new(),
-            uses_reserve: false,
-            has_asked_source: false,
-            last_check: None,
-        }
+        let shares = vec![Share { importer: None, fetcher: ShareOwner::Importer }; importers];
+        Self { place, shares, ..Self::default() }
     }
 
     pub fn share_count(&self) -> usize {

@@ -17,7 +17,7 @@ pub(crate) struct Window {
     pub time: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Parent {
     pub role: Role,
     pub name: NameHash,
@@ -50,24 +50,7 @@ pub(crate) struct Parent {
 
 impl Parent {
     pub fn new(role: Role, name: NameHash) -> Self {
-        Self {
-            role,
-            name,
-            outstanding_bytes: [0; Lane::COUNT],
-            outstanding_pieces: [0; Lane::COUNT],
-            connections: 1,
-            meter: Meter::default(),
-            pace: Meter::default(),
-            bytes_per_second: None,
-            way: LONGEST_WAY,
-            busy_since: None,
-            late_since: None,
-            owes: false,
-            silent_since: None,
-            stalled_at: None,
-            owes_a_word: false,
-            doubted: false,
-        }
+        Self { role, name, connections: 1, way: LONGEST_WAY, ..Self::default() }
     }
 
     pub fn set_connections(&mut self, count: u32) {

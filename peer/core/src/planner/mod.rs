@@ -38,7 +38,7 @@ struct InFlight {
 }
 
 /// Owns what is wanted, what is under way and who holds what.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Planner {
     limits: Limits,
     tasks: Tasks,
@@ -78,30 +78,7 @@ pub struct Planner {
 
 impl Planner {
     pub fn new(limits: Limits, me: NameHash) -> Self {
-        Self {
-            limits,
-            tasks: Tasks::default(),
-            queues: Default::default(),
-            parents: BTreeMap::new(),
-            in_flight: HashMap::new(),
-            asked: VecDeque::new(),
-            requests: 0,
-            last_urgent: None,
-            starts_end: Moment::START,
-            last_preheat: None,
-            hanging: BTreeSet::new(),
-            unanswered: None,
-            busy_until: Moment::START,
-            flight_time: Duration::ZERO,
-            alone_until: None,
-            crowd_until: None,
-            speed: LinkSpeed::default(),
-            hedge: Hedge::default(),
-            owed: Owed::default(),
-            disk: None,
-            trickle_at: Default::default(),
-            me,
-        }
+        Self { limits, me, ..Self::default() }
     }
 
     /// `frame_bytes` holds the transfer size of each piece, 0 for pieces of zeros (which are never fetched).
