@@ -53,4 +53,4 @@ pub use serving::relay::{Newcomer, Relay};
 pub use serving::runs::ReadRuns;
 pub use serving::shedding::Shedder;
 pub use serving::silence::Silence;
-pub use serving::supply::{Followers, Signs, Word};
+pub use serving::supply::{Signs, Word};

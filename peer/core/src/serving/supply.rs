@@ -46,23 +46,6 @@ impl Signs {
     }
 }
 
-/// Those who wait for a task that this peer gets for others, as they are looked at every [`LOOK_FOR_FOLLOWERS`].
-///
-/// [`LOOK_FOR_FOLLOWERS`]: crate::policy::LOOK_FOR_FOLLOWERS
-#[derive(Debug, Default)]
-pub struct Followers {
-    /// Looks that have found nobody, one after the other.
-    nobody: u32,
-}
-
-impl Followers {
-    /// True when the task is to be given up. One check alone may fall between a broken connection and the next one.
-    pub fn are_gone(&mut self, anybody: bool) -> bool {
-        self.nobody = if anybody { 0 } else { self.nobody + 1 };
-        self.nobody >= 2
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,12 +76,5 @@ mod tests {
         assert_eq!(after(3000, 15_000, nothing, true), Word::Yes, "until the end");
         let now = Duration::ZERO;
         assert_eq!(nothing.word(now, now, now, || true), Word::Yes, "who cannot wait");
-    }
-
-    #[test]
-    fn a_task_is_given_up_when_nobody_was_seen_twice() {
-        let mut followers = Followers::default();
-        let looks = [true, false, true, false, false].map(|anybody| followers.are_gone(anybody));
-        assert_eq!(looks, [false, false, false, false, true]);
     }
 }

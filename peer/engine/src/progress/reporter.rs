@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use d7y_image::Seal;
-use d7y_peer_core::Followers;
 use d7y_peer_core::policy::LOOK_FOR_FOLLOWERS;
 use d7y_store::Staging;
 use tokio::sync::watch;
@@ -36,16 +35,19 @@ impl Reporter {
     /// Returns when all who wanted the layer have gone, and none of them was this node's own. A download from the origin goes on while
     /// its early pieces, which would be lost, are worth it.
     pub async fn deserted(&self) {
-        let mut followers = Followers::default();
+        let mut was_deserted = false;
         let mut every = tokio::time::interval_at(Instant::now() + LOOK_FOR_FOLLOWERS, LOOK_FOR_FOLLOWERS);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             every.tick().await;
             let early =
                 Some(self.progress.borrow().clone()).filter(Progress::reads_origin).and_then(|it| it.early);
-            if followers.are_gone(self.followers() > 0 || early.is_some_and(|it| it.are_worth_keeping())) {
+            let is_deserted = self.followers() == 0 && early.is_none_or(|it| !it.are_worth_keeping());
+            // One check alone may fall between a broken connection and the next one.
+            if is_deserted && was_deserted {
                 return;
             }
+            was_deserted = is_deserted;
         }
     }
 
@@ -214,5 +216,24 @@ impl Reporter {
             (progress.staging, progress.early) = (None, None);
             progress.outcome = Some(outcome);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn deserted_after_two_checks_in_a_row_without_followers() {
+        let (_progress, reporter) = Reporter::new(true);
+        let mut deserted = std::pin::pin!(reporter.deserted());
+        assert!(timeout(LOOK_FOR_FOLLOWERS / 2, &mut deserted).await.is_err());
+        for (is_wanted, ends) in [(true, false), (false, false), (true, false), (false, false), (false, true)]
+        {
+            reporter.wanted_here.store(is_wanted, Ordering::Relaxed);
+            assert_eq!(timeout(LOOK_FOR_FOLLOWERS, &mut deserted).await.is_ok(), ends);
+        }
     }
 }
