@@ -70,7 +70,7 @@ fn a_huge_task_streams_in_the_background() {
     let mut rig = Rig::new(20);
     rig.planner.set_holding(TASK, ParentId(0), Bits::all(pieces()));
     rig.planner.set_holding(TASK, ParentId(1), Bits::all(pieces()));
-    rig.planner.want_rest(TASK, rig.now);
+    rig.planner.want(TASK, 0..pieces(), Lane::Background, rig.now);
     rig.drain();
     assert!(rig.planner.is_complete(TASK));
 }
@@ -79,7 +79,7 @@ fn a_huge_task_streams_in_the_background() {
 fn a_huge_task_that_comes_to_its_holders_bit_by_bit() {
     let mut rig = Rig::new(30_000);
     (0..4).for_each(|parent| rig.planner.set_holding(TASK, ParentId(parent), Bits::new(pieces())));
-    rig.planner.want_rest(TASK, rig.now);
+    rig.planner.want(TASK, 0..pieces(), Lane::Background, rig.now);
     rig.drain();
     assert_eq!(rig.arrived, 0);
     for first in (0..pieces()).step_by(16) {
@@ -93,7 +93,7 @@ fn a_huge_task_that_comes_to_its_holders_bit_by_bit() {
 fn a_huge_task_of_which_readers_want_all_at_once() {
     let mut rig = Rig::new(30_000);
     rig.planner.set_holding(TASK, ParentId(0), Bits::all(pieces()));
-    rig.planner.want_rest(TASK, rig.now);
+    rig.planner.want(TASK, 0..pieces(), Lane::Background, rig.now);
     rig.planner.want(TASK, 0..pieces(), Lane::Prefetch, rig.now);
     rig.planner.want(TASK, (0..pieces()).rev(), Lane::Demand, rig.now);
     rig.drain();

@@ -44,7 +44,7 @@ fn planner(case: Case) -> Planner {
     planner.add_spans(TASK, (0..PIECES).map(span).collect(), policy, Moment::START);
     planner.set_supplier(TASK, Supplier::Myself);
     if case.wants_rest {
-        planner.want_rest(TASK, Moment::START);
+        planner.want(TASK, 0..PIECES, Lane::Background, Moment::START);
     }
     if case.has_trace {
         planner.want_for_another(TASK, &reads(), Lane::Prefetch, Moment::START);

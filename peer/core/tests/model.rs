@@ -145,7 +145,7 @@ impl Model {
                 self.want(task, (first..=first.saturating_add(count - 1)).collect(), lane);
             }
             Event::WantRest(task) => {
-                self.planner.want_rest(key(task), self.now);
+                self.planner.want(key(task), 0..PIECES, Lane::Background, self.now);
                 self.note_wanted(task, (0..PIECES).collect(), Lane::Background);
             }
             Event::Join { parent, role } => self.join(parent, role),

@@ -42,14 +42,19 @@ pub enum Act {
     /// This peer is to read, later.
     AwaitTurn,
     /// Ask these to read the origin again, one after the other until one of them sees to it.
-    Ask(Vec<Parent>),
-    /// The same; this peer reads when none of them does.
-    AskOrRead(Vec<Parent>),
-    /// The same; this peer reads when one of them does not answer and no other sees to it, unless the scheduler has named somebody by then.
-    ReadIfSilent(Vec<Parent>),
+    Ask(Vec<Parent>, Then),
     /// Fetch what is missing where it can be had, then read the origin for the rest.
     Fill,
     Read,
+}
+
+/// The next step when no peer that was asked sees to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Then {
+    End,
+    Read,
+    /// Read if one of them did not answer, unless the scheduler has named another reader by then.
+    ReadIfSilent,
 }
 
 /// The step to take for this reason. `seeds` are the seeds that are known without a scheduler, in an order that is the same on every peer.
@@ -60,16 +65,16 @@ pub fn act(plan: &Plan, seeds: Vec<Parent>, role: Role, reason: Reason) -> Act {
         (Lease::Myself, Reason::Early) => Act::AwaitTurn,
         (Lease::Myself, Reason::Turn | Reason::Readers) => Act::Read,
         (Lease::Other(parent), Reason::Early | Reason::Turn | Reason::Readers) => {
-            Act::Ask(vec![parent.clone()])
+            Act::Ask(vec![parent.clone()], Then::End)
         }
         (_, Reason::Asked) if role == Role::Seed || !plan.leased => Act::Fill,
         // It may be this peer alone that does not reach them: the scheduler believes two.
         (Lease::Nobody, Reason::Early | Reason::Turn | Reason::Readers) if plan.leased => {
-            holders(plan).map_or(Act::Wait, Act::ReadIfSilent)
+            holders(plan).map_or(Act::Wait, |holders| Act::Ask(holders, Then::ReadIfSilent))
         }
         _ if plan.leased => Act::Wait,
-        (_, Reason::Readers) => Act::AskOrRead(seeds),
-        _ => Act::Ask(seeds),
+        (_, Reason::Readers) => Act::Ask(seeds, Then::Read),
+        _ => Act::Ask(seeds, Then::End),
     }
 }
 

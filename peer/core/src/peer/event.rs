@@ -92,8 +92,6 @@ pub enum TaskEvent {
     Engaged,
     /// These pieces are wanted, and no reader waits.
     Wanted(Lane, Vec<u32>),
-    /// All that is missing is wanted, behind everything else.
-    RestWanted,
     /// An image of this node lacks some of it, and the disk has room. Repeated every [`COMPLETION_EVERY`](crate::policy::COMPLETION_EVERY).
     Owed,
     /// A reader waits for these pieces, none of which is on the disk.

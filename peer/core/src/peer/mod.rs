@@ -229,10 +229,6 @@ impl Core {
             TaskEvent::Absent(pieces) => self.absent(id, &pieces),
             TaskEvent::Engaged => self.seek(id),
             TaskEvent::Wanted(lane, pieces) => self.want(id, lane, pieces),
-            TaskEvent::RestWanted => {
-                self.seek(id);
-                self.planner.want_rest(id, now);
-            }
             TaskEvent::Owed => self.owed(id),
             TaskEvent::Read { reader, lane, pieces } => self.read(id, reader, lane, pieces),
             TaskEvent::Download { reader, lane, pieces } => self.download(id, reader, lane, pieces),

@@ -9,7 +9,7 @@ use d7y_types::{FailureCode, Lane, Moment, OpenFailure, Role, TaskId};
 
 use super::{Core, Task};
 use crate::jobs::preheat::Standstill;
-use crate::origin::act::{Act, Holders, act, is_alone};
+use crate::origin::act::{Act, Holders, Then, act, is_alone};
 use crate::origin::back_to_source::{End, Reason};
 use crate::peer::action::{Action, Errand, Reread};
 use crate::peer::directory::Inquiry;
@@ -59,14 +59,6 @@ enum Stage {
         /// Nothing of it is kept, and the lease is given up.
         has_resigned: bool,
     },
-}
-
-/// The next step when no peer that was asked sees to it.
-#[derive(Debug, Clone, Copy)]
-enum Then {
-    End,
-    Read,
-    ReadIfSilent,
 }
 
 impl Core {
@@ -328,17 +320,16 @@ impl Core {
     }
 
     fn act(&mut self, id: TaskId, act: Act) {
-        let (peers, then) = match act {
-            Act::Wait => return self.leave_to_others(id),
-            Act::AwaitTurn => return self.end_run(id, Ok(End::NotYet)),
-            Act::Fill => return self.send(id, Errand::Gather, Stage::Gathering),
-            Act::Read => return self.read_again(id),
-            Act::Ask(peers) => (peers, Then::End),
-            Act::AskOrRead(peers) => (peers, Then::Read),
-            Act::ReadIfSilent(peers) => (peers, Then::ReadIfSilent),
-        };
-        enter(&mut self.runs, id, Stage::Asking { peers: peers.into(), silent: Vec::new(), then });
-        self.ask_next(id);
+        match act {
+            Act::Wait => self.leave_to_others(id),
+            Act::AwaitTurn => self.end_run(id, Ok(End::NotYet)),
+            Act::Fill => self.send(id, Errand::Gather, Stage::Gathering),
+            Act::Read => self.read_again(id),
+            Act::Ask(peers, then) => {
+                enter(&mut self.runs, id, Stage::Asking { peers: peers.into(), silent: Vec::new(), then });
+                self.ask_next(id);
+            }
+        }
     }
 
     fn ask_next(&mut self, id: TaskId) {

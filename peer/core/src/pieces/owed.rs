@@ -1,6 +1,6 @@
 //! Pieces that are asked of a second parent: what comes first counts, and the other one is told to leave it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use d7y_types::TaskId;
 
@@ -13,17 +13,14 @@ pub type Unwanted = BTreeMap<(ParentId, TaskId), Vec<u32>>;
 #[derive(Debug, Default)]
 pub(crate) struct Owed {
     /// The parents that were asked for a piece before the latest one, and may still send it.
-    by: HashMap<(TaskNumber, u32), Vec<ParentId>>,
+    by: BTreeSet<(TaskNumber, u32, ParentId)>,
     unwanted: Unwanted,
 }
 
 impl Owed {
     /// Somebody else is asked for the piece as well.
     pub fn note(&mut self, id: TaskNumber, piece: u32, parent: ParentId) {
-        let parents = self.by.entry((id, piece)).or_default();
-        if !parents.contains(&parent) {
-            parents.push(parent);
-        }
+        self.by.insert((id, piece, parent));
     }
 
     pub fn take_unwanted(&mut self) -> Unwanted {
@@ -31,25 +28,23 @@ impl Owed {
     }
 
     pub fn forget_parent(&mut self, parent: ParentId) {
-        self.by.retain(|_, parents| {
-            parents.retain(|known| *known != parent);
-            !parents.is_empty()
-        });
+        self.by.retain(|(_, _, of)| *of != parent);
         self.unwanted.retain(|(of, _), _| *of != parent);
     }
 
     pub fn forget_task(&mut self, id: TaskNumber, key: TaskId) {
-        self.by.retain(|(task, _), _| *task != id);
+        self.by.retain(|(task, _, _)| *task != id);
         self.unwanted.retain(|(_, task), _| *task != key);
     }
 
     /// The piece has come from one of those who were asked; `last` was asked last.
     pub fn arrived(&mut self, id: TaskNumber, key: TaskId, piece: u32, last: Option<ParentId>) {
-        if self.by.is_empty() {
+        let of_piece = (id, piece, ParentId(0))..=(id, piece, ParentId(u32::MAX));
+        let earlier: Vec<_> = self.by.extract_if(of_piece, |_| true).map(|(_, _, parent)| parent).collect();
+        if earlier.is_empty() {
             return;
         }
-        let Some(parents) = self.by.remove(&(id, piece)) else { return };
-        for parent in parents.into_iter().chain(last) {
+        for parent in earlier.into_iter().chain(last) {
             self.unwanted.entry((parent, key)).or_default().push(piece);
         }
     }

@@ -136,14 +136,9 @@ impl Pieces {
 
     /// Adds pieces that the parent holds; returns those for which it is believed.
     pub fn add_held(&mut self, parent: ParentId, pieces: impl IntoIterator<Item = u32>) -> Vec<u32> {
-        let len = self.len();
-        let Some(bits) = self.holders.get_mut(&parent) else { return Vec::new() };
-        let is_believed = |piece: &u32| {
-            let is_doubted = |times: &u8| *times >= BROKEN_PROMISES;
-            *piece < len
-                && (self.broken.is_empty() || !self.broken.get(&(parent, *piece)).is_some_and(is_doubted))
-        };
+        let is_believed = |piece: &u32| *piece < self.len() && !self.is_disbelieved(parent, *piece);
         let pieces: Vec<u32> = pieces.into_iter().filter(is_believed).collect();
+        let Some(bits) = self.holders.get_mut(&parent) else { return Vec::new() };
         self.spans.iter_mut().for_each(|spans| spans.has_come(parent));
         let is_node = self.nodes.contains(&parent);
         for piece in pieces.iter().copied() {
@@ -387,11 +382,6 @@ impl Pieces {
         }
         self.cursors.insert(parent, next);
         rarest
-    }
-
-    /// True when a piece that no parent holds is wanted in this lane or a more urgent one.
-    pub fn has_unheld(&self, least: Lane) -> bool {
-        self.unheld.has_any(least)
     }
 
     /// The only way in which a piece changes its state.

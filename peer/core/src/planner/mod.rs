@@ -212,16 +212,10 @@ impl Planner {
         std::mem::take(&mut self.hanging)
     }
 
-    /// Queues all that is missing of a task in the background lane.
-    pub fn want_rest(&mut self, task: TaskId, now: Moment) {
-        let len = self.tasks.get(task).map_or(0, Pieces::len);
-        self.want(task, 0..len, Lane::Background, now);
-    }
-
-    /// Holds the background lane back until this moment.
+    /// Holds the background lane back until this moment, which replaces its waits behind traces.
     pub fn note_starts(&mut self, end: Moment) {
         self.starts_end = end;
-        self.release_rests();
+        self.tasks.iter_mut().filter_map(|task| task.spans.as_mut()).for_each(|spans| spans.release_rest());
     }
 
     /// A verified piece is on this node, from whomever.
@@ -281,7 +275,7 @@ impl Planner {
 
     /// True when a piece that no parent holds is wanted in this lane or a more urgent one.
     pub fn has_unheld(&self, task: TaskId, lane: Lane) -> bool {
-        self.tasks.get(task).is_some_and(|task| task.has_unheld(lane))
+        self.tasks.get(task).is_some_and(|task| task.unheld.has_any(lane))
     }
 
     /// True when a piece is neither here nor with any parent, wanted or not, and also while it is queued behind others.

@@ -107,15 +107,6 @@ impl Planner {
         }
     }
 
-    /// Ends the waits behind all traces.
-    pub(super) fn release_rests(&mut self) {
-        for id in self.tasks.ids_with_spans() {
-            if let Some(spans) = self.tasks.by_id(id).and_then(|(_, state)| state.spans.as_mut()) {
-                spans.release_rest();
-            }
-        }
-    }
-
     /// True while the pieces of a task that no parent holds are on their way from its origin.
     pub fn is_supplied(&self, task: TaskId, now: Moment) -> bool {
         self.tasks

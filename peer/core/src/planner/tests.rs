@@ -94,7 +94,7 @@ fn a_preheat_passes_readers_whose_window_is_full_once_in_a_while() {
 #[test]
 fn demand_overtakes_prefetch_and_background() {
     let mut rig = Rig::new(20);
-    rig.planner.want_rest(TASK, rig.now);
+    rig.planner.want(TASK, 0..20, Lane::Background, rig.now);
     let first = rig.asked_in_the_background();
     rig.want(&[15, 16], Lane::Prefetch);
     rig.want(&[16], Lane::Demand);
@@ -207,7 +207,7 @@ fn read_ahead_goes_on_where_it_was_right() {
 #[test]
 fn a_demand_for_what_is_under_way_in_the_background_is_not_forgotten() {
     let mut rig = Rig::new(20);
-    rig.planner.want_rest(TASK, rig.now);
+    rig.planner.want(TASK, 0..20, Lane::Background, rig.now);
     let first = rig.asked_in_the_background();
     rig.want(&[first], Lane::Demand);
     assert_eq!(rig.asked(), []);

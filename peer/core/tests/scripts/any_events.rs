@@ -147,7 +147,7 @@ impl Run {
             }
             14 => TaskEvent::Absent(self.pieces()),
             15 | 16 => TaskEvent::Wanted(self.one_of(&Lane::ALL), self.pieces()),
-            17 => TaskEvent::RestWanted,
+            17 => TaskEvent::Wanted(Lane::Background, (0..PIECES).collect()),
             18..=21 => {
                 self.readers += 1;
                 self.waiting.insert(ReaderId(self.readers));

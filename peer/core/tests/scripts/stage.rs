@@ -206,7 +206,7 @@ impl Stage {
             ["wants", "all"] => self.tell(TaskEvent::Wanted(Lane::Preheat, (0..PIECES).collect())),
             ["has", "another", "image"] => self.tell(TaskEvent::Renewed),
             ["has", "an", "image"] => {
-                self.later(SOON, TaskEvent::RestWanted);
+                self.later(SOON, TaskEvent::Wanted(Lane::Background, (0..PIECES).collect()));
                 self.cue(SOON, Cue::Owed);
             }
             ["is", "starting"] => self.feed(Event::StartsEnd(self.now + Duration::from_secs(2))),

@@ -263,7 +263,10 @@ impl FetchLoop {
         let absent = (0..layer.chunk_count()).filter(|number| !self.context.counts_on(layer, *number));
         self.tell(layer.digest(), TaskEvent::Absent(absent.collect()));
         if background {
-            self.tell(layer.digest(), TaskEvent::RestWanted);
+            self.tell(
+                layer.digest(),
+                TaskEvent::Wanted(Lane::Background, (0..layer.chunk_count()).collect()),
+            );
         }
     }
 

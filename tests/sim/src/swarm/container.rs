@@ -22,7 +22,7 @@ impl Swarm {
         self.know(peer);
         self.tell(peer, TaskEvent::Engaged);
         if self.peers[peer].info.role == Role::Seed || self.peers[peer].reads_left > 0 {
-            self.tell(peer, TaskEvent::RestWanted);
+            self.tell(peer, TaskEvent::Wanted(Lane::Background, (0..self.settings.pieces).collect()));
         }
         if self.peers[peer].info.role == Role::Node {
             if self.settings.reading == Reading::Download {

@@ -1,7 +1,7 @@
 use d7y_types::Role;
 
 use super::*;
-use crate::origin::act::{Act, Holders, act};
+use crate::origin::act::{Act, Holders, Then, act};
 use crate::plan::{Parent, Plan};
 
 use Reason::{Alone, Asked, Early, Readers, Turn};
@@ -308,46 +308,26 @@ fn who_reads_again() {
     let leased = |lease| Plan { leased: true, lease, ..Plan::default() };
     let other = || leased(Lease::Other(holder.clone()));
     let node = Parent { address: "node:1".into(), seed: false };
-    let holders = || vec![seeds[0].clone(), node.clone()];
+    let ask_holder = || Act::Ask(vec![holder.clone()], Then::End);
+    let ask_holders = || Act::Ask(vec![seeds[0].clone(), node.clone()], Then::ReadIfSilent);
+    let ask_seeds = |then| Act::Ask(seeds.clone(), then);
     let table = [
         (
             "the lease is here",
             leased(Lease::Myself),
             [Act::Fill, Act::AwaitTurn, Act::Read, Act::Read, Act::Read],
         ),
-        (
-            "the lease is elsewhere",
-            other(),
-            [
-                Act::Wait,
-                Act::Ask(vec![holder.clone()]),
-                Act::Ask(vec![holder.clone()]),
-                Act::Ask(vec![holder.clone()]),
-                Act::Read,
-            ],
-        ),
+        ("the lease is elsewhere", other(), [Act::Wait, ask_holder(), ask_holder(), ask_holder(), Act::Read]),
         ("nobody may read", leased(Lease::Nobody), [Act::Wait, Act::Wait, Act::Wait, Act::Wait, Act::Read]),
         (
             "somebody has it all, as the scheduler knows",
             Plan { ask: vec![node.clone(), seeds[0].clone()], ..leased(Lease::Nobody) },
-            [
-                Act::Wait,
-                Act::ReadIfSilent(holders()),
-                Act::ReadIfSilent(holders()),
-                Act::ReadIfSilent(holders()),
-                Act::Read,
-            ],
+            [Act::Wait, ask_holders(), ask_holders(), ask_holders(), Act::Read],
         ),
         (
             "no scheduler",
             Plan::default(),
-            [
-                Act::Fill,
-                Act::Ask(seeds.clone()),
-                Act::Ask(seeds.clone()),
-                Act::AskOrRead(seeds.clone()),
-                Act::Read,
-            ],
+            [Act::Fill, ask_seeds(Then::End), ask_seeds(Then::End), ask_seeds(Then::Read), Act::Read],
         ),
     ];
     for (title, plan, expected) in table {
