@@ -79,7 +79,6 @@ fn check(supplier: Supplier, script: &[(u64, Event, &str)]) {
                 }
             });
         }
-        said.extend(planner.take_forgotten(now).iter().map(|_| "remind".into()));
         assert_eq!(said.join(", "), *expected, "at {ms} ms");
     }
 }
@@ -196,12 +195,12 @@ fn a_full_disk_reads_for_its_own_readers_only() {
 }
 
 #[test]
-fn a_supplier_that_does_not_bring_the_rest_is_reminded_and_nobody_reads_for_that() {
+fn a_supplier_that_does_not_bring_the_rest_is_told_again_and_nobody_reads_for_that() {
     let script = [
         (0, Wants(Lane::Background, 0..9), "tell 0+9"),
-        (30_000, Nothing, "tell 0+9, remind"),
+        (30_000, Nothing, "tell 0+9"),
         (80_000, Nothing, "tell 0+9"),
-        (90_000, Nothing, "tell 0+9, remind"),
+        (90_000, Nothing, "tell 0+9"),
     ];
     check(Supplier::Parent(SEED), &script);
 }

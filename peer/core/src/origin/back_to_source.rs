@@ -81,8 +81,6 @@ struct Case {
     asked: bool,
     /// The time at which it was last seen that the holder is there and lies.
     lied_at: Option<Moment>,
-    /// Its supplier has brought nothing for long.
-    is_forgotten: bool,
     /// The first piece that peers which ask wait for.
     asked_for: Option<u32>,
     running: Option<Reason>,
@@ -159,11 +157,6 @@ impl BackToSource {
         case.asked_for = case.asked_for.into_iter().chain(first).min();
     }
 
-    /// The supplier of a seekable layer is to be asked anew: it may have lost the layer, or its token.
-    pub fn remind(&mut self, task: TaskId, now: Moment) {
-        self.case(task, now).is_forgotten = true;
-    }
-
     /// The first piece that another peer waits for.
     pub fn asked_for(&self, task: TaskId) -> Option<u32> {
         self.cases.get(&task)?.asked_for
@@ -215,7 +208,7 @@ impl BackToSource {
             }
         };
         let only_asks = matches!(case.running.take(), Some(Reason::Early | Reason::Turn));
-        (case.asked, case.asked_for, case.is_forgotten) = (false, None, false);
+        (case.asked, case.asked_for) = (false, None);
         match end {
             End::Whole => drop(self.cases.remove(&task)),
             End::Helped | End::Moved => {}
@@ -375,7 +368,6 @@ impl Case {
             (Reason::Turn, may_try && may_ask && has_waited(policy.turn_after())),
             // Costs the origin nothing that would not be read: pieces that come meanwhile are no reason to wait longer.
             (Reason::Early, may_ask && waits.is_some() && self.has_been_unheld(policy.ask_after(), now)),
-            (Reason::Early, self.is_forgotten),
         ];
         reasons.into_iter().find_map(|(reason, due)| due.then_some(reason))
     }

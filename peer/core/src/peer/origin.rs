@@ -83,7 +83,6 @@ impl Core {
             }
             self.fill(id);
         }
-        self.planner.take_forgotten(now).into_iter().for_each(|id| self.cases.remind(id, now));
         // The wait of an incomplete image never ends, and is older than its readers. They get their own time for a holder to return.
         let goes_on = |id| {
             self.tasks.get(&id).is_some_and(|task| task.owed.is_some())

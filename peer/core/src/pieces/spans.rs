@@ -52,8 +52,6 @@ pub(crate) struct SpanState {
     /// This peer's place among all that give up on the same supplier.
     lot: u64,
     has_complained: bool,
-    /// Until the supplier is reminded of the layer, while nothing comes.
-    reminder: Option<Rest>,
     /// After the disk has not taken a piece: only this peer's own readers gain by a read.
     full: Option<Rest>,
     /// Pieces that the supplier has not heard of.
@@ -103,7 +101,6 @@ impl SpanState {
             active: now,
             lot,
             has_complained: false,
-            reminder: None,
             full: None,
             untold,
             told,
@@ -141,7 +138,7 @@ impl SpanState {
 
     pub fn set_supplier(&mut self, supplier: Supplier, unheld: &Unheld) {
         if std::mem::replace(&mut self.supplier, supplier) != supplier {
-            (self.advanced.1, self.has_complained, self.reminder) = (true, false, None);
+            (self.advanced.1, self.has_complained) = (true, false);
             self.is_unheld(unheld.all());
         }
     }
@@ -160,22 +157,10 @@ impl SpanState {
         self.full.is_some_and(|rest| now < rest.until)
     }
 
-    /// True, ever more seldom, while another peer is to bring the rest and does not: it may have lost the layer, or its token.
-    pub fn is_to_remind(&mut self, unheld: &Unheld, now: Moment) -> bool {
-        if !matches!(self.supplier, Supplier::Parent(_)) || !unheld.has_any(Lane::Background) {
-            return false;
-        }
-        let due = *self.reminder.get_or_insert(Rest { until: now + SPANS_IDLE, next: SPANS_IDLE * 2 });
-        if due.until <= now {
-            self.reminder = Some(Rest::after(Some(due), MOST_PAUSE, now));
-        }
-        due.until <= now
-    }
-
     /// A parent has come by pieces.
     pub fn has_come(&mut self, to: ParentId) {
         if self.supplier == Supplier::Parent(to) {
-            (self.advanced.1, self.alone, self.reminder) = (true, None, None);
+            (self.advanced.1, self.alone) = (true, None);
         }
     }
 

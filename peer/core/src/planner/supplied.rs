@@ -63,16 +63,6 @@ impl Planner {
         }
     }
 
-    /// Tasks whose suppliers are to be asked for them anew.
-    pub fn take_forgotten(&mut self, now: Moment) -> Vec<TaskId> {
-        let ids = self.tasks.ids_with_spans().into_iter();
-        ids.filter_map(|id| {
-            let (task, state) = self.tasks.by_id(id)?;
-            state.spans.as_mut()?.is_to_remind(&state.unheld, now).then_some(task)
-        })
-        .collect()
-    }
-
     /// This peer reads all that it wants of a task, until its supplier brings something.
     pub fn read_alone(&mut self, task: TaskId, now: Moment) {
         if let Some(spans) = self.tasks.get_mut(task).and_then(|(_, state)| state.spans.as_mut()) {

@@ -372,8 +372,8 @@ pub(crate) const SPAN_BYTES: Range<u64> = 1 << 20..4 << 20;
 pub(crate) const SPAN_GAP_BYTES: u64 = 32 << 10;
 /// The supplier is told again of what no reader waits for.
 pub(crate) const TELL_AGAIN: Duration = Duration::from_secs(10);
-/// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, a silent supplier is reminded,
-/// and a full disk is tried again.
+/// The time after which nothing happening to a seekable layer means something: a peer stops reading alone, and a full
+/// disk is tried again.
 pub(crate) const SPANS_IDLE: Duration = Duration::from_secs(30);
 
 /// Pieces that wait for a parent's window and are passed over in one call. More would cost time on every arrival.

@@ -126,12 +126,11 @@ fn a_seekable_layer_that_has_gone_fails_its_readers_and_is_never_read_whole() {
 }
 
 #[test]
-fn a_supplier_that_has_brought_nothing_of_the_rest_for_long_is_asked_anew() {
+fn a_supplier_that_brings_nothing_of_an_incomplete_image_is_asked_again() {
     play(&format!(
         "{EMPTY_SUPPLIER}
-        0 ms me wants all
-        until 29000 ms never asks seed-0 to read
-        by 31000 ms asks seed-0 to read all
-        until 85000 ms never asks seed-0 to read"
+        0 ms me has an image
+        until 9000 ms never asks seed-0 to read
+        by 13000 ms asks seed-0 to read all"
     ));
 }
