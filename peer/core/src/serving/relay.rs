@@ -5,16 +5,18 @@
 //!
 //! A line that is too long branches. A follower that sends to two others halves their rate, but at that rate each of them can send to
 //! two more. So any number of followers get half of the link's rate, as long as no peer sends to three.
+//!
+//! Each zone has its own line, so a piece enters a zone once. A zone's first follower stands behind the last one of the zone before it. If
+//! that peer later gets a follower of its own zone too, it sends everything twice. So the followers of other zones wait a moment, and are
+//! then lined up zone by zone. Followers without a zone form one more line, which begins at the reader and has no wait.
 
-mod zones;
-
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use d7y_types::Moment;
 
-use crate::policy::{LONGEST_LINE, MOST_IN_LINE, RELAYED_FROM_BYTES};
+use crate::policy::{LINE_GATHERS, LINE_STEP, LONGEST_LINE, MOST_IN_LINE, RELAYED_FROM_BYTES};
 
 /// A peer that opens a file.
 #[derive(Debug, Clone, Copy)]
@@ -25,25 +27,49 @@ pub struct Newcomer<'a> {
     pub has: u32,
 }
 
-/// Those who came for one task.
+/// The followers of one task.
 #[derive(Debug, Default)]
 pub struct Relay {
-    /// The follower that came last, and the number of pieces that it had.
-    last: Option<(LinePosition, u32)>,
-    /// The followers behind which no second line begins yet.
-    forks: BTreeSet<LinePosition>,
-    /// By their addresses.
-    known: HashSet<Arc<str>>,
-    zoned: zones::Lines,
+    is_reader: bool,
+    own_zone: Option<Arc<str>>,
+    /// The arrival of the first follower with a zone.
+    began: Option<Moment>,
+    gathers_until: Moment,
+    /// By address.
+    followers: HashMap<Arc<str>, Follower>,
+    /// By zone.
+    lines: HashMap<Option<Arc<str>>, Line>,
+    /// The end of the line of the zone that was lined up last.
+    last: Option<Arc<str>>,
 }
 
-/// A follower's address, after the number of peers between it and the reader. The nearest one sorts first.
-type LinePosition = (usize, Arc<str>);
+#[derive(Debug, Default)]
+struct Line {
+    /// The zone's number in the order of arrival.
+    rank: usize,
+    /// The number of its followers, including those in branches.
+    len: usize,
+    last: Option<Arc<str>>,
+    /// The depths and addresses of the followers behind which no second line begins yet. The nearest to the reader sorts first.
+    forks: BTreeSet<(usize, Arc<str>)>,
+}
+
+#[derive(Debug, Default)]
+struct Follower {
+    zone: Option<Arc<str>>,
+    /// The number of times that it was lined up.
+    times: u32,
+    before: Option<Arc<str>>,
+    /// The number of peers between it and the reader.
+    depth: usize,
+    /// The pieces that it had when it came.
+    has: u32,
+}
 
 impl Relay {
     /// Notes that this peer reads the origin, and its zone if it has one. Other peers serve every follower that has a zone.
     pub fn reads_in(&mut self, zone: Option<Arc<str>>) {
-        self.zoned.reads_in(zone);
+        (self.is_reader, self.own_zone) = (true, zone);
     }
 
     /// Notes a follower's zone. Returns the time to wait before [`Self::of_file`], so that the line is sorted by zone.
@@ -51,51 +77,82 @@ impl Relay {
     ///
     /// Call it only once this peer has begun to read the origin or to follow a parent: followers often arrive before that is decided.
     pub fn join(&mut self, address: &str, zone: &str, bytes: Option<u64>, now: Moment) -> Duration {
-        match bytes.is_some_and(|bytes| bytes >= RELAYED_FROM_BYTES) {
-            true => self.zoned.join(address, zone, now),
-            false => Duration::ZERO,
+        if self.admit(address, Some(zone), bytes) {
+            let began = *self.began.get_or_insert(now);
+            self.gathers_until = (now + LINE_GATHERS.start).min(began + LINE_GATHERS.end);
         }
+        let waits =
+            |follower: &&Follower| self.is_reader && follower.times == 0 && follower.zone != self.own_zone;
+        self.followers.get(address).filter(waits).map_or(Duration::ZERO, |follower| {
+            let rank = self.lines[&follower.zone].rank.min(LONGEST_LINE);
+            (self.gathers_until + LINE_STEP * rank as u32).since(now)
+        })
     }
 
     /// The peer to which this one is sent for a file; nothing when it is served here.
     pub fn of_file(&mut self, asker: Newcomer<'_>, file_bytes: Option<u64>) -> Option<Arc<str>> {
-        if self.zoned.has(asker.address) {
-            return self.zoned.line_up(asker.address, asker.has);
+        let Newcomer { address, has } = asker;
+        self.admit(address, None, file_bytes);
+        let follower = self.followers.get_mut(address).filter(|it| self.is_reader || it.zone.is_none())?;
+        follower.times = follower.times.saturating_add(1);
+        let (zone, times) = (follower.zone.clone(), follower.times);
+        let before = match times {
+            1 => self.append(address.into(), &zone).filter(|before| self.followers[before].has >= has),
+            2 => self.skip_one(address),
+            _ => None,
+        };
+        let depth = before.as_ref().map_or(0, |before| self.followers[before].depth + 1);
+        if times == 1 {
+            self.lines.get_mut(&zone)?.forks.insert((depth, address.into()));
         }
-        // The first branch begins at the reader. Otherwise the first follower alone would get all of the file, and all others would then
-        // request the same pieces from it.
-        if self.known.len() == LONGEST_LINE && self.may_line_up(asker, file_bytes) {
-            self.last = None;
-        }
-        self.line_up(asker, file_bytes)
+        let follower = self.followers.get_mut(address)?;
+        (follower.before, follower.depth, follower.has) = (before.clone(), depth, has);
+        before
     }
 
     /// The number of followers that have been given a place in a line.
     pub fn lined_up(&self) -> usize {
-        self.known.len() + self.zoned.len()
+        self.followers.len()
     }
 
-    /// False for a peer that comes again, because the other one did not serve it, or that has more than the last one had.
-    fn may_line_up(&self, asker: Newcomer<'_>, bytes: Option<u64>) -> bool {
+    /// Remembers a new follower. Returns false if it is known, if there are too many, or if the file is too small to relay.
+    fn admit(&mut self, address: &str, zone: Option<&str>, bytes: Option<u64>) -> bool {
         let is_small = bytes.is_none_or(|bytes| bytes < RELAYED_FROM_BYTES);
-        let has_more = self.last.as_ref().is_some_and(|(_, has)| asker.has > *has);
-        !(is_small || has_more || self.known.len() >= MOST_IN_LINE || self.known.contains(asker.address))
+        if is_small || self.followers.len() >= MOST_IN_LINE || self.followers.contains_key(address) {
+            return false;
+        }
+        let (zone, rank) = (zone.map(Arc::<str>::from), self.lines.len());
+        self.lines.entry(zone.clone()).or_insert(Line { rank, ..Line::default() });
+        self.followers.insert(address.into(), Follower { zone, ..Follower::default() });
+        true
     }
 
-    /// Puts a peer at the end of the line, or begins a branch if that is full. Returns the peer before it.
-    fn line_up(&mut self, asker: Newcomer<'_>, bytes: Option<u64>) -> Option<Arc<str>> {
-        if !self.may_line_up(asker, bytes) {
+    /// Puts a follower at the end of its zone's line, or begins a branch if that is full. Returns the peer before it.
+    fn append(&mut self, address: Arc<str>, zone: &Option<Arc<str>>) -> Option<Arc<str>> {
+        let fits = |before: &Arc<str>, longest: usize| self.followers[before].depth + 1 < longest;
+        let line = self.lines.get_mut(zone)?;
+        line.len += 1;
+        let before = line.last.replace(address.clone());
+        // Without zones, the first branch begins at the reader too. Otherwise the first follower alone would get all of the file, and all
+        // others would then request the same pieces from it.
+        if zone.is_none() && (line.len == 1 || line.len == LONGEST_LINE + 1) {
             return None;
         }
-        let before = match self.last.take() {
-            Some(((depth, _), _)) if depth + 1 >= LONGEST_LINE => self.forks.pop_first(),
-            last => last.map(|(place, _)| place),
+        let Some(before) = before else {
+            // Half of the length is left for the zone's own followers.
+            let before = self.last.replace(address).filter(|before| fits(before, LONGEST_LINE / 2));
+            return before.filter(|_| self.own_zone != *zone);
         };
-        let place: LinePosition = (before.as_ref().map_or(0, |(depth, _)| depth + 1), asker.address.into());
-        self.known.insert(place.1.clone());
-        self.forks.insert(place.clone());
-        self.last = Some((place, asker.has));
-        before.map(|(_, address)| address)
+        if self.last.as_ref() == Some(&before) {
+            self.last = Some(address);
+        }
+        if fits(&before, LONGEST_LINE) { Some(before) } else { line.forks.pop_first().map(|(_, fork)| fork) }
+    }
+
+    /// A follower comes again because the peer before it has failed. It takes that peer's place.
+    fn skip_one(&self, address: &str) -> Option<Arc<str>> {
+        let failed = self.followers.get(address)?.before.as_ref()?;
+        self.followers[failed].before.clone()
     }
 }
 
@@ -110,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_sent_to_the_one_before_it_and_served_when_it_comes_again() {
+    fn each_is_sent_to_the_one_before_it_unless_it_has_more() {
         let mut relay = Relay::default();
         let asked = ["one", "two", "three", "two", "four"].map(|asker| relay.of_file(new(asker), LARGE));
         assert_eq!(
@@ -119,6 +176,16 @@ mod tests {
         );
         let goes_on = Newcomer { address: "five", has: 7 };
         assert_eq!(relay.of_file(goes_on, LARGE), None, "the one before it has nothing for it");
+    }
+
+    #[test]
+    fn a_follower_that_comes_again_skips_one_peer_and_is_then_served() {
+        let mut relay = Relay::default();
+        let asked = ["one", "two", "three", "three", "three"].map(|asker| relay.of_file(new(asker), LARGE));
+        assert_eq!(
+            asked.each_ref().map(Option::as_deref),
+            [None, Some("one"), Some("two"), Some("one"), None]
+        );
     }
 
     /// The followers of the reader, the most that any follower has, and the length of the longest line.
