@@ -251,17 +251,21 @@ impl Peer {
 
     /// Stores a layer with compressed chunks and a pack, as 0.5.0 did with small ones.
     pub fn store_compressed(&self, reference: &LayerRef, layer: &TestLayer) {
-        struct Pushing<'a>(&'a d7y_store::Store, &'a d7y_store::Staging);
-        impl ChunkSink for Pushing<'_> {
-            fn chunk(&mut self, _: u32, chunk: &Chunk, frame: &[u8], data: &[u8]) -> std::io::Result<()> {
-                self.0.push(self.1, *chunk, frame, data).map(drop).map_err(std::io::Error::other)
+        struct Collected(Vec<(u32, Vec<u8>, Vec<u8>)>);
+        impl ChunkSink for Collected {
+            fn chunk(&mut self, number: u32, _: &Chunk, frame: &[u8], data: &[u8]) -> std::io::Result<()> {
+                self.0.push((number, frame.to_vec(), data.to_vec()));
+                Ok(())
             }
         }
-        let (store, options) = (&self.running.store, BuildOptions::default());
-        let staging = store.stage(reference).unwrap();
-        let index = build_layer(reference, &*layer.blob, &mut Pushing(store, &staging), &options).unwrap();
+        let (store, mut chunks) = (&self.running.store, Collected(Vec::new()));
+        let index = build_layer(reference, &*layer.blob, &mut chunks, &BuildOptions::default()).unwrap();
         let sealed = IndexSigner::from_hex(SEED_KEY).unwrap().seal(&index).unwrap();
-        store.mark_public(&store.commit(&staging, &index, &sealed).unwrap()).unwrap();
+        let stored = store.commit(&store.stage(reference).unwrap(), &index, &sealed).unwrap();
+        for (number, frame, data) in chunks.0.iter().filter(|(_, frame, _)| !frame.is_empty()) {
+            store.keep_compressed(&stored, *number, frame, data).unwrap();
+        }
+        store.mark_public(&stored).unwrap();
     }
 
     pub fn damage_pack(&self, reference: &LayerRef) {

@@ -16,7 +16,7 @@
 //! <directory>/staging/               what has no index yet; emptied at start, but for files that are gone on with
 //! ```
 //!
-//! A file has neither pack nor bits of one: it lies on its device as it is, and its pieces travel so.
+//! A file or an uncompressed layer has neither pack nor bits of one: it lies on its device as it is, and its pieces travel so.
 //!
 //! A small file has no directory (`docs/adr/0020`). It is staged in memory, and appended to a segment once it is whole. At rest it is an
 //! entry in a catalogue, of which [`Store::layer`] and [`Store::layers`] know nothing. [`Store::load`] reads its record, hashes the

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::buffer::{Backlog, Place, WriteBuffer};
 use crate::error::StoreError;
-use crate::form::{DEVICE, PACK, memory_file, without_atime};
+use crate::form::{DEVICE, memory_file, without_atime};
 use crate::reference::{FrameLocation, KeptReference};
 use crate::room::{Kept, Shortage};
 use crate::segment::SMALL_FILE_BYTES;
@@ -25,7 +25,7 @@ mod write;
 const PROVEN: &str = "proven";
 pub(crate) const REFERENCE: &str = "reference.json";
 
-/// A task whose index is not known yet: pieces arrive in device order while somebody reads it.
+/// A task whose index is not known yet: uncompressed pieces arrive in device order while somebody reads it.
 ///
 /// Nothing of it is readable. When the index comes, the pieces that it confirms are taken over. Of a layer the files go away
 /// with this. A file may take hours, and be had from one place after the other: what is proven of it stays, also over a restart,
@@ -36,10 +36,7 @@ pub struct Staging {
     reference: Content,
     pub(crate) directory: PathBuf,
     pub(crate) keep: Keep,
-    /// The file of the uncompressed pieces, where that is wanted.
-    device: Option<Arc<File>>,
-    /// The file of the frames. A file has none of its own: its pieces travel as they are.
-    pack: Option<Arc<File>>,
+    device: Arc<File>,
     pieces: Mutex<Pieces>,
     /// Held while a piece is appended or pieces are cut off. A write for a parent that was abandoned may still be running.
     appending: Mutex<()>,
@@ -76,10 +73,10 @@ struct Pieces {
     hashed: blake3::Hasher,
 }
 
-/// The forms that are kept: nodes mount layers, seeds only pass frames on.
+/// The kind of task that is staged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keep {
-    /// Raw chunks are on the device alone, on seeds too. Compressed ones are in the pack, and on the device of a node.
+    /// Nodes mount layers, and seeds only pass their chunks on.
     Layer { is_mounted: bool },
     /// A file.
     Device,
@@ -95,36 +92,28 @@ impl Staging {
         keep: Keep,
         area: StagingArea,
     ) -> Result<Self, StoreError> {
-        let mut staging = Self::without_files(directory, reference, keep, area);
         if keep == Keep::Memory {
-            staging.device = Some(Arc::new(memory_file().map_err(StoreError::io(&staging.directory))?));
-            return Ok(staging);
+            let device = memory_file().map_err(StoreError::io(&directory))?;
+            return Ok(Self::new(directory, reference, keep, area, device));
         }
-        let directory = &staging.directory;
-        fs::create_dir_all(directory).map_err(StoreError::io(directory))?;
-        let create = |name: &str| {
-            let path = directory.join(name);
-            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
-            file.map(without_atime).map_err(StoreError::io(path))
-        };
-        staging.device = Some(Arc::new(create(DEVICE)?));
+        fs::create_dir_all(&directory).map_err(StoreError::io(&directory))?;
+        let device =
+            create_new(directory.join(DEVICE)).inspect_err(|_| _ = fs::remove_dir_all(&directory))?;
+        let mut staging = Self::new(directory, reference, keep, area, device);
         if keep == Keep::Device {
-            let path = directory.join(REFERENCE);
+            let path = staging.directory.join(REFERENCE);
             fs::write(&path, KeptReference::write(&staging.reference)).map_err(StoreError::io(path))?;
-            staging.proven = Some(create(PROVEN)?);
-        } else {
-            staging.pack = Some(Arc::new(create(PACK)?));
+            staging.proven = Some(create_new(staging.directory.join(PROVEN))?);
         }
         Ok(staging)
     }
 
-    fn without_files(directory: PathBuf, reference: Content, keep: Keep, area: StagingArea) -> Self {
+    fn new(directory: PathBuf, reference: Content, keep: Keep, area: StagingArea, device: File) -> Self {
         Self {
             reference,
             directory,
             keep,
-            device: None,
-            pack: None,
+            device: Arc::new(device),
             pieces: Mutex::default(),
             proven: None,
             recorded: Mutex::default(),
@@ -165,8 +154,8 @@ impl Staging {
         device.set_len(chunks.last().map_or(0, |last| last.device_range().end()))?;
         let bytes = chunks.iter().map(|chunk| u64::from(chunk.frame_bytes)).sum();
         let pieces = Mutex::new(Pieces { proven: chunks.len(), chunks, ..Pieces::default() });
-        let mut staging = Self::without_files(directory.to_owned(), reference, Keep::Device, area);
-        (staging.device, staging.proven) = (Some(Arc::new(device)), Some(proven));
+        let mut staging = Self::new(directory.to_owned(), reference, Keep::Device, area, device);
+        staging.proven = Some(proven);
         staging.recorded = Mutex::new(pieces.lock().proven);
         (staging.pieces, staging.is_sound) = (pieces, Mutex::new(false));
         staging.kept.add(bytes);
@@ -219,6 +208,10 @@ impl Staging {
         if self.keep == Keep::Memory && chunk.device_range().end() > SMALL_FILE_BYTES {
             return Err(StoreError::Full(Shortage::Limit));
         }
+        if !matches!(chunk.codec, Codec::Raw | Codec::Zero) {
+            let problem = "a compressed chunk cannot be stored before its index";
+            return Err(StoreError::Damaged { path: self.directory.clone(), problem });
+        }
         let _appending = self.appending.lock();
         if chunk.device_range().offset != self.end() {
             let problem = "a piece does not continue the pieces that were downloaded before it";
@@ -226,7 +219,7 @@ impl Staging {
         }
         let number = self.len();
         write(number).map_err(StoreError::io(&self.directory))?;
-        self.kept.add(self.cost_of(&chunk));
+        self.kept.add(u64::from(chunk.frame_bytes));
         self.pieces.lock().chunks.push(chunk);
         Ok(number)
     }
@@ -285,10 +278,11 @@ impl Staging {
         let (count, _paused, _appending) = (count as usize, self.backlog.pause(), self.appending.lock());
         let (mut recorded, mut pieces) = (self.recorded.lock(), self.pieces.lock());
         let Some(gone) = pieces.chunks.get(count..).filter(|gone| !gone.is_empty()) else { return Ok(()) };
-        self.kept.subtract(gone.iter().map(|chunk| self.cost_of(chunk)).sum());
+        self.kept.subtract(gone.iter().map(|chunk| u64::from(chunk.frame_bytes)).sum());
         self.has_lost_pieces.fetch_or(pieces.proven > count + 1, Ordering::Relaxed);
         self.backlog.cut(count as u32);
-        self.cut(&gone[0]).map_err(StoreError::io(&self.directory))?;
+        let end = gone[0].device_range().offset;
+        self.version.change(|| self.device.set_len(end)).map_err(StoreError::io(&self.directory))?;
         pieces.chunks.truncate(count);
         pieces.hashed.reset();
         pieces.proven = pieces.proven.min(count);
@@ -298,15 +292,6 @@ impl Staging {
             *recorded = count;
         }
         Ok(())
-    }
-
-    /// Ends the files where this piece begins.
-    fn cut(&self, first: &Chunk) -> io::Result<()> {
-        if let Some(pack) = &self.pack {
-            pack.set_len(first.pack_offset)?;
-        }
-        let cut = |device: &Arc<File>| device.set_len(first.device_range().offset);
-        self.version.change(|| self.device.as_ref().map_or(Ok(()), cut))
     }
 
     /// The bytes that were counted here are counted elsewhere from now on.
@@ -319,31 +304,12 @@ impl Staging {
         let kept = {
             let (pieces, mut freed) = (self.pieces.lock(), 0);
             let enough = |chunk: &Chunk| {
-                freed += self.cost_of(chunk);
+                freed += u64::from(chunk.frame_bytes);
                 freed >= bytes
             };
             pieces.chunks.iter().rposition(enough).unwrap_or(0)
         };
         self.truncate(kept as u32)
-    }
-
-    pub(crate) fn cost_of(&self, chunk: &Chunk) -> u64 {
-        let data =
-            if self.device_for(chunk).is_some() && chunk.codec != Codec::Zero { chunk.bytes() } else { 0 };
-        data + if self.pack_for(chunk).is_some() { u64::from(chunk.frame_bytes) } else { 0 }
-    }
-
-    pub(crate) fn is_uncompressed(&self, chunk: &Chunk) -> bool {
-        matches!(self.keep, Keep::Layer { .. }) && chunk.codec == Codec::Raw
-    }
-
-    fn pack_for(&self, chunk: &Chunk) -> Option<&Arc<File>> {
-        self.pack.as_ref().filter(|_| !self.is_uncompressed(chunk))
-    }
-
-    fn device_for(&self, chunk: &Chunk) -> Option<&Arc<File>> {
-        let is_frame_enough = self.keep == Keep::Layer { is_mounted: false } && chunk.codec != Codec::Raw;
-        self.device.as_ref().filter(|_| !is_frame_enough)
     }
 
     pub fn len(&self) -> u32 {
@@ -357,10 +323,7 @@ impl Staging {
     /// A staged piece and its frame, for peers that follow along. The frame of a discarded chunk is empty.
     pub fn chunk(&self, number: u32) -> Option<(Chunk, FrameLocation)> {
         let chunk = *self.pieces.lock().chunks.get(number as usize)?;
-        let (file, offset) = match self.pack_for(&chunk) {
-            Some(pack) => (pack.clone(), chunk.pack_offset),
-            None => (self.device.clone()?, chunk.device_range().offset),
-        };
+        let (file, offset) = (self.device.clone(), chunk.device_range().offset);
         let place = self.backlog.place(number);
         let length = if matches!(place, Place::Nowhere) { 0 } else { chunk.frame_bytes };
         Some((chunk, FrameLocation { file, place, offset, length, is_compressible: false }))
@@ -373,7 +336,7 @@ impl Staging {
         let number = proven.partition_point(|chunk| chunk.device_range().end() <= byte);
         let (chunk, number) = (*proven.get(number)?, number as u32);
         let in_file =
-            FrameLocation::in_file(self.device.clone()?, chunk.device_range().offset, chunk.frame_bytes);
+            FrameLocation::in_file(self.device.clone(), chunk.device_range().offset, chunk.frame_bytes);
         Some((number, chunk, FrameLocation { place: self.backlog.place(number), ..in_file }))
     }
 
@@ -397,6 +360,11 @@ impl Staging {
             let _ = fs::remove_dir_all(&self.directory);
         }
     }
+}
+
+fn create_new(path: PathBuf) -> Result<File, StoreError> {
+    let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
+    file.map(without_atime).map_err(StoreError::io(path))
 }
 
 impl Drop for Staging {

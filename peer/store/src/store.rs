@@ -144,6 +144,19 @@ impl Store {
         self.contents.noted(layer.writer().keep(number, forms))
     }
 
+    /// Keeps a chunk of a layer with a pack as release 0.5.0 did: a seed has only its frame.
+    #[cfg(feature = "testing")]
+    pub fn keep_compressed(
+        &self,
+        layer: &Layer,
+        number: u32,
+        frame: &[u8],
+        data: &[u8],
+    ) -> Result<(), StoreError> {
+        let data = self.keeps_devices().then_some(data);
+        self.keep_forms(layer, number, Forms { frame: Some(frame), data, may_discard: false })
+    }
+
     fn keep_forms(&self, layer: &Layer, number: u32, forms: Forms<'_>) -> Result<(), StoreError> {
         let (frame, data) = (forms.frame.unwrap_or_default(), forms.data.unwrap_or_default());
         if layer.is_small() {

@@ -17,13 +17,13 @@ use fixture::{CHUNK_BYTES, commit, fixture, new_store, open};
 
 const EXT4_WITHOUT_JOURNAL: &[&str] = &["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"];
 
-/// Stages the file's piece of this number, which is all sevens.
+/// Stages the task's piece of this number, which is all sevens.
 fn push_sevens(store: &Store, staging: &Staging, number: u32) -> Result<u32, StoreError> {
     let data = vec![7; CHUNK_BYTES];
     let (hash, frame_bytes) = (ChunkHash(*blake3::hash(&data).as_bytes()), CHUNK_BYTES as u32);
     let (device_block, pack_offset) = (number * 16, u64::from(number * frame_bytes));
     let chunk = Chunk { device_block, blocks: 16, pack_offset, frame_bytes, codec: Codec::Raw, hash };
-    store.push(staging, chunk, &data, &data)
+    store.push(staging, chunk, &data)
 }
 
 /// A write or two that failed are told once, and over when the disk takes something again.
@@ -59,7 +59,7 @@ fn a_disk_that_is_short_evicts_idle_layers() {
     let next = fixture(3);
     let staging = store.stage(&next.reference).unwrap();
     let refused = loop {
-        match store.push(&staging, next.index.chunks[0], &next.frames[0], &next.data[0]) {
+        match push_sevens(&store, &staging, 0) {
             Ok(_) => assert!(std::time::Instant::now() < deadline, "the disk is short"),
             Err(refused) => break refused,
         }

@@ -82,7 +82,7 @@ fn a_piece_that_comes_after_its_index_is_kept_and_cannot_be_changed() {
 fn a_file_that_is_larger_than_was_said_gets_a_directory_and_no_memory() {
     let ((_directory, store), file) = (new_store(ROOMY), Small::of(content(1, 10), vec![1; 128 << 10]));
     let staging = store.stage(&file.content).unwrap();
-    let pushed = store.push(&staging, file.index.chunks[0], &file.data, &file.data);
+    let pushed = store.push(&staging, file.index.chunks[0], &file.data);
     assert!(matches!(pushed, Err(StoreError::Full(_))), "{pushed:?}");
     let layer = store.commit(&staging, &file.index, &file.sealed).unwrap();
     store.keep(&layer, 0, &file.data, &file.data).unwrap();

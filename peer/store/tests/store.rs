@@ -75,15 +75,23 @@ fn a_layer_that_rests_is_as_it_was_when_it_is_wanted() {
 
 #[test]
 fn a_staged_chunk_that_the_index_does_not_confirm_is_not_readable() {
-    let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
+    let (fixture, (_directory, store)) = (fixture(1).with_raw(&[0, 1, 3]), new_store(1 << 30));
     let staging = store.stage(&fixture.reference).unwrap();
-    store.push(&staging, fixture.index.chunks[0], &fixture.frames[0], &fixture.data[0]).unwrap();
+    store.push(&staging, fixture.index.chunks[0], &fixture.data[0]).unwrap();
     let mut forged = fixture.index.chunks[1];
     forged.hash = ChunkHash([9; 32]);
-    store.push(&staging, forged, &fixture.frames[1], &fixture.data[1]).unwrap();
+    store.push(&staging, forged, &fixture.data[1]).unwrap();
     let layer = store.commit(&staging, &fixture.index, &fixture.sealed).unwrap();
     assert!(layer.readable().get(0));
     assert!(!layer.readable().get(1));
+}
+
+#[test]
+fn a_compressed_chunk_is_not_staged() {
+    let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
+    let staging = store.stage(&fixture.reference).unwrap();
+    let refused = store.push(&staging, fixture.index.chunks[0], &fixture.frames[0]);
+    assert!(matches!(refused, Err(StoreError::Damaged { .. })) && staging.is_empty(), "{refused:?}");
 }
 
 /// Chunks of zeros count as here, whatever the pack's length.
@@ -97,9 +105,9 @@ fn a_layer_of_which_only_the_index_is_here_survives_a_restart() {
 /// As when an upstream goes on with another builder, or lies: each record fits its own frame, the index is genuine.
 #[test]
 fn staged_bytes_do_not_show_where_the_index_says_zeros() {
-    let (fixture, (_directory, store)) = (fixture(1), new_store(1 << 30));
+    let (fixture, (_directory, store)) = (fixture(1).with_raw(&[0, 1, 3]), new_store(1 << 30));
     let staging = store.stage(&fixture.reference).unwrap();
-    store.push(&staging, fixture.index.chunks[0], &fixture.frames[0], &fixture.data[0]).unwrap();
+    store.push(&staging, fixture.index.chunks[0], &fixture.data[0]).unwrap();
     let garbage = vec![0xee; CHUNK_BYTES];
     let mut previous = fixture.index.chunks[0];
     for _ in 1..4 {
@@ -111,7 +119,7 @@ fn staged_bytes_do_not_show_where_the_index_says_zeros() {
             codec: Codec::Raw,
             hash: ChunkHash(*blake3::hash(&garbage).as_bytes()),
         };
-        store.push(&staging, chunk, &garbage, &garbage).unwrap();
+        store.push(&staging, chunk, &garbage).unwrap();
         previous = chunk;
     }
     let layer = store.commit(&staging, &fixture.index, &fixture.sealed).unwrap();
@@ -285,10 +293,10 @@ fn an_index_is_kept_where_all_room_is_in_use() {
     let layer = commit(&store, &new, 0);
     let full = store.keep(&layer, 0, &new.frames[0], &new.data[0]);
     assert!(matches!(full, Err(StoreError::Full(_))), "chunks are not: {full:?}");
-    let needed = fixture(40);
+    let needed = fixture(40).with_raw(&[0]);
     let staging = store.stage(&needed.reference).unwrap();
     let (chunk, frame, data) = (needed.index.chunks[0], &needed.frames[0], &needed.data[0]);
-    let full = store.push(&staging, chunk, frame, data);
+    let full = store.push(&staging, chunk, data);
     assert!(matches!(full, Err(StoreError::Full(_))), "another peer has it: {full:?}");
     store.push_needed(&staging, chunk, frame, data).unwrap();
 }
@@ -375,10 +383,9 @@ fn the_limit_counts_all_that_layers_take_on_disk() {
 
 #[test]
 fn the_index_has_room_before_chunks_and_others_before_nothing() {
-    let fixture = fixture(1);
+    let fixture = fixture(1).with_raw(&[0, 1, 3]);
     // What the layer's chunks take, and no more.
-    let frames: usize = fixture.frames.iter().map(Vec::len).sum();
-    let limit_bytes = (3 * CHUNK_BYTES + frames) as u64;
+    let limit_bytes = 3 * CHUNK_BYTES as u64;
     let (_directory, store) = new_store(limit_bytes);
     let layer = commit(&store, &fixture, 4);
     assert_eq!(bits(&layer)[0], [true, true, true, false]);

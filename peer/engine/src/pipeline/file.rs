@@ -73,7 +73,7 @@ impl Appender {
             hash.map_or((Codec::Zero, ChunkHash([0; 32]), &[][..]), |hash| (Codec::Raw, hash, data));
         let (blocks, frame_bytes) = ((data.len() as u64 / BLOCK_BYTES) as u32, frame.len() as u32);
         let chunk = Chunk { device_block, blocks, pack_offset, frame_bytes, codec, hash };
-        let count = store.push(staging, chunk, frame, frame)? + 1;
+        let count = store.push(staging, chunk, frame)? + 1;
         // This peer has read it itself.
         staging.prove(count)?;
         written(count);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use d7y_image::{Chunk, Limits, MAX_CHUNK_BYTES, Seal};
+use d7y_image::{Chunk, Codec, Limits, MAX_CHUNK_BYTES, Seal};
 use d7y_peer_core::{Refusal, Sign};
 use d7y_store::{Staging, Store, StoreError};
 use d7y_types::{BLOCK_BYTES, Content, FailureCode};
@@ -59,22 +59,22 @@ impl Staged {
         // A seed's children count on its copy.
         staging.allow_discards(to.store.keeps_devices());
         reporter.staging(&staging);
-        let (reporter, metrics) = (reporter.clone(), to.metrics.clone());
-        let (store, next, is_full) = (to.store.clone(), staging.len(), AtomicBool::new(false));
-        let writer = Writer { store, staging, reporter, metrics, source, is_full };
-        Ok(Self { previous, next, ..Self::new(writer, to.workers) })
-    }
-
-    fn new(writer: Writer, workers: &Workers) -> Self {
+        let writer = Arc::new(Writer {
+            store: to.store.clone(),
+            staging: staging.clone(),
+            reporter: reporter.clone(),
+            metrics: to.metrics.clone(),
+            source,
+            is_full: AtomicBool::new(false),
+        });
         let panicked = || {
             Refusal::Broken(OpenFailure::new(
                 FailureCode::Internal,
                 "failed to process a downloaded chunk of a layer or file",
             ))
         };
-        let (staging, steps) = (writer.staging.clone(), Ordered::new(workers, panicked));
-        let writer = Arc::new(writer);
-        Self { staging, is_from_other_zone: false, writer, steps, previous: None, next: 0 }
+        let (steps, next) = (Ordered::new(to.workers, panicked), staging.len());
+        Ok(Self { staging, is_from_other_zone: false, writer, steps, previous, next })
     }
 
     /// Waits for `receive`, or for an earlier piece to be written. `receive` is not polled while the byte budget is used up, or
@@ -141,6 +141,9 @@ impl Staged {
         }
         let chunk = Chunk::decode(record, self.previous.as_ref())
             .ok_or_else(|| lie("another peer sent a malformed chunk record"))?;
+        if !matches!(chunk.codec, Codec::Raw | Codec::Zero) {
+            return Err(lie("another peer sent a compressed piece of a file"));
+        }
         if chunk.bytes() > MAX_CHUNK_BYTES {
             return Err(lie("another peer sent a piece that exceeds the maximum size"));
         }
@@ -152,8 +155,8 @@ impl Staged {
         let writer = self.writer.clone();
         let bytes = frame.len() + chunk.bytes() as usize;
         self.steps.submit(bytes, move || {
-            let data = verify(&chunk, &frame);
-            move || writer.write(chunk, &frame, data.as_deref()).map(Some)
+            let is_verified = d7y_store::verified(&chunk, &frame).is_ok();
+            move || writer.write(chunk, is_verified.then_some(&frame[..])).map(Some)
         });
         Ok(())
     }
@@ -174,43 +177,28 @@ pub enum Step<T> {
 
 impl Writer {
     /// Appends a chunk whose `data` is `None` if it failed verification. A chunk of zeros shows no progress: any peer can make one up.
-    fn write(&self, chunk: Chunk, frame: &[u8], data: Option<&[u8]>) -> Result<Sign, Refusal> {
+    fn write(&self, chunk: Chunk, data: Option<&[u8]>) -> Result<Sign, Refusal> {
         let Some(data) = data else {
             self.metrics.rejected(self.source);
             return Err(lie("a parent peer sent a chunk that does not match its digest"));
         };
-        self.append(|store| store.push(&self.staging, chunk, frame, data))?;
-        self.metrics.received_chunk(self.source, frame.len() as u64);
-        self.metrics.tally.received(self.staging.reference().task(), self.source, frame.len() as u64);
-        Ok(if chunk.frame_bytes > 0 { Sign::Piece } else { Sign::Working })
-    }
-
-    fn append(&self, push: impl FnOnce(&Store) -> Result<u32, StoreError>) -> Result<(), Refusal> {
-        if self.is_full.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        match push(&self.store) {
-            Ok(last) => self.reporter.staged(last + 1),
-            Err(StoreError::Full(_)) => {
-                self.is_full.store(true, Ordering::Relaxed);
-                self.reporter.lacks_room();
+        if !self.is_full.load(Ordering::Relaxed) {
+            match self.store.push(&self.staging, chunk, data) {
+                Ok(last) => self.reporter.staged(last + 1),
+                Err(StoreError::Full(_)) => {
+                    self.is_full.store(true, Ordering::Relaxed);
+                    self.reporter.lacks_room();
+                }
+                Err(error @ StoreError::Io { .. }) => {
+                    return Err(Refusal::Unkept(OpenFailure::internal(&error)));
+                }
+                Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
             }
-            Err(error @ StoreError::Io { .. }) => return Err(Refusal::Unkept(OpenFailure::internal(&error))),
-            Err(error) => return Err(Refusal::Broken(OpenFailure::internal(&error))),
         }
-        Ok(())
+        self.metrics.received_chunk(self.source, data.len() as u64);
+        self.metrics.tally.received(self.staging.reference().task(), self.source, data.len() as u64);
+        Ok(if data.is_empty() { Sign::Working } else { Sign::Piece })
     }
-}
-
-/// The decoded bytes of a frame that matches its record.
-fn verify(chunk: &Chunk, frame: &Bytes) -> Option<Bytes> {
-    if chunk.frame_bytes == 0 {
-        return Some(Bytes::new());
-    }
-    Some(match d7y_store::verified(chunk, frame).ok()? {
-        d7y_store::Verified::Frame(data) => frame.slice_ref(data),
-        d7y_store::Verified::Decoded(data) => data.freeze(),
-    })
 }
 
 pub fn lie(problem: &str) -> Refusal {

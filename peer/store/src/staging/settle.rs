@@ -1,15 +1,14 @@
 //! Turns the files of a staging area into those of a layer.
 
 use std::fs::{self, OpenOptions};
-use std::sync::Arc;
 
-use d7y_image::{Chunk, Codec, LayerIndex};
+use d7y_image::{Codec, LayerIndex};
 
 use super::{Keep, PROVEN, REFERENCE, Staging};
 use crate::bitmap::Bitmap;
 use crate::disk::remove_if_exists;
 use crate::error::StoreError;
-use crate::form::{DEVICE, PACK, bits_of, clone_range, needs_no_pack};
+use crate::form::{DEVICE, PACK, bits_of, needs_no_pack};
 use crate::reference::KeptReference;
 
 impl Staging {
@@ -29,25 +28,16 @@ impl Staging {
             let path = self.directory.join(name);
             OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)
         };
-        let device = self.device.clone().map_or_else(|| create(DEVICE).map(Arc::new), Ok).map_err(path())?;
-        device.set_len(index.device_bytes()).map_err(path())?;
-        let confirmed = &index.chunks[..same];
-        let bits = |form: &str, has: &dyn Fn(&Chunk) -> bool| {
-            let numbers = (0u32..).zip(confirmed).filter(|(n, _)| self.is_written(*n));
-            let numbers =
-                numbers.filter(|(_, chunk)| chunk.codec != Codec::Zero && has(chunk)).map(|(n, _)| n);
-            Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32)?.set_all(numbers)
-        };
-        if matches!(self.keep, Keep::Layer { .. }) && needs_no_pack(index, sealed) {
-            remove_if_exists(self.directory.join(PACK)).map_err(path())?;
-        } else if let Some(pack) = &self.pack {
-            for chunk in confirmed.iter().filter(|chunk| self.is_uncompressed(chunk)) {
-                let (from, to) = ((&*device, chunk.device_range().offset), (&**pack, chunk.pack_offset));
-                clone_range(from, to, chunk.bytes()).map_err(path())?;
-            }
-            bits(PACK, &|_| true).map_err(path())?;
+        self.device.set_len(index.device_bytes()).map_err(path())?;
+        let bits = |form: &str| Bitmap::load(create(&bits_of(form))?, index.chunks.len() as u32);
+        if matches!(self.keep, Keep::Layer { .. }) && !needs_no_pack(index, sealed) {
+            // Such a layer's frames are all fetched after its index.
+            create(PACK).and_then(|_| bits(PACK)?.set_all(std::iter::empty())).map_err(path())?;
         }
-        bits(DEVICE, &|chunk| self.device_for(chunk).is_some()).map_err(path())?;
+        let written = (0u32..).zip(&index.chunks[..same]);
+        let written =
+            written.filter(|(n, chunk)| chunk.codec != Codec::Zero && self.is_written(*n)).map(|(n, _)| n);
+        bits(DEVICE).and_then(|bits| bits.set_all(written)).map_err(path())?;
         remove_if_exists(self.directory.join(PROVEN)).map_err(path())?;
         // ext4 sends a file that was overwritten to the disk when it is closed, which waits if the disk is busy.
         remove_if_exists(self.directory.join(REFERENCE)).map_err(path())?;

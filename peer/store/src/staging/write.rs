@@ -1,4 +1,4 @@
-//! Writes a staged piece to its files, at once or through the write buffer.
+//! Writes a staged piece to the device, at once or through the write buffer.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -53,35 +53,27 @@ impl Staging {
         shared
     }
 
-    /// True while the chunks of a seed's layer do not fit into the buffer. Raw ones should then come with a compressed copy.
+    /// True while the chunks of a seed's layer do not fit into the buffer. They should then come with a compressed copy.
     pub fn overflows(&self) -> bool {
         matches!(self.keep, Keep::Layer { is_mounted: false }) && self.backlog.overflows()
     }
 
-    /// The form in which a builder's chunk waits, if the layer overflows. A raw chunk's `frame` may be a compressed copy.
+    /// The form in which a builder's chunk waits, if the layer overflows. Its `frame` may be a compressed copy.
     pub(crate) fn overflow(&self, chunk: &Chunk, frame: &[u8]) -> Option<Piece> {
         let held = self.overflows().then(|| Bytes::copy_from_slice(frame))?;
         let raw_bytes = (held.len() < chunk.frame_bytes as usize).then(|| chunk.bytes());
-        let data = self.is_uncompressed(chunk).then(|| held.clone());
-        Some(Piece { data, frame: Some(held), is_overflow: true, raw_bytes })
+        Some(Piece { data: Some(held.clone()), frame: Some(held), is_overflow: true, raw_bytes })
     }
 
-    pub(crate) fn push(
-        &self,
-        chunk: Chunk,
-        frame: &[u8],
-        data: &[u8],
-        overflow: Option<Piece>,
-    ) -> Result<u32, StoreError> {
+    pub(crate) fn push(&self, chunk: Chunk, data: &[u8], overflow: Option<Piece>) -> Result<u32, StoreError> {
         self.append(chunk, |number| {
-            let data = self.device_for(&chunk).map(|_| data);
             // Loaders read a file's header again, and ranges of the origin are compared with it.
             let may_discard = number > 0 && self.may_discard.load(Ordering::Relaxed);
-            let copy = || piece_of(Some(frame), data);
+            let copy = || piece_of(Some(data), Some(data));
             let is_buffered = chunk.codec != Codec::Zero
                 && (overflow.is_some_and(|piece| self.backlog.offer(number, || piece, false, None))
                     || (self.may_buffer(&chunk) && self.backlog.offer(number, copy, may_discard, None)));
-            if is_buffered { Ok(()) } else { self.write(&chunk, frame, data) }
+            if is_buffered { Ok(()) } else { self.write(&chunk, data) }
         })
     }
 
@@ -93,17 +85,11 @@ impl Staging {
             && (self.reference.is_verbatim() || self.has_room())
     }
 
-    fn write(&self, chunk: &Chunk, frame: &[u8], data: Option<&[u8]>) -> io::Result<()> {
-        let in_pack = self.pack_for(chunk).map(|pack| (pack, frame, chunk.pack_offset));
-        let on_device =
-            self.device.as_ref().zip(data).map(|(device, data)| (device, data, chunk.device_range().offset));
-        for (file, bytes, offset) in
-            in_pack.into_iter().chain(on_device).filter(|(_, bytes, _)| !bytes.is_empty())
-        {
-            file.write_all_at(bytes, offset)?;
-            if self.keep != Keep::Memory {
-                self.backlog.wrote(file, offset, bytes.len());
-            }
+    fn write(&self, chunk: &Chunk, data: &[u8]) -> io::Result<()> {
+        let offset = chunk.device_range().offset;
+        self.device.write_all_at(data, offset)?;
+        if self.keep != Keep::Memory && !data.is_empty() {
+            self.backlog.wrote(&self.device, offset, data.len());
         }
         Ok(())
     }
@@ -114,8 +100,8 @@ impl PieceFiles for Staging {
         // The piece was offered just before its record was added.
         drop(self.appending.lock());
         let Some(chunk) = self.pieces.lock().chunks.get(number as usize).copied() else { return Ok(()) };
-        let frame = piece.frame.as_deref().unwrap_or_default();
-        self.write(&chunk, frame, piece.data.as_deref()).map_err(StoreError::io(&self.directory))?;
+        self.write(&chunk, piece.data.as_deref().unwrap_or_default())
+            .map_err(StoreError::io(&self.directory))?;
         self.record_proven()
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use d7y_image::{Chunk, Codec, LayerIndex};
+use d7y_image::{Chunk, LayerIndex};
 use d7y_types::Content;
 
 use super::Store;
@@ -78,22 +78,16 @@ impl Store {
         self.contents.noted(staging.map(Staging::shared))
     }
 
-    /// Adds the next chunk of a layer being staged and returns its number. The hash is the sender's claim; `data` must
-    /// have been checked against it.
-    pub fn push(
-        &self,
-        staging: &Staging,
-        chunk: Chunk,
-        frame: &[u8],
-        data: &[u8],
-    ) -> Result<u32, StoreError> {
+    /// Adds the next chunk of a staged task and returns its number. The chunk must be raw, or zeros with empty `data`. The hash is
+    /// the sender's claim; `data` must have been checked against it.
+    pub fn push(&self, staging: &Staging, chunk: Chunk, data: &[u8]) -> Result<u32, StoreError> {
         let reference = staging.reference();
-        self.budget.make_room_for(staging.cost_of(&chunk), reference, reference.task())?;
-        self.contents.noted(staging.push(chunk, frame, data, None))
+        self.budget.make_room_for(u64::from(chunk.frame_bytes), reference, reference.task())?;
+        self.contents.noted(staging.push(chunk, data, None))
     }
 
     /// As [`Self::push`], for a layer that a container waits for and that no other peer has. If nothing can be evicted, the store
-    /// exceeds its limit for as long as the disk has free space. A raw chunk's `frame` may be a compressed copy.
+    /// exceeds its limit for as long as the disk has free space. `frame` is the same as `data`, or a compressed copy of it.
     pub fn push_needed(
         &self,
         staging: &Staging,
@@ -101,10 +95,8 @@ impl Store {
         frame: &[u8],
         data: &[u8],
     ) -> Result<u32, StoreError> {
-        self.budget.make_needed_room(staging.cost_of(&chunk), staging.reference().task())?;
-        let overflow = staging.overflow(&chunk, frame);
-        let frame = if chunk.codec == Codec::Raw { data } else { frame };
-        self.contents.noted(staging.push(chunk, frame, data, overflow))
+        self.budget.make_needed_room(u64::from(chunk.frame_bytes), staging.reference().task())?;
+        self.contents.noted(staging.push(chunk, data, staging.overflow(&chunk, frame)))
     }
 
     /// Turns a staged layer into a layer. `index` must have been verified; `sealed` is its encoding.

@@ -15,6 +15,10 @@ fn layer(pieces: u8) -> Task {
     Task::layer(1, &Vec::from_iter(1..=pieces))
 }
 
+fn compressed_layer(pieces: u8) -> Task {
+    Task::compressed_layer(1, &Vec::from_iter(1..=pieces))
+}
+
 fn frame_of(location: &FrameLocation) -> Vec<u8> {
     let mut frame = vec![0; location.length as usize];
     location.read_exact_at(&mut frame, location.offset).unwrap();
@@ -46,7 +50,7 @@ fn staged_chunks_get_their_bits_only_once_they_are_written() {
 
 #[test]
 fn a_restart_forgets_buffered_chunks() {
-    let ((directory, store), task) = (new_store(1 << 30), layer(3));
+    let ((directory, store), task) = (new_store(1 << 30), compressed_layer(3));
     store.freeze_disk(Some(1 << 20));
     let layer = store.commit(&store.stage(task.content.clone()).unwrap(), &task.index, &task.sealed).unwrap();
     store.keep(&layer, 1, &task.pieces[1].frame, &task.pieces[1].data).unwrap();
@@ -57,7 +61,7 @@ fn a_restart_forgets_buffered_chunks() {
 
 #[test]
 fn only_chunks_that_were_read_and_that_a_peer_has_are_discarded() {
-    let ((_directory, store), task) = (new_store(1 << 30), layer(6));
+    let ((_directory, store), task) = (new_store(1 << 30), compressed_layer(6));
     store.freeze_disk(Some(LIMIT));
     let layer = store.commit(&store.stage(task.content.clone()).unwrap(), &task.index, &task.sealed).unwrap();
     store.keep(&layer, 0, &task.pieces[0].frame, &task.pieces[0].data).unwrap();

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use d7y_store::{FrameLocation, Layer, Staging, Usage};
 use d7y_types::BLOCK_BYTES;
 
-use super::{Begun, Kept, Role, State, TASKS, World, is_resumable, is_small};
+use super::{Begun, Kept, State, TASKS, World, is_resumable, is_small};
 use crate::fixture::pieces::{Piece, Task};
 
 /// Of a task with a directory, before its first piece: index, two files of bits and four small things, a block each.
@@ -62,7 +62,7 @@ impl World {
             }
             if let Some(begun) = begun {
                 begun.held.iter().for_each(|staging| check_staging(staging, begun));
-                bytes += begun.pieces.iter().map(|piece| self.staged_bytes(task, piece)).sum::<u64>();
+                bytes += begun.pieces.iter().map(|piece| piece.data.len() as u64).sum::<u64>();
             }
             bytes += kept.as_ref().filter(|_| !is_small(task)).map_or(0, |kept| kept_bytes(task, kept));
         }
@@ -73,11 +73,6 @@ impl World {
         let small = TASKS.iter().zip(&self.states).filter(|(task, _)| is_small(task));
         let small = small.filter_map(|(task, state)| Some((task.id().0, state.kept.as_ref()?.is_retained)));
         assert_eq!(listed, small.collect());
-    }
-
-    fn staged_bytes(&self, task: &Task, piece: &Piece) -> u64 {
-        let has_both_forms = self.role == Role::Node && !task.content.is_verbatim();
-        (piece.frame.len() + if has_both_forms { piece.data.len() } else { 0 }) as u64
     }
 
     /// As the disk has them. No table here has more slots than fit into a block.
@@ -117,7 +112,7 @@ fn check_staging(staging: &Staging, begun: &Begun) {
 
 fn kept_bytes(task: &Task, kept: &Kept) -> u64 {
     let of_piece = |(n, piece): (usize, &Piece)| {
-        let has_frame = kept.shareable[n] && !task.content.is_verbatim();
+        let has_frame = kept.shareable[n] && task.has_pack();
         usize::from(kept.readable[n]) * piece.data.len() + usize::from(has_frame) * piece.frame.len()
     };
     OVERHEAD_BYTES + task.pieces.iter().enumerate().map(of_piece).sum::<usize>() as u64

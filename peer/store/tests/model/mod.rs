@@ -21,7 +21,7 @@ const ROOMY: u64 = 4 << 20;
 static TASKS: LazyLock<Vec<Task>> = LazyLock::new(|| {
     let large = [
         Task::layer(1, &[1, 2, 0, 3, 4]),
-        Task::layer(2, &[0, 5, 6, 0]),
+        Task::compressed_layer(2, &[0, 5, 6, 0]),
         Task::file(1, &[7, 0, 8, 9, 0]),
         Task::file(2, &[0, 10, 0, 0, 11, 12]),
         Task::file(3, &[13, 14, 15, 16, 17]),

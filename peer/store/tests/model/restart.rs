@@ -77,7 +77,7 @@ impl World {
         if let Some(kept) = &mut state.kept {
             spoil(&whole, piece, damage);
             kept.readable[n] = false;
-            kept.shareable[n] &= !task.content.is_verbatim();
+            kept.shareable[n] &= task.has_pack();
             state.kept.take_if(|_| damage == Damage::Cut);
             self.met.insert("damage");
         }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use d7y_image::Codec;
 use d7y_store::{Recovered, Shortage, Staging, StoreError};
 
 use super::check::OVERHEAD_BYTES;
-use super::{Begun, Kept, Role, Step, TASKS, World, is_resumable, is_small};
+use super::{Begun, Kept, Step, TASKS, World, is_resumable, is_small};
 use crate::fixture::pieces::Piece;
 
 impl World {
@@ -83,8 +84,8 @@ impl World {
         let next = begun.pieces.len();
         let own = task.pieces.get(next)?;
         let piece = match step {
-            Step::Push if begun.honest(task) == next => own.clone(),
-            _ => Piece::after(&begun.pieces, &task.content, 0xee),
+            Step::Push if begun.honest(task) == next && own.chunk.codec != Codec::Zstd => own.clone(),
+            _ => Piece::after(&begun.pieces, 0xee),
         };
         let wanted = (piece.frame.len() + piece.data.len()) as u64;
         if let Some(pushed) = had_room(piece.push(self.store(), &staging)) {
@@ -117,9 +118,8 @@ impl World {
         if taken == honest && honest < begun.pieces.len() {
             self.met.insert("a lie cut off");
         }
-        let first = |count| task.pieces.iter().enumerate().map(|(n, it)| n < count || it.is_zero()).collect();
-        let on_device = if self.role == Role::Node || task.content.is_verbatim() { taken } else { 0 };
-        let kept = Kept { readable: first(on_device), shareable: first(taken), is_retained: false };
+        let here = Vec::from_iter(task.pieces.iter().enumerate().map(|(n, it)| n < taken || it.is_zero()));
+        let kept = Kept { readable: here.clone(), shareable: here, is_retained: false };
         self.states[number].kept = Some(kept);
         OVERHEAD_BYTES
     }
@@ -139,7 +139,7 @@ impl World {
         };
         if done.is_some() {
             kept.readable[n] = true;
-            kept.shareable[n] |= matches!(step, Step::Keep(_)) || task.content.is_verbatim();
+            kept.shareable[n] |= matches!(step, Step::Keep(_)) || !task.has_pack();
         }
         Some((frame.len() + data.len()) as u64)
     }

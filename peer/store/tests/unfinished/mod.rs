@@ -95,7 +95,7 @@ fn damage_to_a_part_costs_what_lies_behind_it_and_never_the_store() {
 fn a_lie_that_an_earlier_process_took_does_not_show_where_the_file_has_zeros() {
     let ((directory, store), file) = (new_store(ROOMY), Task::file(1, &[1, 0, 2, 3, 4]));
     begin(&store, &file, 1);
-    let lie = Piece::after(&file.pieces[..1], &file.content, 0xee);
+    let lie = Piece::after(&file.pieces[..1], 0xee);
     lie.push(&store, &store.stage(&file.content).unwrap()).unwrap();
     drop(store);
     assert_eq!(finish(&open(directory.path(), ROOMY), &file), 1);
@@ -108,7 +108,7 @@ fn a_record_that_was_given_up_at_a_start_proves_nothing_at_the_next() {
     begin(&open(directory.path(), ROOMY), &file, 2);
     let store = open(directory.path(), ROOMY);
     let staging = store.stage(&file.content).unwrap();
-    Piece::after(&file.pieces[..staging.len() as usize], &file.content, 0xee).push(&store, &staging).unwrap();
+    Piece::after(&file.pieces[..staging.len() as usize], 0xee).push(&store, &staging).unwrap();
     drop((staging, store));
     assert!(finish(&open(directory.path(), ROOMY), &file) > 0);
 }
@@ -163,11 +163,11 @@ fn the_limit_gives_way_to_a_layer_that_somebody_waits_for_but_idle_tasks_do_firs
     let (directory, layer) = (tempfile::tempdir().unwrap(), Task::layer(1, &[1]));
     let (store, idle) = (open(directory.path(), ROOMY), Task::file(1, &[1, 2, 3, 4, 5]));
     finish(&store, &idle);
-    store.budget().set_limit(PIECE_BYTES);
+    store.budget().set_limit(PIECE_BYTES - 1);
     let (staging, Piece { chunk, frame, data }) = (store.stage(&layer.content).unwrap(), &layer.pieces[0]);
     assert_eq!(store.push_needed(&staging, *chunk, frame, data).unwrap(), 0);
-    assert_eq!(store.usage().kept_bytes, (frame.len() + data.len()) as u64);
-    let refused = Piece::after(&layer.pieces, &layer.content, 2).push(&store, &staging);
+    assert_eq!(store.usage().kept_bytes, PIECE_BYTES);
+    let refused = Piece::after(&layer.pieces, 2).push(&store, &staging);
     assert!(matches!(refused, Err(StoreError::Full(Shortage::Limit))), "{refused:?}");
 }
 

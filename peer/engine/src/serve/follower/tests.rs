@@ -89,7 +89,7 @@ fn no_chunk_of_a_layer_is_sent_before_its_index() {
     let store = TestStore::new();
     let (chunk, data) = (store.commit(7).chunks().unwrap()[0], store.data(0));
     let staging = store.store.stage(layer()).unwrap();
-    store.store.push(&staging, chunk, &data, &data).unwrap();
+    store.store.push(&staging, chunk, &data).unwrap();
     let now = Progress { staging: Some(staging), staged_chunks: 1, ..Progress::default() };
     // A peer of 0.5.0 offers to relay them.
     let ((send, _feed), open) =
