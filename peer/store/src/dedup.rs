@@ -1,7 +1,7 @@
 //! Chunks that lie on this disk already, in another layer: version 2 of an application differs from version 1 in part.
 //!
 //! [`Store::find_duplicates`] looks once per layer, when its index has become known: it walks the chunk tables of all layers
-//! and notes for what is missing which other layer holds the same bytes (12 bytes a chunk, until it is settled). From
+//! and notes for what is missing which other layer holds the same bytes. From
 //! then on such a chunk counts as one that need not be fetched ([`Layer::counts_on`]). [`Store::take_duplicate`] brings it:
 //! when a reader wants it, or at its turn.
 //!
@@ -13,6 +13,7 @@
 //! Whatever is taken is hashed where it lies now before its bit is set. The limit counts every layer in full: when the
 //! other layer is evicted, the blocks are this one's alone.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -28,57 +29,32 @@ use crate::store::Store;
 use crate::table::prefix;
 use crate::verify::hash;
 
+/// The chunks that a layer may still take from others, by their numbers. `None` before the search.
+#[derive(Debug, Default)]
+pub(crate) struct Duplicates(RwLock<Option<BTreeMap<u32, Duplicate>>>);
+
 /// Another place of the same bytes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Duplicate {
-    number: u32,
-    /// The number of its source; none once the duplicate is settled.
-    source: Option<u16>,
+    /// Weak: an evicted layer must not keep its space.
+    source: Weak<Layer>,
+    /// The chunk's number in the source.
     of: u32,
-}
-
-/// The chunks that a layer may take from others. Weak: an evicted layer must not keep its space.
-#[derive(Debug, Default)]
-pub(crate) struct Duplicates(RwLock<Lookup>);
-
-#[derive(Debug, Default)]
-struct Lookup {
-    looked: bool,
-    sources: Vec<Weak<Layer>>,
-    /// Sorted by number.
-    duplicates: Vec<Duplicate>,
-    unsettled: usize,
 }
 
 impl Duplicates {
     pub fn has(&self, number: u32) -> bool {
-        self.0.read().duplicate(number).is_some()
+        self.0.read().as_ref().is_some_and(|found| found.contains_key(&number))
     }
 
-    fn get(&self, number: u32) -> Option<(Weak<Layer>, u32)> {
-        let found = self.0.read();
-        let duplicate = found.duplicate(number)?;
-        Some((found.sources.get(usize::from(duplicate.source?))?.clone(), duplicate.of))
+    fn get(&self, number: u32) -> Option<Duplicate> {
+        self.0.read().as_ref()?.get(&number).cloned()
     }
 
     fn settle(&self, number: u32) {
-        let mut found = self.0.write();
-        let Ok(at) = found.duplicates.binary_search_by_key(&number, |duplicate| duplicate.number) else {
-            return;
-        };
-        if found.duplicates[at].source.take().is_some() {
-            found.unsettled -= 1;
+        if let Some(found) = self.0.write().as_mut() {
+            found.remove(&number);
         }
-        if found.unsettled == 0 {
-            *found = Lookup { looked: true, ..Lookup::default() };
-        }
-    }
-}
-
-impl Lookup {
-    fn duplicate(&self, number: u32) -> Option<&Duplicate> {
-        let at = self.duplicates.binary_search_by_key(&number, |duplicate| duplicate.number).ok()?;
-        Some(&self.duplicates[at]).filter(|duplicate| duplicate.source.is_some())
     }
 }
 
@@ -91,23 +67,17 @@ impl Layer {
 
     /// True when [`Store::find_duplicates`] has been here.
     pub fn has_looked_for_duplicates(&self) -> bool {
-        self.duplicates.0.read().looked
+        self.duplicates.0.read().is_some()
     }
 
     /// In place of [`Store::find_duplicates`]: nothing is taken from other layers.
     pub fn forgo_duplicates(&self) {
-        *self.duplicates.0.write() = Lookup { looked: true, ..Lookup::default() };
+        *self.duplicates.0.write() = Some(BTreeMap::new());
     }
 
     /// Missing chunks that another layer of this store may hold.
     pub fn with_duplicates(&self) -> Vec<u32> {
-        let found = self.duplicates.0.read();
-        found
-            .duplicates
-            .iter()
-            .filter(|duplicate| duplicate.source.is_some())
-            .map(|duplicate| duplicate.number)
-            .collect()
+        self.duplicates.0.read().as_ref().map_or_else(Vec::new, |found| found.keys().copied().collect())
     }
 }
 
@@ -116,34 +86,26 @@ impl Store {
     /// chunk's hash is enough to be given its bytes.
     pub fn find_duplicates(&self, layer: &Layer) -> Result<usize, StoreError> {
         let wanted = Wanted::of(layer, self.keeps_devices())?;
-        let mut found = Lookup { looked: true, ..Lookup::default() };
+        let mut found = BTreeMap::new();
         if !wanted.hashes.is_empty() && !layer.is_small() {
             let others =
                 self.layers().into_iter().filter(|other| !other.is_small() && may_take(layer, other));
             let mut seen = vec![false; layer.chunk_count() as usize];
-            for source in others.take(usize::from(u16::MAX)) {
-                let before = found.duplicates.len();
-                let number = found.sources.len() as u16;
-                wanted.look_in(&source, self.keeps_devices(), &mut seen, |wanted, of| {
-                    found.duplicates.push(Duplicate { number: wanted, source: Some(number), of });
+            for source in others {
+                wanted.look_in(&source, self.keeps_devices(), &mut seen, |number, of| {
+                    found.insert(number, Duplicate { source: Arc::downgrade(&source), of });
                 });
-                if found.duplicates.len() > before {
-                    found.sources.push(Arc::downgrade(&source));
-                }
             }
         }
-        found.duplicates.sort_unstable_by_key(|duplicate| duplicate.number);
-        found.duplicates.shrink_to_fit();
-        found.unsettled = found.duplicates.len();
-        let count = found.unsettled;
-        *layer.duplicates.0.write() = found;
+        let count = found.len();
+        *layer.duplicates.0.write() = Some(found);
         Ok(count)
     }
 
     /// Takes a chunk from the other layer that was found to hold it. False when that layer has gone, or its bytes are
     /// not what they should be: then the chunk is to be fetched.
     pub fn take_duplicate(&self, layer: &Layer, number: u32) -> Result<bool, StoreError> {
-        let Some((source, of)) = layer.duplicates.get(number) else { return Ok(false) };
+        let Some(Duplicate { source, of }) = layer.duplicates.get(number) else { return Ok(false) };
         let is_here =
             if self.keeps_devices() { layer.has_data(number) } else { layer.shareable().get(number) };
         let taken = match source.upgrade().filter(|source| !is_here && self.holds(source)) {
