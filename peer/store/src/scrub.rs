@@ -2,8 +2,8 @@
 //!
 //! A set bit is believed as long as the machine is up; frames are hashed whenever they are decoded, devices are mounted
 //! and hashed by nobody. So one layer after the other is read from its disk and compared: its small files with what this
-//! process knows, its chunks and frames with the index. Damage is mended in place, from the chunk's own frame or its own
-//! data, with its bit still set: the device may be mounted, and whoever reads a mounted file cannot be held back. What
+//! process knows, its chunks and frames with the index. Corrupt data is repaired in place, from the chunk's own frame,
+//! with its bit still set: the device may be mounted, and whoever reads a mounted file cannot be held back. What
 //! cannot be mended here loses its bit and is the caller's to fetch.
 
 use std::borrow::Cow;
@@ -24,7 +24,6 @@ use crate::layer::Layer;
 use crate::reference::KeptReference;
 use crate::store::Store;
 use crate::uncached::Uncached;
-use crate::verify::hash;
 
 /// One layer being scrubbed.
 #[derive(Debug)]
@@ -43,8 +42,6 @@ pub struct Scrubbed {
     /// The forms that were damaged and could not be mended from what is here: they are to be fetched.
     pub data_lost: bool,
     pub frame_lost: bool,
-    /// The frame was damaged and is as it was again.
-    pub frame_mended: bool,
 }
 
 impl Scrub {
@@ -63,10 +60,6 @@ impl Scrub {
         };
         let (device, pack) = (open(DEVICE)?, layer.has_pack().then(|| open(PACK)).transpose()?);
         Ok(Self { store: store.clone(), layer: layer.clone(), device, pack })
-    }
-
-    pub fn layer(&self) -> &Arc<Layer> {
-        &self.layer
     }
 
     /// Compares the layer's small files with what this process knows, and writes anew what differs. False when the index
@@ -126,8 +119,7 @@ impl Scrub {
         if let Some(None) = frame {
             self.store.found_damage(&layer, number);
             layer.writer().withdraw_frame(number)?;
-            scrubbed.frame_mended = self.take_frame_from_data(number, chunk)?;
-            scrubbed.frame_lost = !scrubbed.frame_mended;
+            scrubbed.frame_lost = true;
         }
         Ok(scrubbed)
     }
@@ -171,20 +163,6 @@ impl Scrub {
         }
         self.layer.writer().withdraw_data(number)?;
         Ok(false)
-    }
-
-    /// A frame that is not compressed is the data; another one could come out with another length.
-    fn take_frame_from_data(&mut self, number: u32, chunk: &Chunk) -> Result<bool, StoreError> {
-        if chunk.codec != Codec::Raw || !self.layer.readable().get(number) {
-            return Ok(false);
-        }
-        let Ok(data) = self.device.read(chunk.device_range().offset, chunk.bytes() as usize) else {
-            return Ok(false);
-        };
-        if hash(data) != chunk.hash {
-            return Ok(false);
-        }
-        self.layer.writer().keep_frame(number, data).map(|()| true)
     }
 
     /// Zeros are holes; where there are none, or something has got into one, what is there is read.

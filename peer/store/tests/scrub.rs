@@ -264,15 +264,16 @@ fn a_chunk_without_a_frame_is_given_up_and_written_anew_in_its_place() {
 }
 
 #[test]
-fn a_raw_frame_is_mended_from_its_data() {
+fn a_corrupt_raw_frame_is_fetched_again() {
     // One compressed chunk gives the layer a pack.
     let rig = Rig::new(noise().with_raw(&[0, 1]), 4);
     flip(&rig.file("pack"), 5);
     let mut scrub = Scrub::begin(&rig.store, &rig.layer().unwrap()).unwrap();
     let look = scrub.check(0).unwrap();
-    assert!(look.frame_mended && !look.frame_lost, "{look:?}");
+    assert!(look.frame_lost && !look.data_lost, "{look:?}");
     assert_eq!(rig.damaged(), 1);
-    rig.assert_whole("mended");
+    rig.fetch(&rig.layer().unwrap(), 0);
+    rig.assert_whole("fetched");
 }
 
 #[test]

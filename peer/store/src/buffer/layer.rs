@@ -85,10 +85,6 @@ impl Layer {
         self.backlog.look(|task| Some(task.has_discarded())) == Some(true)
     }
 
-    pub fn is_discarded(&self, number: u32) -> bool {
-        matches!(self.backlog.place(number), Place::Nowhere)
-    }
-
     /// The chunks that were discarded since the last call. `None` if children need no new map.
     pub fn take_discarded(&self) -> Option<Vec<u32>> {
         self.backlog.look(|task| task.changes.as_ref().map(drop))?;

@@ -16,19 +16,16 @@ use crate::fetch::handle::{Brought, Command, FetchError, Giver, Interest, ReadKi
 pub struct Lost {
     pub data: Vec<u32>,
     pub frames: Vec<u32>,
-    /// Frames that could be made anew: peers that were sent the damaged ones may ask again.
-    pub mended: Vec<u32>,
 }
 
 impl Lost {
     pub fn note(&mut self, number: u32, look: &Scrubbed) {
         self.data.extend(look.data_lost.then_some(number));
         self.frames.extend(look.frame_lost.then_some(number));
-        self.mended.extend(look.frame_mended.then_some(number));
     }
 
     pub fn is_empty(&self) -> bool {
-        self.data.is_empty() && self.frames.is_empty() && self.mended.is_empty()
+        self.data.is_empty() && self.frames.is_empty()
     }
 }
 
@@ -235,9 +232,8 @@ impl Downloader {
         });
     }
 
-    /// Fetches what the disk has lost, and says what is here again. Data with the urgency of a read: the device may be mounted, and then nobody asks.
+    /// Fetches what the disk has lost. Data with the urgency of a read: the device may be mounted, and then nobody asks.
     pub async fn refetch(&self, layer: &Arc<Layer>, lost: Lost) -> Result<(), FetchError> {
-        lost.mended.iter().for_each(|number| self.context.haves.announce(layer.pack(), *number));
         if !lost.frames.is_empty() {
             self.fetcher.send(Command::Add(layer.clone(), Interest::Refetch(lost.frames))).await;
         }
