@@ -263,10 +263,8 @@ impl FetchLoop {
         let absent = (0..layer.chunk_count()).filter(|number| !self.context.counts_on(layer, *number));
         self.tell(layer.digest(), TaskEvent::Absent(absent.collect()));
         if background {
-            self.tell(
-                layer.digest(),
-                TaskEvent::Wanted(Lane::Background, (0..layer.chunk_count()).collect()),
-            );
+            let all = (0..layer.chunk_count()).collect();
+            self.tell(layer.digest(), TaskEvent::Wanted(Lane::Background, all));
         }
     }
 
