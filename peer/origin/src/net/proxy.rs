@@ -13,6 +13,7 @@ use http::{HeaderValue, Uri};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use ipnet::IpNet;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -55,7 +56,7 @@ struct Exempt {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ExemptHost {
     All,
-    Network(IpAddr, u8),
+    Network(IpNet),
     /// The name itself and what is below it, or only the latter.
     Domain {
         suffix: String,
@@ -157,8 +158,8 @@ impl Exempt {
             return None;
         }
         if let Some((address, bits)) = text.split_once('/') {
-            let (address, bits) = (address.parse().ok()?, bits.parse().ok()?);
-            return Some(Self { host: ExemptHost::Network(address, bits), port: None });
+            let network = IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok()?;
+            return Some(Self { host: ExemptHost::Network(network), port: None });
         }
         let whole = text.trim_start_matches('[').trim_end_matches(']');
         let (host, port) = match (whole.parse::<IpAddr>(), text.rsplit_once(':')) {
@@ -169,7 +170,7 @@ impl Exempt {
         };
         let host = match host.parse::<IpAddr>() {
             _ if host == "*" => ExemptHost::All,
-            Ok(address) => ExemptHost::Network(address, 128),
+            Ok(address) => ExemptHost::Network(address.to_canonical().into()),
             Err(_) => {
                 let name = host.strip_prefix('*').unwrap_or(host);
                 let suffix = format!(".{}", name.trim_start_matches('.'));
@@ -182,26 +183,13 @@ impl Exempt {
     fn covers(&self, host: &str, address: Option<IpAddr>, port: u16) -> bool {
         let host_fits = match (&self.host, address) {
             (ExemptHost::All, _) => true,
-            (ExemptHost::Network(network, bits), Some(address)) => same_network(*network, address, *bits),
+            (ExemptHost::Network(network), Some(address)) => network.contains(&address.to_canonical()),
             (ExemptHost::Domain { suffix, itself }, None) => {
                 host.ends_with(suffix) || (*itself && host == &suffix[1..])
             }
             _ => false,
         };
         host_fits && self.port.is_none_or(|only| only == port)
-    }
-}
-
-fn same_network(network: IpAddr, address: IpAddr, bits: u8) -> bool {
-    let shift = |width: u32| width.saturating_sub(u32::from(bits));
-    match (network.to_canonical(), address.to_canonical()) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => {
-            (a.to_bits() ^ b.to_bits()).checked_shr(shift(32)).unwrap_or(0) == 0
-        }
-        (IpAddr::V6(a), IpAddr::V6(b)) => {
-            (a.to_bits() ^ b.to_bits()).checked_shr(shift(128)).unwrap_or(0) == 0
-        }
-        _ => false,
     }
 }
 
