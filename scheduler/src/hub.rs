@@ -62,18 +62,9 @@ struct Session {
     address: String,
     is_certified: bool,
     is_seed: bool,
-    reach: Reach,
     observed: Observed,
     /// The callers that wait for this peer's answers, by the id of their query.
     queries: HashMap<u64, oneshot::Sender<wire::Answer>>,
-}
-
-/// The schedulers that a peer can use at once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// Only this one, like a peer of release 7c55f28.
-    One,
-    Several,
 }
 
 /// A connected peer's place in the hub; worthless once the peer has a newer session.
@@ -132,7 +123,6 @@ impl Hub {
         &self,
         info: PeerInfo,
         incarnation: String,
-        reach: Reach,
         outbox: &Arc<Outbox>,
     ) -> Result<Member, SessionEnd> {
         let mut state = self.state.lock();
@@ -154,18 +144,16 @@ impl Hub {
             address,
             is_certified: info.is_certified,
             is_seed: info.role == Role::Seed,
-            reach,
             observed: Observed::default(),
             queries: HashMap::new(),
         };
         let others = state.sessions.len();
         state.readiness.peer_arrives(others, self.started.elapsed());
-        if let Some(older) = state.remove_session(&info.id) {
+        if let Some(older) = state.sessions.remove(&info.id) {
             older.outbox.close(SessionEnd::Replaced);
         }
-        state.readiness.count_single_session_peer((reach == Reach::One).into());
         state.publish_readiness(self.started.elapsed());
-        session.tell_if_several(Outgoing::State(state.readiness.published()));
+        outbox.push(Outgoing::State(state.readiness.published()));
         state.sessions.insert(info.id.clone(), session);
         let seed = info.role == Role::Seed;
         self.carry_out(&mut state, Event::PeerAnnounced(info));
@@ -206,7 +194,7 @@ impl Hub {
     pub fn leave(&self, member: &Member) {
         let mut state = self.state.lock();
         if state.is_current(member) {
-            state.remove_session(&member.peer);
+            state.sessions.remove(&member.peer);
             self.carry_out(&mut state, Event::PeerGone { peer: member.peer.clone() });
             state.crowd += 1;
             state.preheats.gone(&member.peer);
@@ -362,24 +350,10 @@ impl Hub {
     }
 }
 
-impl Session {
-    fn tell_if_several(&self, message: Outgoing) {
-        if self.reach == Reach::Several {
-            self.outbox.push(message);
-        }
-    }
-}
-
 impl State {
-    fn remove_session(&mut self, peer: &PeerId) -> Option<Session> {
-        let session = self.sessions.remove(peer)?;
-        self.readiness.count_single_session_peer(-isize::from(session.reach == Reach::One));
-        Some(session)
-    }
-
     fn publish_readiness(&mut self, now: Duration) {
         if let Some(state) = self.readiness.publish(now) {
-            self.sessions.values().for_each(|session| session.tell_if_several(Outgoing::State(state)));
+            self.sessions.values().for_each(|session| session.outbox.push(Outgoing::State(state)));
         }
     }
 
@@ -387,7 +361,7 @@ impl State {
     fn tell_quarantine(&self, liar: &PeerId, reporters: [&PeerId; 2]) {
         let Some(liar) = self.sessions.get(liar) else { return };
         for session in reporters.into_iter().filter_map(|peer| self.sessions.get(peer)) {
-            session.tell_if_several(Outgoing::Quarantined { address: liar.address.clone() });
+            session.outbox.push(Outgoing::Quarantined { address: liar.address.clone() });
         }
     }
 

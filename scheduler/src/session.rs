@@ -8,9 +8,7 @@ use std::time::Duration;
 use d7y_chassis::{DrainGuard, OnEnd, Tasks};
 use d7y_identity::{Caller, Component};
 use d7y_proto::scheduler::peer_message::Message;
-use d7y_proto::scheduler::{
-    INCARNATION_HEADER, PeerMessage, SEVERAL_SESSIONS_HEADER, SchedulerMessage, Welcome, scheduler_server,
-};
+use d7y_proto::scheduler::{INCARNATION_HEADER, PeerMessage, SchedulerMessage, Welcome, scheduler_server};
 use d7y_types::Role;
 use futures_util::{Stream, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -19,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::Config;
 use crate::convert;
-use crate::hub::{Hub, Member, Reach};
+use crate::hub::{Hub, Member};
 use crate::outbox::{Next, Outbox, Outgoing};
 use crate::status::SessionEnd;
 
@@ -68,10 +66,7 @@ impl scheduler_server::Scheduler for Sessions {
             .map_err(|_| Status::unavailable("too many peers are connecting to the scheduler; try again"))?;
         let caller = d7y_identity::caller(&request).cloned().unwrap_or_else(|| Caller::unknown(None));
         let outbox = Arc::new(Outbox::default());
-        let is_several = request.metadata().contains_key(SEVERAL_SESSIONS_HEADER);
-        let reach = if is_several { Reach::Several } else { Reach::One };
-        let arrival =
-            Arrival { inbound: request.into_inner(), caller, reach, newcomer, outbox: outbox.clone() };
+        let arrival = Arrival { inbound: request.into_inner(), caller, newcomer, outbox: outbox.clone() };
         let sessions = self.clone();
         self.tasks.spawn("session", OnEnd::Expected, async move {
             sessions.attend(arrival).await;
@@ -87,7 +82,6 @@ impl scheduler_server::Scheduler for Sessions {
 struct Arrival {
     inbound: Streaming<PeerMessage>,
     caller: Caller,
-    reach: Reach,
     newcomer: OwnedSemaphorePermit,
     outbox: Arc<Outbox>,
 }
@@ -171,7 +165,7 @@ impl Sessions {
         }
         let (id, role, address) = (info.id.clone(), info.role, info.address.clone());
         let heartbeat_interval_ms = u32::try_from(self.heartbeat.as_millis()).unwrap_or(u32::MAX);
-        let member = self.hub.join(info, incarnation.clone(), arrival.reach, &arrival.outbox)?;
+        let member = self.hub.join(info, incarnation.clone(), &arrival.outbox)?;
         // It has opened nothing yet: nothing was queued before this.
         let name = self.name.get().cloned().unwrap_or_default();
         arrival.outbox.push(Outgoing::Welcome(Welcome { heartbeat_interval_ms, name }));

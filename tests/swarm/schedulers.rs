@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::daemon::Scheduler;
 use crate::layer::TestLayer;
 use crate::liar::{Liar, Lie};
-use crate::liars::{Session, announce};
+use crate::liars::Session;
 use crate::managed::{Site, layer_requests, placements};
 use crate::rig::{Cluster, FROM_ORIGIN, Peer, SEED_KEY, member, metric_at, total, wait_for_metric_at};
 use crate::scheduled::join_with;
@@ -184,23 +184,6 @@ async fn two_addresses_of_one_scheduler_make_one_session() {
     let (registry, layer) = (FakeRegistry::start().await, TestLayer::random(5, 10_000));
     node.assert_reads(&layer.push(&registry), &layer).await;
     assert_eq!(metric_at(scheduler.metrics, &format!("{ended}{{reason=\"replaced\"}}")).await, 0.0);
-}
-
-/// The session opens as one of release 7c55f28 does.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_peer_with_one_session_draws_all_tasks_to_its_scheduler() {
-    let (registry, cluster) = (FakeRegistry::start().await, Cluster::new());
-    let (a, b) = (scheduler("a").await, scheduler("b").await);
-    let nodes = nodes(&cluster, 2, &[a.address, b.address], &[&a, &b]).await;
-    let channel = crate::joined::to(b.address, &member("old"), d7y_identity::Component::Scheduler).await;
-    let come_and_go = async {
-        let old = Session::open(channel, announce("old", wire::Role::Node, "127.0.0.1:1")).await.unwrap();
-        b.wait_for_metric("open_tasks", 1.0).await;
-        a.wait_for_metric("open_tasks", 0.0).await;
-        drop(old);
-        a.wait_for_metric("open_tasks", 1.0).await;
-    };
-    read_across(&registry, &layer_of(&registry, &["a", "b"]), &nodes, come_and_go).await;
 }
 
 /// The two layers belong to different schedulers, and the budget allows one download.

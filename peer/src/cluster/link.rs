@@ -141,22 +141,29 @@ impl<'a> SchedulerLink<'a> {
         roster.update(self.number, |link| link.phase = Phase::Connected);
         let (send, outbound) = mpsc::channel(OUTBOUND_QUEUE);
         let mut request = tonic::Request::new(ReceiverStream::new(outbound));
+        // Without this header, a scheduler of release 0.5.0 draws all tasks to itself.
         request.metadata_mut().insert(SEVERAL_SESSIONS_HEADER, MetadataValue::from_static("1"));
         let mut client = SchedulerClient::new(channel);
         let answer = client.session(request).await?;
         let header = answer.metadata().get(INCARNATION_HEADER).and_then(|value| value.to_str().ok());
-        // A scheduler of release 7c55f28 has no identity, so all addresses of one entry count as one scheduler.
-        let (is_old, incarnation) = (header.is_none(), header.unwrap_or(&self.entry).to_owned());
+        let incarnation = header
+            .ok_or_else(|| SessionError::Lost("the scheduler is too old; upgrade it".to_owned()))?
+            .to_owned();
         // A second announcement to the same scheduler would end the first session.
         if !roster.claim(self.number, &incarnation) {
             return Err(SessionError::Duplicate(incarnation));
         }
         let _ =
             send.try_send(PeerMessage { message: Some(peer_message::Message::Announce(announce.clone())) });
-        let state = SchedulerState { joining_since_ms: 0, has_single_session_peers: is_old };
         let id = cluster.open_session();
-        let scheduler = KnownScheduler { session: id, name: self.entry.clone(), incarnation, state };
-        let session = OpenSession { link: self, id, is_old, send, measure: watch::Sender::default() };
+        // The welcome brings the name.
+        let scheduler = KnownScheduler {
+            session: id,
+            name: String::new(),
+            incarnation,
+            state: SchedulerState::default(),
+        };
+        let session = OpenSession { link: self, id, send, measure: watch::Sender::default() };
         tokio::select! {
             () = session.say() => Ok(()),
             () = super::probes::answer(session.measure.subscribe(), &session.send) => Ok(()),
@@ -175,8 +182,6 @@ impl Drop for SchedulerLink<'_> {
 struct OpenSession<'a> {
     link: &'a SchedulerLink<'a>,
     id: SessionId,
-    /// The scheduler is of release 7c55f28.
-    is_old: bool,
     send: mpsc::Sender<PeerMessage>,
     /// The scheduler's latest request for round-trip times.
     measure: watch::Sender<Measure>,
@@ -189,7 +194,7 @@ impl OpenSession<'_> {
             let message = match message {
                 peer_message::Message::Heartbeat(mut heartbeat) => {
                     heartbeat.vitals = Some(observed.vitals());
-                    match cluster.is_counted_elsewhere(self.id) && !self.is_old {
+                    match cluster.is_counted_elsewhere(self.id) {
                         true => peer_message::Message::SecondaryHeartbeat(heartbeat),
                         false => peer_message::Message::Heartbeat(heartbeat),
                     }
@@ -230,9 +235,7 @@ impl OpenSession<'_> {
     }
 
     fn welcome(&self, welcome: Welcome, scheduler: &mut KnownScheduler, heartbeat: &mut Interval) {
-        if !welcome.name.is_empty() {
-            scheduler.name = welcome.name;
-        }
+        scheduler.name = welcome.name;
         self.update(|link| link.phase = Phase::Welcomed(scheduler.clone()));
         // Traffic is counted from the first one on.
         self.link.context.cluster.beat(self.id);

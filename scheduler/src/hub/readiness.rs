@@ -11,7 +11,6 @@ pub(super) struct Readiness {
     join_delay: Duration,
     /// The start of joining: as the time since the scheduler's start, and in milliseconds since 1970.
     joining: Option<(Duration, u64)>,
-    single_session_peers: usize,
     /// The state that the peers were last sent.
     published: SchedulerState,
 }
@@ -31,10 +30,6 @@ impl Readiness {
         self.joining = Some((now, u64::try_from(since).unwrap_or(u64::MAX).max(1)));
     }
 
-    pub fn count_single_session_peer(&mut self, change: isize) {
-        self.single_session_peers = self.single_session_peers.saturating_add_signed(change);
-    }
-
     pub fn published(&self) -> SchedulerState {
         self.published
     }
@@ -42,10 +37,7 @@ impl Readiness {
     /// Returns the state if it differs from the one that was published last.
     pub fn publish(&mut self, now: Duration) -> Option<SchedulerState> {
         self.joining.take_if(|(began, _)| now >= *began + self.join_delay);
-        let state = SchedulerState {
-            joining_since_ms: self.joining.map_or(0, |(_, since)| since),
-            has_single_session_peers: self.single_session_peers > 0,
-        };
+        let state = SchedulerState { joining_since_ms: self.joining.map_or(0, |(_, since)| since) };
         (std::mem::replace(&mut self.published, state) != state).then_some(state)
     }
 }

@@ -125,10 +125,17 @@ impl Peer {
         }
     }
 
+    /// Skips the messages that matter only to a peer with several schedulers.
     pub async fn hear(&mut self) -> Result<Option<Heard>, Status> {
-        let message =
-            tokio::time::timeout(PATIENCE, self.inbound.message()).await.expect("nothing was heard")?;
-        Ok(message.map(|message| message.message.expect("the scheduler sends what this contract knows")))
+        loop {
+            let message =
+                tokio::time::timeout(PATIENCE, self.inbound.message()).await.expect("nothing was heard")?;
+            let heard =
+                message.map(|message| message.message.expect("the scheduler sends what this contract knows"));
+            if !matches!(heard, Some(Heard::State(_) | Heard::Quarantined(_))) {
+                return Ok(heard);
+            }
+        }
     }
 
     pub async fn assigned(&mut self) -> Assignment {

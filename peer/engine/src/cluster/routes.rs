@@ -2,8 +2,8 @@
 //!
 //! The order depends only on what the schedulers say about themselves, so peers with the same sessions agree on it.
 //!
-//! The *name* is the scheduler's `name`, or its `host:port` if it reports none. The first scheduler is the task's *owner*, and the
-//! second its *standby*. Two rules (`docs/adr/0045`) come before the score.
+//! The *name* is the one in the scheduler's welcome. The first scheduler is the task's *owner*, and the second its *standby*.
+//! A joining scheduler ranks behind the ready ones, whatever its score (`docs/adr/0045`).
 //! Other data has another key in place of the task ID:
 //!
 //! | Data | Key |
@@ -87,7 +87,7 @@ impl Routes {
 fn rank<'a>(
     entry: &'a (KnownScheduler, NameHash),
     key: &Sha256Digest,
-) -> (u64, bool, Reverse<u64>, &'a str, &'a str) {
+) -> (u64, Reverse<u64>, &'a str, &'a str) {
     let (KnownScheduler { name, incarnation, state, .. }, hash) = entry;
-    (state.joining_since_ms, !state.has_single_session_peers, Reverse(hash.score(key)), name, incarnation)
+    (state.joining_since_ms, Reverse(hash.score(key)), name, incarnation)
 }

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 
 use super::*;
 
-const READY: SchedulerState = SchedulerState { joining_since_ms: 0, has_single_session_peers: false };
+const READY: SchedulerState = SchedulerState { joining_since_ms: 0 };
 
 fn tasks() -> impl Iterator<Item = Sha256Digest> {
     (0..60).map(|number| Sha256Digest([number; 32]))
@@ -82,17 +82,9 @@ fn only_moved_tasks_are_announced_and_withdrawn() {
 }
 
 #[test]
-fn joining_and_old_peers_decide_before_the_hash() {
-    let state = |joining_since_ms, has_single_session_peers| SchedulerState {
-        joining_since_ms,
-        has_single_session_peers,
-    };
-    let table = [
-        (READY, state(5, false)),
-        (READY, state(5, true)),
-        (state(4, false), state(5, false)),
-        (state(0, true), READY),
-    ];
+fn joining_decides_before_the_hash() {
+    let joining = |joining_since_ms| SchedulerState { joining_since_ms };
+    let table = [(READY, joining(5)), (joining(4), joining(5))];
     for (winner, loser) in table {
         let cluster = Cluster::new(Arc::default());
         let a = KnownScheduler { state: winner, ..candidate(&cluster, "a") };
