@@ -29,14 +29,6 @@ pub struct FdStore {
     metrics: Arc<Metrics>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ParkError {
-    #[error("the peer already holds too many file descriptors for the snapshotter")]
-    TooMany,
-    #[error("a descriptor's name must consist of letters, digits and dashes")]
-    Name,
-}
-
 impl FdStore {
     /// Begins with what the service manager kept of the peer before.
     pub fn new(inherited: Vec<(String, OwnedFd)>, metrics: Arc<Metrics>) -> Self {
@@ -45,14 +37,15 @@ impl FdStore {
         Self { descriptors, servers: Arc::default(), manager: Notifier::from_environment(), metrics }
     }
 
-    pub fn put(&self, name: String, descriptor: OwnedFd) -> Result<(), ParkError> {
+    /// The error is a message for the snapshotter.
+    pub fn put(&self, name: String, descriptor: OwnedFd) -> Result<(), &'static str> {
         // It becomes a part of a message to the service manager.
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            return Err(ParkError::Name);
+            return Err("a descriptor's name must consist of letters, digits and dashes");
         }
         let mut descriptors = self.descriptors.lock();
         if descriptors.len() >= MOST && !descriptors.contains_key(&name) {
-            return Err(ParkError::TooMany);
+            return Err("the peer already holds too many file descriptors for the snapshotter");
         }
         self.manager.remove_descriptor(&name);
         self.manager.store_descriptor(&name, descriptor.as_fd());
