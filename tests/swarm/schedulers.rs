@@ -298,6 +298,6 @@ async fn a_liar_caught_on_tasks_of_two_schedulers_is_quarantined_by_both() {
 async fn status_counts_connected_and_listed_schedulers() {
     let (cluster, way, a) = (Cluster::new(), Way::new(Line::Refused).await, scheduler("a").await);
     let status = node(&cluster, "node", &[a.address, way.address]).await.status().await;
-    assert_eq!(status.schedulers, Some(d7y_peer::status::SchedulersView { connected: 1, listed: 2 }));
+    assert_eq!(status.schedulers, d7y_peer::status::SchedulersView { connected: 1, listed: 2 });
     assert_eq!(status.gossip, None);
 }

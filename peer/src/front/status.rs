@@ -19,23 +19,18 @@ pub struct StatusView {
     pub role: Role,
     pub scheduler_connected: bool,
     /// Works without a scheduler, by its configuration or by a flag.
-    #[serde(default)]
     pub standalone: bool,
     pub store: StoreView,
     /// Peers with an open connection to fetch from.
     pub parents: Vec<ParentView>,
     pub layers: Vec<LayerView>,
-    #[serde(default)]
     pub untrusted_seeds: Vec<UntrustedSeedView>,
-    /// Absent in release 7c55f28.
-    pub schedulers: Option<SchedulersView>,
+    pub schedulers: SchedulersView,
     /// Absent unless the peer uses gossip.
     pub gossip: Option<GossipView>,
     /// `topology.zone`, or else the zone that a scheduler named for the latest download.
     pub zone: Option<String>,
-    #[serde(default)]
     pub layers_at_risk: Vec<RiskView>,
-    #[serde(default)]
     pub unshared: Vec<UnsharedView>,
 }
 
@@ -62,8 +57,7 @@ pub struct StoreView {
     pub kept_bytes: u64,
     pub limit_bytes: u64,
     pub evicted_layers: u64,
-    /// Absent in release 0.3.0.
-    pub disk: Option<DiskView>,
+    pub disk: DiskView,
 }
 
 /// The speed of the store's disk, and its effect since the peer started. [`DiskStatus`] describes the fields.
@@ -127,7 +121,6 @@ pub struct LayerView {
     pub chunks: u32,
     pub chunks_present: u32,
     /// Written before the last reboot, and not counted as present until they are verified.
-    #[serde(default)]
     pub chunks_unverified: u32,
     pub device_bytes: u64,
     pub origin_bytes: u64,
@@ -192,7 +185,7 @@ fn status(config: &Config, peer_id: &str, services: &Services, gossip: Option<Go
             kept_bytes: usage.kept_bytes,
             limit_bytes: usage.limit_bytes,
             evicted_layers: usage.evicted_layers,
-            disk: Some(disk_status(&services.engine).into()),
+            disk: disk_status(&services.engine).into(),
         },
         parents: parents
             .map(|parent| ParentView { address: parent.address.to_string(), role: role(parent.seed) })
@@ -204,7 +197,7 @@ fn status(config: &Config, peer_id: &str, services: &Services, gossip: Option<Go
             .into_iter()
             .map(|(public_key, address)| UntrustedSeedView { address, public_key })
             .collect(),
-        schedulers: Some(services.overview.schedulers()),
+        schedulers: services.overview.schedulers(),
         gossip,
         zone: Some(config.topology.zone.clone())
             .filter(|zone| !zone.is_empty())

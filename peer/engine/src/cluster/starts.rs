@@ -126,8 +126,7 @@ impl Starts {
     }
 
     fn note_health(&self, reason: &str) {
-        // Release b4bb11d8 answers with its starts.
-        if reason.is_empty() || reason.starts_with('[') {
+        if reason.is_empty() {
             *self.outage.lock() = None;
         } else {
             let reason: String = reason.chars().take(MAX_TEXT_CHARS).collect();
@@ -201,7 +200,7 @@ mod tests {
         for (answer, expected) in [
             (Some(""), None),
             (None, Some(SILENT)),
-            (Some("[]"), None),
+            (Some(""), None),
             (Some("no descriptors"), Some("d7y-snapshotter is unhealthy (no descriptors)")),
             (Some(""), None),
         ] {

@@ -80,7 +80,7 @@ impl Node {
         };
         let alarm = if peer.is_some() { store_alarm(places.peer).await } else { None };
         let disk_problem = probe.problem(&places.store).await.or(alarm);
-        let disk_problem = disk_problem.or_else(|| speed_problem(&peer.as_ref()?.store.disk?));
+        let disk_problem = disk_problem.or_else(|| speed_problem(&peer.as_ref()?.store.disk));
         Self { peer, images, volumes, events, faults, disk_problem, uninstall_pending }
     }
 
@@ -175,8 +175,8 @@ fn speed_problem(disk: &DiskView) -> Option<String> {
 fn place_in_cluster(peer: &StatusView) -> String {
     let mut text =
         format!("scheduler {}", if peer.scheduler_connected { "connected" } else { "not connected" });
-    if let Some(schedulers) = peer.schedulers.filter(|schedulers| schedulers.listed > 1) {
-        text += &format!(" ({} of {})", schedulers.connected, schedulers.listed);
+    if peer.schedulers.listed > 1 {
+        text += &format!(" ({} of {})", peer.schedulers.connected, peer.schedulers.listed);
     }
     if let Some(gossip) = peer.gossip {
         let isolated = if gossip.isolated { " (no other member answers)" } else { "" };
@@ -262,8 +262,8 @@ mod tests {
     fn an_incomplete_file_shows_its_cause_once_its_download_has_stopped() {
         let file = |quiet_ms: u64, incomplete: Option<&str>| -> LayerView {
             let view = serde_json::json!({
-                "digest": "sha256:0123456789abcdef", "chunks": 4, "chunksPresent": 1, "deviceBytes": 4096,
-                "originBytes": 0, "seedBytes": 0, "nodeBytes": 0, "reusedBytes": 0,
+                "digest": "sha256:0123456789abcdef", "chunks": 4, "chunksPresent": 1, "chunksUnverified": 0,
+                "deviceBytes": 4096, "originBytes": 0, "seedBytes": 0, "nodeBytes": 0, "reusedBytes": 0,
                 "quietMs": quiet_ms, "incomplete": incomplete,
             });
             serde_json::from_value(view).unwrap()

@@ -98,7 +98,7 @@ async fn gossip_members_schedulers_and_zone_are_shown() {
         ),
     ];
     for (members, listed, check, head) in table {
-        let mut status = status_of_old_peer(Some("schedulerConnected"));
+        let mut status = peer_status(Some("schedulerConnected"));
         status["gossip"] = serde_json::json!({"members": members, "isolated": members == 1});
         status["schedulers"] = serde_json::json!({"connected": 1, "listed": listed});
         status["zone"] = "z".into();
@@ -126,7 +126,7 @@ async fn status_names_a_slow_disk() {
         (500_000_000, 0, Some("waits for it in memory")),
         (0, 40_000, Some("downloads were faster than the disk for 40s")),
     ] {
-        let mut status = status_of_old_peer(None);
+        let mut status = peer_status(None);
         status["store"]["disk"] = serde_json::json!({
             "writeBytesPerSecond": 125_000_000, "bufferedBytes": buffered, "bufferLimitBytes": 1 << 30,
             "behindMs": behind_ms, "discardedBytes": 0, "uploadWaitMs": 0,
@@ -205,16 +205,19 @@ fn a_registry_is_asked_as_the_running_peer_would_ask() {
 }
 
 async fn answering_peer(told: Option<&str>) -> std::net::SocketAddr {
-    answering(status_of_old_peer(told)).await
+    answering(peer_status(told)).await
 }
 
-/// Has only fields that release 7c55f28 has.
-fn status_of_old_peer(told: Option<&str>) -> serde_json::Value {
-    let store = serde_json::json!({"directory": "/s", "keptBytes": 0, "limitBytes": 1, "evictedLayers": 0});
+fn peer_status(told: Option<&str>) -> serde_json::Value {
+    let store = serde_json::json!({
+        "directory": "/s", "keptBytes": 0, "limitBytes": 1, "evictedLayers": 0,
+        "disk": d7y_peer::status::DiskView::default(),
+    });
     serde_json::json!({
         "peerId": "a", "role": "node", "schedulerConnected": told == Some("schedulerConnected"),
         "standalone": told == Some("standalone"),
-        "store": store, "parents": [], "layers": [],
+        "store": store, "parents": [], "layers": [], "schedulers": {"connected": 0, "listed": 0},
+        "untrustedSeeds": [], "layersAtRisk": [], "unshared": [],
     })
 }
 

@@ -16,7 +16,7 @@ const NOTICEABLE_MS: u64 = 30_000;
 /// Other checks report a peer that does not answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// There is no check for a peer that does not answer, or is too old to measure its disk.
+/// There is no check for a peer that does not answer.
 pub async fn check(settings: &Settings) -> Option<Check> {
     // With a wait, the answer leaves out the layers.
     let wanted = GetStatus { wait_ms: 1, lacked_room: 0 };

@@ -96,7 +96,9 @@ async fn seed(identity: Identity) -> SocketAddr {
 pub const DOUBTED: &str = "3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c";
 /// What `/status` says on a node that does not trust a seed.
 const DOUBTS: &str = r#"{"peerId": "node", "role": "node", "schedulerConnected": true, "parents": [], "layers": [],
-    "store": {"directory": "/", "keptBytes": 0, "limitBytes": 0, "evictedLayers": 0},
+    "standalone": false, "schedulers": {"connected": 1, "listed": 1}, "layersAtRisk": [], "unshared": [],
+    "store": {"directory": "/", "keptBytes": 0, "limitBytes": 0, "evictedLayers": 0, "disk": {"writeBytesPerSecond": 0,
+        "bufferedBytes": 0, "bufferLimitBytes": 0, "behindMs": 0, "discardedBytes": 0, "uploadWaitMs": 0}},
     "untrustedSeeds": [{"address": "seed:65003", "publicKey": "3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c"}]}"#;
 
 /// Says the same whatever it is asked.
