@@ -125,11 +125,6 @@ impl Args {
         self.scope.as_deref().unwrap_or(if is_for_nodes { "all-peers" } else { "single-seed" })
     }
 
-    pub fn has_share_of_nodes(&self) -> bool {
-        let is_removal = self.images.first().is_some_and(|verb| verb == "rm");
-        self.min_share.is_some() && self.ips.is_empty() && !self.scope().contains("seed") && !is_removal
-    }
-
     pub fn has_manifests(&self) -> bool {
         !self.filename.is_empty() || self.kustomize.is_some()
     }

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::args::Args;
@@ -148,17 +148,10 @@ pub async fn cancel_all(api: &Api, jobs: &[Job]) {
     }
 }
 
-/// Creates a job. An older manager ignores the arguments that it does not know, which is an error for those that decide the result.
+/// Creates a job.
 async fn add(api: &Api, body: &Value, label: &Label, jobs: &mut Vec<Job>) -> Result<()> {
     let made = api.post("/api/v1/jobs", body).await?;
     jobs.push(Job::new(label.clone(), &made)?);
-    for (key, flag) in
-        [("min_share", "--min-share"), ("pin_until", "--pin-until"), ("selector", "--selector and -f")]
-    {
-        if !body["args"][key].is_null() && made["args"][key].is_null() {
-            bail!("this manager is too old for {flag}; upgrade it");
-        }
-    }
     Ok(())
 }
 

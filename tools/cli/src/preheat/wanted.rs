@@ -12,7 +12,7 @@ use super::args::Args;
 use super::files::{self, shown};
 use super::job::text;
 use super::manifests;
-use crate::manager::{Api, Refused};
+use crate::manager::Api;
 
 /// Matches every node that can run d7y.
 const ANY_NODE: &str = "kubernetes.io/os=linux";
@@ -73,42 +73,11 @@ impl Wishlist {
         Ok(list)
     }
 
-    /// Names `hf://` files by the cluster's hub, as its nodes do, unless the user has named a hub. Adapts the list to an older manager.
+    /// Names `hf://` files by the cluster's hub, as its nodes do, unless the user has named a hub.
     pub async fn adapt(&mut self, api: &Api, args: &Args) -> Result<()> {
-        let has_hub_files = self.wanted.iter().any(|it| it.name.starts_with("hf://"));
-        if !(args.has_manifests() || args.dry_run || args.has_share_of_nodes() || has_hub_files) {
-            return Ok(());
-        }
-        let is_older = |error: &anyhow::Error| {
-            matches!((api, error.downcast_ref()), (Api::Direct { .. }, Some(Refused { status: 404, .. })))
-        };
-        match api.get("/api/v1/preheat-settings").await {
-            Err(error) if is_older(&error) => self.adapt_to_older(args)?,
-            settings => self.use_hub(text(&settings?["hub_endpoint"]).trim_end_matches('/'), &args.choice),
-        }
-        Ok(())
-    }
-
-    /// A manager of 0.4.0 knows no Node without a peer, and ignores taints and resources. It could pass a share that is not met.
-    fn adapt_to_older(&mut self, args: &Args) -> Result<()> {
-        ensure!(
-            !args.dry_run && !args.allow_no_nodes,
-            "this manager is too old for --dry-run and --allow-no-nodes; upgrade it"
-        );
-        let is_sound = !args.has_manifests() || (args.allow_nodes_without_d7y && args.min_share == Some(100));
-        ensure!(
-            !args.has_share_of_nodes() || is_sound,
-            "this manager is too old to count Kubernetes' Nodes for --min-share; upgrade it, or pass --min-share 100% --allow-nodes-without-d7y to count only peers"
-        );
-        // Without manifests, the cluster may have no Nodes, and the manager's verdict is then right.
-        if args.has_manifests() || args.has_share_of_nodes() {
-            eprintln!("d7y: this older manager ignores taints, resources and Nodes without d7y; upgrade it");
-        }
-        for wanted in self.wanted.iter_mut().filter(|it| it.pod.is_some()) {
-            // It refuses comparisons. Without them a selector matches more nodes, and never fewer.
-            let known = |term| if str::contains(term, ['<', '>']) { ANY_NODE } else { term };
-            let known = |terms| Vec::from_iter(str::split(terms, ',').map(known)).join(",");
-            wanted.selector = Vec::from_iter(wanted.selector.split(" || ").map(known)).join(" || ");
+        if self.wanted.iter().any(|it| it.name.starts_with("hf://")) {
+            let settings = api.get("/api/v1/preheat-settings").await?;
+            self.use_hub(text(&settings["hub_endpoint"]).trim_end_matches('/'), &args.choice);
         }
         Ok(())
     }

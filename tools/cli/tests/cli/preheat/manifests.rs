@@ -68,33 +68,3 @@ async fn a_dry_run_downloads_nothing_and_flags_without_an_effect_are_refused() {
     site.check(&["-f", &url, "--skip", "Deployment/api"], 0, &["Preheated: "]);
     assert!(site.has("", &layer));
 }
-
-/// Release 0.4.0 has no route for the settings of preheats. This stand-in has no route at all, so a job that is sent fails.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_older_manager_is_refused_what_it_would_judge_wrongly() {
-    let listener = tokio::net::TcpListener::bind(ANY_PORT).await.unwrap();
-    let manager = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            stream.write_all(b"HTTP/1.0 404 Not Found\r\n\r\n{\"message\":\"no such path\"}").await.unwrap();
-            stream.shutdown().await.unwrap();
-            stream.read_to_end(&mut Vec::new()).await.unwrap();
-        }
-    });
-    let (too_old, sent) = ("this manager is too old", "cannot be preheated: no such path");
-    for (flags, words) in [
-        ("-f - --min-share 100%", too_old),
-        ("-f - --min-share 95% --allow-nodes-without-d7y", too_old),
-        ("-f - --allow-no-nodes", too_old),
-        ("app --min-share 95%", sent),
-        ("app --dry-run", too_old),
-        ("-f -", sent),
-        ("-f - --min-share 100% --allow-nodes-without-d7y", sent),
-        ("app --min-share 95% --allow-nodes-without-d7y", sent),
-    ] {
-        let mut command = command(["preheat", "--manager", &manager]);
-        command.args(flags.split(' ')).env("D7Y_TOKEN", "any").env("XDG_CONFIG_HOME", "/nonexistent");
-        let input = if flags.starts_with("-f") { deployment("web", "app", "") } else { String::new() };
-        run(&mut command, &input).check(1, &[words]);
-    }
-}
