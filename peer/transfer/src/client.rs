@@ -14,8 +14,8 @@ use crate::codec::{
 };
 use crate::compression::decode;
 use crate::connection::send;
-use crate::credit::{FIRST_CREDIT_BYTES, MAX_WINDOW_BYTES, Window, cost};
-use crate::greeting::{ClientError, Server, greet};
+use crate::credit::{Window, cost};
+use crate::greeting::{ClientError, greet};
 use crate::incoming::{Arrival, Incoming};
 use crate::provider::Opened;
 use crate::request::Open;
@@ -247,15 +247,13 @@ impl OpenStream {
     ) -> Result<Self, ClientError> {
         let text = address.to_string();
         let to = if open.grant.is_some() { Component::Seed } else { Component::Peer };
-        let (Greeted { reader, mut writer, hello, channel }, Server { round_trip, is_seed }) =
+        let (Greeted { reader, mut writer, hello, channel }, is_seed) =
             greet(&address, me, to, timeout).await?;
         let supplies = open.supplies && is_seed;
         let ticket = key.map(|key| key.ticket(open.content.task(), channel)).or(open.ticket);
         let sent = send(&mut writer, &Open { ticket, supplies, ..open.clone() }.encode()).await;
         sent.map_err(|error| ClientError::Wire(text.clone(), error))?;
         let (peer_id, answers) = (hello.name(), OpenAnswers::default());
-        let least_bytes = if open.content.is_verbatim() { MAX_WINDOW_BYTES } else { FIRST_CREDIT_BYTES };
-        let window = Window::new(least_bytes, round_trip, Instant::now());
         let asks_for_tickets = hello.asks_for_tickets;
         Ok(Self {
             address: text,
@@ -264,7 +262,7 @@ impl OpenStream {
             writer: Arc::new(writer.into()),
             supply: supplies.then(watch::Sender::default),
             answers,
-            window,
+            window: Window::new(Instant::now()),
             asks_for_tickets,
             silence: Duration::MAX,
         })
@@ -282,21 +280,12 @@ impl OpenStream {
 
     /// The end at which the server's requests for the blob are answered, if it may make any.
     pub fn supply(&self) -> Option<Supply> {
-        Some(Supply {
-            requests: self.supply.as_ref()?.subscribe(),
-            writer: self.writer.clone(),
-            takes_empty_parts: self.incoming.can_be_joined(),
-        })
+        Some(Supply { requests: self.supply.as_ref()?.subscribe(), writer: self.writer.clone() })
     }
 
     /// True when the server says that it gives nothing private without a ticket.
     pub fn asks_for_tickets(&self) -> bool {
         self.asks_for_tickets
-    }
-
-    /// False for a server of release 0.2.0 or older, which takes [`Open::early`] for an ordinary opening.
-    pub fn sends_early_pieces(&self) -> bool {
-        self.incoming.can_be_joined()
     }
 
     pub fn peer_id(&self) -> &Arc<str> {

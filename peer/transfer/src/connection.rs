@@ -47,7 +47,7 @@ impl Undecided {
         Ok(Self(socket.as_fd().try_clone_to_owned()?))
     }
 
-    /// Somebody may wait for what comes next. One that opens a file keeps the kernel's buffer, which grows with the way: all of it is wanted.
+    /// Somebody may wait for what comes next. One that opens a task keeps the kernel's buffer, which grows with the way: all of it is wanted.
     pub fn for_readers(self) -> std::io::Result<()> {
         socket2::SockRef::from(&self.0).set_tcp_notsent_lowat(UNSENT_BYTES)
     }

@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use d7y_types::{PackId, Sha256Digest, TableHash};
@@ -11,7 +10,7 @@ use tokio::time::Instant;
 use crate::answers::{OpenAnswers, Questions};
 use crate::codec::{Header, MAX_PAYLOAD_BYTES, MAX_REQUEST_BYTES, read_frame};
 use crate::compression::decode;
-use crate::credit::{Credit, FIRST_CREDIT_BYTES, Window, cost};
+use crate::credit::{Credit, Window, cost};
 use crate::request::Request;
 use crate::supplier::SupplyRequest;
 
@@ -43,7 +42,7 @@ pub fn answers(mut input: &[u8]) {
 /// Reads frames as a client that opened a layer.
 pub fn opening(mut input: &[u8]) {
     let (mut opening, now) = (OpenAnswers::default(), Instant::now());
-    let mut window = Window::new(FIRST_CREDIT_BYTES, Duration::ZERO, now);
+    let mut window = Window::new(now);
     while let Some((header, payload)) = next(&mut input, MAX_PAYLOAD_BYTES)
         && (SupplyRequest::parse(header, &payload).is_ok() | opening.answer(header, payload).is_ok())
     {

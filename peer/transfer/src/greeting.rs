@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use d7y_identity::{Component, Identity};
 use tokio::io::BufReader;
-use tokio::time::Instant;
 
 use crate::codec::WireError;
 use crate::connection::{read_hello, send_hello};
@@ -24,20 +23,13 @@ pub enum ClientError {
     Wire(String, #[source] WireError),
 }
 
-/// What the greeting has shown of a server.
-pub(crate) struct Server {
-    /// The time that the exchange of hellos took.
-    pub round_trip: Duration,
-    pub is_seed: bool,
-}
-
-/// Connects, and exchanges hellos.
+/// Connects, and exchanges hellos. Also returns true if the server's certificate is a seed's.
 pub(crate) async fn greet(
     address: &dyn Address,
     me: &Identity,
     to: Component,
     timeout: Duration,
-) -> Result<(Greeted, Server), ClientError> {
+) -> Result<(Greeted, bool), ClientError> {
     let text = address.to_string();
     let greeting = async {
         let dialed = address.dial(me, to).await;
@@ -49,12 +41,11 @@ pub(crate) async fn greet(
         let capacity = if dialed.tls().is_some() { HEADER_BUFFER_BYTES } else { READ_BUFFER_BYTES };
         let (reader, mut writer) = tokio::io::split(dialed);
         let mut reader = BufReader::with_capacity(capacity, reader);
-        let began = Instant::now();
         send_hello(&mut writer, me.name(), false, 0).await.map_err(wire)?;
         let hello = read_hello(&mut reader).await.map_err(wire)?;
         hello.check_version().and_then(|()| hello.check_name(certified.as_deref())).map_err(wire)?;
         let channel = exporter.between(me.name(), &hello.name());
-        Ok((Greeted { reader, writer, hello, channel }, Server { round_trip: began.elapsed(), is_seed }))
+        Ok((Greeted { reader, writer, hello, channel }, is_seed))
     };
     let greeted = tokio::time::timeout(timeout, greeting).await;
     greeted.map_err(|_| ClientError::Timeout(text.clone()))?

@@ -97,10 +97,6 @@ impl Incoming {
         }
     }
 
-    pub fn can_be_joined(&self) -> bool {
-        self.name.is_some()
-    }
-
     /// Joins connections to the server at `address` while they raise the rate. Call it before the first frame is read.
     pub fn widen(&mut self, width: &ParentWidth, address: Arc<dyn Address>) -> Arc<Traffic> {
         let claim = WidthShare::new(width);

@@ -19,14 +19,14 @@
 //! | Kind | From | Payload |
 //! |---|---|---|
 //! | 1 Hello | both | UTF-8 peer id; `number` is the protocol version, 3; the lowest bit of `stream` is set by a server that asks for tickets, and its other bits are the server's number for the connection (0: no other may join it) |
-//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record (only to a server that numbers its connections), a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
+//! | 2 Open | client | [`d7y_types::Content`] as JSON; the only request on its connection but Credit and Supply; `number` is the [`Purpose`], `stream` the first piece that the client lacks; a field `relay` says at which `host:port` the client passes on what it is sent, `indexOnly: true` that it is to be sent no pieces, `keepBlob: true` that it will request the blob of the layer too, `supplies: true` that it answers SupplyWanted, `early: N` that it wants only N pieces of a file, before their turn and each followed by a Seal of its offset and record, a field `zone` names the client's zone, a field `ticket` has the 32 bytes of a [`Ticket`] as an array |
 //! | 3 Bind | client | [`d7y_types::PackId`], layer digest and table hash of 32 bytes each, then perhaps a [`Ticket`], only to a server that asks for them: what `stream` stands for from now on; answered by Holding; at most 4096 streams |
 //! | 4 Get | client | chunk numbers, u32 each |
 //! | 5 GetFor | client | id of a request and the client's span in its trace (0: none), u64 each, then as Get |
 //! | 6 Cancel | client | chunk numbers, u32 each: those that were asked for before this and have not been read from disk yet are answered by Missing |
 //! | 7 Want | client | chunk numbers, u32 each, of a seekable layer that no parent of the client holds: the server is to read them from the origin. No answer but the Have that follows |
 //! | 8 Credit | client | empty, only after an Open: `number` more bytes of Staged frames may be sent; 0 says that the client still takes what it has granted |
-//! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range, or none as a sign of life (only to a server that numbers its connections); 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
+//! | 9 Supply | client | a part of the answer to the SupplyWanted that had this `stream`. `number` 0: the next bytes of the range; 1: a URL from which the blob can be read; 2: a UTF-8 sentence that says why the client cannot read it |
 //! | 10 Join | both | see below. `number` 1 asks to join the connection that `stream` numbers, with a proof of 32 bytes, or accepts that. `number` 0, empty, asks to leave, or refuses or ends the join |
 //! | 16 Staged | server | 40-byte chunk record, then the frame: a piece of a file that is still being read |
 //! | 17 Index | server | a part of the sealed index |
@@ -49,7 +49,6 @@
 //! Coding (`docs/adr/0041`): a client puts 2 in a Get or GetFor to ask for compression of chunks that are stored uncompressed. In
 //! a Frame, 0 means a frame that is always sent as stored, 1 a raw chunk that was not asked for with compression, 2 a raw chunk
 //! as one zstd frame with a content size of at most 1 MiB, and 3 a raw chunk that zstd did not shrink.
-//! Release 7c55f28 sends 0 and ignores the byte.
 //!
 //! Tickets (`docs/adr/0023`): of a private task a server that asks for them sends no Staged, Seal or Index without one in the Open, and treats a
 //! Bind without one as that of an unknown layer: no bits, no Have, every chunk Missing. A ticket is the BLAKE3 of task and [`Channel`], keyed with the
@@ -68,8 +67,8 @@
 //!
 //! Credit: an Open grants 256 KiB. Each Staged frame uses up its bytes, header included, and is begun only while some credit is
 //! left: so no more than a part of one piece goes beyond the grant. A Seal stays behind the pieces before it; no other frame
-//! waits for credit. A client keeps twice as much granted as its caller takes in a round trip and 150 ms, from 256 KiB to 64 MiB; of a
-//! file always 64 MiB. One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
+//! waits for credit. From the first piece on, a client keeps up to 64 MiB granted.
+//! One that says nothing for [`ServerLimits::stall`] while a piece waits is cut off.
 //!
 //! Memory: a server holds at most 1 MiB of answers per connection and one batch of frames (with joined connections, four for each lane), and stops reading requests
 //! when more would come, or when all connections of that host hold 32 MiB of answers and 64 MiB of batches;

@@ -117,8 +117,8 @@ impl<P: Provider> Server<P> {
         hello.check_version()?;
         let output = Output { writer, direct, stall: limits.stall, upload: limits.upload.clone() };
         let first = first_kind(&mut reader, limits.first_request, &closing).await?;
+        undecided.filter(|_| first != Some(Kind::Open as u8)).map_or(Ok(()), Undecided::for_readers)?;
         if first == Some(Kind::Join as u8) {
-            undecided.map_or(Ok(()), Undecided::for_readers)?;
             drop((group, under_way));
             return tokio::select! {
                 ended = groups.serve(&party, &mut reader, output, &**provider) => ended,
@@ -131,11 +131,9 @@ impl<P: Provider> Server<P> {
         let mut sending = std::pin::pin!(write_lanes(receivers, output, joined, provider.clone()));
         let connection = Connection {
             provider: provider.clone(),
-
             binds_quota: TableQuota::of::<(u32, Bound)>(&memory.binds, &party),
             cancellations_quota: TableQuota::of::<Cancellation>(&memory.cancellations, &party),
             asker: Asker { peer_id: hello.name(), party, channel },
-            undecided,
             lanes,
             members,
             paced: Paced::default(),
@@ -231,7 +229,6 @@ struct Admitted {
 struct Connection<P> {
     provider: Arc<P>,
     asker: Asker,
-    undecided: Option<Undecided>,
     lanes: Lanes,
     members: watch::Receiver<Members>,
     paced: Paced,
@@ -266,11 +263,7 @@ impl<P: Provider> Connection<P> {
             let request = tokio::time::timeout(patience, self.next_request(reader)).await;
             let (header, payload) =
                 request.map_err(|_| WireError::Protocol("timed out waiting for a request"))??;
-            let request = Request::parse(header, &payload)?;
-            let is_for_file = matches!(&request, Request::Open(open) if open.content.is_verbatim());
-            let undecided = self.undecided.take().filter(|_| !is_for_file);
-            undecided.map_or(Ok(()), Undecided::for_readers)?;
-            let gone = match request {
+            let gone = match Request::parse(header, &payload)? {
                 Request::Open(_) if !self.binds.is_empty() => {
                     return Err(WireError::Protocol(
                         "an open request on a connection that is used for chunk requests",

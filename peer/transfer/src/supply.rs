@@ -81,8 +81,6 @@ impl SupplyRequest {
 pub struct Supply {
     pub(crate) requests: watch::Receiver<(u32, SupplyRequest)>,
     pub(crate) writer: Arc<tokio::sync::Mutex<Writer>>,
-    /// A seed of 0.2.0 takes an empty part for a failure.
-    pub(crate) takes_empty_parts: bool,
 }
 
 impl Supply {
@@ -102,8 +100,7 @@ impl Supply {
                     }
                 }
                 Some(part) = next => {
-                    let is_left_out = matches!(&part, Supplied::Bytes(bytes) if bytes.is_empty() && !self.takes_empty_parts);
-                    if !is_left_out && send(&mut *self.writer.lock().await, &frames(number, &part)).await.is_err() {
+                    if send(&mut *self.writer.lock().await, &frames(number, &part)).await.is_err() {
                         return;
                     }
                 }
@@ -121,8 +118,7 @@ fn frames(request: u32, part: &Supplied) -> Vec<u8> {
         Supplied::Failed(why) => (FAILED, &why.as_bytes()[..why.len().min(MAX_MESSAGE_BYTES)]),
     };
     let mut frames = Vec::with_capacity(payload.len() + payload.len() / 512 + 32);
-    // An empty part is a sign of life.
-    for payload in payload.chunks(most).chain(payload.is_empty().then_some(payload)) {
+    for payload in payload.chunks(most) {
         frames.put_slice(&Header::new(Kind::Supply, request, number, payload.len()).encode());
         frames.put_slice(payload);
     }

@@ -22,14 +22,6 @@ use crate::progress::meter::Meter;
 /// Body parts between the network and the builder: about 16 x 16 KiB.
 const READ_AHEAD: usize = 16;
 
-/// A node of release 1bf23e3d that supplies a blob sends an empty part for this many bytes that it had to receive again.
-const SKIPPED_BYTES: usize = 256 << 10;
-
-/// The bytes that a supplied part has cost the origin.
-pub(super) fn cost_of(part: &[u8]) -> usize {
-    if part.is_empty() { SKIPPED_BYTES } else { part.len() }
-}
-
 pub enum Stream {
     Blob(Box<BlobStream>),
     /// A blob or file that may come over several connections.
@@ -246,7 +238,7 @@ impl OriginReads {
                 (Some(part), Stream::Peers(_)) => {
                     self.metrics.tally.received(task, Source::node, part.len() as u64)
                 }
-                (Some(part), Stream::Supplied(_)) => meter.received(cost_of(part) as u64),
+                (Some(part), Stream::Supplied(_)) => meter.received(part.len() as u64),
                 (Some(part), _) => {
                     meter.received(part.len() as u64);
                     self.count_origin_bytes(task, part.len()).await;

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::timeout;
 
 use super::OriginReads;
-use super::body::{Stream, cost_of};
+use super::body::Stream;
 use super::names::Asker;
 use super::suppliers::{Node, Obstacle};
 use crate::failure::{self, chain};
@@ -140,8 +140,6 @@ struct Download {
     obstacle: Obstacle,
     accepts_url: bool,
     source: Option<Supplying>,
-    /// The bytes that the nodes have reported as received twice.
-    skipped: u64,
     /// Held while a node sends a sample.
     turn: Option<OwnedMutexGuard<()>>,
 }
@@ -163,16 +161,8 @@ impl Download {
         let accepts_url = rest.length == layer.size;
         // The URL is another machine's choice.
         let reads = reads.named_by(Asker::Peer);
-        let mut this = Self {
-            reads,
-            layer: layer.clone(),
-            rest,
-            obstacle,
-            accepts_url,
-            source: None,
-            skipped: 0,
-            turn: None,
-        };
+        let mut this =
+            Self { reads, layer: layer.clone(), rest, obstacle, accepts_url, source: None, turn: None };
         let first = this.next(Duration::ZERO).await?;
         this.obstacle = Obstacle::Earlier;
         let next = async |mut this: Self| {
@@ -233,12 +223,10 @@ impl Download {
     }
 
     async fn receive(&mut self) -> Result<Bytes, String> {
-        let Self { reads, layer, rest, accepts_url, source, skipped, .. } = self;
+        let Self { reads, layer, rest, accepts_url, source, .. } = self;
         if let Some(Supplying::Node(_, answer)) = source {
             let url = match timeout(ANSWER_TIMEOUT, answer.recv()).await {
-                // An empty part says that the node's download is catching up. That takes less than the whole blob.
-                Ok(Some(Supplied::Bytes(part))) if !part.is_empty() || *skipped < rest.offset => {
-                    *skipped += if part.is_empty() { cost_of(&part) as u64 } else { 0 };
+                Ok(Some(Supplied::Bytes(part))) if !part.is_empty() => {
                     reads.metrics.received(Source::node, part.len() as u64);
                     reads.rates.download.pay(part.len()).await;
                     return Ok(part);

@@ -125,12 +125,9 @@ impl Upstream {
             None => self.stage(parent, content, reporter).await?,
         };
         let staging = staged.staging.clone();
-        if stream.sends_early_pieces() {
-            let (reads, identity) = (self.reads.clone(), self.identity.clone());
-            let early =
-                EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key };
-            reporter.fetches_early(early.into_pieces(&staging));
-        }
+        let (reads, identity) = (self.reads.clone(), self.identity.clone());
+        let early = EarlyParent { reads, identity, parent: parent.clone(), content: content.clone(), key };
+        reporter.fetches_early(early.into_pieces(&staging));
         // Only who shows no ticket, here or to a relay, knows that anybody would have been given the same.
         let is_free = key.is_none() && stream.asks_for_tickets();
         reporter.came(|| provenance(content, key, &stream, staging.is_empty()));

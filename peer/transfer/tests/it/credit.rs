@@ -15,7 +15,7 @@ use crate::wires::{Over, on_both_wires};
 on_both_wires!(
     pieces_wait_for_credit_and_a_seal_for_its_pieces,
     the_outcome_passes_any_number_of_pieces_without_credit,
-    pieces_larger_than_the_window_come,
+    pieces_larger_than_the_first_credit_come,
     pieces_that_the_disk_lost_use_up_no_credit,
 );
 
@@ -92,7 +92,7 @@ async fn the_outcome_passes_any_number_of_pieces_without_credit(over: Over) {
     }
 }
 
-async fn pieces_larger_than_the_window_come(over: Over) {
+async fn pieces_larger_than_the_first_credit_come(over: Over) {
     let (fake, server) = serving(over, 32).await;
     let feeder = fake.will_open();
     let mut stream = server.open().await;
@@ -141,36 +141,7 @@ async fn distant(fake: &Arc<Fake>, round_trip: Duration) -> (Server, OpenStream)
     (server, stream)
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_index_of_a_slow_follower_is_behind_a_few_pieces() {
-    const PACE: Duration = Duration::from_millis(100);
-    let fake = Fake::new(1);
-    let feeder = fake.will_open();
-    let (_server, mut stream) = distant(&fake, Duration::from_millis(2)).await;
-    let mut take = async || {
-        tokio::time::sleep(PACE).await;
-        matches!(stream.next(PATIENCE).await.unwrap(), Opened::Staged { .. })
-    };
-    let feed = async {
-        for number in 0..100 {
-            feeder.send(piece(&fake, number)).await.unwrap();
-        }
-    };
-    let follow = async {
-        for _ in 0..80 {
-            assert!(take().await);
-        }
-    };
-    tokio::join!(feed, follow);
-    feeder.send(Opening::Index(Bytes::from_static(b"index"))).await.unwrap();
-    let mut before = 0;
-    while take().await {
-        before += 1;
-    }
-    assert!(before <= FIRST + 1, "the index came after {before} pieces");
-}
-
-/// With the first window alone it would take 128.
+/// With the credit of its Open alone it would take 128.
 #[tokio::test(start_paused = true)]
 async fn a_distant_follower_has_32_mib_within_a_few_round_trips() {
     const ROUND_TRIP: Duration = Duration::from_millis(200);
