@@ -66,19 +66,11 @@ impl Bob {
 
     /// Asks all who dial him for tickets, until the guard is dropped.
     pub async fn listens(&self) -> (SocketAddr, watch::Receiver<Heard>, impl Drop + use<>) {
-        self.listens_for(None).await
-    }
-
-    /// The same, and he asks again until a ticket is made with this key.
-    pub async fn listens_for(
-        &self,
-        key: Option<AccessKey>,
-    ) -> (SocketAddr, watch::Receiver<Heard>, impl Drop + use<>) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let (address, end) = (listener.local_addr().unwrap(), CancellationToken::new());
         let (tell, heard) = watch::channel(Heard::default());
         let stop = Stop { closing: end.clone(), stopping: end.clone(), under_way: Arc::new(()) };
-        let ear = Arc::new(Ear { name: self.0.name().to_string(), heard: tell, key });
+        let ear = Arc::new(Ear { name: self.0.name().to_string(), heard: tell });
         tokio::spawn(d7y_transfer::serve(listener, self.0.clone(), ear, ServerLimits::default(), stop));
         (address, heard, end.drop_guard())
     }
@@ -93,17 +85,12 @@ pub struct Heard {
 struct Ear {
     name: String,
     heard: watch::Sender<Heard>,
-    key: Option<AccessKey>,
 }
 
 impl Provider for Ear {
-    fn open(&self, open: Open, asker: Asker) -> Feed {
-        let is_wanted = |ticket: &Ticket| {
-            self.key.is_none_or(|key| key.has_made(*ticket, open.content.task(), asker.channel))
-        };
-        let ticket = open.ticket.filter(is_wanted);
-        self.heard.send_modify(|heard| heard.open = heard.open.or(ticket));
-        let answer = match ticket {
+    fn open(&self, open: Open, _asker: Asker) -> Feed {
+        self.heard.send_modify(|heard| heard.open = heard.open.or(open.ticket));
+        let answer = match open.ticket {
             None => Opening::TicketWanted,
             // The asker then reads the registry itself.
             Some(_) => Opening::Failed { code: FailureCode::Untrusted, message: "thank you".into() },

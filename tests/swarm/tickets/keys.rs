@@ -1,4 +1,4 @@
-//! The two kinds of keys: of a blob's end, and of its middle and end, which is the only kind that release 7c55f28 knows.
+//! The two kinds of keys: of a blob's end, and of its middle and end.
 
 use d7y_transfer::{AccessKey, Open};
 
@@ -32,20 +32,4 @@ async fn the_end_alone_opens_only_a_compressed_layer_and_both_parts_open_any() {
             );
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_parent_that_refuses_the_key_of_the_end_gets_that_of_both_parts_for_one_more_request() {
-    let tenants = Tenants::new().await;
-    let layer = TestLayer::noise(4, 100_000);
-    let reference = layer.push(&tenants.registry);
-    let [_, both] = keys(&layer.blob);
-    let (address, mut heard, _listening) = Bob::called("seed").listens_for(Some(both)).await;
-    let node = tenants.alices("node", &[], |config| config.seeds = vec![address.to_string()]).await;
-    tokio::select! {
-        biased;
-        heard = heard.wait_for(|heard| heard.open.is_some()) => drop(heard.unwrap()),
-        opened = node.client.open_layer(&reference, SOON) => panic!("the key was not shown: {opened:?}"),
-    }
-    assert_eq!(tenants.given().iter().flatten().count(), 2, "{:?}", tenants.given());
 }

@@ -62,12 +62,6 @@ impl Kind {
         }
     }
 
-    /// True when a peer takes pieces from its parent before the table is known. Those of a layer are of no use until then, and
-    /// would take the CPU from its builder.
-    pub fn takes_pieces_early(self) -> bool {
-        !self.is_layer()
-    }
-
     pub(crate) fn is_layer(self) -> bool {
         matches!(self, Self::Layer | Self::OtherLayer)
     }

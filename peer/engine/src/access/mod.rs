@@ -236,10 +236,10 @@ impl Access {
         }
     }
 
-    /// The key for which the registry has been asked before. All peers accept the one of two parts.
-    pub(crate) fn known_key(&self, name: &Content) -> Option<(KeyKind, AccessKey)> {
-        let end = || Some((KeyKind::End, key::of_parts(self.ends.cell(id_of(name)).get()?).ok()?));
-        self.probed.cell(id_of(name)).get().map(|key| (KeyKind::MiddleAndEnd, *key)).or_else(end)
+    /// The key for which the registry has been asked before.
+    pub(crate) fn known_key(&self, name: &Content) -> Option<AccessKey> {
+        let end = || key::of_parts(self.ends.cell(id_of(name)).get()?).ok();
+        self.probed.cell(id_of(name)).get().copied().or_else(end)
     }
 
     /// Notes that a parent wants a ticket for a blob. That parent has just requested it without a login in vain, so this peer need not.

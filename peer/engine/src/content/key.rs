@@ -22,7 +22,7 @@ const TAR_BLOCK_BYTES: u64 = 512;
 /// The parts of a blob that a key is made of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyKind {
-    /// The end alone, which takes one request. Peers of release 7c55f28 refuse it.
+    /// The end alone, which takes one request.
     End,
     MiddleAndEnd,
 }

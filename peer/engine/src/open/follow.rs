@@ -7,7 +7,7 @@ use bytes::Bytes;
 use d7y_identity::Identity;
 use d7y_image::{IndexError, TrustError};
 use d7y_peer_core::policy::{LONGEST_CHAIN, PARENT_GREETS, SILENT_PARENT};
-use d7y_peer_core::{Headway, Kind, Parent, Refusal, Sign, Silence, TaskEvent};
+use d7y_peer_core::{Headway, Parent, Refusal, Sign, Silence, TaskEvent};
 use d7y_store::{Layer, Staging};
 use d7y_transfer::{AccessKey, Grant, Open, OpenStream, Opened, ParentWidth, Supply};
 use d7y_types::{Content, FailureCode, Moment, TaskId};
@@ -52,10 +52,9 @@ pub struct Upstream {
     pub built_from_blobs: Arc<RecentTasks>,
 }
 
-/// The kind of a task, and the proofs with which it is opened at a parent.
+/// The proofs with which a task is opened at a parent.
 #[derive(Clone)]
 pub struct Terms {
-    pub kind: Kind,
     pub key: Option<AccessKey>,
     pub grant: Option<Grant>,
 }
@@ -93,7 +92,7 @@ impl Upstream {
         &self,
         parent: &Parent,
         content: &Content,
-        Terms { kind, key, grant }: Terms,
+        Terms { key, grant }: Terms,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, NotReceived> {
         // Of a file some pieces may be here.
@@ -102,7 +101,7 @@ impl Upstream {
             false => None,
         };
         let from = begun.as_ref().map_or(0, |staged| staged.staging.len());
-        let (relay, index_only) = (self.relay(content, kind), !content.is_verbatim());
+        let (relay, index_only) = (self.relay(content), !content.is_verbatim());
         // Where the line branches, the parent would otherwise send its second follower on to its first.
         let relay = relay.filter(|_| !reporter.is_placed_behind(&parent.address));
         let supplies = parent.seed && can_be_supplied(content);
@@ -179,9 +178,10 @@ impl Upstream {
     }
 
     /// The address at which this peer relays the pieces that it is sent. Nothing when it is not to get pieces unasked.
-    fn relay(&self, content: &Content, kind: Kind) -> Option<String> {
+    /// Those of a layer are of no use before its index, and would take the CPU from its builder.
+    fn relay(&self, content: &Content) -> Option<String> {
         let is_rate_limited = self.reads.rates.portion(content.task()).is_some();
-        (kind.takes_pieces_early() && !is_rate_limited).then(|| self.seeds.own_address().to_owned())
+        (content.is_verbatim() && !is_rate_limited).then(|| self.seeds.own_address().to_owned())
     }
 
     /// Listens to a parent until it sends the index.

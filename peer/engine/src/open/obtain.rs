@@ -164,30 +164,26 @@ impl Opener {
         received
     }
 
-    /// Asks a parent again with each kind of ticket while it wants one, and with a token when it lacks a login.
+    /// Asks a parent again with a ticket when it wants one, and with a token when it lacks a login.
     async fn receive_with_rights(
         &self,
         parent: &Parent,
         content: &Content,
         reporter: &Reporter,
     ) -> Result<Arc<Layer>, Refusal> {
-        let known = self.access.known_key(content);
-        let mut terms = Terms { kind: self.kind_of(content), key: known.map(|(_, key)| key), grant: None };
-        let mut untried = KeyKind::of(content).iter();
-        if let Some((tried, _)) = known {
-            let _ = untried.position(|kind| *kind == tried);
-        }
+        let mut terms = Terms { key: self.access.known_key(content), grant: None };
         loop {
             match self.upstream.receive(parent, content, terms.clone(), reporter).await {
                 Ok(ready) => return Ok(ready),
                 Err(NotReceived::TicketWanted) => {
                     self.access.note_ticket_wanted(content);
-                    let Some(kind) = untried.next() else {
+                    if terms.key.is_some() {
                         self.access.forget_key(content);
                         let problem = "another peer refused this peer's proof of access, because its copy differs from the origin's";
                         return Err(Refusal::Failed(OpenFailure::new(FailureCode::Unauthorized, problem)));
-                    };
-                    let key = reporter.while_working(self.access.key_by(content, *kind)).await;
+                    }
+                    let key =
+                        reporter.while_working(self.access.key_by(content, KeyKind::of(content)[0])).await;
                     terms.key = Some(key.map_err(Refusal::Failed)?);
                 }
                 Err(NotReceived::Refused(refusal @ Refusal::Failed(OpenFailure { code, .. })))
