@@ -6,13 +6,13 @@ use std::ops::{Deref, DerefMut};
 
 use lru::LruCache;
 
-/// Holds at most `N` entries, and forgets the least recently used one for a further entry.
+/// Holds at most `N` entries, and forgets the least recently used one for a further entry. Its memory grows with its entries.
 #[derive(Debug)]
 pub struct Lru<K: Hash + Eq, V, const N: usize>(LruCache<K, V>);
 
 impl<K: Hash + Eq, V, const N: usize> Default for Lru<K, V, N> {
     fn default() -> Self {
-        Self(LruCache::new(const { NonZeroUsize::new(N).expect("not zero") }))
+        Self(LruCache::sparse(const { NonZeroUsize::new(N).expect("not zero") }))
     }
 }
 

@@ -8,11 +8,10 @@ use d7y_types::TaskId;
 use parking_lot::Mutex;
 
 use crate::bounded::Lru;
-
-/// Tasks with a limit; of more, the one that was slowed down longest ago has none any more.
-const MAX_TASKS: usize = 1024;
+use crate::content::names::MAX_TASKS;
 
 /// The rates of this host, those of applications, and those of single tasks for which somebody has named one.
+/// Of more than [`MAX_TASKS`] tasks, the one that was slowed down longest ago loses its limit.
 #[derive(Debug, Default)]
 pub struct Rates {
     pub upload: Throttle,

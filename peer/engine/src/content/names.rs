@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 
 use crate::bounded::Lru;
 
-/// The tasks of which names, failures and counts are remembered. Beyond this number the oldest are forgotten.
+/// The tasks of which names, failures, counts, rates and checks are remembered. Beyond this number the oldest are forgotten.
 pub const MAX_TASKS: usize = 4096;
 const MAX_NAMES: usize = 4;
 

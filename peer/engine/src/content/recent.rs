@@ -4,11 +4,9 @@ use d7y_types::TaskId;
 use parking_lot::Mutex;
 
 use crate::bounded::Lru;
+use crate::content::names::MAX_TASKS;
 
-/// Forgetting an older task costs the registry at most one more read of it.
-const MAX_TASKS: usize = 1024;
-
-/// The tasks that were added last.
+/// The tasks that were added last. Forgetting an older task costs the registry at most one more read of it.
 #[derive(Default)]
 pub struct RecentTasks(Mutex<Lru<TaskId, (), MAX_TASKS>>);
 

@@ -6,13 +6,12 @@ use futures_util::future::{self, BoxFuture, Shared};
 use parking_lot::Mutex;
 
 use crate::bounded::Lru;
+use crate::content::names::MAX_TASKS;
 use crate::failure::OpenFailure;
-
-const MAX_CHECKS: usize = 256;
 
 /// Checks of whole files against their digests. That of a large one outlasts many questions, which all wait for the same.
 #[derive(Default)]
-pub struct Checks(Mutex<Lru<PackId, Check, MAX_CHECKS>>);
+pub struct Checks(Mutex<Lru<PackId, Check, MAX_TASKS>>);
 
 type Check = Shared<BoxFuture<'static, Result<(), OpenFailure>>>;
 
